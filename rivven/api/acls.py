@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from rivven.api.context import RequestContext
 from rivven.api.permissions import Require, denial_text
-from rivven.cluster.metadata.acls import check_filter, doubt_about, matching, named
+from rivven.cluster.metadata.acls import check_filter, find_exact_acl, matching_acls, why_never_matches
 from rivven.cluster.metadata.commands import CreateAcls, InitialiseCluster, RemoveAcls
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.service import MetadataService
@@ -119,7 +119,7 @@ class AclHandlers:
             for index, binding, refusal in zip(indexes, bindings, refusals, strict=True):
                 if refusal is not None:
                     results[index] = _Created(error_code=refusal.code, error_message=refusal.message)
-                elif doubt := doubt_about(binding):
+                elif doubt := why_never_matches(binding):
                     _log.warning("an ACL for %s will never match: %s", binding.principal, doubt)
             await turn.after_command()
         return m.CreateAclsResponse(results=results)
@@ -167,12 +167,12 @@ class AclHandlers:
 
 
 async def _matching_acls(turn: TimeSlice, image: MetadataImage, asked: AclFilter) -> list[AclBinding]:
-    found = named(image, asked)
+    found = find_exact_acl(image, asked)
     if found is not None:
         return found
     found = []
     async for some in turn.slices(image.acls[1]):
-        found += matching(some, asked)
+        found += matching_acls(some, asked)
     return found
 
 

@@ -28,7 +28,7 @@ from rivven.api.permissions import (
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol.api import APIS, ApiKey
 from rivven.protocol.codec import EncodedBody
-from rivven.protocol.entity_names import EntityField, entities_of, entity_field, unmarked
+from rivven.protocol.entity_names import EntityField, entities_of, entity_field, unmarked_strings
 from rivven.protocol.messages import RESPONSES, ProduceResponse
 from rivven.protocol.schema import ByType, Request, Response, Struct
 from rivven.types import ResourceType
@@ -231,7 +231,7 @@ class Table:
 
 def _check_names(row: Row) -> None:
     """Raises ValueError unless each kind of name in a request has a rule, or a cluster permission does."""
-    if fields := unmarked(row.request) + unmarked(RESPONSES[row.key]):
+    if fields := unmarked_strings(row.request) + unmarked_strings(RESPONSES[row.key]):
         raise ValueError(
             f"the schema of {row.key.name} does not say whether {fields[0]} is a name that needs"
             " authorisation"

@@ -30,7 +30,7 @@ from rivven.audit.events import (
 from rivven.audit.requests import CURRENT, current_request_id
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
-from rivven.protocol.message_splitting import abreast
+from rivven.protocol.message_splitting import split_together
 from rivven.protocol.namespaces import realm_of
 from rivven.types import Operation, PatternType, Permission, ResourceType
 
@@ -86,7 +86,7 @@ class Audited(Generic[_Request_contra, _Response]):
             return []
         changes: list[Change] = []
         count = 0
-        for (part,) in abreast(request):
+        for (part,) in split_together(request):
             found = self.changes(part, context.api_version)
             changes += found[: CHANGES_MAX - len(changes)]
             count += len(found)
@@ -106,7 +106,7 @@ class Audited(Generic[_Request_contra, _Response]):
         """
         outcomes: list[ChangeOutcome] = []
         count = 0
-        for asked, answered in abreast(request, response):
+        for asked, answered in split_together(request, response):
             found = self.outcomes(asked, answered, context.api_version)
             outcomes += found[: CHANGES_MAX - len(outcomes)]
             count += len(found)
@@ -121,7 +121,7 @@ class Audited(Generic[_Request_contra, _Response]):
 
     def abandoned(self, context: RequestContext, request: _Request_contra) -> list[AuditEvent]:
         """Returns the audit events for a cancelled request, whose result is unknown."""
-        (part,) = next(abreast(request, size=CHANGES_MAX))
+        (part,) = next(split_together(request, size=CHANGES_MAX))
         changes = self.changes(part, context.api_version)[:CHANGES_MAX]
         reason = "the connection closed before the answer"
         return [self._event(context, change.resource, "unknown", reason, {}) for change in changes]

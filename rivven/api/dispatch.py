@@ -67,7 +67,7 @@ from rivven.protocol.codec import (
     write_response_in_pieces,
 )
 from rivven.protocol.exceptions import UnsupportedApi
-from rivven.protocol.message_splitting import emptied, join, pieces
+from rivven.protocol.message_splitting import clear_in_chunks, join, split_message
 from rivven.protocol.messages import ProduceResponse
 from rivven.protocol.namespaces import ROOT_TRANSLATION, Translation
 from rivven.protocol.schema import Response, Struct
@@ -576,7 +576,7 @@ class Dispatch:
         turn, loop = call.turn, asyncio.get_running_loop()
         answers: list[asyncio.Future[ProduceResponse | None]] = []
         throttle_ms = 0
-        for piece in pieces(call.request, PRODUCE_PIECE):
+        for piece in split_message(call.request, PRODUCE_PIECE):
             if len(answers) >= PIECES_WAITING and not answers[-PIECES_WAITING].done():
                 await asyncio.wait([answers[-PIECES_WAITING]])
                 turn.again()
@@ -658,7 +658,7 @@ class Dispatch:
             )
         )
         for used in (response, call.request):
-            await turn.through(emptied(used))
+            await turn.through(clear_in_chunks(used))
         for _, items in call.denied:
             await turn.release(items)
         return buffers
@@ -671,7 +671,7 @@ class Dispatch:
         for rule, items in call.denied:
             for item in items:
                 code = call.denial(rule, item)
-                for part in pieces(item) if isinstance(item, Struct) else (item,):
+                for part in split_message(item) if isinstance(item, Struct) else (item,):
                     rule.deny(response, part, version, code)
                     yield
 
@@ -696,7 +696,7 @@ def _build_error_response(
     """Build, in chunks, a response that reports `code` for every requested item."""
     version = call.context.api_version
     response = None
-    for piece in pieces(call.request):
+    for piece in split_message(call.request):
         more = refusal(piece, version, code)
         if response is None:
             response = more

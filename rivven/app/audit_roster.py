@@ -18,7 +18,7 @@ from rivven.audit.event_reader import lines_before
 from rivven.audit.roster import TrailRoster, roster_file
 from rivven.audit.tail import parse_line_header, read_first
 from rivven.audit.trail import PERIOD_SECONDS
-from rivven.cluster.metadata.audit_trail_heads import AuditHeadKept, AuditHeads, unsaved
+from rivven.cluster.metadata.audit_trail_heads import AuditHeadKept, AuditHeads, unsaved_warning
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.service import MetadataService
 from rivven.core.tasks import wait_for_event
@@ -75,7 +75,7 @@ class RosterKeeper:
                 self._changed.set()
             if isinstance(event, AuditHeadKept) and event.left and event.member not in self._gone:
                 self._gone.add(event.member)
-                if warning := unsaved(event):
+                if warning := unsaved_warning(event):
                     _log.warning("%s; the node was %s: see `rivven audit save`", warning, event.left)
 
     async def keep(self, log: str, member: int) -> None:

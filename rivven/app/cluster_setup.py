@@ -20,7 +20,7 @@ from rivven.cluster.metadata import records
 from rivven.cluster.metadata.audit_trail_heads import AuditHeadKept, AuditHeads
 from rivven.cluster.metadata.config_changes import TOPIC_SYNONYMS
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.key_operations import MemberKeys, claim_of
+from rivven.cluster.metadata.key_operations import MemberKeys, kek_claim_id
 from rivven.cluster.metadata.nodes import ENCRYPTED, LEVELS, ClusterChanged, Node, NodeChanged, member_of
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow
 from rivven.cluster.metadata.placement import RecoverCluster
@@ -104,7 +104,9 @@ async def bootstrap_cluster(
     image.apply(BrokerConfigsChanged(str(node_id), own))
     _import_security_state(image, node, storage, replicas, links)
     storage.remove_quorum_journal()
-    await raft_member.found(storage.quorum_journal(), node.member, map(records.encode, image.events()))
+    await raft_member.create_quorum(
+        storage.quorum_journal(), node.member, map(records.encode, image.events())
+    )
     file.state = MemberState(node.member, counter=1)
 
 
@@ -122,7 +124,7 @@ def _import_security_state(
         if secret := optional_secret(storage.secrets, name):
             image.apply(sealed_secret(name, secret, links))
     if (encryption := storage.encryption) is not None:
-        keks = {claim_of(key.provider, key.key_id) for key in encryption.topic_keys.wrapped_keys()}
+        keks = {kek_claim_id(key.provider, key.key_id) for key in encryption.topic_keys.wrapped_keys()}
         image.apply(MemberKeys(node.member, tuple(sorted(keks))))
         plain = {partition.topic_id for partition in replicas if partition.log.plaintext_history}
         stored = encryption.topic_keys.stored()

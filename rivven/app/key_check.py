@@ -23,7 +23,7 @@ from msgspec import Struct, convert, to_builtins
 from rivven.app.encryption import encrypt_plain_secrets, key_provider_failure, needs_new_keyring, open_keys
 from rivven.app.fresh_process import run_in_fresh_process
 from rivven.app.restart_check import RestartProblem
-from rivven.cluster.metadata.key_operations import KeyOrders, claim_of
+from rivven.cluster.metadata.key_operations import KeyOrders, kek_claim_id
 from rivven.config.models import Config
 from rivven.core.extensions import UnknownExtension
 from rivven.errors import RivvenError
@@ -289,6 +289,6 @@ def _unwrap_topics(
 
 def _default_key_claim(provider: ObservedProvider) -> str:
     try:
-        return claim_of(provider.name, provider.current_id(""))
+        return kek_claim_id(provider.name, provider.current_id(""))
     except KeyProviderError:
         return ""  # A start goes on without it, if the stored keys open.

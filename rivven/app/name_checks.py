@@ -14,7 +14,7 @@ from typing import Any
 
 from rivven.api.realms import Realm
 from rivven.app.services import Services
-from rivven.cluster.metadata.acls import AclsAdded, doubt_about
+from rivven.cluster.metadata.acls import AclsAdded, why_never_matches
 from rivven.cluster.metadata.quotas import QuotasChanged
 from rivven.cluster.metadata.tenants.idp_issuers import IdpIssuer, IdpIssuers
 from rivven.cluster.metadata.tenants.realms import RealmEvent
@@ -189,7 +189,7 @@ def _denials_and_quotas(event: object) -> list[AclBinding | QuotasChanged]:
 def _warnings(new: AclBinding | QuotasChanged, known: KnownNames) -> list[str]:
     if isinstance(new, QuotasChanged):
         return [f"a quota matches nothing: {why}" for why in known.about_quota(dict(new.entity))]
-    if doubt_about(new):  # The request's handler has logged that.
+    if why_never_matches(new):  # The request's handler has logged that.
         return []
     kind, prefixed = TYPE_WORDS[new.resource_type], new.pattern_type is PatternType.PREFIXED
     found = known.about_acl(new.principal, kind, new.resource_name, prefixed=prefixed, denies=True)

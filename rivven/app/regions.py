@@ -7,7 +7,7 @@ from typing import NamedTuple
 from rivven.app.metadata import location_of
 from rivven.app.services import Services
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.regions import BucketMisplaced, KeptLocation, check_location, outside
+from rivven.cluster.metadata.regions import BucketMisplaced, KeptLocation, check_location, region_violation
 from rivven.config.models import Config
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.errors import RivvenError
@@ -43,7 +43,7 @@ def region_refusal(config: Config, image: MetadataImage) -> RegionRefusal | None
     except RivvenError as error:
         return _build_refusal(config, f"node:{node_id}", error.message)
     if location.bucket is not None and (
-        why := outside(location.bucket, config.region_settings.permitted, "this cluster")
+        why := region_violation(location.bucket, config.region_settings.permitted, "this cluster")
     ):
         return _build_refusal(config, "bucket", f"the bucket {why}")
     return None

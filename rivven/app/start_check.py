@@ -25,7 +25,7 @@ from rivven.core.extensions import UnknownExtension
 from rivven.core.start_failures import ExitCode, StartCheck, StartFailed, failures_of
 from rivven.identity.authentication_setup import load_mechanisms
 from rivven.log.files import OsFiles
-from rivven.machine.journal_frames import JournalExtent, first_lost
+from rivven.machine.journal_frames import JournalExtent, first_missing_position
 from rivven.rights.authorizer_loader import AuthorizerSettings, load_authorizers
 from rivven.rights.policy_loader import open_policies, open_tenant_policies
 from rivven.rights.role_loader import RolesFile
@@ -62,7 +62,7 @@ def findings(config: Config, facts: Mapping[str, Any]) -> dict[str, Any]:
 
 def _journal_damage(written: JournalExtent) -> tuple[str, str] | None:
     try:
-        position = first_lost(Path(written.path).read_bytes(), written)
+        position = first_missing_position(Path(written.path).read_bytes(), written)
     except OSError:
         return None  # The broker itself reports a journal that it cannot open.
     if position is None:

@@ -18,7 +18,7 @@ from rivven.audit.events import AuditEvent, by_operator
 from rivven.cluster.metadata.commands import PurgeTopic
 from rivven.cluster.metadata.nodes import PURGED_REPLICAS_LEVEL, SOFT_DELETE_LEVEL
 from rivven.cluster.metadata.placement import PurgeReplicas
-from rivven.cluster.metadata.soft_delete import crowded_out, oldest_first, worth_purging
+from rivven.cluster.metadata.soft_delete import choose_purges, next_early_purge, oldest_first
 from rivven.cluster.metadata.topic_state import SoftDeletion, Topic
 from rivven.core.time_slices import pausing
 from rivven.core.timestamp_ages import Ages
@@ -72,7 +72,7 @@ class GracePeriods:
         s, image = self._s, self._s.metadata.image
         if self._version != (version := (image.topics_version, image.realms.layout_version)):
             self._version, self._soft_deleted = version, oldest_first(image)
-            self._crowded = crowded_out(image, [topic for topic, _ in self._soft_deleted])
+            self._crowded = next_early_purge(image, [topic for topic, _ in self._soft_deleted])
         # Every node watches the ages, because any may become the controller.
         ages = self._ages.of((deletion.deleted_ms for _, deletion in self._soft_deleted), s.clock.expiry_ms())
         if s.membership is None or s.membership.controller == s.metadata.node_id:
@@ -113,7 +113,7 @@ class GracePeriods:
                     return  # The disk is about to get this room.
                 sizes[topic.topic_id] += partition.log.disk_bytes
         for sizes, purge in ((spare, self._purge_replicas), (last, self._purge_last_copy)):
-            if chosen := worth_purging(sizes, least):
+            if chosen := choose_purges(sizes, least):
                 for topic_id in chosen:
                     await purge(topics[topic_id])
                 return

@@ -13,7 +13,13 @@ from msgspec.structs import replace
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.placement import RECOVERY_LEAP
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.metadata.topics import TopicCreated, TopicDeleted, TopicEvent, TopicRenamed, creation
+from rivven.cluster.metadata.topics import (
+    TopicCreated,
+    TopicDeleted,
+    TopicEvent,
+    TopicRenamed,
+    creation_events,
+)
 from rivven.core.tasks import wait_for_event
 
 KEPT_ITEMS_MAX = 10_000
@@ -47,8 +53,8 @@ class ChangeFeed:
         # A single node restarts its index at each start, so the start time keeps feed indexes unique.
         self._base = 0 if metadata.image.nodes.by_id else now_ms * 1000
         self._committed = asyncio.Event()
-        self._begin()
-        metadata.on_commit(self._note)
+        self._reset()
+        metadata.on_commit(self._record_commit)
 
     @property
     def index(self) -> int:
@@ -71,30 +77,30 @@ class ChangeFeed:
         """Returns after the next metadata commit, or after `seconds`."""
         await wait_for_event(self._committed, seconds)
 
-    def _begin(self) -> None:
+    def _reset(self) -> None:
         self._oldest, self._items = self.index, 0
         self._changes: deque[MetadataChange] = deque()
         self._names = {topic.topic_id: topic.name for topic in self._metadata.image.topics.values()}
 
-    def _as_clients_see(self, event: Any) -> tuple[Any, ...]:
+    def _client_events(self, event: Any) -> tuple[Any, ...]:
         """Maps an event to the clients' view: a soft delete is a deletion, and a restore is a creation."""
         if isinstance(event, TopicRenamed) and event.kept is None:
             topic = self._metadata.image.topics_by_id.get(event.topic_id)
-            return () if topic is None else creation(replace(topic, name=event.name))
+            return () if topic is None else creation_events(replace(topic, name=event.name))
         if isinstance(event, TopicCreated) or not isinstance(event, TopicEvent):
             return (event,)
         if event.topic_id not in self._names:
             return ()
         return (TopicDeleted(event.topic_id) if isinstance(event, TopicRenamed) else event,)
 
-    def _note(self, events: tuple[Any, ...]) -> None:
+    def _record_commit(self, events: tuple[Any, ...]) -> None:
         self._committed.set()
         self._committed.clear()
         if events and isinstance(events[0], ImageReplaced):
-            self._begin()
+            self._reset()
             return
         topics, items, shown = {}, len(events), []
-        for event in (each for committed in events for each in self._as_clients_see(committed)):
+        for event in (each for committed in events for each in self._client_events(committed)):
             shown.append(event)
             items += sum(len(getattr(event, name, ())) for name in ("rows", "bindings", "members", "uses"))
             if isinstance(event, TopicCreated):

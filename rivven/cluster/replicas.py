@@ -6,9 +6,9 @@ hosted, under another name.
 
 Hosting a topic takes three steps, all on the event loop:
 
-1. `_prepare` loads its encryption keys. That may be slow, so it runs outside the lock.
+1. `_load_keys` loads its encryption keys. That may be slow, so it runs outside the lock.
 2. Under the lock, `_host_newest` looks at the image again, and starts over if other keys may be needed now.
-3. `_host` opens or creates the logs, and has each replica reviewed for its role.
+3. `_host_topic` opens or creates the logs, and has each replica reviewed for its role.
 
 The image may change at every `await`, so topics are compared by id and version, and never by name alone.
 
@@ -203,7 +203,7 @@ class Replicas:
         hosted = self._topics.get(topic)
         partition = None if hosted is None else hosted.by_index.get(index)
         if partition is None or (partition.soft_deleted and not soft_deleted):
-            raise self._not_here(topic, index)
+            raise self._not_hosted_error(topic, index)
         if not partition.leads:
             raise NotLeaderOrFollower
         return partition
@@ -212,13 +212,13 @@ class Replicas:
         """Like `leader`, but also returns a follower replica that is in the ISR."""
         partition = self.partition(topic, index)
         if partition is None or partition.soft_deleted:
-            raise self._not_here(topic, index)
+            raise self._not_hosted_error(topic, index)
         # A replica outside the ISR may hold records that an unclean election has discarded.
         if not partition.leads and (partition.row is None or not partition.row.is_trusted(self._node_id)):
             raise NotLeaderOrFollower
         return partition
 
-    def _not_here(self, name: str, index: int) -> RivvenError:
+    def _not_hosted_error(self, name: str, index: int) -> RivvenError:
         """The error for a partition that this node cannot serve: it is on other nodes, or does not exist."""
         topic = None if self._image is None else self._image.topics.get(name)
         if topic is not None and 0 <= index < len(topic.rows):
@@ -272,16 +272,16 @@ class Replicas:
         if name is not None and topic is not None and name != topic.name:
             hosted = self._topics[name]
             if topic.version >= hosted.version:
-                self._name(hosted, topic.name)
+                self._rename_topic(hosted, topic.name)
 
-    def _name(self, hosted: _HostedTopic, name: str) -> None:
+    def _rename_topic(self, hosted: _HostedTopic, name: str) -> None:
         """Renames a topic that has partitions on this node.
 
         If another topic still has that name here, it gets its name for the time after a deletion
         (`soft_deleted_name`) until it is updated too.
         """
         if (other := self._topics.get(name, hosted)) is not hosted:
-            self._name(other, soft_deleted_name(name, other.topic_id))
+            self._rename_topic(other, soft_deleted_name(name, other.topic_id))
         if self._topics.get(hosted.name) is hosted:
             del self._topics[hosted.name]
         self._topics[name], self._names[hosted.topic_id] = hosted, name
@@ -296,12 +296,12 @@ class Replicas:
 
         Raises RivvenError (KAFKA_STORAGE_ERROR) when the directory cannot hold it.
         """
-        while (newest := self._newest(topic)) is not None:
+        while (newest := self._newest_topic(topic)) is not None:
             self.follow_name(topic.topic_id)
-            if self._node_id is not None and self._hosts_as_it_is(newest):
+            if self._node_id is not None and self._matches_metadata(newest):
                 await self._review_all(self._topics[newest.name])
                 return
-            await self._prepare((newest,))
+            await self._load_keys((newest,))
             async with self._lock:
                 self._unchecked.add(topic.topic_id)
                 if await self._host_newest(newest):
@@ -323,10 +323,10 @@ class Replicas:
         due = {
             key: topic
             async for key in pausing(ids)
-            if (topic := self._committed(key)) and not self._up_to_date(topic)
+            if (topic := self._committed(key)) and not self._is_up_to_date(topic)
         }
-        await self._prepare(
-            topic for topic in due.values() if self._node_id is None or not self._hosts_as_it_is(topic)
+        await self._load_keys(
+            topic for topic in due.values() if self._node_id is None or not self._matches_metadata(topic)
         )
         again = []
         async with self._lock:
@@ -349,46 +349,48 @@ class Replicas:
     def _committed(self, topic_id: UUID) -> TopicView | None:
         return None if self._image is None else self._image.topics_by_id.get(topic_id)
 
-    def _newest(self, topic: TopicView) -> TopicView | None:
+    def _newest_topic(self, topic: TopicView) -> TopicView | None:
         """Returns the topic's newest metadata, or None if it was deleted."""
         if self._image is None or self._image.version < topic.version:
             return topic
         return self._committed(topic.topic_id)
 
-    def _up_to_date(self, topic: TopicView) -> bool:
+    def _is_up_to_date(self, topic: TopicView) -> bool:
         known = self._topics.get(topic.name)
         return known is not None and (known.topic_id, known.version) == (topic.topic_id, topic.version)
 
-    def _hosts_as_it_is(self, topic: TopicView) -> bool:
+    def _matches_metadata(self, topic: TopicView) -> bool:
         """Whether a topic's configs and local partitions already match its metadata, so that applying it
         needs no keys and no I/O.
         """
         known = self._topics.get(topic.name)
         if known is None or (known.topic_id, known.configs) != (topic.topic_id, topic.configs):
             return False
-        return known.by_index.keys() == set(self._wanted(topic))
+        return known.by_index.keys() == set(self._assigned_indexes(topic))
 
     async def _host_newest(self, prepared: TopicView) -> bool:
         """Makes a topic's local partitions match its newest metadata.
 
         Returns False if that may need encryption keys that are not loaded yet.
         """
-        topic = self._newest(prepared)
+        topic = self._newest_topic(prepared)
         if topic is None:
             return True
-        if topic.configs != prepared.configs or (self._wanted(topic) and not self._wanted(prepared)):
+        if topic.configs != prepared.configs or (
+            self._assigned_indexes(topic) and not self._assigned_indexes(prepared)
+        ):
             return False
-        await self._host(topic)
+        await self._host_topic(topic)
         return True
 
-    async def _prepare(self, topics: Iterable[TopicView]) -> None:
+    async def _load_keys(self, topics: Iterable[TopicView]) -> None:
         """Load the keys of topics. This runs outside the lock, because a provider may be slow."""
         if self._keys is None:
             return
         wanted: dict[UUID, str | None] = {}
         async for topic in pausing(topics):
             config = running_config(topic.configs, self._defaults)
-            if self._wanted(topic):
+            if self._assigned_indexes(topic):
                 wanted[topic.topic_id] = config.encryption_key if config.encryption_enabled else None
         if wanted:
             await self._keys.prepare(wanted)
@@ -401,28 +403,28 @@ class Replicas:
                 self._configure(hosted)
                 await self._review_all(hosted)
 
-    async def _host(self, topic: TopicView) -> None:
+    async def _host_topic(self, topic: TopicView) -> None:
         """Makes a topic's local partitions, name and settings match its metadata. The caller has the lock."""
         self.follow_name(topic.topic_id)
         hosted = self._topics.get(topic.name)
         if hosted is not None and hosted.version > topic.version:
             return  # A newer image was applied while this call waited for keys outside the lock.
-        # Another topic has this name here. If it still exists, `_name` moves it out of the way.
+        # Another topic has this name here. If it still exists, `_rename_topic` moves it out of the way.
         if hosted is not None and hosted.topic_id != topic.topic_id:
             if self._committed(hosted.topic_id) is None:
                 await self._remove(hosted)
             hosted = None
-            if self._newest(topic) is None:
+            if self._newest_topic(topic) is None:
                 return
         if hosted is None:
             hosted = _HostedTopic(topic)
         if self._node_id is not None:  # Register now, so that a deletion finds a half-created topic.
-            self._name(hosted, self._newest_name(topic))
+            self._rename_topic(hosted, self._newest_name(topic))
         reconfigured = hosted.configs != topic.configs
         if reconfigured:
             hosted.configs = topic.configs
             self._configure(hosted)
-        wanted = self._wanted(topic)
+        wanted = self._assigned_indexes(topic)
         if self._node_id is not None and (moved := hosted.by_index.keys() - set(wanted)):
             await self._drop(hosted, sorted(moved))
         missing = [index for index in wanted if index not in hosted.by_index]
@@ -439,9 +441,9 @@ class Replicas:
             hosted.by_index[partition.index] = partition
         hosted.arrange()
         if missing or reconfigured or hosted.era != self.era_of(topic.topic_id):
-            self._join_tiers(hosted, config)
+            self._attach_remote_tier(hosted, config)
         hosted.version = topic.version
-        self._name(hosted, self._newest_name(topic))
+        self._rename_topic(hosted, self._newest_name(topic))
         self.version += 1
         if missing or reconfigured:
             await self._review_all(hosted)
@@ -450,7 +452,7 @@ class Replicas:
         """Returns the topic's current name, or its `soft_deleted_name` if deleted, so as not to block a
         restore.
         """
-        newest = self._newest(topic)
+        newest = self._newest_topic(topic)
         return soft_deleted_name(topic.name, topic.topic_id) if newest is None else newest.name
 
     def _config_of(self, hosted: _HostedTopic) -> TopicConfig:
@@ -458,7 +460,7 @@ class Replicas:
         configs = {**hosted.configs, **_NO_RETENTION} if is_soft_deleted(hosted.name) else hosted.configs
         return running_config(configs, self._defaults)
 
-    def _join_tiers(self, hosted: _HostedTopic, config: TopicConfig) -> None:
+    def _attach_remote_tier(self, hosted: _HostedTopic, config: TopicConfig) -> None:
         """Sets `remote` on the partitions that have or will get records in a bucket, and clears it on the
         others."""
         era = hosted.era = self.era_of(hosted.topic_id)
@@ -500,7 +502,7 @@ class Replicas:
             async for partition in pausing(hosted.partitions):
                 self.review(partition)
 
-    def _wanted(self, topic: TopicView) -> Sequence[int]:
+    def _assigned_indexes(self, topic: TopicView) -> Sequence[int]:
         """The indexes of the topic's partitions that belong on this node."""
         if self._node_id is None:
             return range(topic.partitions)

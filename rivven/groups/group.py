@@ -187,7 +187,7 @@ class Group:
         """Add a member or replace the one with its id."""
         old = self.members.get(member.member_id)
         if old is not None:
-            self._discount(old)
+            self._uncount_protocols(old)
         self.members[member.member_id] = member
         self.changed.add(member.member_id)
         for name in {name for name, _ in member.protocols}:
@@ -203,7 +203,7 @@ class Group:
         """
         member = self.members.pop(member_id)
         self.changed.add(member_id)
-        self._discount(member)
+        self._uncount_protocols(member)
         if member.instance_id is not None and self.statics.get(member.instance_id) == member_id:
             del self.statics[member.instance_id]
         self.unsynced.discard(member_id)
@@ -217,7 +217,7 @@ class Group:
         self.state = GroupState.PREPARING
         self.join_deadline = steady_ms + self.rebalance_timeout_ms()
 
-    def _discount(self, member: Member) -> None:
+    def _uncount_protocols(self, member: Member) -> None:
         for name in {name for name, _ in member.protocols}:
             self.supporters[name] -= 1
             if not self.supporters[name]:
@@ -238,7 +238,7 @@ class Group:
         )
 
 
-def restored(stored: GroupStored, steady_ms: int) -> Group:
+def restore_group(stored: GroupStored, steady_ms: int) -> Group:
     """Rebuild a group from its stored record, as after a restart. Every member begins a full session."""
     group = Group(
         group_id=stored.group_id,

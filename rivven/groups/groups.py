@@ -80,7 +80,7 @@ from rivven.groups.events import (
     StampsSeen,
     VolatileEvent,
 )
-from rivven.groups.group import Group, GroupState, GroupStored, restored
+from rivven.groups.group import Group, GroupState, GroupStored, restore_group
 from rivven.groups.memory_charges import Charges, Pool
 from rivven.groups.offset_memory import Allowance, OffsetTables
 from rivven.groups.pending_offsets import PendingOffsets
@@ -140,16 +140,18 @@ class GroupMachine:
         self.share_groups: dict[str, ShareGroup] = {}
 
     @cached_property
-    def _shares(self) -> ShareGroups:
+    def _share_group_logic(self) -> ShareGroups:
         from rivven.groups.share.groups import ShareGroups
 
         def room(group_id: str, principal: str, member_id: str) -> int:
-            return self._room(Pool.STORED, principal or self.charges.payer_of(group_id, member_id), True)
+            return self._free_bytes(
+                Pool.STORED, principal or self.charges.payer_of(group_id, member_id), True
+            )
 
         return ShareGroups(self.share_groups, self._settings.share_max_size, self._image, room)
 
     @cached_property
-    def _consumers(self) -> ConsumerGroups:
+    def _consumer_group_logic(self) -> ConsumerGroups:
         from rivven.groups.consumer.groups import ConsumerGroups
 
         return ConsumerGroups(self.consumer_groups, self._settings, self._image)
@@ -188,7 +190,7 @@ class GroupMachine:
             return None
         stored = self.stored.get(group_id)
         if stored is not None:
-            return restored(stored, steady_ms)
+            return restore_group(stored, steady_ms)
         return Group(group_id) if group_id in self.offsets or group_id in self.pending.by_group else None
 
     # -- the machine's protocol ------------------------------------------------------------------------------
@@ -202,15 +204,17 @@ class GroupMachine:
             group_id = command.group_id if isinstance(command, ShareRequest) else command.command.group_id
             member_id = getattr(command.command, "member_id", "")
             speaker = (group_id, member_id) if member_id else None
-            judged = self.charges.judge(outcome, command.principal, self._room, speaker)
+            judged = self.charges.judge(outcome, command.principal, self._free_bytes, speaker)
         else:  # Of the other commands only `SetTargets` adds much. Timeouts and leaves are never refused.
-            judged = self.charges.judge(outcome, "", self._room if hasattr(command, "targets") else None)
+            judged = self.charges.judge(
+                outcome, "", self._free_bytes if hasattr(command, "targets") else None
+            )
         if isinstance(judged, Pool):
             message = f"the user has used up its share of the broker's {judged.value}"
             return _answer(ticket, MemberRefused(message, ErrorCode.GROUP_MAX_SIZE_REACHED))
         return judged
 
-    def _room(self, pool: Pool, principal: str, new: bool) -> int:
+    def _free_bytes(self, pool: Pool, principal: str, new: bool) -> int:
         """Returns the bytes that a principal may still take from one of the node's memory pools. Growth of
         existing state (`new` is False) may exceed the pool by a quarter, so that existing groups go on
         working when it is full.
@@ -227,7 +231,7 @@ class GroupMachine:
     def _decide(self, command: Any, ticket: int | None, now: Moment) -> Outcome:
         if decision := _DECISIONS.get(type(command)):
             return decision(self, command, ticket, now)
-        return self._consumers.decide(command, ticket, now)
+        return self._consumer_group_logic.decide(command, ticket, now)
 
     def apply(self, event: DurableEvent | VolatileEvent) -> None:
         # These two are the most frequent events. `_tables` charges offsets itself, and a renewal is free.
@@ -239,7 +243,7 @@ class GroupMachine:
                 if group_id in self.pending.by_group:
                     self.pending.overtake(group_id, topic, partition)
             case SessionRenewed():
-                self._renew(event)
+                self._renew_session(event)
             case GroupMoved(group):
                 self._groups[group.group_id] = group
                 self._timers.set(group.group_id, group.next_deadline())
@@ -274,9 +278,9 @@ class GroupMachine:
                 if stamps:
                     self._future_stamps[group_id] = stamps
             case ShareStored() | ShareMemberSeen() | LocksTimed() | LocksResumed() | CausesKept():
-                self._shares.apply(event)
+                self._share_group_logic.apply(event)
             case _:
-                self._consumers.apply(event)
+                self._consumer_group_logic.apply(event)
 
     def snapshot(self) -> Iterator[DurableEvent]:
         yield from self.stored.values()
@@ -296,7 +300,7 @@ class GroupMachine:
     def decode(self, record: JournalRecord) -> DurableEvent | None:
         return stored_records.decode(record)
 
-    def _renew(self, event: SessionRenewed) -> None:
+    def _renew_session(self, event: SessionRenewed) -> None:
         group = self._groups.get(event.group_id)
         if group is not None and event.member_id in group.deadlines:
             group.deadlines[event.member_id] = event.deadline
@@ -313,15 +317,15 @@ class GroupMachine:
 
     # -- members ---------------------------------------------------------------------------------------------
 
-    def _share(self, request: ShareRequest[Any], ticket: int | None, now: Moment) -> Outcome:
+    def _decide_share_request(self, request: ShareRequest[Any], ticket: int | None, now: Moment) -> Outcome:
         assert ticket is not None
         taken = (
             request.group_id in self.consumer_groups
             or self.group(request.group_id, now.steady_ms) is not None
         )
-        return self._shares.decide(request, taken, ticket, now)
+        return self._share_group_logic.decide(request, taken, ticket, now)
 
-    def _request(self, request: MemberRequest, ticket: int | None, now: Moment) -> Outcome:
+    def _route_member_request(self, request: MemberRequest, ticket: int | None, now: Moment) -> Outcome:
         """Hands a member's request to the type of group that has its group id."""
         command = request.command
         if command.group_id in self.share_groups and isinstance(command, JoinGroup | ConsumerHeartbeat):
@@ -332,7 +336,7 @@ class GroupMachine:
             )
         if command.group_id in self.consumer_groups or isinstance(command, ConsumerHeartbeat):
             try:
-                outcome = self._consumers.request(
+                outcome = self._consumer_group_logic.request(
                     request, self.group(command.group_id, now.steady_ms), ticket, now
                 )
             except RivvenError as error:
@@ -371,12 +375,12 @@ class GroupMachine:
         error = membership.heartbeat(command, group)
         renewed: tuple[VolatileEvent, ...] = ()
         if group is not None and error in (ErrorCode.NONE, ErrorCode.REBALANCE_IN_PROGRESS):
-            renewed = (_renewal(group, command.member_id, now),)
+            renewed = (_session_renewal(group, command.member_id, now),)
         return _answer(ticket, error, volatile=renewed)
 
     def _leave(self, command: LeaveGroup, ticket: int | None, now: Moment) -> Outcome:
         if command.group_id in self.consumer_groups:
-            return self._consumers.decide(command, ticket, now)
+            return self._consumer_group_logic.decide(command, ticket, now)
         group = self.group(command.group_id, now.steady_ms)
         if group is None:
             return _answer(ticket, (ErrorCode.UNKNOWN_MEMBER_ID,) * len(command.members))
@@ -387,8 +391,8 @@ class GroupMachine:
     def _wake(self, _command: Wake, _ticket: int | None, now: Moment) -> Outcome:
         """Handles the deadlines that are due, in groups of all types."""
         due, again = self._timers.due(now.steady_ms, GROUPS_PER_WAKE)
-        others = self._consumers.wake(now) if self.consumer_groups else Outcome()
-        shares = self._shares.wake(now.steady_ms) if self.share_groups else Outcome()
+        others = self._consumer_group_logic.wake(now) if self.consumer_groups else Outcome()
+        shares = self._share_group_logic.wake(now.steady_ms) if self.share_groups else Outcome()
         events = [*others.events, *shares.events]
         volatile = [*others.volatile, *shares.volatile]
         replies = list(others.replies)
@@ -416,13 +420,13 @@ class GroupMachine:
         """Commits offsets, or stages them in a transaction. The reply has an error code for each offset."""
         group = self.group(command.group_id, now.steady_ms)
         if command.group_id in self.consumer_groups:
-            error = self._consumers.check_commit(command)
+            error = self._consumer_group_logic.check_commit(command)
         elif command.group_id in self.share_groups:
             error = ErrorCode.GROUP_ID_NOT_FOUND
         else:
             error = offsets.check_commit(command, group)
         image = self._image()
-        if error is ErrorCode.NONE and image.former_names and self._awaits_move(command):
+        if error is ErrorCode.NONE and image.former_names and self._awaits_topic_rename(command):
             error = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
         if error is not ErrorCode.NONE:
             return _answer(ticket, (error,) * len(command.offsets))
@@ -430,7 +434,9 @@ class GroupMachine:
         events = []
         codes = []
         topics = image.topics
-        allowance = Allowance(self.offsets_of(command.group_id), self._room, command.producer is not None)
+        allowance = Allowance(
+            self.offsets_of(command.group_id), self._free_bytes, command.producer is not None
+        )
         for offset in command.offsets:
             if not offsets.metadata_fits(offset.metadata, self._settings):
                 codes.append(ErrorCode.OFFSET_METADATA_TOO_LARGE)
@@ -452,25 +458,27 @@ class GroupMachine:
             events.append(stored if command.producer is None else OffsetStaged(command.producer, stored))
         renewed: tuple[VolatileEvent, ...] = ()
         if group is not None and command.member_id in group.members and command.producer is None:
-            renewed = (_renewal(group, command.member_id, now),)
+            renewed = (_session_renewal(group, command.member_id, now),)
         return _answer(ticket, tuple(codes), events=tuple(events), volatile=renewed)
 
-    def _awaits_move(self, command: CommitOffsets) -> bool:
+    def _awaits_topic_rename(self, command: CommitOffsets) -> bool:
         """Whether the commit names a deleted or restored topic whose old offsets have yet to be moved."""
-        from rivven.groups.topic_renames import unsettled  # Only a grace period needs this.
+        from rivven.groups.topic_renames import pending_renames  # Only a grace period needs this.
 
-        names = unsettled(self._image(), self.offsets_of(command.group_id), self.pending.of(command.group_id))
+        names = pending_renames(
+            self._image(), self.offsets_of(command.group_id), self.pending.of(command.group_id)
+        )
         return any(offset.topic in names for offset in command.offsets)
 
     def _move_offsets(self, command: MoveOffsets, ticket: int | None, _now: Moment) -> Outcome:
-        from rivven.groups.topic_renames import moves
+        from rivven.groups.topic_renames import move_events
 
         found = [
-            moves(self._image(), group_id, self.offsets_of(group_id), self.pending.of(group_id))
+            move_events(self._image(), group_id, self.offsets_of(group_id), self.pending.of(group_id))
             for group_id in command.group_ids
         ]
         # A purge may have come before the move, and left offsets under a name that another topic has now.
-        events = (*self._matched(command.group_ids), *(each for some in found for each in some or ()))
+        events = (*self._topic_id_events(command.group_ids), *(each for some in found for each in some or ()))
         return _answer(ticket, None not in found, events=events)
 
     def _end_transaction(self, command: TransactionEnded, ticket: int | None, _now: Moment) -> Outcome:
@@ -521,11 +529,13 @@ class GroupMachine:
                 since = consumers.target.since_ms if idle else None
             elif group := self.group(group_id, now.steady_ms):
                 idle = group.idle
-                keep, since = offsets.retained(group, self._image())
+                keep, since = offsets.retained_topics(group, self._image())
             else:
                 continue
             noted = self._future_stamps.get(group_id, {})
-            expired, future = offsets.expired(table, keep, since, self._settings.retention_ms, noted, now)
+            expired, future = offsets.expired_offsets(
+                table, keep, since, self._settings.retention_ms, noted, now
+            )
             if future != noted:
                 seen.append(StampsSeen(group_id, future))
             pending = self.pending.partitions(group_id)
@@ -539,12 +549,12 @@ class GroupMachine:
         return _answer(ticket, count, events=tuple(events), volatile=tuple(seen))
 
     def _match_topic_ids(self, command: MatchTopicIds, ticket: int | None, _now: Moment) -> Outcome:
-        return _answer(ticket, None, events=tuple(self._matched(command.group_ids)))
+        return _answer(ticket, None, events=tuple(self._topic_id_events(command.group_ids)))
 
-    def _matched(self, group_ids: tuple[str, ...]) -> Iterator[DurableEvent]:
+    def _topic_id_events(self, group_ids: tuple[str, ...]) -> Iterator[DurableEvent]:
         for group_id in group_ids:
             pending = self.pending.by_group.get(group_id, {})
-            yield from offsets.matched(group_id, self.offsets_of(group_id), pending, self._image())
+            yield from offsets.topic_id_events(group_id, self.offsets_of(group_id), pending, self._image())
 
     def _forget_topics(self, command: ForgetTopics, ticket: int | None, _now: Moment) -> Outcome:
         events: list[DurableEvent] = []
@@ -627,8 +637,8 @@ class GroupMachine:
 
 
 _DECISIONS: dict[type, Callable[[GroupMachine, Any, int | None, Moment], Outcome]] = {
-    MemberRequest: GroupMachine._request,
-    ShareRequest: GroupMachine._share,
+    MemberRequest: GroupMachine._route_member_request,
+    ShareRequest: GroupMachine._decide_share_request,
     JoinGroup: GroupMachine._join,
     SyncGroup: GroupMachine._sync,
     Heartbeat: GroupMachine._heartbeat,
@@ -666,7 +676,7 @@ def _outcome(transition: Transition) -> Outcome:
     )
 
 
-def _renewal(group: Group, member_id: str, now: Moment) -> SessionRenewed:
+def _session_renewal(group: Group, member_id: str, now: Moment) -> SessionRenewed:
     deadline = now.steady_ms + group.members[member_id].session_timeout_ms
     return SessionRenewed(group.group_id, member_id, deadline)
 

@@ -110,20 +110,20 @@ def _join_static(transition: Transition, command: JoinGroup, ticket: int | None)
         return
     old_leader = group.leader
     transition.rename_static(old_id, member_id)
-    group.put(_updated(group.members[member_id], command))
+    group.put(_updated_member(group.members[member_id], command))
     if group.state is GroupState.STABLE and group.select_protocol() == group.protocol:
         # A static member restarted within its session: no rebalance is needed, but its new id is stored.
         transition.renew_session(member_id)
         transition.store()
         transition.answer(
-            ticket, _returned_static(transition, member_id, old_leader, command.can_skip_assignment)
+            ticket, _static_rejoin_reply(transition, member_id, old_leader, command.can_skip_assignment)
         )
         return
     group.joining[member_id] = ticket
     rebalance.prepare_or_complete(transition)
 
 
-def _returned_static(
+def _static_rejoin_reply(
     transition: Transition, member_id: str, old_leader: str | None, can_skip: bool
 ) -> JoinReply:
     """The JoinGroup reply for a static member that returns without a rebalance. A leader that cannot skip the
@@ -153,11 +153,11 @@ def _join_again(transition: Transition, command: JoinGroup, ticket: int | None) 
         transition.renew_session(member_id)
         transition.answer_join(member_id, ticket)
         return
-    transition.rejoin(_updated(member, command), ticket)
+    transition.rejoin(_updated_member(member, command), ticket)
     rebalance.prepare_or_complete(transition)
 
 
-def _updated(member: Member, command: JoinGroup) -> Member:
+def _updated_member(member: Member, command: JoinGroup) -> Member:
     """Returns the member with the protocols and timeouts of its new JoinGroup request."""
     return replace(
         member,

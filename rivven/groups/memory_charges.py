@@ -107,14 +107,14 @@ class Charges:
     def apply(self, event: object) -> None:
         if isinstance(event, MemberCharged):
             if known := self._holdings.get(key := (event.group_id, event.member_id)):
-                self._put(key, _Holding(event.principal, known.parts))
+                self._replace_charges(key, _Holding(event.principal, known.parts))
             return
-        for key, parts in self._after([event]).items():
-            self._put(key, _Holding(getattr(event, "principal", "") or self._payer(key), parts))
+        for key, parts in self._costs_after([event]).items():
+            self._replace_charges(key, _Holding(getattr(event, "principal", "") or self._payer(key), parts))
 
     def signed(self, event: Any) -> Any:
         """Returns the durable event with `principal` set to the principal that is charged for it now."""
-        return _signed(event, self._payer)
+        return _with_payer(event, self._payer)
 
     def payer_of(self, group_id: str, member_id: str = _GROUP) -> str:
         return self._payer((group_id, member_id))
@@ -127,7 +127,7 @@ class Charges:
 
         `speaker` is the member that sent the request. Without `room`, nothing is refused.
         """
-        after = self._after([*outcome.events, *outcome.volatile])
+        after = self._costs_after([*outcome.events, *outcome.volatile])
         if speaker and (member := self._holdings.get(speaker)):
             principal = principal or member.principal  # Partition leaders act for share members.
             # The member moves to its new principal, even if the request changes nothing else.
@@ -156,7 +156,7 @@ class Charges:
             for key, parts in after.items()
             if parts and isinstance(key[1], str) and payer(key) != self._holdings.get(key, _NOTHING).principal
         )
-        events = tuple(_signed(event, payer) for event in outcome.events)
+        events = tuple(_with_payer(event, payer) for event in outcome.events)
         return replace(outcome, events=events, volatile=outcome.volatile + moved)
 
     def _full_pool(
@@ -203,7 +203,7 @@ class Charges:
         holdings = self._holdings
         return (holdings.get(key) or holdings.get((key[0], _GROUP), _NOTHING)).principal
 
-    def _put(self, key: _Key, new: _Holding) -> None:
+    def _replace_charges(self, key: _Key, new: _Holding) -> None:
         """Replaces the memory charges of one group, member or share partition, and books the difference in
         its pool's ledger."""
         ledger = self.ledgers[_pool(key)]
@@ -221,13 +221,13 @@ class Charges:
         if new.parts:
             self._holdings[key] = new
 
-    def _after(self, events: list[Any]) -> dict[_Key, dict[object, Cost]]:
+    def _costs_after(self, events: list[Any]) -> dict[_Key, dict[object, Cost]]:
         """Returns the memory costs that each affected group, member, generation or share partition will have
         after these events.
         """
         after: dict[_Key, dict[object, Cost]] = {}
         for event in events:
-            for key, part, cost in self._changes(event):
+            for key, part, cost in self._cost_changes(event):
                 if key not in after:
                     after[key] = self._holdings.get(key, _NOTHING).parts.copy()
                 if cost is None:
@@ -239,7 +239,7 @@ class Charges:
                     after[key].clear()
         return after
 
-    def _changes(self, event: Any) -> Iterator[_Change]:
+    def _cost_changes(self, event: Any) -> Iterator[_Change]:
         """Yields the memory costs that an event changes, as (what is charged, kind of cost, new cost or
         None)."""
         match event:
@@ -269,13 +269,13 @@ class Charges:
             case GroupRemoved(group_id):
                 yield from (((group_id, name), _Part.STORED, None) for name in (_GROUP, _GENERATION))
             case GroupMoved(group):
-                yield from self._moved(group)
+                yield from self._share_state_costs(group)
             case GroupRested(group_id):
-                yield from self._moved(Group(group_id))
+                yield from self._share_state_costs(Group(group_id))
             case _ if hasattr(event, "resolved"):  # `MemberSeen` is imported only for broker-assigned groups.
-                yield from self._seen(event)
+                yield from self._resolved_topic_costs(event)
 
-    def _moved(self, new: Group) -> Iterator[_Change]:
+    def _share_state_costs(self, new: Group) -> Iterator[_Change]:
         """Yields the memory costs that change when this new state of a classic group replaces its current
         one.
         """
@@ -296,19 +296,19 @@ class Charges:
                 cost = memory_costs.pending_id(name, member_id) if member_id in new.pending else None
                 yield (name, member_id), _Part.LIVE, cost
 
-    def _seen(self, event: Any) -> Iterator[_Change]:
+    def _resolved_topic_costs(self, event: Any) -> Iterator[_Change]:
         """Yields the changed costs of a member's resolved topics and reported task offsets."""
         key = event.group_id, event.member_id
         if event.resolved is not None:
             cost = memory_costs.resolved_topics(event.resolved)
             known = self._holdings.get(key, _NOTHING).parts
-            if _identities(cost) != _identities(known.get(_Part.RESOLVED, Cost(0))):
+            if _name_set_ids(cost) != _name_set_ids(known.get(_Part.RESOLVED, Cost(0))):
                 yield key, _Part.RESOLVED, cost
         if event.report is not None:
             yield key, _Part.REPORT, memory_costs.task_offsets(event.report)
 
 
-def _identities(cost: Cost) -> list[int]:
+def _name_set_ids(cost: Cost) -> list[int]:
     return [id(names) for names, _ in cost.sets]
 
 
@@ -321,7 +321,7 @@ def _key(event: ConsumerStored | ShareStored | GroupStored) -> _Key:
     return event.group_id, event.key or _GROUP
 
 
-def _signed(event: Any, payer: Callable[[_Key], str]) -> Any:
+def _with_payer(event: Any, payer: Callable[[_Key], str]) -> Any:
     """Returns a durable event with its payer's name, so that a replay charges the same principal."""
     stores = isinstance(event, ConsumerStored | ShareStored) and event.value is not None
     if (stores or isinstance(event, GroupStored)) and (principal := payer(_key(event))):

@@ -80,7 +80,7 @@ def pending_id(group_id: str, member_id: str) -> Cost:
 def classic_member(group_id: str, member: Member) -> Cost:
     """The cost of a classic group's member, without its assignment, which `generation` counts."""
     texts = text_bytes(group_id, member.member_id, member.instance_id, member.client_id)
-    return Cost(MEMBER + texts + _protocols(member.protocols))
+    return Cost(MEMBER + texts + _protocols_cost(member.protocols))
 
 
 def generation(stored: GroupStored) -> Cost:
@@ -103,16 +103,16 @@ def consumer_record(event: ConsumerStored) -> Cost:
         case Key.MEMBER:
             names, pattern = value.subscription
             size += MEMBER + text_bytes(value.instance_id, value.rack_id, value.client_id, pattern)
-            size += _protocols(value.classic.protocols) if value.classic else 0
-            size += sum(_texts(pair) for pair in getattr(value, "tags", ()))
-            return Cost(size, ((names, _texts(names)),))
+            size += _protocols_cost(value.classic.protocols) if value.classic else 0
+            size += sum(_texts_cost(pair) for pair in getattr(value, "tags", ()))
+            return Cost(size, ((names, _texts_cost(names)),))
         case Key.TARGET:
             size += ENTRY * len(value) + SLOT * sum(map(len, value.values()))
         case Key.ASSIGNMENT:
             for owned in (value.assigned, value.revoking):
                 size += TABLE * len(owned) + HELD * sum(map(len, owned.values()))
         case Key.TOPOLOGY:
-            size += sum(_subtopology(part) for part in value.parts.values())
+            size += sum(_subtopology_cost(part) for part in value.parts.values())
     return Cost(size)
 
 
@@ -124,7 +124,7 @@ def task_offsets(report: Any) -> Cost:
     """The memory cost of the task offsets that a streams member reports. Each entry has its subtopology's
     id.
     """
-    return Cost(sum(_texts(list(map(itemgetter(0), each))) for each in report if each))
+    return Cost(sum(_texts_cost(list(map(itemgetter(0), each))) for each in report if each))
 
 
 def share_record(event: ShareStored) -> Cost:
@@ -133,7 +133,7 @@ def share_record(event: ShareStored) -> Cost:
     size = TABLE + text_bytes(event.group_id)
     if isinstance(event.key, str):  # A member.
         size += MEMBER + text_bytes(value.rack_id, value.client_id)
-        size += _texts(value.names) + ENTRY * len(value.assigned)
+        size += _texts_cost(value.names) + ENTRY * len(value.assigned)
     elif isinstance(value, bytes):  # A page of delayed and retrying jobs.
         size += 2 * TABLE + 2 * len(value)
     elif event.key is not None:  # A partition's delivery state.
@@ -147,15 +147,19 @@ def failure_cause(cause: tuple[str, str]) -> int:
     return 2 * ENTRY + text_bytes(*cause)
 
 
-def _subtopology(part: Any) -> int:
-    size = 2 * TABLE + 2 * _texts(part.names) + sum(ENTRY + _texts(each) for each in part.copartitioned)
+def _subtopology_cost(part: Any) -> int:
+    size = (
+        2 * TABLE
+        + 2 * _texts_cost(part.names)
+        + sum(ENTRY + _texts_cost(each) for each in part.copartitioned)
+    )
     topics = *part.repartition_sources, *part.changelogs
-    return size + sum(_texts(pair) for topic in topics for pair in topic.configs)
+    return size + sum(_texts_cost(pair) for topic in topics for pair in topic.configs)
 
 
-def _protocols(protocols: Protocols) -> int:
+def _protocols_cost(protocols: Protocols) -> int:
     return sum(ENTRY + text_bytes(name) + len(metadata) for name, metadata in protocols)
 
 
-def _texts(texts: Any) -> int:
+def _texts_cost(texts: Any) -> int:
     return ENTRY * len(texts) + text_bytes("".join(texts))

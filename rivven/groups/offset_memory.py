@@ -33,7 +33,7 @@ class OffsetTables:
             partitions[partition] = new
             return
         # The change may alter who pays for the tables, so their charges are taken off and then booked anew.
-        self._count(group_id, topic, old, -1)
+        self._count_memory(group_id, topic, old, -1)
         if new is not None:
             partitions[partition] = new
             topics[topic] = partitions
@@ -44,9 +44,9 @@ class OffsetTables:
                 topics.pop(topic, None)
             if not topics:
                 self.by_group.pop(group_id, None)
-        self._count(group_id, topic, new, 1)
+        self._count_memory(group_id, topic, new, 1)
 
-    def _count(self, group_id: str, topic: str, committed: CommittedOffset | None, step: int) -> None:
+    def _count_memory(self, group_id: str, topic: str, committed: CommittedOffset | None, step: int) -> None:
         """Books the memory of an offset and of the two tables above it, or with a `step` of -1 frees it."""
         if committed is not None:
             self._ledger.add(committed.principal, step * memory_costs.offset(group_id, topic, committed))
@@ -90,9 +90,9 @@ class Allowance:
                 growth += memory_costs.offset_table(group_id)
         # An offset in a transaction needs room in two pools: while it is pending, and once it is committed.
         pending = memory_costs.pending_offset(offset) if self._transactional else 0
-        if growth and self._stored + growth > self._left(Pool.STORED, new.principal, old is None):
+        if growth and self._stored + growth > self._free_bytes(Pool.STORED, new.principal, old is None):
             return False
-        if pending and self._pending + pending > self._left(Pool.PENDING, new.principal, True):
+        if pending and self._pending + pending > self._free_bytes(Pool.PENDING, new.principal, True):
             return False
         self._stored = self._stored + growth
         self._pending = self._pending + pending
@@ -100,7 +100,7 @@ class Allowance:
             self._topics.add(topic)
         return True
 
-    def _left(self, pool: Pool, principal: str, new: bool) -> int:
+    def _free_bytes(self, pool: Pool, principal: str, new: bool) -> int:
         """Returns the principal's free bytes in a memory pool, for `new` state or for growth. Each is looked
         up once per commit.
         """

@@ -74,7 +74,7 @@ def subscribed_topics(group: Group, image: MetadataImage) -> frozenset[str] | No
     return frozenset(map(image.translation_for(group.group_id).stored_topic, topics))
 
 
-def matched(
+def topic_id_events(
     group_id: str,
     table: OffsetTable,
     pending: Mapping[PartitionByName, Sequence[OffsetStaged]],
@@ -92,7 +92,7 @@ def matched(
     for (name, index), committed in newest.items():
         if name in image.former_names or is_soft_deleted(name):
             continue  # `topic_renames` decides which topic owns this offset.
-        if (owner := renamed_owner(image, name, committed)) is not None:
+        if (owner := current_topic_name(image, name, committed)) is not None:
             yield OffsetRemoved(group_id, name, index)
             if (name, index) not in pending and (owner, index) not in pending:
                 moved.append(OffsetStored(group_id, owner, index, committed))
@@ -104,7 +104,7 @@ def matched(
     yield from moved  # These come last, because a removal may be for the same partition.
 
 
-def renamed_owner(image: MetadataImage, name: str, committed: CommittedOffset) -> str | None:
+def current_topic_name(image: MetadataImage, name: str, committed: CommittedOffset) -> str | None:
     """Returns the current name of an offset's topic if the offset is stored under another, else None.
 
     A backup can combine offsets from after `topic restore --as` with metadata from before it.
@@ -113,8 +113,9 @@ def renamed_owner(image: MetadataImage, name: str, committed: CommittedOffset) -
     return None if owner is None or owner.name == name else owner.name
 
 
-def retained(group: Group, image: MetadataImage) -> tuple[frozenset[str] | None, int | None]:
-    """Returns the topics whose offsets a classic group keeps, and since when it is empty, for `expired`.
+def retained_topics(group: Group, image: MetadataImage) -> tuple[frozenset[str] | None, int | None]:
+    """Returns the topics whose offsets a classic group keeps, and since when it is empty, for
+    `expired_offsets`.
 
     Retention counts from when the group became empty. It counts from the commit for groups that never had
     members, and for topics that a stable consumer group no longer subscribes to. Other groups with members
@@ -129,7 +130,7 @@ def retained(group: Group, image: MetadataImage) -> tuple[frozenset[str] | None,
     return None, None  # Subscriptions are in flux during a rebalance, so all offsets stay.
 
 
-def expired(
+def expired_offsets(
     offsets: OffsetTable,
     keep: frozenset[str] | None,
     since: int | None,

@@ -46,7 +46,7 @@ from rivven.groups.commands import (
 from rivven.groups.consumer.target_assignment import PlanTargets
 from rivven.groups.groups import GroupMachine
 from rivven.groups.memory_charges import Pool
-from rivven.groups.offsets import renamed_owner
+from rivven.groups.offsets import current_topic_name
 from rivven.groups.settings import GroupSettings
 from rivven.groups.stored_records import INDEX_KEY
 from rivven.machine.command import Reply
@@ -149,13 +149,13 @@ class GroupCoordinator(Coordinator[GroupMachine]):
             topic
             for table in machine.offsets.values()
             for topic in missing.intersection(table)
-            if any(renamed_owner(self.image(), topic, each) for each in table[topic].values())
+            if any(current_topic_name(self.image(), topic, each) for each in table[topic].values())
         }
         if missing:
-            await _forget(shard.runner, missing)
+            await _delete_topic_offsets(shard.runner, missing)
         turn = TimeSlice(self._turns, None)
         # A topic may have been deleted and created again under its name, which only the topic ids reveal.
-        for group_ids in _slices(machine):
+        for group_ids in _group_id_chunks(machine):
             await shard.runner.submit(MatchTopicIds(group_ids))
             if turn.over():
                 await turn.next()
@@ -241,9 +241,9 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         machine = self._shard(self.shard_of(group_id)).check().committed
         table = machine.offsets_of(group_id)
         if self.image().former_names or any(map(is_soft_deleted, table)):
-            from rivven.groups.topic_renames import as_clients_see  # Only a grace period needs this.
+            from rivven.groups.topic_renames import under_current_names  # Only a grace period needs this.
 
-            return as_clients_see(self.image(), table, machine.pending.of(group_id) if stable else ())
+            return under_current_names(self.image(), table, machine.pending.of(group_id) if stable else ())
         return machine.pending.masked(group_id, table) if stable else table
 
     async def list_groups(self, prefix: str = "") -> list[GroupListing]:
@@ -258,13 +258,13 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         for shard in self._shards.values():
             if not shard.loaded:
                 self._deleted.setdefault(shard, set()).update(topics)
-        return self._forget_in([shard for shard in self._shards.values() if shard.loaded], topics)
+        return self._delete_offsets_in([shard for shard in self._shards.values() if shard.loaded], topics)
 
-    async def _forget_in(self, shards: list[_Shard], topics: frozenset[str]) -> None:
+    async def _delete_offsets_in(self, shards: list[_Shard], topics: frozenset[str]) -> None:
         for shard in shards:
             if not shard.failed:
                 try:
-                    await _forget(shard.runner, topics)
+                    await _delete_topic_offsets(shard.runner, topics)
                 except RivvenError as error:
                     _log.error("offsets of deleted topics stay until the next start: %s", error)
 
@@ -284,7 +284,7 @@ class GroupCoordinator(Coordinator[GroupMachine]):
             while self._moving[shard] and not shard.failed:
                 self._moving[shard] = False
                 try:
-                    portions = _slices(shard.runner.deciding)
+                    portions = _group_id_chunks(shard.runner.deciding)
                     done = all([await shard.runner.submit(MoveOffsets(some)) for some in portions])
                 except RivvenError:
                     done = False
@@ -320,7 +320,7 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         for shard in list(self._shards.values()):
             if not shard.loaded or shard.failed:
                 continue
-            for group_ids in _slices(shard.runner.committed):
+            for group_ids in _group_id_chunks(shard.runner.committed):
                 try:
                     count += await shard.runner.submit(ExpireOffsets(group_ids))
                 except RivvenError as error:
@@ -330,13 +330,13 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         return count
 
 
-async def _forget(runner: Runner[GroupMachine], topics: frozenset[str]) -> None:
+async def _delete_topic_offsets(runner: Runner[GroupMachine], topics: frozenset[str]) -> None:
     command = ForgetTopics(topics, FORGET_OFFSETS_PER_TURN)
     while await runner.submit(command) == command.limit:
         pass  # each answer waits for a commit, so others get their turns in between
 
 
-def _slices(machine: GroupMachine) -> Iterator[tuple[str, ...]]:
+def _group_id_chunks(machine: GroupMachine) -> Iterator[tuple[str, ...]]:
     """Yield all group ids in chunks of about `EXPIRE_OFFSETS_PER_TURN` offsets each."""
     portion: list[str] = []
     work = 0

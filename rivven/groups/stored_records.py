@@ -40,7 +40,7 @@ from rivven.machine.state_machine import JournalRecord
 from rivven.protocol import messages as m
 from rivven.protocol.codec import parse_data, write_data
 from rivven.protocol.exceptions import ProtocolError
-from rivven.shards.memory_pools import charged, principal_of, topic_id_of
+from rivven.shards.memory_pools import principal_of, topic_id_of, with_principal
 from rivven.shards.transactional_records import TransactionalRecord, TransactionEnded
 
 _VERSION = struct.Struct(">h")
@@ -63,8 +63,8 @@ def encode(event: DurableEvent) -> JournalRecord:
     if isinstance(event, OffsetStaged):
         return TransactionalRecord.of(event.producer, *_encode(event.offset), *_headers(event.offset))
     if isinstance(event, OffsetStored):
-        return charged(_encode(event), *_headers(event))
-    return charged(_encode(event), getattr(event, "principal", ""))
+        return with_principal(_encode(event), *_headers(event))
+    return with_principal(_encode(event), getattr(event, "principal", ""))
 
 
 def _headers(offset: OffsetStored) -> tuple[str, bytes]:

@@ -4,9 +4,10 @@ A soft-deleted topic has a grace period, in which it can be restored. Meanwhile 
 and a new topic may take its former one. `image.former_names` has the names that topics have lost in this way.
 
 Offsets are stored by the topic's name, with its id. An offset is *misplaced* if its *owner*, the topic with
-that id, has another name now or is gone. The coordinator moves such offsets in the background (`moves`), and
-shows them under the right name until then (`as_clients_see`). So a crash between a deletion and the move
-confuses nothing. An offset of an older version has no id, and belongs to the first topic that lost the name.
+that id, has another name now or is gone. The coordinator moves such offsets in the background
+(`move_events`), and shows them under the right name until then (`under_current_names`). So a crash between a
+deletion and the move confuses nothing. An offset of an older version has no id, and belongs to the first
+topic that lost the name.
 """
 
 from __future__ import annotations
@@ -53,13 +54,13 @@ def _misplaced_pending(image: MetadataImage, pending: Iterable[OffsetStaged]) ->
         yield from _misplaced(image, {offset.topic: {offset.partition: offset.committed}})
 
 
-def unsettled(image: MetadataImage, table: OffsetTable, pending: Iterable[OffsetStaged]) -> set[str]:
+def pending_renames(image: MetadataImage, table: OffsetTable, pending: Iterable[OffsetStaged]) -> set[str]:
     """Returns the old and new topic names of offsets that have yet to move. Commits to them must wait."""
     moving = (*_misplaced(image, table), *_misplaced_pending(image, pending))
     return {each for name, _, _, owner in moving for each in (name, owner.name if owner else name)}
 
 
-def moves(
+def move_events(
     image: MetadataImage, group_id: str, table: OffsetTable, pending: Iterable[OffsetStaged]
 ) -> list[OffsetRemoved | OffsetStored] | None:
     """Returns the events that move a group's offsets to the current names of their topics.
@@ -81,7 +82,9 @@ def moves(
     return events
 
 
-def as_clients_see(image: MetadataImage, table: OffsetTable, pending: Iterable[OffsetStaged]) -> OffsetTable:
+def under_current_names(
+    image: MetadataImage, table: OffsetTable, pending: Iterable[OffsetStaged]
+) -> OffsetTable:
     """Returns a group's offsets under the names that their topics have now, without those of deleted topics.
 
     Partitions with an offset in `pending`, an open transaction, get the value UNSTABLE.

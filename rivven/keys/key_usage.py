@@ -10,7 +10,7 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Container, Mapping, Sequence
 
-from rivven.cluster.metadata.remote_keys import RemoteKeyState, before_restore
+from rivven.cluster.metadata.remote_keys import RemoteKeyState, storage_before_restore
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.core.time_slices import pausing
@@ -134,7 +134,7 @@ class KeyUses:
             sealed,
             plain
             or bucket.was_plain
-            or before_restore(self._metadata.image, topic.topic_id) in ("plain", "unknown"),
+            or storage_before_restore(self._metadata.image, topic.topic_id) in ("plain", "unknown"),
             rewriting or bucket.resealing,
             self._topic_keys.failure(topic.topic_id),
             stored is not None and stored.only_sealed,

@@ -4,8 +4,8 @@ A crash may leave an incomplete write at the journal's end, which a start cuts o
 nothing may be missing. Without this check the broker would trust a truncated journal, and delete the
 partitions of the topics that are missing from it.
 
-`LocalJournal` calls `note` when it closes. When it opens it calls `check`, and then `forget`, so that the
-file does not exist while the journal is in use. The calls block.
+`LocalJournal` calls `record_end` when it closes. When it opens it calls `check`, and then `remove_end_file`,
+so that the file does not exist while the journal is in use. The calls block.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ SUFFIX = ".end"
 _MAGIC, _VERSION, _END_BYTES = b"RVNE", 1, 8
 
 
-def note(files: Files, path: str, end: int) -> None:
+def record_end(files: Files, path: str, end: int) -> None:
     """Remember durably that the journal at `path` has `end` bytes. Raises OSError."""
     framed_file.replace(files, path + SUFFIX, framed_file.encode(_MAGIC, _VERSION, end.to_bytes(_END_BYTES)))
 
@@ -43,7 +43,7 @@ def check(files: Files, path: str, size: int) -> None:
         )
 
 
-def forget(files: Files, path: str) -> None:
+def remove_end_file(files: Files, path: str) -> None:
     """Durably removes the file with the journal's recorded end, before the journal changes and makes that
     outdated. Raises OSError.
     """

@@ -122,7 +122,7 @@ class JournalExtent(NamedTuple):
     rewrites: int
 
 
-def first_lost(data: bytes, written: JournalExtent) -> int | None:
+def first_missing_position(data: bytes, written: JournalExtent) -> int | None:
     """Returns the first position at which a journal's file lacks what was made durable, or None."""
     header = bytes.fromhex(written.header)
     if not data.startswith(header):
@@ -158,7 +158,7 @@ def payload_of(records: Sequence[JournalRecord]) -> bytes:
     return b"".join(parts)
 
 
-def joined(payloads: Sequence[bytes]) -> bytes:
+def merge_payloads(payloads: Sequence[bytes]) -> bytes:
     """Merges several payloads into one that has all their records."""
     count = sum(_COUNT.unpack_from(payload)[0] for payload in payloads)
     return b"".join([_COUNT.pack(count), *(memoryview(payload)[_COUNT.size :] for payload in payloads)])
@@ -169,8 +169,8 @@ def records_of(payload: bytes) -> Iterator[JournalRecord]:
     (count,) = _COUNT.unpack_from(payload, 0)
     position = _COUNT.size
     for _ in range(count):
-        key, position = _field(payload, position)
-        value, position = _field(payload, position)
+        key, position = _read_field(payload, position)
+        value, position = _read_field(payload, position)
         yield JournalRecord(key, value)
 
 
@@ -190,7 +190,7 @@ def slices(records: Iterable[JournalRecord]) -> Iterator[list[JournalRecord]]:
         yield part
 
 
-def _field(payload: bytes, position: int) -> tuple[bytes | None, int]:
+def _read_field(payload: bytes, position: int) -> tuple[bytes | None, int]:
     (length,) = _LENGTH.unpack_from(payload, position)
     position += _LENGTH.size
     if length < 0:

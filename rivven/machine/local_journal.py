@@ -171,7 +171,7 @@ class LocalJournal(Journal):
                 self._end = end
                 if payload != NO_RECORDS:
                     payloads.append(payload)
-            journal_end.forget(self._files, self._path)
+            journal_end.remove_end_file(self._files, self._path)
             if self._key is not None and isinstance(self._form, Plain):
                 self._seal_file(payloads)
             else:
@@ -344,7 +344,7 @@ class LocalJournal(Journal):
         A failed write is cut off again. A full disk only fails the round's appends; other errors are raised.
         """
         assert self._file is not None
-        frames = _framed(self._form, payloads, self._end, self._durable)
+        frames = _encode_frames(self._form, payloads, self._end, self._durable)
         try:
             _write_all(self._file, frames, self._end)
         except OSError as error:
@@ -369,7 +369,7 @@ class LocalJournal(Journal):
         from a torn end. This frame need not be durable itself.
         """
         assert self._file is not None
-        mark = _framed(self._form, (NO_RECORDS,), self._end, self._durable)
+        mark = _encode_frames(self._form, (NO_RECORDS,), self._end, self._durable)
         try:
             _write_all(self._file, mark, self._end)
             self._end += len(mark)
@@ -404,13 +404,13 @@ class LocalJournal(Journal):
                 return
             self._switching = True  # from here on appends wait for the new file
             done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            self._committer.run(partial(self._switch, payloads, done))
+            self._committer.run(partial(self._install_compacted, payloads, done))
             await asyncio.shield(done)
         finally:
             if not self._switching:
                 self._since = None
 
-    def _switch(self, payloads: list[bytes], done: asyncio.Future[None]) -> None:
+    def _install_compacted(self, payloads: list[bytes], done: asyncio.Future[None]) -> None:
         """Writes the compacted journal file and puts it in the old one's place. It runs on the commit thread,
         between commit rounds.
         """
@@ -426,9 +426,9 @@ class LocalJournal(Journal):
             self._durable = self._end
             self._ahead = Ahead()
             self._compacted(self._end)
-        self._threads.post(partial(self._switched, fatal, done))
+        self._threads.post(partial(self._finish_compaction, fatal, done))
 
-    def _switched(self, fatal: OSError | None, done: asyncio.Future[None]) -> None:
+    def _finish_compaction(self, fatal: OSError | None, done: asyncio.Future[None]) -> None:
         """Finishes a compaction on the event loop: lets the waiting appends go on, or takes the directory
         offline if replacing the file failed.
         """
@@ -453,12 +453,12 @@ class LocalJournal(Journal):
         """
         form: Form = Plain() if self._key is None else self._key.new_form()
         position = len(form.header)
-        frames = _framed(form, payloads, position, 0)
+        frames = _encode_frames(form, payloads, position, 0)
         if payloads:
             # Without a mark, a start would take damage in these frames for a torn end and cut them off.
             # The mark may call them durable already, because the file gets its name only after its sync.
             end = position + len(frames)
-            frames += _framed(form, (NO_RECORDS,), end, end)
+            frames += _encode_frames(form, (NO_RECORDS,), end, end)
         return form, self._replace(path, (form.header, frames)), position + len(frames)
 
     def _replace(self, path: str, parts: Sequence[bytes]) -> File:
@@ -489,13 +489,13 @@ class LocalJournal(Journal):
             self._idle = asyncio.get_running_loop().create_future()
             await self._idle
         if self._failure is None and self._durable:
-            self._note_end()
+            self._record_end()
         self._failure = self._failure or JournalFailed("the journal is closed")
         self._file = None
 
-    def _note_end(self) -> None:
+    def _record_end(self) -> None:
         try:
-            journal_end.note(self._files, self._path, self._durable)
+            journal_end.record_end(self._files, self._path, self._durable)
         except OSError as error:
             _log.warning("%s: its end is not noted, the next start does not check it: %s", self._path, error)
 
@@ -504,7 +504,7 @@ class LocalJournal(Journal):
             self._idle.set_result(None)
 
 
-def _framed(form: Form, payloads: Iterable[bytes], position: int, durable_end: int) -> bytes:
+def _encode_frames(form: Form, payloads: Iterable[bytes], position: int, durable_end: int) -> bytes:
     """Returns the payloads as consecutive frames, for writing at `position`."""
     parts: list[bytes] = []
     for payload in payloads:

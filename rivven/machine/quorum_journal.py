@@ -24,7 +24,7 @@ FIRST, LAST = 1, 2
 Records = list[tuple[bytes, bytes]]
 
 
-def pieces(records: Records) -> Iterator[JournalRecord]:
+def split_write(records: Records) -> Iterator[JournalRecord]:
     """Splits one write of Raft records into pieces, each of which needs its own journal append."""
     payload = payload_of(cast("list[JournalRecord]", records))
     for start in range(0, len(payload), PIECE_BYTES):
@@ -39,7 +39,7 @@ async def load(journal: Journal) -> Records:
     parts: list[bytes] = []
     async for key, value in journal.load():
         if key is None or value is None or len(key) != 1 or key[0] > FIRST | LAST:
-            raise corrupt("a journal record is of a kind that this version does not know")
+            raise corruption_error("a journal record is of a kind that this version does not know")
         flags = key[0]
         if flags & FIRST:
             parts = []  # This also drops the pieces of an interrupted write.
@@ -48,10 +48,10 @@ async def load(journal: Journal) -> Records:
             try:
                 records += records_of(b"".join(parts))
             except struct.error as error:
-                raise corrupt(error) from error
+                raise corruption_error(error) from error
     return cast("Records", records)
 
 
-def corrupt(reason: object) -> JournalCorrupt:
+def corruption_error(reason: object) -> JournalCorrupt:
     """The error for a journal whose frames are intact, but whose content cannot be used."""
     return JournalCorrupt(f"the quorum's journal cannot be used: {reason}")

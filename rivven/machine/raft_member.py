@@ -36,7 +36,7 @@ from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
 from rivven.machine import quorum_journal
 from rivven.machine.journal import JournalFailed
-from rivven.machine.journal_frames import joined, payload_of, slices
+from rivven.machine.journal_frames import merge_payloads, payload_of, slices
 from rivven.machine.local_journal import LocalJournal
 from rivven.machine.replicated_runner import ReplicatedRunner
 from rivven.machine.state_machine import JournalRecord
@@ -157,17 +157,17 @@ class RaftMember:
         try:
             node = self._node = Node(self._id, records, ELECTION_TICKS)
         except (ValueError, Panic) as error:
-            raise quorum_journal.corrupt(error) from error
+            raise quorum_journal.corruption_error(error) from error
         self._durable_term = node.term
         if snapshot := node.snapshot():
             await self._runner.restore(*snapshot)
         while node.has_ready:
-            self._take(node.ready())
+            self._handle_ready(node.ready())
             await asyncio.sleep(0)
         self._running = True
         self._runner.open(self._wake)
         if node.last_index >= stored_index:
-            self._drive(node.campaign_if_alone)
+            self._step_engine(node.campaign_if_alone)
 
     async def close(self) -> None:
         """Fail the waiting commands, finish writing if the disk has room, and close the journal."""
@@ -203,21 +203,21 @@ class RaftMember:
     def tick(self, patience: int = 0) -> None:
         """Advance Raft's clock; call this every 50 ms. If the leader or its majority falls silent, the clock
         pauses for `patience` ticks, which delays an election or a step-down."""
-        self._drive(self._tick, patience)
+        self._step_engine(self._tick, patience)
 
     def receive(self, from_member_id: int, message: bytes) -> None:
         """Take a message. One that is malformed, or names another sender or receiver, is dropped."""
-        if not self._stalled and self._drive(self._node.step, from_member_id, bytes(message)):
+        if not self._stalled and self._step_engine(self._node.step, from_member_id, bytes(message)):
             self._heard_at[from_member_id] = self._now
 
     def snapshot_sent(self, to_member_id: int, ok: bool) -> None:
         """Report the outcome of sending a snapshot. Its receiver gets no entries until then."""
-        self._drive(self._node.snapshot_sent, to_member_id, ok)
+        self._step_engine(self._node.snapshot_sent, to_member_id, ok)
 
     def transfer_to(self, member_id: int) -> None:
         """Transfer leadership to another voter. If the transfer times out, this member stays leader."""
-        self._drive(self._runner.propose, self._node.propose)
-        self._drive(self._node.transfer_to, member_id)
+        self._step_engine(self._runner.propose, self._node.propose)
+        self._step_engine(self._node.transfer_to, member_id)
 
     def change_members(self, voters: set[int], learners: set[int]) -> bool:
         """Propose a new membership, or return False if that cannot be done now.
@@ -234,7 +234,7 @@ class RaftMember:
         if not self._runner.leads or now.changing:
             return False
         if voters != now.voters:
-            current = self._caught_up()
+            current = self._caught_up_members()
             added_but_behind = voters - now.voters - current
             has_majority = 2 * len(voters & current) > len(voters)
             if added_but_behind or not has_majority:
@@ -244,9 +244,9 @@ class RaftMember:
         new_voters = sorted(voters - now.voters)
         new_learners = sorted(learners - now.learners)
         removed = sorted((now.voters | now.learners) - voters - learners)
-        return bool(self._drive(self._node.change_members, new_voters, new_learners, removed))
+        return bool(self._step_engine(self._node.change_members, new_voters, new_learners, removed))
 
-    def _caught_up(self) -> set[int]:
+    def _caught_up_members(self) -> set[int]:
         """Returns the responsive members that have a recent commit. Under load, none has the latest."""
         since, needed = self._now - ELECTION_TICKS, max(1, self._recent_commits[0])
         return {
@@ -257,13 +257,13 @@ class RaftMember:
 
     # -- the engine ------------------------------------------------------------------------------------------
 
-    def _drive(self, step: Callable[..., Any], *arguments: Any) -> Any:
+    def _step_engine(self, step: Callable[..., Any], *arguments: Any) -> Any:
         """Run one step of the Raft engine. Any error stops the member, as the state is then unknown."""
         if not self._running:
             return None
         try:
             result = step(*arguments)
-            self._runner.lead(self._node.deciding_term, woken=step == self._turn)
+            self._runner.lead(self._node.deciding_term, woken=step == self._poll_engine)
             if self._node.has_ready:
                 self._wake()
         except (Exception, Panic) as error:  # noqa: BLE001
@@ -274,7 +274,7 @@ class RaftMember:
     def _wake(self) -> None:
         if not self._woken:
             self._woken = True
-            asyncio.get_running_loop().call_soon(self._drive, self._turn)
+            asyncio.get_running_loop().call_soon(self._step_engine, self._poll_engine)
 
     def _tick(self, patience: int) -> None:
         node = self._node
@@ -289,11 +289,11 @@ class RaftMember:
             self._stall("the disk does not answer")
         if not self._stalled:
             # Raft's clock pauses for the first `patience` ticks of an unusual silence.
-            if not QUIET_TICKS < self._silence() <= QUIET_TICKS + patience:
+            if not QUIET_TICKS < self._ticks_since_leader() <= QUIET_TICKS + patience:
                 node.tick(randrange(ELECTION_TICKS, 2 * ELECTION_TICKS))  # noqa: S311
             self._consider_snapshot()
 
-    def _silence(self) -> int:
+    def _ticks_since_leader(self) -> int:
         """The ticks since this member last heard from its leader, or, if it is the leader, from a majority. 0
         without a leader.
         """
@@ -304,13 +304,13 @@ class RaftMember:
         # A majority has been heard at or after the middle one of these times.
         return self._now - times[len(times) // 2] if times else 0
 
-    def _turn(self) -> None:
+    def _poll_engine(self) -> None:
         self._woken = False
         self._runner.propose(self._node.propose)
         if self._node.has_ready:
-            self._take(self._node.ready())
+            self._handle_ready(self._node.ready())
 
-    def _take(self, ready: Ready) -> None:
+    def _handle_ready(self, ready: Ready) -> None:
         """Handles one output of the Raft engine: sends the messages that need not wait for the disk, applies
         the committed entries, and starts to write the new state to the journal.
         """
@@ -330,9 +330,9 @@ class RaftMember:
             self._start_writer()
         elif self._writer is None:
             self._next_write = _Write()
-            self._written(write)
+            self._on_durable(write)
 
-    def _written(self, write: _Write) -> None:
+    def _on_durable(self, write: _Write) -> None:
         """Tell the engine that a write is durable, and send the messages that waited for it."""
         self._durable_term = write.term
         self._node.persisted(write.number)
@@ -373,11 +373,11 @@ class RaftMember:
 
     async def _store(self, write: _Write) -> None:
         if write.records:
-            for piece in quorum_journal.pieces(write.records):
+            for piece in quorum_journal.split_write(write.records):
                 await self._append(piece)
         if write.snapshot is not None and self._running:
             await self._runner.restore(*write.snapshot)
-        self._drive(self._written, write)
+        self._step_engine(self._on_durable, write)
 
     async def _append(self, piece: JournalRecord) -> None:
         """Append, and try again at each tick while the disk is full."""
@@ -389,7 +389,7 @@ class RaftMember:
                 if self._journal.offline or not self._running:
                     raise
                 self._ticked.clear()
-                self._drive(self._stall, error.message)
+                self._step_engine(self._stall, error.message)
             await self._ticked.wait()
 
     def _stall(self, reason: str) -> None:
@@ -409,7 +409,7 @@ class RaftMember:
 
     async def _make_snapshot(self, head: bytes, records: Iterable[JournalRecord], rewrite: bool) -> None:
         try:
-            self._drive(self._node.compact, head, await _encode(records))
+            self._step_engine(self._node.compact, head, await _encode(records))
         except Exception as error:  # noqa: BLE001
             self._fail(error)
         self._snapshotter = None
@@ -423,7 +423,7 @@ class RaftMember:
         """
         journal = self._journal
         if self._running:
-            await journal.compact(quorum_journal.pieces(self._node.records()), journal.committed_index)
+            await journal.compact(quorum_journal.split_write(self._node.records()), journal.committed_index)
         self._rewrite_due = False
         self._rewritten_at = self._now
 
@@ -445,7 +445,7 @@ class RaftMember:
         self._runner.stop()
 
 
-async def found(journal: LocalJournal, member_id: int, records: Iterable[JournalRecord]) -> None:
+async def create_quorum(journal: LocalJournal, member_id: int, records: Iterable[JournalRecord]) -> None:
     """Creates a Raft quorum of one voter, whose initial state is `records`, in a new journal, and closes the
     journal.
 
@@ -453,8 +453,10 @@ async def found(journal: LocalJournal, member_id: int, records: Iterable[Journal
     """
     try:
         if await quorum_journal.load(journal):
-            raise quorum_journal.corrupt("the journal is not empty, so this node already belongs to a quorum")
-        for piece in quorum_journal.pieces(founded(member_id, await _encode(records))):
+            raise quorum_journal.corruption_error(
+                "the journal is not empty, so this node already belongs to a quorum"
+            )
+        for piece in quorum_journal.split_write(founded(member_id, await _encode(records))):
             await journal.append([piece])
     finally:
         await journal.close()
@@ -468,10 +470,10 @@ async def recover(journal: LocalJournal, member_id: int) -> Recovered:
     """
     try:
         records, commit, last_index = recovered(member_id, await quorum_journal.load(journal))
-        for piece in quorum_journal.pieces(records):
+        for piece in quorum_journal.split_write(records):
             await journal.append([piece])
     except ValueError as error:
-        raise quorum_journal.corrupt(error) from error
+        raise quorum_journal.corruption_error(error) from error
     finally:
         await journal.close()
     return Recovered(commit, last_index)
@@ -483,4 +485,4 @@ async def _encode(records: Iterable[JournalRecord]) -> bytes:
     for part in slices(records):
         payloads.append(payload_of(part))
         await asyncio.sleep(0)
-    return joined(payloads)
+    return merge_payloads(payloads)

@@ -224,9 +224,9 @@ class ReplicatedRunner(Generic[M]):
         for event in events:
             self.committed.apply(event)
         self._applied_term = term
-        self._advance(index)
+        self._set_applied_index(index)
         if events:
-            self._tell(self.on_commit, events)
+            self._notify_listeners(self.on_commit, events)
         if own:
             proposed.popleft().answer()
 
@@ -241,8 +241,8 @@ class ReplicatedRunner(Generic[M]):
             await asyncio.sleep(0)
         self.fail_waiting("this node fell behind while it waited")
         self.committed = machine
-        self._advance(index)
-        self._tell(self.on_restore, old)
+        self._set_applied_index(index)
+        self._notify_listeners(self.on_restore, old)
 
     def snapshot(self) -> Iterable[JournalRecord]:
         """The records of the state at `applied_index`. They are encoded as they are read."""
@@ -273,13 +273,13 @@ class ReplicatedRunner(Generic[M]):
         except (ValueError, struct.error) as error:
             raise JournalCorrupt(f"entry {index} of the metadata log cannot be read: {error}") from error
 
-    def _advance(self, index: int) -> None:
+    def _set_applied_index(self, index: int) -> None:
         self.applied_index = index
         for event, wanted in self._watchers.items():
             if wanted <= index:
                 event.set()
 
-    def _tell(self, listeners: Iterable[Callable[[Any], None]], news: Any) -> None:
+    def _notify_listeners(self, listeners: Iterable[Callable[[Any], None]], news: Any) -> None:
         if self._wake_member is None:
             return
         for listener in listeners:

@@ -62,7 +62,7 @@ def steady_ms(clock: Clock) -> int:
     return round(clock.monotonic() * 1000)
 
 
-def moment_of(clock: Clock) -> Moment:
+def current_moment(clock: Clock) -> Moment:
     return Moment(steady_ms(clock), clock.now_ms(), clock.expiry_ms())
 
 
@@ -129,7 +129,7 @@ class Runner(Generic[M]):
 
         Raises JournalCorrupt for a record the machine cannot read, and what the journal raises.
         """
-        self._journal.on_entry = self._receive
+        self._journal.on_entry = self._queue_entry
         self.applied_index = self._journal.committed_index
         count = 0
         async for record in self._journal.load():
@@ -212,7 +212,7 @@ class Runner(Generic[M]):
         """Decides a command on the state machine's copy that includes uncommitted decisions. `ticket`
         identifies the waiting request, and is None for a `Wake`, which has no reply.
         """
-        now = moment_of(self._clock) if self._timed else self._clock.now_ms()
+        now = current_moment(self._clock) if self._timed else self._clock.now_ms()
         try:
             outcome = self._speculative.decide(command, ticket, now)
         except RivvenError as error:
@@ -250,11 +250,11 @@ class Runner(Generic[M]):
         except RivvenError as error:
             # Earlier appends may still be committed, so the machine is rebuilt only after they have ended.
             self._refusal = error
-            self._settle()
+            self._apply_committed()
             return
         self._decisions.append(_Decision(outcome, durable))
         self._apply_speculative(outcome)
-        durable.add_done_callback(self._progressed)
+        durable.add_done_callback(self._on_append_done)
 
     def _apply_speculative(self, outcome: Outcome) -> None:
         apply = self._speculative.apply
@@ -267,22 +267,22 @@ class Runner(Generic[M]):
 
     # -- committing ------------------------------------------------------------------------------------------
 
-    def _receive(self, entry: Entry) -> None:
+    def _queue_entry(self, entry: Entry) -> None:
         self._entries.append(entry)
         if not self._decisions:  # otherwise the callback of an append is about to run
             asyncio.get_running_loop().call_soon(self._catch_up)
 
-    def _progressed(self, durable: asyncio.Future[int]) -> None:
-        _failure(durable)  # Retrieve the error, or asyncio reports it even for a discarded decision.
-        self._settle()
+    def _on_append_done(self, durable: asyncio.Future[int]) -> None:
+        _append_error(durable)  # Retrieve the error, or asyncio reports it even for a discarded decision.
+        self._apply_committed()
 
     def _catch_up(self) -> None:
         """Apply the journal's new results, so that no command is decided on an outdated state."""
         oldest = self._decisions[0].durable if self._decisions else None
         if self._running and (self._entries or (oldest is not None and oldest.done())):
-            self._settle()
+            self._apply_committed()
 
-    def _settle(self) -> None:
+    def _apply_committed(self) -> None:
         """Apply the committed entries in order, and answer the commands that waited for them."""
         decisions, entries = self._decisions, self._entries
         while decisions:
@@ -291,7 +291,7 @@ class Runner(Generic[M]):
                 self._reply(decisions.popleft().replies)
             elif not decision.durable.done():
                 return
-            elif (error := _failure(decision.durable)) is not None:
+            elif (error := _append_error(decision.durable)) is not None:
                 self._journal_failed(error)
             else:
                 index = entries.popleft().index
@@ -304,12 +304,12 @@ class Runner(Generic[M]):
         if self._refusal is not None:
             self._journal_failed(self._refusal)
         while entries and self._running:
-            self._follow(entries.popleft())
+            self._apply_remote_entry(entries.popleft())
         if self._journal.compaction_due and self._running and not self._compacting:
             self._compacting = True
             self._tasks.spawn(self._compact(), "journal compaction")
 
-    def _follow(self, entry: Entry) -> None:
+    def _apply_remote_entry(self, entry: Entry) -> None:
         """Apply an entry of another node. One that cannot be read stops the runner: it may not be skipped."""
         try:
             decoded = [self._decode(record, "entry", entry.index) for record in entry.records]
@@ -406,7 +406,7 @@ class Runner(Generic[M]):
             self._timer = None
 
 
-def _failure(durable: asyncio.Future[int]) -> RivvenError | None:
+def _append_error(durable: asyncio.Future[int]) -> RivvenError | None:
     """Why an append failed, None if it did not."""
     if durable.cancelled():
         return MachineStopped("the broker is shutting down")

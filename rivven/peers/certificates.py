@@ -142,13 +142,13 @@ def read_certificates(tls: PeerTlsConfig, node_id: int, now_ms: int) -> Certific
         found = Certificates(pair, read_authorities(tls.ca_path, "cluster.tls.ca_path"))
     except TlsConfigError as error:
         raise ValueError(str(error)) from None
-    problem = chain_problem(pair.chain, now_ms) or _problem(found, node_id, now_ms)
+    problem = chain_problem(pair.chain, now_ms) or _certificate_problem(found, node_id, now_ms)
     if problem is not None:
         raise ValueError(f"cluster.tls.cert_path: {tls.cert_path}: {problem}")
     return found
 
 
-def _problem(found: Certificates, node_id: int, now_ms: int) -> str | None:
+def _certificate_problem(found: Certificates, node_id: int, now_ms: int) -> str | None:
     chain = found.pair.chain
     if node_name(node_id) not in node_names(chain[0]):
         return f"it must have the DNS name {node_name(node_id)}"

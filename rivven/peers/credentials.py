@@ -135,7 +135,7 @@ class LiveCredentials:
     def list_ends_in(self, expiries: ExpiryList) -> None:
         """Keeps the operator's certificates in this list. Those made from the secret have no end."""
         self._expiries = expiries
-        self._list_ends()
+        self._report_expiries()
 
     def _paths(self) -> list[Path]:
         paths, references = [self._config_path], [self._cluster.secret, self._cluster.accepted_secret]
@@ -164,10 +164,10 @@ class LiveCredentials:
             self._trail.event(AuditEvent(LIFECYCLE, "reload", f"peers:{key}", reason=change))
         if "cluster.tls" in changes:
             self._warn_if_shared()
-            self._list_ends()
+            self._report_expiries()
         self._changed()
 
-    def _list_ends(self) -> None:
+    def _report_expiries(self) -> None:
         if self._expiries is None or self._given is None:
             return
         own = earliest_expiry(NODE.kind, "cluster.tls.cert_path", self._given.pair.chain, NODE.effect)

@@ -120,7 +120,7 @@ class Wire:
             self._loop.remove_reader(self._descriptor)
             self._woken.set()
 
-        self._read_for(take)
+        self._start_reading(take)
         while not messages:
             if self.ended is not None:
                 raise self.ended
@@ -131,7 +131,7 @@ class Wire:
     def listen(self, receiver: Receiver) -> None:
         """Ends the login phase of the connection, and passes every further frame to `receiver`."""
         self._logged_in = True
-        self._read_for(receiver)
+        self._start_reading(receiver)
 
     def send(self, kind: int, code: int = 0, call_id: int = 0, body: Buffers = ()) -> bool:
         """Queues a frame, whose buffers must stay unchanged. Returns False if the frame is too large or the
@@ -180,13 +180,13 @@ class Wire:
             self._loop.remove_reader(self._descriptor)
             self._loop.remove_writer(self._descriptor)
 
-    def _read_for(self, receiver: Receiver) -> None:
+    def _start_reading(self, receiver: Receiver) -> None:
         if self.ended is None:
             self._receiver = receiver
             self._loop.add_reader(self._descriptor, self._read)
-            self._read_on()
+            self._schedule_read()
 
-    def _read_on(self) -> None:
+    def _schedule_read(self) -> None:
         """Schedule a read, because no socket event announces data that TLS has already buffered."""
         if self._reading_on is None:
             self._reading_on = self._loop.call_soon(self._read)
@@ -207,7 +207,7 @@ class Wire:
             while self._receiver is not None:
                 if self._filled < len(self._arriving):
                     if budget <= 0:
-                        self._read_on()
+                        self._schedule_read()
                         break
                     got = transport.receive_into(self._arriving[self._filled :])
                     if not got:
@@ -219,7 +219,7 @@ class Wire:
                 size, kind, code, call_id = HEADER.unpack(self._header)
                 self._filled = 0
                 if self._arriving is self._header:
-                    self._arriving = self._buffer(size)
+                    self._arriving = self._frame_buffer(size)
                     continue
                 body, self._arriving = self._arriving, self._header
                 self._receiver(kind, code, call_id, body)
@@ -232,7 +232,7 @@ class Wire:
         if self._logged_in:
             self._low_water.expect(len(self._arriving) - self._filled - transport.held())
 
-    def _buffer(self, size: int) -> memoryview:
+    def _frame_buffer(self, size: int) -> memoryview:
         if size > self.frame_bytes_max:
             raise BadFrame(f"the peer sent a frame of more than {self.frame_bytes_max} bytes")
         if size < SMALLEST:

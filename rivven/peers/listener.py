@@ -48,7 +48,7 @@ class NonMemberConnection:
         self.opened_at = self._loop.time()
         self._deadline = self._loop.call_later(LOGIN_SECONDS_MAX, self.abort, "its login took too long")
         admission.track_unauthenticated(self, wire.host)
-        wire.on_close.append(self._leave)
+        wire.on_close.append(self._stop_counting)
 
     def abort(self, reason: str) -> None:
         self.wire.close(reason)
@@ -62,10 +62,10 @@ class NonMemberConnection:
             self._deadline.cancel()
             self._deadline = self._loop.call_later(GREET_SECONDS, self.abort, "its greeting took too long")
         else:
-            self.wire.on_close.remove(self._leave)
-            self._leave()
+            self.wire.on_close.remove(self._stop_counting)
+            self._stop_counting()
 
-    def _leave(self) -> None:
+    def _stop_counting(self) -> None:
         self._deadline.cancel()
         self._admission.untrack_unauthenticated(self, self.wire.host)
         self._admission.release(self.wire.host)

@@ -71,7 +71,7 @@ class Transcript:
     def prove(self, role: bytes, hello: LoginHello, own: PeerCredentials) -> bytes:
         """Returns `hello`, signed with the node's key and authenticated with the cluster secret."""
         text = msgpack.encode(hello)
-        signed = msgpack.encode((text, own.key.sign(self._covering(role, text), ECDSA(SHA256()))))
+        signed = msgpack.encode((text, own.key.sign(self._signed_bytes(role, text), ECDSA(SHA256()))))
         message = self._mac(own.secret, role, signed) + signed
         self._said += _digest(message)
         return message
@@ -92,17 +92,17 @@ class Transcript:
             key = load_der_public_key(hello.public_key)
             if not isinstance(key, EllipticCurvePublicKey):
                 raise InvalidSignature
-            key.verify(signature, self._covering(role, text), ECDSA(SHA256()))
+            key.verify(signature, self._signed_bytes(role, text), ECDSA(SHA256()))
         except (DecodeError, ValueError, RecursionError, UnsupportedAlgorithm, InvalidSignature):
             raise Incompatible("the peer did not prove that it has its node key") from None
         self._said += _digest(message)
         return hello, secret
 
-    def _covering(self, role: bytes, content: bytes) -> bytes:
+    def _signed_bytes(self, role: bytes, content: bytes) -> bytes:
         return b"rivven peer " + role + self._said + _digest(content)
 
     def _mac(self, secret: Secret, role: bytes, signed: bytes) -> bytes:
-        return hmac.digest(secret.key(b"rivven peer login 1"), self._covering(role, signed), "sha256")
+        return hmac.digest(secret.key(b"rivven peer login 1"), self._signed_bytes(role, signed), "sha256")
 
 
 class PeerLogin:
@@ -132,7 +132,7 @@ class PeerLogin:
         transcript = Transcript(self._own.certificate, certificate, await self._receive())
         self._wire.send(LOGIN, body=[transcript.prove(b"client", self._hello(), self._own)])
         peer, theirs = self._check(transcript, b"server", await self._receive(), certificate)
-        if problem := theirs.incompatible or _difference(theirs, self._hello()):
+        if problem := theirs.incompatible or _incompatibility(theirs, self._hello()):
             raise Incompatible(problem)
         if node_id is None:
             return peer
@@ -157,7 +157,7 @@ class PeerLogin:
             raise
         self.greeting = theirs.greeting
         hello = self._hello()
-        hello.incompatible = _difference(theirs, hello)
+        hello.incompatible = _incompatibility(theirs, hello)
         if hello.incompatible is None and not self.greeting:
             hello.refusal = self._roster.refusal(peer)
         self._wire.send(LOGIN, body=[transcript.prove(b"server", hello, self._own)])
@@ -171,7 +171,7 @@ class PeerLogin:
         try:
             certificate = await self._wire.handshake()
         except ssl.SSLError as error:
-            raise self._explained(error) from None
+            raise self._explain_tls_error(error) from None
         if not node_names(certificate):
             raise Incompatible("the peer's certificate names no node")
         return certificate
@@ -180,11 +180,11 @@ class PeerLogin:
         try:
             return await self._wire.receive()
         except ssl.SSLError as error:  # In TLS 1.3 a client learns only now that its certificate was refused.
-            raise self._explained(error) from None
+            raise self._explain_tls_error(error) from None
         except BadFrame as error:
             raise Incompatible(str(error)) from None
 
-    def _explained(self, error: ssl.SSLError) -> Exception:
+    def _explain_tls_error(self, error: ssl.SSLError) -> Exception:
         reason = (error.reason or "").replace("_", " ").lower()
         if not reason or "eof" in reason:
             return ConnectionError("the peer closed the connection")
@@ -235,7 +235,7 @@ def fingerprint_of(public_key: bytes) -> str:
     return _digest(public_key).hex()
 
 
-def _difference(one: LoginHello, other: LoginHello) -> str | None:
+def _incompatibility(one: LoginHello, other: LoginHello) -> str | None:
     """Returns why two nodes are incompatible, worded so that it is true at both ends of the connection."""
     if max(one.versions[0], other.versions[0]) > min(one.versions[1], other.versions[1]):
         return ", but ".join(

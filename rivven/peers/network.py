@@ -36,7 +36,7 @@ from rivven.peers.listener import LOGIN_SECONDS_MAX, NonMemberConnection, PeerLi
 from rivven.peers.login import PeerLogin, fingerprint_of
 from rivven.peers.outgoing_connections import CONNECT_SECONDS, Lane, connect
 from rivven.peers.refused_logins import Refusals
-from rivven.peers.tls_setup import why_ssl
+from rivven.peers.tls_setup import ssl_fallback_reason
 from rivven.server.listener import bind_sockets
 
 _LANES: Final = {Call.STEP: 1, Call.HEARTBEAT: 1, Call.FETCH: 2, Call.SNAPSHOT: 3}
@@ -77,14 +77,14 @@ class PeerNetwork:
 
     def open(self, roster: Roster, tasks: Tasks, trail: AuditTrail) -> None:
         """Load the node's key, accept connections and follow the secrets. Raises StartFailed."""
-        key, why = node_key(self._config.data_dir), why_ssl(self._config)
+        key, why = node_key(self._config.data_dir), ssl_fallback_reason(self._config)
         self._credentials.open(key, trail, self._retire_outdated, with_rustls=why is None)
         level = logging.WARNING if why and self._config.server.tls_engine == "rustls" else logging.INFO
         _log.log(level, "TLS between nodes runs on %s", f"ssl: {why}" if why else "rustls")
         self._roster = roster
         self._refusals = Refusals(trail, self._clock)
         self._wires = Wires()
-        self._listener = PeerListener(self._sockets, self._wrap, self._arrived, self._refusals)
+        self._listener = PeerListener(self._sockets, self._wrap, self._on_accepted, self._refusals)
         self._following = tasks.spawn(self._credentials.follow(), "follow the cluster secrets")
 
     def list_ends_in(self, expiries: ExpiryList) -> None:
@@ -190,7 +190,7 @@ class PeerNetwork:
         try:
             async with asyncio.timeout(LOGIN_SECONDS_MAX):
                 caller = PeerCaller(wire, await login.as_client(node_id))
-            self._enter(caller, login)
+            self._register(caller, login)
         except BaseException as error:
             wire.close("the login failed")
             if isinstance(error, Unreachable):
@@ -203,7 +203,7 @@ class PeerNetwork:
     def _wrap(self, sock: socket.socket, host: str) -> Wire:
         return self._wires.wrap(sock, host, self._credentials.current.server)
 
-    def _arrived(self, connection: NonMemberConnection) -> None:
+    def _on_accepted(self, connection: NonMemberConnection) -> None:
         own = self._logging_in[connection.wire] = self._credentials.current
         self._tasks.spawn(self._admit(connection, own), "login of another node")
 
@@ -212,7 +212,7 @@ class PeerNetwork:
         login = PeerLogin(wire, own, self._roster, self._clock)
         try:
             peer = await login.as_server()
-            self._enter(Answerer(wire, peer, self._handlers, self._tasks, greeting=login.greeting), login)
+            self._register(Answerer(wire, peer, self._handlers, self._tasks, greeting=login.greeting), login)
             connection.logged_in(greeting=login.greeting)
         except Unreachable as error:
             self._refusals.incoming(wire.host, login.peer, error.message)
@@ -223,21 +223,21 @@ class PeerNetwork:
             if not connection.authenticated:
                 wire.close("the login failed")
 
-    def _enter(self, end: PeerCaller | Answerer, login: PeerLogin) -> None:
+    def _register(self, end: PeerCaller | Answerer, login: PeerLogin) -> None:
         """Register a connection that has logged in. Raises OSError if it has ended meanwhile."""
         wire = end.wire
         if wire.ended is not None:
             raise wire.ended
         wire.frame_bytes_max = GREET_FRAME_BYTES_MAX if login.greeting else FRAME_BYTES_MAX
         wire.silent_ticks_max = SILENT_TICKS
-        wire.on_close.append(lambda: self._leave(end))
+        wire.on_close.append(lambda: self._unregister(end))
         self._logins[end] = login
         if not login.greeting:
             self._refusing.pop(end.peer.node_id, None)
         if not login.relies_on <= self._credentials.current.trusted:
             end.retire()
 
-    def _leave(self, end: PeerCaller | Answerer) -> None:
+    def _unregister(self, end: PeerCaller | Answerer) -> None:
         del self._logins[end]
         if isinstance(end.wire.ended, BadFrame):
             self._refusals.incoming(end.wire.host, end.peer, str(end.wire.ended))

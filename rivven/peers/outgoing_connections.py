@@ -47,7 +47,7 @@ class Lane:
         # A call must not overtake those that waited for the connection.
         if caller is None or not caller.usable or self._waiting:
             began = self._loop.time()
-            caller = await self._connected(seconds)
+            caller = await self._wait_connected(seconds)
             seconds -= self._loop.time() - began
         return await caller.call(call, request, seconds)
 
@@ -63,7 +63,7 @@ class Lane:
         self._cast_bytes += len(message)
         return True
 
-    async def _connected(self, seconds: float) -> PeerCaller:
+    async def _wait_connected(self, seconds: float) -> PeerCaller:
         attempt = self._dial()
         self._waiting += 1
         try:
@@ -79,10 +79,10 @@ class Lane:
 
     def _dial(self) -> asyncio.Task[PeerCaller | Unreachable]:
         if self._attempt is None or (self._attempt.done() and not (self._caller and self._caller.usable)):
-            self._attempt = self._tasks.spawn(self._try(), f"connect to node {self._node_id}")
+            self._attempt = self._tasks.spawn(self._attempt_connect(), f"connect to node {self._node_id}")
         return self._attempt
 
-    async def _try(self) -> PeerCaller | Unreachable:
+    async def _attempt_connect(self) -> PeerCaller | Unreachable:
         await asyncio.sleep(self._not_before - self._loop.time())
         self._pause_s = min(max(2 * self._pause_s, PAUSE_MIN_S), PAUSE_MAX_S)
         self._not_before = self._loop.time() + self._pause_s

@@ -21,7 +21,7 @@ SSL_CHUNK_BYTES = 256 << 10
 than with the chunk size of client connections."""
 
 
-def why_ssl(config: Config) -> str | None:
+def ssl_fallback_reason(config: Config) -> str | None:
     """Returns why this node uses Python's `ssl` module for connections to other nodes, or None if it uses
     rustls.
     """

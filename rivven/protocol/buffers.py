@@ -49,7 +49,7 @@ class BufferPool:
                 self._kept_bytes -= len(buffer)
                 return buffer
             self._kept.append(buffer)
-        return bytearray(_rounded(size))
+        return bytearray(_round_up_size(size))
 
     def give_back(self, buffer: bytearray) -> None:
         """Return a finished request's buffer. It is not reused while views of it exist."""
@@ -70,7 +70,7 @@ def _is_free(buffer: bytearray) -> bool:
     return True
 
 
-def _rounded(size: int) -> int:
+def _round_up_size(size: int) -> int:
     """Round a size up to an eighth of its power of two, so that similar requests share buffers."""
     step = 1 << max(size.bit_length() - 4, 0)
     return -(-size // step) * step

@@ -182,7 +182,7 @@ class _Codec:
         try:
             value, pos = parser(raw, pos, end, translation)
         except (ProtocolError, *FOREIGN_BYTES_ERRORS) as error:
-            raise self._unreadable(key, version, error) from None
+            raise self._parse_error(key, version, error) from None
         self._check_end(key, version, end - pos)
         return value
 
@@ -203,11 +203,11 @@ class _Codec:
         try:
             value, pos = yield from parser(raw, pos, end, translation)
         except (ProtocolError, *FOREIGN_BYTES_ERRORS) as error:
-            raise self._unreadable(key, version, error) from None
+            raise self._parse_error(key, version, error) from None
         self._check_end(key, version, end - pos)
         return value
 
-    def _unreadable(self, key: int | str, version: int, error: Exception) -> ProtocolError:
+    def _parse_error(self, key: int | str, version: int, error: Exception) -> ProtocolError:
         reason = error if isinstance(error, ProtocolError) else malformed(error)
         return ProtocolError(f"{self._layout(key, version).name}: {reason}")
 
@@ -231,7 +231,7 @@ class _Codec:
         try:
             writer(value, out, translation)
         except WRONG_VALUE_ERRORS as error:
-            raise self._cannot_carry(key, version, error) from error
+            raise self._write_error(key, version, error) from error
         return out
 
     def gather(
@@ -259,7 +259,7 @@ class _Codec:
         try:
             parts.append(gatherer(value, out, parts, translation))
         except WRONG_VALUE_ERRORS as error:
-            raise self._cannot_carry(key, version, error) from error
+            raise self._write_error(key, version, error) from error
         return parts
 
     def gather_in_pieces(
@@ -281,10 +281,10 @@ class _Codec:
         try:
             parts.append((yield from gatherer(value, out, parts, translation)))
         except WRONG_VALUE_ERRORS as error:
-            raise self._cannot_carry(key, version, error) from error
+            raise self._write_error(key, version, error) from error
         return parts
 
-    def _cannot_carry(self, key: int | str, version: int, error: Exception) -> ProtocolError:
+    def _write_error(self, key: int | str, version: int, error: Exception) -> ProtocolError:
         return ProtocolError(f"{self._layout(key, version).name} cannot carry this value: {error}")
 
 

@@ -166,7 +166,7 @@ class ProtocolCore:
             size, scratch = count - 4, self._scratch
             whole = _SIZE.unpack_from(scratch)[0] == size  # The read is exactly one frame.
             if whole and self._next_sequence and not self._prefix and 0 <= size <= self._limit:
-                return [self._hand_out(memoryview(bytearray(scratch[4:count])))]
+                return [self._number_frame(memoryview(bytearray(scratch[4:count])))]
             frames: list[Frame] = []
             try:
                 self._split_frames(scratch[:count], frames)
@@ -185,7 +185,7 @@ class ProtocolCore:
         assert self._buffer is not None
         self._owned[self._next_sequence] = self._buffer
         self._buffer = None
-        return [self._hand_out(frame)]
+        return [self._number_frame(frame)]
 
     def drop_unfinished_frame(self) -> None:
         """Free the buffer of a partly received frame, because the connection has closed."""
@@ -229,19 +229,19 @@ class ProtocolCore:
             if len(self._prefix) < 4:
                 return
             prefix, self._prefix, pos = self._prefix, b"", missing
-            pos = self._start(self._checked_size(prefix), data, pos, frames)
+            pos = self._start_frame(self._checked_size(prefix), data, pos, frames)
         while end - pos >= 4:
-            pos = self._start(self._checked_size(data[pos : pos + 4]), data, pos + 4, frames)
+            pos = self._start_frame(self._checked_size(data[pos : pos + 4]), data, pos + 4, frames)
         if pos < end:
             self._prefix = bytes(data[pos:])
 
-    def _start(self, size: int, data: memoryview, pos: int, frames: list[Frame]) -> int:
+    def _start_frame(self, size: int, data: memoryview, pos: int, frames: list[Frame]) -> int:
         """Handles a frame of `size` bytes that starts at `pos` of the scratch buffer: copies it out if it is
         complete, or else begins a buffer for it.
         """
         end = len(data)
         if end - pos >= size:
-            frames.append(self._hand_out(memoryview(bytearray(data[pos : pos + size]))))
+            frames.append(self._number_frame(memoryview(bytearray(data[pos : pos + size]))))
             return pos + size
         self._filled = end - pos
         self.expected_bytes = size
@@ -262,7 +262,7 @@ class ProtocolCore:
         self._buffer = self._pool.take(size)
         self._frame = memoryview(self._buffer)[:size]
 
-    def _hand_out(self, data: memoryview) -> Frame:
+    def _number_frame(self, data: memoryview) -> Frame:
         # Frame's own constructor is Python code, and slower.
         frame = tuple.__new__(Frame, (self._next_sequence, data))
         self.pending += 1
@@ -275,7 +275,7 @@ class ProtocolCore:
 
     def _checked_size(self, prefix: Buffer) -> int:
         if self._next_sequence == 0:
-            _recognise(bytes(prefix))
+            _detect_other_protocol(bytes(prefix))
         size: int = _SIZE.unpack(prefix)[0]
         if 0 <= size <= self._limit:
             return size
@@ -288,7 +288,7 @@ def _size(buffers: Sequence[Buffer] | None) -> int:
     return sum(map(len, buffers or ()))
 
 
-def _recognise(start: bytes) -> None:
+def _detect_other_protocol(start: bytes) -> None:
     """Detect TLS, HTTP or the PROXY protocol in the first four bytes of a connection."""
     if start.startswith(_TLS_HANDSHAKE):
         raise TlsOnPlaintext(

@@ -41,7 +41,7 @@ def entity_field(message: type[Struct], entity: str) -> EntityField:
     for field in message.__fields__:
         if field.entity == entity:
             marked.append((EntityField(field.name, field.kind == "array", None), {field.versions}))
-        inners = _inner(message, field).__fields__
+        inners = _nested_struct(message, field).__fields__
         ids = next((inner.versions for inner in inners if inner.name == "topic_id"), None)
         for inner in inners:
             if inner.entity == entity:
@@ -58,7 +58,7 @@ def entity_field(message: type[Struct], entity: str) -> EntityField:
     return marked[0][0]
 
 
-def unmarked(message: type[Struct]) -> list[str]:
+def unmarked_strings(message: type[Struct]) -> list[str]:
     """Returns the string fields of a message whose declaration does not say whether they hold names."""
     return [
         f"{struct.__qualname__}.{field.name}"
@@ -81,10 +81,10 @@ def entities_of(message: type[Struct]) -> set[str | ByType]:
 
 def own_names(part: Struct, entity: str | None, version: int) -> Iterator[tuple[str, str]]:
     """Yield (entity, name) for the struct's own fields marked `entity`. None selects `ByType` fields."""
-    for field in _marked(part.__class__, entity, version):
+    for field in _entity_fields(part.__class__, entity, version):
         found = field.entity.entity(part) if isinstance(field.entity, ByType) else entity
         assert found is not None
-        for name in _values(part, field):
+        for name in _field_values(part, field):
             yield found, name
 
 
@@ -92,11 +92,11 @@ def all_names(message: Struct, entity: str) -> Iterator[str]:
     """The names of one kind (`entity`), such as topic names, at any depth of a message, in field order."""
 
     def within(part: Struct) -> Iterator[str]:
-        for field in _leading_to(message.__class__, part.__class__, entity):
+        for field in _fields_leading_to(message.__class__, part.__class__, entity):
             if field.entity == entity:
-                yield from _values(part, field)
+                yield from _field_values(part, field)
             else:
-                for inner in _values(part, field):
+                for inner in _field_values(part, field):
                     yield from within(inner)
 
     return within(message)
@@ -104,7 +104,7 @@ def all_names(message: Struct, entity: str) -> Iterator[str]:
 
 def topic_key(part: Struct, version: int, ids_from: int) -> str | UUID:
     """Returns a struct's topic name, or else its topic id. Ids count from version `ids_from` on."""
-    fields = _marked(part.__class__, "topicName", version)
+    fields = _entity_fields(part.__class__, "topicName", version)
     name: str | None = getattr(part, fields[0].name) if fields else None
     if name:
         return name
@@ -113,12 +113,12 @@ def topic_key(part: Struct, version: int, ids_from: int) -> str | UUID:
     return "" if name == "" and topic_id == NULL_UUID else topic_id
 
 
-def _values(part: Struct, field: Field) -> list[Any]:
+def _field_values(part: Struct, field: Field) -> list[Any]:
     value = getattr(part, field.name)
     return [] if value is None else value if field.kind == "array" else [value]
 
 
-def _inner(message: type[Struct], field: Field) -> type[Struct]:
+def _nested_struct(message: type[Struct], field: Field) -> type[Struct]:
     """Returns the struct class that a field holds or lists, or the empty `Struct` for a primitive."""
     return getattr(message, field.element or "", Struct)
 
@@ -126,11 +126,11 @@ def _inner(message: type[Struct], field: Field) -> type[Struct]:
 def _fields_within(message: type[Struct], struct: type[Struct]) -> Iterator[tuple[type[Struct], Field]]:
     for field in struct.__fields__:
         yield struct, field
-        yield from _fields_within(message, _inner(message, field))
+        yield from _fields_within(message, _nested_struct(message, field))
 
 
 @cache
-def _marked(struct: type[Struct], entity: str | None, version: int) -> tuple[Field, ...]:
+def _entity_fields(struct: type[Struct], entity: str | None, version: int) -> tuple[Field, ...]:
     return tuple(
         field
         for field in struct.__fields__
@@ -140,9 +140,9 @@ def _marked(struct: type[Struct], entity: str | None, version: int) -> tuple[Fie
 
 
 @cache
-def _leading_to(message: type[Struct], struct: type[Struct], entity: str) -> tuple[Field, ...]:
+def _fields_leading_to(message: type[Struct], struct: type[Struct], entity: str) -> tuple[Field, ...]:
     return tuple(
         field
         for field in struct.__fields__
-        if field.entity == entity or _leading_to(message, _inner(message, field), entity)
+        if field.entity == entity or _fields_leading_to(message, _nested_struct(message, field), entity)
     )

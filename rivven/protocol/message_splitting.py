@@ -19,20 +19,22 @@ S = TypeVar("S", bound=Struct)
 T = TypeVar("T", bound=Struct)
 
 
-def pieces(whole: S, size: int = PIECE_ELEMENTS) -> Iterator[S]:
+def split_message(whole: S, size: int = PIECE_ELEMENTS) -> Iterator[S]:
     """Yield the struct itself if it has fewer than `size` list elements, else copies with a chunk each."""
-    if _elements(whole, size) < size:
+    if _count_elements(whole, size) < size:
         yield whole
         return
     taken: dict[str, list[Any]] = {}
     count = 0
-    for name in _lists(type(whole)):
+    for name in _list_fields(type(whole)):
         values = getattr(whole, name) or []
-        nested = bool(values) and isinstance(values[0], Struct) and _lists(type(values[0]))
+        nested = bool(values) and isinstance(values[0], Struct) and _list_fields(type(values[0]))
         for element in values:
-            for part in pieces(element, size) if nested and isinstance(element, Struct) else (element,):
+            for part in (
+                split_message(element, size) if nested and isinstance(element, Struct) else (element,)
+            ):
                 taken.setdefault(name, []).append(part)
-                count += 1 + (_elements(part, size) if nested and isinstance(part, Struct) else 0)
+                count += 1 + (_count_elements(part, size) if nested and isinstance(part, Struct) else 0)
                 if count >= size:
                     yield _copy(whole, taken)
                     taken, count = {}, 0
@@ -42,11 +44,11 @@ def pieces(whole: S, size: int = PIECE_ELEMENTS) -> Iterator[S]:
 
 def join(whole: S, more: S) -> None:
     """Append the lists of `more` to those of `whole`. An element that was split in two is merged again."""
-    for name in _lists(type(whole)):
+    for name in _list_fields(type(whole)):
         values, others = getattr(whole, name), getattr(more, name)
         if not others:
             continue
-        if values and _were_one(values[-1], others[0]):
+        if values and _are_same_element(values[-1], others[0]):
             join(values[-1], others[0])
             others = others[1:]
         if values is None:
@@ -56,14 +58,14 @@ def join(whole: S, more: S) -> None:
 
 
 @overload
-def abreast(whole: S, /, *, size: int = ...) -> Iterator[tuple[S]]: ...
+def split_together(whole: S, /, *, size: int = ...) -> Iterator[tuple[S]]: ...
 @overload
-def abreast(whole: S, other: T, /, *, size: int = ...) -> Iterator[tuple[S, T]]: ...
-def abreast(*wholes: Struct, size: int = PIECE_ELEMENTS) -> Iterator[tuple[Struct, ...]]:
+def split_together(whole: S, other: T, /, *, size: int = ...) -> Iterator[tuple[S, T]]: ...
+def split_together(*wholes: Struct, size: int = PIECE_ELEMENTS) -> Iterator[tuple[Struct, ...]]:
     """Split several structs at the same indexes into copies with at most `size` elements per list. This keeps
     a request aligned with a response that has an entry per element. Nested lists stay whole."""
     longest = max(
-        (len(getattr(whole, name) or ()) for whole in wholes for name in _lists(type(whole))), default=0
+        (len(getattr(whole, name) or ()) for whole in wholes for name in _list_fields(type(whole))), default=0
     )
     if longest <= size:
         yield wholes
@@ -72,15 +74,18 @@ def abreast(*wholes: Struct, size: int = PIECE_ELEMENTS) -> Iterator[tuple[Struc
         yield tuple(
             _copy(
                 whole,
-                {name: (getattr(whole, name) or [])[start : start + size] for name in _lists(type(whole))},
+                {
+                    name: (getattr(whole, name) or [])[start : start + size]
+                    for name in _list_fields(type(whole))
+                },
             )
             for whole in wholes
         )
 
 
-def emptied(whole: Struct) -> Generator[None, None, None]:
+def clear_in_chunks(whole: Struct) -> Generator[None, None, None]:
     """Empty a struct's lists in chunks, yielding in between, because freeing them at once takes long."""
-    for name in _lists(type(whole)):
+    for name in _list_fields(type(whole)):
         values = getattr(whole, name)
         while values:
             del values[-PIECE_ELEMENTS:]
@@ -88,23 +93,23 @@ def emptied(whole: Struct) -> Generator[None, None, None]:
 
 
 @cache
-def _lists(struct: type[Struct]) -> tuple[str, ...]:
+def _list_fields(struct: type[Struct]) -> tuple[str, ...]:
     return tuple(field.name for field in struct.__fields__ if field.kind == "array")
 
 
-def _elements(struct: Struct, enough: int) -> int:
+def _count_elements(struct: Struct, enough: int) -> int:
     """Count the elements in a struct's lists, stopping at `enough`."""
     count = 0
-    for name in _lists(type(struct)):
+    for name in _list_fields(type(struct)):
         values = getattr(struct, name)
         if not values:
             continue
         count += len(values)
-        if isinstance(values[0], Struct) and _lists(type(values[0])):
+        if isinstance(values[0], Struct) and _list_fields(type(values[0])):
             for value in values:
                 if count >= enough:
                     return count
-                count += _elements(value, enough - count)
+                count += _count_elements(value, enough - count)
     return count
 
 
@@ -118,13 +123,13 @@ def _copy(whole: S, lists: dict[str, list[Any]]) -> S:
     return copied
 
 
-def _were_one(last: Any, first: Any) -> bool:
+def _are_same_element(last: Any, first: Any) -> bool:
     """Whether two neighbouring list elements are parts of one element that was split, such as a topic with
     many partitions.
 
     They then differ only in lists that are non-empty in both.
     """
-    if not isinstance(last, Struct) or type(last) is not type(first) or not _lists(type(last)):
+    if not isinstance(last, Struct) or type(last) is not type(first) or not _list_fields(type(last)):
         return False
     return all(
         bool(getattr(last, field.name)) and bool(getattr(first, field.name))

@@ -46,7 +46,7 @@ def compile_parse_in_pieces(layout: Layout) -> ParseInPieces:
     return parse
 
 
-def _too_many() -> ProtocolError:
+def _too_many_error() -> ProtocolError:
     return ProtocolError(f"the client sent more than {MAX_ELEMENTS} array elements in one request")
 
 
@@ -65,7 +65,7 @@ class _ParseCompiler:
             "new": object.__new__,
             "uvarint": primitives.read_uvarint,
             "truncated": primitives.truncated,
-            "too_many": _too_many,
+            "too_many": _too_many_error,
             "null_refused": primitives.null_refused,
             "read_ints": primitives.read_ints,
             "to_uuid": primitives.to_uuid,
@@ -80,7 +80,7 @@ class _ParseCompiler:
             self._source.line(f"left = {MAX_ELEMENTS}")
         if self._in_pieces:
             self._source.begin_pieces()
-        value = self._struct(self._layout.message)
+        value = self._emit_struct(self._layout.message)
         self._flush()
         self._source.line(f"return {value}, pos")
         return self._source.compile("parse")
@@ -99,7 +99,7 @@ class _ParseCompiler:
             f"({targets},) = {self._source.unpacker(codes)}(buf, pos); pos += {calcsize('>' + codes)}"
         )
 
-    def _struct(self, struct: type[Struct]) -> str:
+    def _emit_struct(self, struct: type[Struct]) -> str:
         """Emits the code that parses a struct.
 
         In a non-flexible version, the reads of its last fields may still be pending afterwards.
@@ -111,9 +111,9 @@ class _ParseCompiler:
         for field in layout.absent(struct) + layout.tagged(struct):
             source.line(f"{value}.{field.name} = {self._default(field)}")
         for field in layout.plain(struct):
-            self._field(field, f"{value}.{field.name}")
+            self._emit_field(field, f"{value}.{field.name}")
         if layout.flexible:
-            self._tags(struct, value)
+            self._emit_tags(struct, value)
         if layout.translated:
             self._translate(struct, value)
         return value
@@ -138,7 +138,7 @@ class _ParseCompiler:
             return "NULL_UUID"
         return repr(field.default)
 
-    def _field(self, field: Field, target: str) -> None:
+    def _emit_field(self, field: Field, target: str) -> None:
         if field.kind == "uuid":
             raw = self._source.fresh("u")
             self._run.append(("16s", raw))
@@ -147,13 +147,13 @@ class _ParseCompiler:
         elif field.kind in FIXED_FORMAT:
             self._run.append((FIXED_FORMAT[field.kind], target))
         elif field.kind == "array":
-            self._array(field, target)
+            self._emit_array(field, target)
         elif field.kind == "struct":
-            self._nested_struct(field, target)
+            self._emit_nested_struct(field, target)
         else:
-            self._sized(field.kind, field.name, field.nullable_in(self._layout.version), target)
+            self._emit_sized(field.kind, field.name, field.nullable_in(self._layout.version), target)
 
-    def _length(self, kind: str) -> str:
+    def _emit_length(self, kind: str) -> str:
         """Emit the read of a length or count. Returns the variable that holds it, which is -1 for null."""
         source = self._source
         length = source.fresh("n")
@@ -174,7 +174,7 @@ class _ParseCompiler:
             self._flush()
         return length
 
-    def _null_check(self, name: str, nullable: bool, length: str) -> None:
+    def _emit_null_check(self, name: str, nullable: bool, length: str) -> None:
         """Emit the refusal of lengths below zero, or below -1 where null is allowed."""
         if nullable and self._layout.flexible:
             return
@@ -182,11 +182,11 @@ class _ParseCompiler:
         with self._source.block(f"if {length} < {bound}:"):
             self._source.line(f"raise null_refused({name!r})")
 
-    def _sized(self, kind: str, name: str, nullable: bool, target: str) -> None:
+    def _emit_sized(self, kind: str, name: str, nullable: bool, target: str) -> None:
         """Emit the read of a length-prefixed value: a string, bytes or records."""
         source = self._source
-        length = self._length(kind)
-        self._null_check(name, nullable, length)
+        length = self._emit_length(kind)
+        self._emit_null_check(name, nullable, length)
         stop = source.fresh("e")
         read = {
             "string": f"str(buf[pos:{stop}], 'utf-8')" if self._views else f"buf[pos:{stop}].decode()",
@@ -208,7 +208,7 @@ class _ParseCompiler:
             for text in [*body, f"pos = {stop}"]:
                 source.line(text)
 
-    def _nested_struct(self, field: Field, target: str) -> None:
+    def _emit_nested_struct(self, field: Field, target: str) -> None:
         nested = self._layout.nested(field)
         assert nested is not None
         source = self._source
@@ -218,18 +218,18 @@ class _ParseCompiler:
             self._flush()
             source.line(f"{target} = None")
             with source.block(f"if {present} >= {0 if field.tag is None else 1}:"):
-                value = self._struct(nested)
+                value = self._emit_struct(nested)
                 self._flush()
                 source.line(f"{target} = {value}")
             return
         self._flush()
-        source.line(f"{target} = {self._struct(nested)}")
+        source.line(f"{target} = {self._emit_struct(nested)}")
 
-    def _array(self, field: Field, target: str) -> None:
+    def _emit_array(self, field: Field, target: str) -> None:
         source, layout = self._source, self._layout
         nullable = field.nullable_in(layout.version)
-        count = self._length("array")
-        self._null_check(field.name, nullable, count)
+        count = self._emit_length("array")
+        self._emit_null_check(field.name, nullable, count)
         smallest = layout.minimum_element_size(field)
         room = "end - pos" if smallest == 1 else f"(end - pos) // {smallest}"
         source.line(f"if {count} > {room}: raise truncated({field.name!r})")
@@ -237,11 +237,11 @@ class _ParseCompiler:
             with source.block(f"if {count} == -1:"):
                 source.line(f"{target} = None")
             with source.block("else:"):
-                self._elements(field, count, target)
+                self._emit_elements(field, count, target)
         else:
-            self._elements(field, count, target)
+            self._emit_elements(field, count, target)
 
-    def _elements(self, field: Field, count: str, target: str) -> None:
+    def _emit_elements(self, field: Field, count: str, target: str) -> None:
         source = self._source
         if self._bounded:
             source.line(f"left -= {count}")
@@ -258,16 +258,16 @@ class _ParseCompiler:
                 source.end_of_piece()
             nested = self._layout.nested(field)
             if nested is not None:
-                value = self._struct(nested)
+                value = self._emit_struct(nested)
                 self._flush()
                 source.line(f"{values}.append({value})")
             else:
                 value = source.fresh("v")
-                self._sized(element, field.name, False, value)
+                self._emit_sized(element, field.name, False, value)
                 stored = self._layout.translating(field, "stored", value, target.rpartition(".")[0])
                 source.line(f"{values}.append({stored})")
 
-    def _tags(self, struct: type[Struct], value: str) -> None:
+    def _emit_tags(self, struct: type[Struct], value: str) -> None:
         """Emits the code that parses tagged fields (KIP-482).
 
         A known tag must fill its size exactly, and an unknown one is skipped.
@@ -287,7 +287,7 @@ class _ParseCompiler:
                 source.line(f"if {stop} > end: raise truncated('tagged field')")
                 for field in self._layout.tagged(struct):
                     with source.block(f"if {tag} == {field.tag}:"):
-                        self._field(field, f"{value}.{field.name}")
+                        self._emit_field(field, f"{value}.{field.name}")
                         self._flush()
                         source.line(
                             f"if pos != {stop}: raise ProtocolError('tagged field size does not match')"

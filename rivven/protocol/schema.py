@@ -247,12 +247,12 @@ class Struct(metaclass=StructMeta):
 
     def __repr__(self) -> str:
         shown = ", ".join(
-            f"{field.name}={_shown(field, getattr(self, field.name))}" for field in self.__fields__
+            f"{field.name}={_field_repr(field, getattr(self, field.name))}" for field in self.__fields__
         )
         return f"{type(self).__qualname__}({shown})"
 
 
-def _shown(field: Field, value: Any) -> str:
+def _field_repr(field: Field, value: Any) -> str:
     if value is not None and field.secret:
         return "<hidden>"
     if field.kind == "records" and value is not None:

@@ -197,7 +197,7 @@ def parse_verifier(text: str) -> ScramVerifier:
     if not re.fullmatch(r"[1-9][0-9]{0,6}", parts[2]):
         raise ValueError("SCRAM iterations are not a number")
     try:
-        salt, stored_key, server_key = map(_base64, parts[3:])
+        salt, stored_key, server_key = map(_decode_base64, parts[3:])
     except ScramError:
         raise ValueError("the salt and keys of a SCRAM verifier must be base64") from None
     return ScramVerifier(mechanism, salt, int(parts[2]), stored_key, server_key)
@@ -208,7 +208,7 @@ def parse_verifier(text: str) -> ScramVerifier:
 
 def parse_client_first(message: bytes) -> ClientFirst:
     """Read a client-first message; `authzid` is empty or equals `username`."""
-    text = _text(message)
+    text = _decode_message(message)
     if not text.startswith("n,"):
         raise ScramError(
             "SCRAM client-first: channel binding is not offered, the message must start with 'n,'"
@@ -216,14 +216,14 @@ def parse_client_first(message: bytes) -> ClientFirst:
     authzid_field, comma, bare = text[2:].partition(",")
     if not comma or (authzid_field and not authzid_field.startswith("a=")):
         raise ScramError("SCRAM client-first: malformed GS2 header")
-    authzid = _name(authzid_field[2:], "authzid") if authzid_field else ""
+    authzid = _decode_name(authzid_field[2:], "authzid") if authzid_field else ""
     attributes = bare.split(",")
     if attributes[0].startswith("m="):
         raise ScramError("SCRAM client-first: mandatory extensions are not supported")
     if len(attributes) < 2 or not attributes[0].startswith("n=") or not attributes[1].startswith("r="):
         raise ScramError("SCRAM client-first: user name and nonce expected, in this order")
-    username = _name(attributes[0][2:], "user name")
-    nonce = _nonce(attributes[1][2:])
+    username = _decode_name(attributes[0][2:], "user name")
+    nonce = _check_nonce(attributes[1][2:])
     if authzid and authzid != username:
         raise ScramError("SCRAM client-first: acting as another user is not supported")
     token_auth = _token_auth(attributes[2:])
@@ -242,13 +242,13 @@ def server_first(client: ClientFirst, verifier: ScramVerifier, server_nonce: str
 
 def parse_client_final(message: bytes) -> ClientFinal:
     """Read a client-final message: `c=` and `r=`, whatever extensions, and `p=` at the end."""
-    without_proof, comma, proof = _text(message).rpartition(",")
+    without_proof, comma, proof = _decode_message(message).rpartition(",")
     attributes = without_proof.split(",")
     if not comma or [item[:2] for item in (*attributes[:2], proof)] != ["c=", "r=", "p="]:
         raise ScramError("SCRAM client-final: c=, r= and p= expected, in this order")
     _check_extensions(attributes[2:], "client-final", "crp")
     channel_binding, nonce = (item[2:] for item in attributes[:2])
-    return ClientFinal(channel_binding, _nonce(nonce), _base64(proof[2:]), without_proof)
+    return ClientFinal(channel_binding, _check_nonce(nonce), _decode_base64(proof[2:]), without_proof)
 
 
 def verify_client_final(
@@ -295,7 +295,7 @@ def client_first(username: str, nonce: str, *, token_auth: bool = False) -> Clie
 
 def parse_server_first(message: bytes, first: ClientFirst) -> ServerFirst:
     """Read a challenge and check that its nonce extends ours and its iterations are sane."""
-    text = _text(message)
+    text = _decode_message(message)
     attributes = text.split(",")
     if attributes[0].startswith("e="):
         raise ScramError("SCRAM server-first: the server refused")
@@ -303,13 +303,13 @@ def parse_server_first(message: bytes, first: ClientFirst) -> ServerFirst:
         raise ScramError("SCRAM server-first: r=, s= and i= expected, in this order")
     _check_extensions(attributes[3:], "server-first", "rsi")
     nonce, salt, iterations = (item[2:] for item in attributes[:3])
-    if not _nonce(nonce).startswith(first.nonce) or len(nonce) == len(first.nonce):
+    if not _check_nonce(nonce).startswith(first.nonce) or len(nonce) == len(first.nonce):
         raise ScramError("SCRAM server-first: nonce does not extend the client's")
     if not re.fullmatch(r"[1-9][0-9]{0,6}", iterations):
         raise ScramError("SCRAM server-first: iterations are not a number")
     if not ITERATIONS_MIN <= int(iterations) <= ITERATIONS_MAX:
         raise ScramError(f"SCRAM server-first: iterations are not {ITERATIONS_MIN} to {ITERATIONS_MAX}")
-    decoded = _base64(salt)
+    decoded = _decode_base64(salt)
     if not decoded:
         raise ScramError("SCRAM server-first: salt is empty")
     return ServerFirst(nonce, decoded, int(iterations), text)
@@ -353,7 +353,7 @@ def _xor(left: bytes, right: bytes) -> bytes:
     return (int.from_bytes(left) ^ int.from_bytes(right)).to_bytes(len(left))
 
 
-def _text(message: bytes) -> str:
+def _decode_message(message: bytes) -> str:
     if len(message) > MESSAGE_BYTES_MAX:
         raise ScramError(f"SCRAM message of {len(message)} bytes, at most {MESSAGE_BYTES_MAX} are allowed")
     try:
@@ -365,7 +365,7 @@ def _text(message: bytes) -> str:
     return text
 
 
-def _name(encoded: str, what: str) -> str:
+def _decode_name(encoded: str, what: str) -> str:
     """Decode a saslname: comma is =2C, equals sign is =3D, and '=' stands for nothing else."""
     pieces = encoded.split("=")
     if not encoded or any(piece[:2] not in ("2C", "3D") for piece in pieces[1:]):
@@ -374,7 +374,7 @@ def _name(encoded: str, what: str) -> str:
     return pieces[0] + "".join(decoded)
 
 
-def _nonce(text: str) -> str:
+def _check_nonce(text: str) -> str:
     if not _NONCE.fullmatch(text):
         raise ScramError("the SCRAM nonce is empty or not printable ASCII")
     return text
@@ -404,7 +404,7 @@ def _check_extensions(extensions: list[str], where: str, taken: str) -> None:
             raise ScramError(f"{where}: mandatory extensions are not supported")
 
 
-def _base64(text: str) -> bytes:
+def _decode_base64(text: str) -> bytes:
     """Decode base64 strictly, with canonical alphabet, padding and trailing bits, so a
     value has one encoding.
     """

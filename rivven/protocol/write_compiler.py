@@ -98,7 +98,7 @@ class _WriteCompiler:
         self._out = "out"
 
     def compile(self, struct: type[Struct]) -> Callable[..., None]:
-        self._struct(struct, "value")
+        self._emit_struct(struct, "value")
         self._flush()
         self._source.line("return None")
         write: Write = self._source.compile("write")
@@ -107,7 +107,7 @@ class _WriteCompiler:
     def compile_gather(self) -> Any:
         if self._in_pieces:
             self._source.begin_pieces()
-        self._struct(self._layout.message, "value")
+        self._emit_struct(self._layout.message, "value")
         self._flush()
         self._source.line("return out")
         return self._source.compile("write")
@@ -115,42 +115,42 @@ class _WriteCompiler:
     def _flush(self) -> None:
         run, self._run = self._run, []
         if run:
-            self._source.line(f"{self._out} += {self._packed(run)}")
+            self._source.line(f"{self._out} += {self._pack_expression(run)}")
 
-    def _packed(self, run: list[tuple[str, str]]) -> str:
+    def _pack_expression(self, run: list[tuple[str, str]]) -> str:
         codes = "".join(code for code, _ in run)
         values = ", ".join(value for code, value in run if code != "x")
         return f"{self._source.packer(codes)}({values})"
 
-    def _struct(self, struct: type[Struct], value: str) -> None:
+    def _emit_struct(self, struct: type[Struct], value: str) -> None:
         for field in self._layout.plain(struct):
-            self._field(field, f"{value}.{field.name}")
+            self._emit_field(field, f"{value}.{field.name}")
         if self._layout.flexible:
-            self._tags(struct, value)
+            self._emit_tags(struct, value)
 
-    def _field(self, field: Field, value: str) -> None:
+    def _emit_field(self, field: Field, value: str) -> None:
         nullable = field.nullable_in(self._layout.version)
         if field.kind == "uuid":
             self._run.append(("16s", f"{value}.bytes"))
         elif field.kind in FIXED_FORMAT:
             self._run.append((FIXED_FORMAT[field.kind], value))
         elif field.kind == "array":
-            self._array(field, value, nullable)
+            self._emit_array(field, value, nullable)
         elif field.kind == "struct":
-            self._nested_struct(field, value, nullable)
+            self._emit_nested_struct(field, value, nullable)
         elif field.kind == "records":
-            self._records(value, nullable)
+            self._emit_records(value, nullable)
         else:
-            self._sized(field.kind, self._local(field, value, value), nullable)
+            self._emit_sized(field.kind, self._local_name_expression(field, value, value), nullable)
 
-    def _local(self, field: Field, name: str, value: str) -> str:
+    def _local_name_expression(self, field: Field, name: str, value: str) -> str:
         """Returns source code that strips the namespace prefix from `name`: the field's
         `value` or an element of it.
         """
         translated = self._layout.translating(field, "local", name, value.rpartition(".")[0])
         return name if translated == name else f"({name} and ({translated}))"
 
-    def _length(self, kind: str, length: str) -> None:
+    def _emit_length(self, kind: str, length: str) -> None:
         """Append a length. In compact form, the caller has already added one (0 means null)."""
         if not self._layout.flexible:
             self._run.append(("h" if kind == "string" else "i", length))
@@ -158,17 +158,17 @@ class _WriteCompiler:
             return
         run, self._run = self._run, []
         with self._source.block(f"if {length} < 128:"):
-            self._source.line(f"{self._out} += {self._packed([*run, ('B', length)])}")
+            self._source.line(f"{self._out} += {self._pack_expression([*run, ('B', length)])}")
         if kind == "records":  # Most batches have a length of two bytes, which is written without a call.
             with self._source.block(f"elif {length} < 16384:"):
                 both = [("B", f"{length} & 127 | 128"), ("B", f"{length} >> 7")]
-                self._source.line(f"{self._out} += {self._packed([*run, *both])}")
+                self._source.line(f"{self._out} += {self._pack_expression([*run, *both])}")
         with self._source.block("else:"):
             if run:
-                self._source.line(f"{self._out} += {self._packed(run)}")
+                self._source.line(f"{self._out} += {self._pack_expression(run)}")
             self._source.line(f"{self._out} += uvarint({length})")
 
-    def _sized(self, kind: str, value: str, nullable: bool) -> None:
+    def _emit_sized(self, kind: str, value: str, nullable: bool) -> None:
         """Emit the write of a length-prefixed string or bytes value."""
         source = self._source
         raw, length = source.fresh("b"), source.fresh("n")
@@ -183,10 +183,10 @@ class _WriteCompiler:
                 source.line(f"{raw} = {raw}{encode}; {length} = len({raw}){extra}")
         else:
             source.line(f"{raw} = {value}{encode}; {length} = len({raw}){extra}")
-        self._length(kind, length)
+        self._emit_length(kind, length)
         source.line(f"{self._out} += {raw}")
 
-    def _records(self, value: str, nullable: bool) -> None:
+    def _emit_records(self, value: str, nullable: bool) -> None:
         """Emits the code that writes record batches, which are in one buffer or several.
 
         They are copied into the output, or passed on as buffers of their own.
@@ -203,14 +203,14 @@ class _WriteCompiler:
             source.line(f"{length} = sum(map(len, {raw})){extra}")
         with source.block("else:"):
             source.line(f"{length} = len({raw}){extra}; {raw} = ({raw},) if len({raw}) else ()")
-        self._length("records", length)
+        self._emit_length("records", length)
         if self._gather:
             assert self._out == "out", "record batches never stand inside a tagged field"
             with source.block(f"if {length} >= {GATHERED_FROM_BYTES}{extra}:"):
                 source.line(f"parts.append(out); parts += {raw}; out = bytearray(); {raw} = ()")
         source.line(f"for part in {raw}: {self._out} += part")
 
-    def _nested_struct(self, field: Field, value: str, nullable: bool) -> None:
+    def _emit_nested_struct(self, field: Field, value: str, nullable: bool) -> None:
         nested = self._layout.nested(field)
         assert nested is not None
         source = self._source
@@ -223,12 +223,12 @@ class _WriteCompiler:
                 source.line(f"{self._out} += {null!r}")
             with source.block("else:"):
                 source.line(f"{self._out} += b'\\x01'")
-                self._struct(nested, inner)
+                self._emit_struct(nested, inner)
                 self._flush()
         else:
-            self._struct(nested, inner)
+            self._emit_struct(nested, inner)
 
-    def _array(self, field: Field, value: str, nullable: bool) -> None:
+    def _emit_array(self, field: Field, value: str, nullable: bool) -> None:
         source = self._source
         values, count = source.fresh("l"), source.fresh("n")
         extra = " + 1" if self._layout.flexible else ""
@@ -238,11 +238,11 @@ class _WriteCompiler:
             source.line(f"{count} = {null} if {values} is None else len({values}){extra}")
         else:
             source.line(f"{count} = len({values}){extra}")
-        self._length("array", count)
+        self._emit_length("array", count)
         with source.block(f"if {values}:"):
-            self._elements(field, values, value)
+            self._emit_elements(field, values, value)
 
-    def _elements(self, field: Field, values: str, value: str) -> None:
+    def _emit_elements(self, field: Field, values: str, value: str) -> None:
         source = self._source
         element = field.element or ""
         if element in FIXED_SIZE:
@@ -260,12 +260,12 @@ class _WriteCompiler:
                 encode = source.constant("encode", self._encoders[element])
                 source.line(f"{self._out} += {encode}({item}, translation)")
             elif nested is not None:
-                self._struct(nested, item)
+                self._emit_struct(nested, item)
                 self._flush()
             else:
-                self._sized(element, self._local(field, item, value), False)
+                self._emit_sized(element, self._local_name_expression(field, item, value), False)
 
-    def _tags(self, struct: type[Struct], value: str) -> None:
+    def _emit_tags(self, struct: type[Struct], value: str) -> None:
         """Emits the code that writes tagged fields (KIP-482).
 
         Each is sent only if it differs from its default.
@@ -277,28 +277,28 @@ class _WriteCompiler:
             return
         source = self._source
         self._flush()
-        differs = [f"({self._differs(field, f'{value}.{field.name}')})" for field in tagged]
+        differs = [f"({self._non_default_test(field, f'{value}.{field.name}')})" for field in tagged]
         with source.block(f"if {' or '.join(differs)}:"):
-            self._tagged(tagged, value)
+            self._emit_tagged_values(tagged, value)
         with source.block("else:"):
             source.line(f"{self._out}.append(0)")
 
-    def _tagged(self, tagged: Iterable[Field], value: str) -> None:
+    def _emit_tagged_values(self, tagged: Iterable[Field], value: str) -> None:
         source, outer = self._source, self._out
         count, body = source.fresh("t"), source.fresh("x")
         source.line(f"{count} = 0; {body} = bytearray()")
         for field in tagged:
             element = source.fresh("y")
-            with source.block(f"if {self._differs(field, f'{value}.{field.name}')}:"):
+            with source.block(f"if {self._non_default_test(field, f'{value}.{field.name}')}:"):
                 source.line(f"{count} += 1; {element} = bytearray()")
                 self._out = element
-                self._field(field, f"{value}.{field.name}")
+                self._emit_field(field, f"{value}.{field.name}")
                 self._flush()
                 source.line(f"{body} += uvarint({field.tag}) + uvarint(len({element})) + {element}")
         self._out = outer
         source.line(f"{outer}.append({count}); {outer} += {body}")
 
-    def _differs(self, field: Field, value: str) -> str:
+    def _non_default_test(self, field: Field, value: str) -> str:
         if field.default == "empty":
             return (
                 f"{value} is None or len({value})"

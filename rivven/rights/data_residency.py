@@ -17,7 +17,7 @@ from rivven.audit.events import DENIED, RESIDENCY, AuditEvent, in_realm
 from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.regions import outside
+from rivven.cluster.metadata.regions import region_violation
 from rivven.config.regions import RegionConfig
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol.namespaces import tenant_of
@@ -64,7 +64,7 @@ class RegionGuard:
         """Why the data of a tenant, a namespace or the root may not be sent to or received from a region.
         Empty if it may.
         """
-        reasons = (outside(region, permitted, whose) for whose, permitted in self.limits(realm))
+        reasons = (region_violation(region, permitted, whose) for whose, permitted in self.limits(realm))
         return next((f"{what} {why}" for why in reasons if why), "")
 
     def check(self, realm: str, region: str | None, resource: str, principal: str = "") -> None:

@@ -215,7 +215,7 @@ class PartitionJournal(Journal):
                     self._indexer.committed(records, part, last_offset, sum(each.size for each in appends))
                 else:  # Nobody knows what the log holds from here on.
                     self._indexer.stop()
-            self._settle(appends, error)
+            self._complete_appends(appends, error)
 
         self._store.when_committed(last_offset, settled)
 
@@ -234,7 +234,7 @@ class PartitionJournal(Journal):
             batch = build_batch(records, producer_id=part.id, producer_epoch=part.epoch, transactional=True)
         return self._store.append_internal(batch, now_ms)
 
-    def _settle(self, appends: list[_Append], error: RivvenError | None) -> None:
+    def _complete_appends(self, appends: list[_Append], error: RivvenError | None) -> None:
         """Completes the appends of one batch, when its commit has succeeded or failed."""
         self._written -= 1
         if error is not None:

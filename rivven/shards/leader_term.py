@@ -38,14 +38,18 @@ class Term:
         """Whether anything was written in this period of leadership. Until then, only the shard's load waits
         for commits.
         """
-        self._ended = False
+        self._term_ended_error = False
         self._waiting: dict[Committed, asyncio.TimerHandle] = {}
         """The callbacks of appends that are not committed yet, each with the timer that ends the term."""
 
     @property
     def current(self) -> bool:
         """Whether the term goes on: it was not ended, and the partition still leads in its epoch."""
-        return not self._ended and self.partition.leads and self.partition.leader_epoch == self.leader_epoch
+        return (
+            not self._term_ended_error
+            and self.partition.leads
+            and self.partition.leader_epoch == self.leader_epoch
+        )
 
     @property
     def overdue(self) -> bool:
@@ -80,7 +84,7 @@ class Term:
 
     def _writable(self) -> Partition:
         if not self.current:
-            raise _ended()
+            raise _term_ended_error()
         self.partition.check_replicas()
         self._appended = True
         return self.partition
@@ -97,28 +101,28 @@ class Term:
                 timer.cancel()
                 callback(error)
                 if error is not None:
-                    loop.call_soon(self._doubt)
+                    loop.call_soon(self._end_on_unknown_outcome)
 
-        self._waiting[callback] = loop.call_later(COMMIT_SECONDS, self._doubt)
+        self._waiting[callback] = loop.call_later(COMMIT_SECONDS, self._end_on_unknown_outcome)
         self.partition.when_committed(last_offset, settled)
 
     def end(self) -> None:
         """Fail the appends that still wait. They may be committed all the same."""
-        self._ended = True
+        self._term_ended_error = True
         waiting = self._waiting
         self._waiting = {}
         for callback, timer in waiting.items():
             timer.cancel()
-            callback(_ended())
+            callback(_term_ended_error())
 
-    def _doubt(self) -> None:
+    def _end_on_unknown_outcome(self) -> None:
         """Ends the term because an append's outcome is unknown. The owner then loads the shard anew."""
-        if not self._ended:
+        if not self._term_ended_error:
             self.end()
             self._in_doubt()
 
 
-def _ended() -> RivvenError:
+def _term_ended_error() -> RivvenError:
     return RivvenError(
         "the coordinator's partition has another leader now, or its followers are too slow to commit",
         ErrorCode.NOT_LEADER_OR_FOLLOWER,

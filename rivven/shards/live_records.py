@@ -104,12 +104,12 @@ class LiveRecords:
         self._drop_settled(key)
         if key in self._open:
             for producer_id in list(self._open[key]):
-                self._retire(self._take_open(key, producer_id))
+                self._mark_obsolete(self._pop_open(key, producer_id))
 
     def stage(self, key: bytes, offset: int, producer_id: int) -> None:
         """Records that a key got a value at `offset` in a producer's open transaction."""
         if producer_id in self._open.get(key, ()):
-            self._retire(self._take_open(key, producer_id))
+            self._mark_obsolete(self._pop_open(key, producer_id))
         self._open.setdefault(key, {})[producer_id] = offset
         self._open_keys.setdefault(producer_id, {})[key] = None
         self._open_count += 1
@@ -119,33 +119,33 @@ class LiveRecords:
         for key in self._open_keys.pop(producer_id, ()):
             if producer_id not in self._open.get(key, ()):
                 continue
-            offset = self._take_open(key, producer_id)
+            offset = self._pop_open(key, producer_id)
             if commit:
-                self._settle(key, offset)
+                self._commit_record(key, offset)
             else:
-                self._retire(offset)
+                self._mark_obsolete(offset)
 
     def index(self, end: int) -> LiveIndex:
         """The index for a log that was followed up to `end`. Later changes do not affect it."""
         open_offsets = [offset for by_producer in self._open.values() for offset in by_producer.values()]
         return LiveIndex(end, list(self._settled.values()), open_offsets)
 
-    def _settle(self, key: bytes, offset: int) -> None:
+    def _commit_record(self, key: bytes, offset: int) -> None:
         """Makes a committed transactional record the value of its key, which replaces all older values, open
         or not.
         """
         self._drop_settled(key)
         for producer_id, other in list(self._open.get(key, {}).items()):
             if other < offset:
-                self._retire(self._take_open(key, producer_id))
+                self._mark_obsolete(self._pop_open(key, producer_id))
         self._settled[key] = offset
 
     def _drop_settled(self, key: bytes) -> None:
         offset = self._settled.pop(key, None)
         if offset is not None:
-            self._retire(offset)
+            self._mark_obsolete(offset)
 
-    def _take_open(self, key: bytes, producer_id: int) -> int:
+    def _pop_open(self, key: bytes, producer_id: int) -> int:
         by_producer = self._open[key]
         offset = by_producer.pop(producer_id)
         if not by_producer:
@@ -153,7 +153,7 @@ class LiveRecords:
         self._open_count -= 1
         return offset
 
-    def _retire(self, offset: int) -> None:
+    def _mark_obsolete(self, offset: int) -> None:
         if self.on_history is not None:
             self.on_history(offset)
 

@@ -39,7 +39,7 @@ from rivven.shards.live_records import (
     decode_index,
     tail_length,
 )
-from rivven.shards.memory_pools import charged, read_headers
+from rivven.shards.memory_pools import read_headers, with_principal
 from rivven.shards.store import PartitionStore
 from rivven.shards.transactional_records import ProducerEpoch, TransactionalRecord
 
@@ -113,7 +113,7 @@ class Loader:
         for offset in list(self._found):
             key, value, headers, producer = self._found.pop(offset)
             if producer is None or live.is_settled(key or b"", offset):
-                yield charged(JournalRecord(key, value), *headers)
+                yield with_principal(JournalRecord(key, value), *headers)
             else:
                 yield TransactionalRecord.of(producer, key, value, *headers)
             if turn.over():  # The time that the caller took to apply the record counts too.
@@ -174,27 +174,27 @@ class Loader:
                 # only if one of them lies inside it: compaction may have removed them all.
                 following = bisect_left(listed, header.last_offset + 1, at)
                 if following > at and listed[following - 1] >= header.base_offset:
-                    await self._take_listed(data, position, header, set(listed[at:following]), open_offsets)
+                    await self._load_listed(data, position, header, set(listed[at:following]), open_offsets)
                 at = following
                 if self._turn.over():
                     await self._turn.next()
             # Skip listed offsets that the read has passed without finding them.
             at = bisect_left(listed, next_offset, at)
 
-    async def _take_listed(
+    async def _load_listed(
         self, data: bytes, position: int, header: BatchHeader, wanted: set[int], open_offsets: set[int]
     ) -> None:
         """Takes the records at the offsets `wanted` from one batch. Those in `open_offsets` still wait for
         their transaction's marker.
         """
-        _check(data, position, header)
+        _check_crc(data, position, header)
         body = batch_body(data, position, header)
         producer = _producer_of(header)
-        for span in _spans(header, body):
+        for span in _record_spans(header, body):
             offset = header.base_offset + span.offset_delta
             if offset in wanted:
                 # A settled record of a transaction counts without its marker, which lies before the tail.
-                self._take(body, span, offset, producer if offset in open_offsets else None)
+                self._load_record(body, span, offset, producer if offset in open_offsets else None)
                 wanted.remove(offset)
                 if not wanted:
                     return
@@ -207,15 +207,15 @@ class Loader:
         while offset < self._end:
             data, offset = await self._read(offset, LOAD_BYTES)
             for position, header in iterate_batches(data):
-                await self._take_batch(data, position, header)
+                await self._load_batch(data, position, header)
                 if self._turn.over():
                     await self._turn.next()
 
-    async def _take_batch(self, data: bytes, position: int, header: BatchHeader) -> None:
+    async def _load_batch(self, data: bytes, position: int, header: BatchHeader) -> None:
         """Loads all records of one batch after the newest index, or ends a transaction if the batch is its
         marker.
         """
-        _check(data, position, header)
+        _check_crc(data, position, header)
         self.tail += tail_length(max(1, header.record_count), header.size_bytes)
         if not header.record_count:
             return
@@ -227,12 +227,14 @@ class Loader:
             return
         body = batch_body(data, position, header)
         producer = _producer_of(header)
-        for span in _spans(header, body):
-            self._take(body, span, header.base_offset + span.offset_delta, producer)
+        for span in _record_spans(header, body):
+            self._load_record(body, span, header.base_offset + span.offset_delta, producer)
             if self._turn.over():
                 await self._turn.next()
 
-    def _take(self, body: bytes, span: RecordSpan, offset: int, producer: ProducerEpoch | None) -> None:
+    def _load_record(
+        self, body: bytes, span: RecordSpan, offset: int, producer: ProducerEpoch | None
+    ) -> None:
         """Makes a record the newest of its key. A tombstone outside a transaction only removes the key."""
         self.records_read += 1
         key = body[span.key_start : span.key_end] if span.key_start >= 0 else None
@@ -272,17 +274,17 @@ def _index_in(data: bytes, position: int, header: BatchHeader) -> bytes | None:
         return None
     if data.find(INDEX_HEADER.encode(), position, position + header.size_bytes) < 0:
         return None
-    _check(data, position, header)
+    _check_crc(data, position, header)
     (record,) = read_records(data, position, header)
     return dict(record.headers).get(INDEX_HEADER)
 
 
-def _check(data: bytes, position: int, header: BatchHeader) -> None:
+def _check_crc(data: bytes, position: int, header: BatchHeader) -> None:
     if not crc_matches(data, position, header):
         raise JournalCorrupt(f"the coordinator's log has a bad checksum at offset {header.base_offset}")
 
 
-def _spans(header: BatchHeader, body: bytes) -> Iterator[RecordSpan]:
+def _record_spans(header: BatchHeader, body: bytes) -> Iterator[RecordSpan]:
     return batch_spans(header, body, headers=False)  # `_headers_of` parses each distinct set once.
 
 

@@ -30,7 +30,7 @@ class ChargedRecord(JournalRecord):
     topic_id = b""
 
 
-def charged(record: JournalRecord, principal: str, topic_id: bytes = b"") -> JournalRecord:
+def with_principal(record: JournalRecord, principal: str, topic_id: bytes = b"") -> JournalRecord:
     """Returns the journal record with the principal that pays for its memory and its topic id, if it has
     either.
     """

@@ -270,7 +270,7 @@ class TransactionMachine:
             # A repeated or late report must not complete a later transaction of the same id.
             if self.open.get(ended.transactional_id) != ended:
                 return None, None
-            return _completed(ended), None
+            return _as_completed(ended), None
         if not command.transactional_id:
             raise TransactionRefused("the transactional id is empty", ErrorCode.INVALID_REQUEST)
         known = self.by_id.get(command.transactional_id)
@@ -280,15 +280,15 @@ class TransactionMachine:
                     f"the transaction timeout must be from 1 to {self._settings.timeout_max_ms} ms",
                     ErrorCode.INVALID_TRANSACTION_TIMEOUT,
                 )
-            return self._create(command, date_ms) if known is None else _init(command, known)
+            return self._create(command, date_ms) if known is None else _init_producer(command, known)
         if isinstance(command, DescribeTransaction | AbortTransaction):
             if known is None:
-                raise _unknown()
+                raise _unknown_id_error()
             if isinstance(command, DescribeTransaction):
                 return None, known
             if known.state is not State.ONGOING:
                 raise _wrong_state(known)
-            return _fenced(known, NOBODY), None
+            return _fence_and_abort(known, NOBODY), None
         # What remains is AddPartitions and EndTransaction, which only a producer of this id may send.
         ids = () if known is None else (known.producer.id, known.former.id, known.next_id)
         if known is None or command.producer.id < 0 or command.producer.id not in ids:
@@ -297,10 +297,10 @@ class TransactionMachine:
                 ErrorCode.INVALID_PRODUCER_ID_MAPPING,
             )
         if isinstance(command, AddPartitions):
-            return _add(command, known, self._open_room, date_ms)
+            return _add_partitions(command, known, self._free_open_bytes, date_ms)
         if command.producer == known.former:
-            return _end_again(command, known)
-        return _end(command, known, date_ms)
+            return _retry_end(command, known)
+        return _end_transaction(command, known, date_ms)
 
     def _create(self, command: InitProducer, date_ms: int) -> _Decided:
         if len(local(command.transactional_id).encode()) > ID_BYTES_MAX:
@@ -308,7 +308,7 @@ class TransactionMachine:
                 f"the transactional id is too long: it may have at most {ID_BYTES_MAX} bytes",
                 ErrorCode.INVALID_REQUEST,
             )
-        producer = _fresh(command)
+        producer = _fresh_producer(command)
         created = StoredTransaction(
             command.transactional_id, producer, command.timeout_ms, date_ms, principal=command.principal
         )
@@ -338,14 +338,14 @@ class TransactionMachine:
             )
         return replaced
 
-    def _open_room(self, principal: str) -> int:
+    def _free_open_bytes(self, principal: str) -> int:
         ledgers = (machine.open_bytes for machine in {self, *self._neighbours()})
         return room_on_node(ledgers, principal, self._settings.open_bytes_max)
 
     def _delete(self, command: DeleteId, now: Moment) -> IdExpired:
         known = self.by_id.get(command.transactional_id)
         if known is None:
-            raise _unknown()
+            raise _unknown_id_error()
         _check_ended(known)
         if known.open:
             raise TransactionRefused(
@@ -369,7 +369,7 @@ class TransactionMachine:
     def _expiry_check_ms(self) -> int:
         return min(max(self._settings.expiration_ms // 10, EXPIRY_CHECK_MS_MIN), EXPIRY_CHECK_MS_MAX)
 
-    def _expired(self, now: Moment) -> Iterator[str]:
+    def _expired_ids(self, now: Moment) -> Iterator[str]:
         """Yields the ids that have expired by their date, then those that have by the monotonic clock.
 
         An id may be yielded twice.
@@ -384,7 +384,7 @@ class TransactionMachine:
     def _wake(self, now: Moment) -> Outcome:
         """Aborts the transactions that have timed out, and removes expired ids, a bounded number of each."""
         due, again = self._timeouts.due(now.steady_ms, IDS_PER_WAKE)
-        expired = list(islice(self._expired(now), IDS_PER_WAKE))
+        expired = list(islice(self._expired_ids(now), IDS_PER_WAKE))
         events: list[StoredTransaction | IdExpired] = [IdExpired(key) for key in dict.fromkeys(expired)]
         wakes = [] if again is None else [again]
         if self.by_id:
@@ -394,7 +394,7 @@ class TransactionMachine:
             if self._timeouts.get(key) == _LOADED:
                 wakes.append(now.steady_ms + known.timeout_ms)
             else:
-                events.append(replace(_fenced(known, known.producer), updated_ms=now.date_ms))
+                events.append(replace(_fence_and_abort(known, known.producer), updated_ms=now.date_ms))
         resumed = (_Resumed(now.steady_ms),) if self._resumed_ms is None else ()
         timed = (_Timed(key, now.steady_ms) for key in due)
         return Outcome(tuple(events), (*resumed, *timed), (), min(wakes, default=None))
@@ -408,7 +408,7 @@ def _partition_bytes(partitions: Partitions) -> int:
     return PARTITION_BYTES * len(partitions) + sum(map(len, {topic for topic, _ in partitions}))
 
 
-def _init(command: InitProducer, known: StoredTransaction) -> _Decided:
+def _init_producer(command: InitProducer, known: StoredTransaction) -> _Decided:
     """Gives an existing transactional id to a new or recovering producer, under a higher epoch.
 
     A repeated request gets the epoch that its first attempt got.
@@ -420,10 +420,10 @@ def _init(command: InitProducer, known: StoredTransaction) -> _Decided:
     _check_ended(known)
     if known.state is State.ONGOING:
         # The abort is stored, and the reply is an error: the request is repeated after the markers.
-        return _fenced(known, asker), MarkersPending()
-    producer = known.producer if repeated else _raised(known.producer)
+        return _fence_and_abort(known, asker), MarkersPending()
+    producer = known.producer if repeated else _bump_epoch(known.producer)
     if producer.epoch >= FINAL_EPOCH:
-        producer = _fresh(command)
+        producer = _fresh_producer(command)
     # `decide` fills in the date of the change.
     renewed = StoredTransaction(
         known.transactional_id, producer, command.timeout_ms, 0, former=asker, principal=command.principal
@@ -431,7 +431,7 @@ def _init(command: InitProducer, known: StoredTransaction) -> _Decided:
     return renewed, producer
 
 
-def _add(
+def _add_partitions(
     command: AddPartitions, known: StoredTransaction, room: Callable[[str], int], date_ms: int
 ) -> _Decided:
     """Adds partitions, which begins a transaction if none is ongoing. The reply is those still missing.
@@ -457,7 +457,7 @@ def _add(
     return replace(known, partitions=known.partitions | missing), frozenset()
 
 
-def _end(command: EndTransaction, known: StoredTransaction, date_ms: int) -> _Decided:
+def _end_transaction(command: EndTransaction, known: StoredTransaction, date_ms: int) -> _Decided:
     """Commits or aborts a transaction at its producer's request (EndTxn). The reply is the producer id and
     epoch for the next transaction.
     """
@@ -476,13 +476,13 @@ def _end(command: EndTransaction, known: StoredTransaction, date_ms: int) -> _De
         if command.commit:
             raise _wrong_state(known)
         known = replace(known, started_ms=date_ms)
-    ending = replace(_fenced(known, command.producer), state=state)
+    ending = replace(_fence_and_abort(known, command.producer), state=state)
     if ending.producer.epoch == FINAL_EPOCH:
-        ending = replace(ending, next_id=_fresh(command).id)
+        ending = replace(ending, next_id=_fresh_producer(command).id)
     return ending, ending.owner
 
 
-def _end_again(command: EndTransaction, known: StoredTransaction) -> _Decided:
+def _retry_end(command: EndTransaction, known: StoredTransaction) -> _Decided:
     """Handle EndTxn with the previous epoch: the producer missed the response that bumped its epoch, or its
     transaction has timed out.
     """
@@ -492,34 +492,34 @@ def _end_again(command: EndTransaction, known: StoredTransaction) -> _Decided:
         if not command.commit:
             raise _wrong_state(known)
     elif command.commit or command.version < 2 or known.state is State.EMPTY:
-        raise _zombie()
+        raise _fenced_error()
     # If the fencing has used up the last epoch, the producer needs a fresh id to go on.
     if known.owner.epoch < FINAL_EPOCH:
         return None, known.owner
     _check_ended(known)
-    producer = _fresh(command)
+    producer = _fresh_producer(command)
     return replace(known, producer=producer), producer
 
 
-def _fenced(known: StoredTransaction, former: ProducerEpoch) -> StoredTransaction:
+def _fence_and_abort(known: StoredTransaction, former: ProducerEpoch) -> StoredTransaction:
     """Returns the transaction as aborting, with a higher producer epoch, so that every partition refuses late
     batches once it has the abort marker.
     """
     return replace(
-        known, state=State.PREPARE_ABORT, producer=_raised(known.producer), former=former, version=2
+        known, state=State.PREPARE_ABORT, producer=_bump_epoch(known.producer), former=former, version=2
     )
 
 
-def _completed(known: StoredTransaction) -> StoredTransaction:
+def _as_completed(known: StoredTransaction) -> StoredTransaction:
     state = State.COMPLETE_COMMIT if known.commits else State.COMPLETE_ABORT
     return replace(known, state=state, partitions=NO_PARTITIONS, producer=known.owner, next_id=NO_ID)
 
 
-def _raised(producer: ProducerEpoch) -> ProducerEpoch:
+def _bump_epoch(producer: ProducerEpoch) -> ProducerEpoch:
     return ProducerEpoch(producer.id, producer.epoch + 1)
 
 
-def _fresh(command: InitProducer | EndTransaction) -> ProducerEpoch:
+def _fresh_producer(command: InitProducer | EndTransaction) -> ProducerEpoch:
     """Returns the first epoch of the command's fresh producer id. A pure machine cannot reserve one, so it
     raises NeedsProducerId if the command has none."""
     if command.fresh_id == NO_ID:
@@ -529,7 +529,7 @@ def _fresh(command: InitProducer | EndTransaction) -> ProducerEpoch:
 
 def _check_owner(producer: ProducerEpoch, known: StoredTransaction) -> None:
     if producer != known.owner or producer.epoch == FINAL_EPOCH:
-        raise _zombie()
+        raise _fenced_error()
 
 
 def _check_ended(known: StoredTransaction) -> None:
@@ -538,11 +538,11 @@ def _check_ended(known: StoredTransaction) -> None:
         raise MarkersPending("the previous transaction is still ending: its markers are being written")
 
 
-def _unknown() -> RivvenError:
+def _unknown_id_error() -> RivvenError:
     return TransactionRefused("there is no such transactional id", ErrorCode.TRANSACTIONAL_ID_NOT_FOUND)
 
 
-def _zombie() -> RivvenError:
+def _fenced_error() -> RivvenError:
     return TransactionRefused(
         "a newer producer has this transactional id, or the transaction timed out", ErrorCode.PRODUCER_FENCED
     )

@@ -107,7 +107,7 @@ class Transactions:
             ids=lambda: sum(len(machine.by_id) for machine in self._machines()),
             open=lambda: sum(len(machine.open) for machine in self._machines()),
             id_bytes=lambda: sum(machine.id_bytes.used for machine in self._machines()),
-            oldest=self._oldest_seconds,
+            oldest=self._oldest_open_seconds,
         )
         if self._links is not None:
             self._links.serve(Call.VERIFY, self._serve)
@@ -149,7 +149,7 @@ class Transactions:
                 self._opening = self._tasks.spawn(self._open(), "open the transaction coordinator")
             if error := await asyncio.shield(self._opening):
                 raise CoordinatorUnavailable(f"{TRANSACTION_TOPIC} is not available: {error.message}")
-        return self._started()
+        return self._ensure_coordinator()
 
     async def submit(self, command: TransactionCommand[Reply]) -> Reply:
         coordinator = await self.coordinator()
@@ -177,12 +177,12 @@ class Transactions:
         try:
             topic = await self._metadata.create_internal_topic(TRANSACTION_TOPIC, count, TOPIC_CONFIGS)
             await self._replicas.ensure(topic)
-            self._started()
+            self._ensure_coordinator()
         except RivvenError as error:
             return error
         return None
 
-    def _started(self) -> TransactionCoordinator:
+    def _ensure_coordinator(self) -> TransactionCoordinator:
         """Returns the coordinator, and starts it at the first call. Its topic must exist."""
         if self._coordinator is None:
             topic = self._metadata.image.topics[TRANSACTION_TOPIC]
@@ -209,7 +209,7 @@ class Transactions:
 
     def _role_changed(self, partition: Partition) -> None:
         if partition.topic_name == TRANSACTION_TOPIC:
-            self._started().follow_role(partition)
+            self._ensure_coordinator().follow_role(partition)
 
     def _setting(self, name: str) -> int:
         value = self._metadata.static_broker_values[name]
@@ -219,7 +219,7 @@ class Transactions:
     def _machines(self) -> list[TransactionMachine]:
         return [] if self._coordinator is None else list(self._coordinator.machines())
 
-    def _oldest_seconds(self) -> float:
+    def _oldest_open_seconds(self) -> float:
         now_ms = self._clock.now_ms()
         starts = (each.started_ms for machine in self._machines() for each in machine.open.values())
         return max(0, now_ms - min(starts, default=now_ms)) / 1000
@@ -243,7 +243,7 @@ class Transactions:
             if not shared and partition.has_open_transaction(producer.id, producer.epoch):
                 return
             guard = partition.transaction_guard()
-            verdict = await self._ask_soon((transactional_id, producer, not add), key)
+            verdict = await self._queue_verification((transactional_id, producer, not add), key)
             if isinstance(verdict, RivvenError):
                 if verdict.code in _FINAL:
                     raise RivvenError(verdict.message, _FINAL[verdict.code])
@@ -264,16 +264,21 @@ class Transactions:
             "the transaction has changed while it was verified; the producer should retry"
         )
 
-    def _ask_soon(self, question: _Question, key: PartitionByName) -> asyncio.Future[_Verdict | RivvenError]:
+    def _queue_verification(
+        self, question: _Question, key: PartitionByName
+    ) -> asyncio.Future[_Verdict | RivvenError]:
         """Asks the coordinator whether a partition is in a transaction. The call starts in a later turn of
         the loop, so that the other partitions of the same request share it."""
         if question not in self._questions:
-            self._questions[question] = set(), self._tasks.spawn(self._ask(question), "verify a transaction")
+            self._questions[question] = (
+                set(),
+                self._tasks.spawn(self._ask_coordinator(question), "verify a transaction"),
+            )
         partitions, task = self._questions[question]
         partitions.add(key)
         return asyncio.shield(task)
 
-    async def _ask(self, question: _Question) -> _Verdict | RivvenError:
+    async def _ask_coordinator(self, question: _Question) -> _Verdict | RivvenError:
         """Has the id's coordinator, on this node or another, verify or add the collected partitions. An error
         is returned instead of raised."""
         name, producer, verify_only = question
@@ -281,21 +286,21 @@ class Transactions:
         topic = self._metadata.image.topics.get(TRANSACTION_TOPIC)
         try:
             if self._links is None:
-                return await self._judge(command)
+                return await self._verify_or_add(command)
             leader = -1 if topic is None else topic.rows[shard_of(name, topic.partitions)].leader
             if leader < 0:
                 raise CoordinatorUnavailable
             if leader == self._metadata.node_id:
-                return await self._judge(command)
+                return await self._verify_or_add(command)
             answer = await self._links.call(leader, Call.VERIFY, [msgpack.encode(command)], VERIFY_SECONDS)
             return decoded(answer, _Verdict)
         except RivvenError as error:
             return error
 
     async def _serve(self, _peer: Peer, body: memoryview) -> Buffers:
-        return [msgpack.encode(await self._judge(decoded(body, AddPartitions)))]
+        return [msgpack.encode(await self._verify_or_add(decoded(body, AddPartitions)))]
 
-    async def _judge(self, command: AddPartitions) -> _Verdict:
+    async def _verify_or_add(self, command: AddPartitions) -> _Verdict:
         """Verifies or adds a transaction's partitions, as the coordinator of its transactional id."""
         # A partition that this node has not heard of would be taken for a deleted one, and get no marker.
         if not all(self.exists(*key) for key in command.partitions):

@@ -11,7 +11,7 @@ from rivven.machine.state_machine import JournalRecord
 from rivven.protocol import messages as m
 from rivven.protocol.codec import parse_data, write_data
 from rivven.protocol.exceptions import ProtocolError
-from rivven.shards.memory_pools import charged, principal_of
+from rivven.shards.memory_pools import principal_of, with_principal
 from rivven.shards.transactional_records import ProducerEpoch
 from rivven.transactions.state import NO_PARTITIONS, IdExpired, State, StoredTransaction, by_topic
 
@@ -42,7 +42,7 @@ def encode(event: StoredTransaction | IdExpired) -> JournalRecord:
         next_producer_id=event.next_id,
         client_transaction_version=event.version,
     )
-    return charged(JournalRecord(key, _with_version(1, value)), event.principal)
+    return with_principal(JournalRecord(key, _with_version(1, value)), event.principal)
 
 
 def decode(record: JournalRecord) -> StoredTransaction | IdExpired:

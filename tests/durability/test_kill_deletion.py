@@ -21,7 +21,7 @@ STEPS = {
     "decided": "rivven.cluster.metadata.soft_delete:decide",
     "committed": "rivven.cluster.replicas:Replicas.follow_name",
     "partitions renamed": "rivven.groups.service:GroupCoordinator.topics_renamed",
-    "offsets decided": "rivven.groups.topic_renames:moves",
+    "offsets decided": "rivven.groups.topic_renames:move_events",
     "files going": "rivven.log.directory:LogDirectory.delete_partition",
     "files gone": "rivven.keys.topic_keys:TopicKeys.forget",
 }

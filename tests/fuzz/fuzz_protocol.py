@@ -151,7 +151,7 @@ def main() -> None:
                 and hasattr(value, "__code__")
             ):
                 setattr(module, name, atheris.instrument_func(value))
-    for name in ("bytes_received", "_cut", "_start", "_grow", "_checked_size", "complete"):
+    for name in ("bytes_received", "_split_frames", "_start_frame", "_grow", "_checked_size", "complete"):
         setattr(ProtocolCore, name, atheris.instrument_func(getattr(ProtocolCore, name)))
     atheris.Setup(sys.argv, exercise)
     atheris.Fuzz()

@@ -2,7 +2,7 @@
 
 import random
 
-from rivven.machine.runner import moment_of
+from rivven.machine.runner import current_moment
 from rivven.machine.state_machine import Moment
 from tests.unit.clock import WanderingClock
 
@@ -44,4 +44,4 @@ class RestlessClock(WanderingClock):
     def moment(self):
         """The time of a machine's next command. The clock may leap before each."""
         self.wander(0.05)
-        return moment_of(self)
+        return current_moment(self)

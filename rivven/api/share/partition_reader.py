@@ -21,7 +21,7 @@ from rivven.cluster.partition import Partition
 from rivven.errors import NotLeaderOrFollower
 from rivven.groups.share.commands import SharePosition
 from rivven.groups.share.delivery import Delay, Offer, Run, Span, size
-from rivven.groups.share.jobs import without
+from rivven.groups.share.jobs import subtract_spans
 from rivven.log.aborted_transactions import AbortedBatches
 from rivven.records.batch import iterate_batches
 from rivven.records.cache_entries import is_small
@@ -54,7 +54,7 @@ class Found(NamedTuple):
         """
         if not self.missing:
             return self.offer
-        return replace(self.offer, batches=tuple(without(self.offer.batches, self.missing)))
+        return replace(self.offer, batches=tuple(subtract_spans(self.offer.batches, self.missing)))
 
     def ending_at(self, end: int | None) -> Found:
         if end is None or end >= self.offer.end:

@@ -14,7 +14,7 @@ from rivven.groups.streams.topology import (
     StreamsTopology,
     Subtopology,
     check,
-    invalid,
+    invalid_topology,
 )
 from rivven.protocol import messages as m
 
@@ -74,7 +74,7 @@ def read_heartbeat(context: RequestContext, request: _Beat) -> Steps[StreamsHear
 def _parse_topology(sent: _Beat.Topology) -> Steps[StreamsTopology]:
     """Validates and converts a topology. All parts are sorted, so equal topologies compare equal."""
     if len(sent.subtopologies) > SUBTOPOLOGIES_MAX:
-        raise invalid(f"there are more than {SUBTOPOLOGIES_MAX} subtopologies")
+        raise invalid_topology(f"there are more than {SUBTOPOLOGIES_MAX} subtopologies")
     parts, entries = {}, 0
     for part in sorted(sent.subtopologies, key=lambda part: part.subtopology_id):
         if part.source_topic_regex:
@@ -90,9 +90,9 @@ def _parse_topology(sent: _Beat.Topology) -> Steps[StreamsTopology]:
             entries += 1 + len(group.source_topics) + len(group.repartition_source_topics)
             yield
         if entries > ENTRIES_MAX:
-            raise invalid(f"there are more than {ENTRIES_MAX} topics and settings")
+            raise invalid_topology(f"there are more than {ENTRIES_MAX} topics and settings")
         if part.subtopology_id in parts:
-            raise invalid("two subtopologies have the same id")
+            raise invalid_topology("two subtopologies have the same id")
         parts[_bounded_text(part.subtopology_id)] = Subtopology(
             tuple(sorted(part.source_topics)),
             (yield from _parse_internal_topics(part.repartition_source_topics)),
@@ -125,7 +125,7 @@ def _parse_copartition_groups(part: _Beat.Subtopology) -> Steps[tuple[tuple[str,
         names = [sources.get(index, "") for index in group.source_topics]
         names += [internal.get(index, "") for index in group.repartition_source_topics]
         if group.source_topic_regex or not all(names):
-            raise invalid("a copartition group names a topic that its subtopology does not read")
+            raise invalid_topology("a copartition group names a topic that its subtopology does not read")
         found.append(tuple(sorted(set(names))))
         yield
     return tuple(sorted(found))

@@ -51,9 +51,9 @@ class Balancer:
         self._turns = Scheduler()
         self.state = _NEW
         metrics.balance_held.labelled().source = lambda: int(self.state.state in ("paused", "blocked"))
-        log.on_commit.append(self._committed)
+        log.on_commit.append(self._on_commit)
 
-    def _committed(self, events: tuple[Any, ...]) -> None:
+    def _on_commit(self, events: tuple[Any, ...]) -> None:
         for event in events:
             if isinstance(event, Placed):
                 self._rules.notice(event)
@@ -64,11 +64,11 @@ class Balancer:
             await asyncio.sleep(max(self._config.balance_pause_secs, REST_PER_WORK * busy))
             self._rules.observe(self._log.committed.image.nodes, self._clock.monotonic())
             if self._log.runner.leads:
-                busy = await self._round()
+                busy = await self._run_round()
             else:
                 self.state, busy = _NEW, 0.0
 
-    async def _round(self) -> float:
+    async def _run_round(self) -> float:
         """Plans and starts one round of reassignments. Returns the seconds that planning took."""
         disks = await self._disks()
         image, turn = self._log.committed.image, self._turns.begin()
@@ -91,10 +91,10 @@ class Balancer:
                 and topic.rows[move.partition] == topics[move.topic].rows[move.partition]
             ]
             with suppress(RivvenError):  # The next round sees whether the moves began.
-                await self._begin(current)
+                await self._start_moves(current)
         return busy
 
-    async def _begin(self, moves: list[Move]) -> None:
+    async def _start_moves(self, moves: list[Move]) -> None:
         if not moves:
             return
         image, targets = self._log.committed.image, []

@@ -40,7 +40,7 @@ class DiskSurvey:
         self._links = links
         self._usage = usage
         self._full_percent = full_percent
-        links.serve(Call.DISK, self._answer)
+        links.serve(Call.DISK, self._serve_report)
 
     async def ask(self) -> Disks:
         reports: dict[int, DiskReport] = {}
@@ -62,13 +62,13 @@ class DiskSurvey:
 
     async def _report_of(self, node: int) -> DiskReport:
         if node == self._metadata.node_id:
-            return await self._measure()
+            return await self._measure_disk()
         return decoded(await self._links.call(node, Call.DISK, [], REPORT_SECONDS), DiskReport)
 
-    async def _answer(self, _peer: Peer, _request: memoryview) -> Buffers:
-        return [msgpack.encode(await self._measure())]
+    async def _serve_report(self, _peer: Peer, _request: memoryview) -> Buffers:
+        return [msgpack.encode(await self._measure_disk())]
 
-    async def _measure(self) -> DiskReport:
+    async def _measure_disk(self) -> DiskReport:
         """Returns this node's report. Free space is measured last, so concurrent growth is never missed."""
         sizes: dict[UUID, dict[int, int]] = {}
         async for partition in pausing(self._replicas, 256):

@@ -47,7 +47,7 @@ from rivven.cluster.membership.member_file import NodeList, Seen
 from rivven.cluster.membership.roster import NodeRoster, Standing, hello_of
 from rivven.cluster.metadata.nodes import LEVELS, EnrolNode, node_of
 from rivven.cluster.metadata.placement import ReplaceNode
-from rivven.cluster.metadata.regions import Location, check_same_region, members_of
+from rivven.cluster.metadata.regions import Location, check_same_region, node_locations
 from rivven.cluster.peer_interfaces import Buffers, Incompatible, Links, Peer, Unreachable, decoded
 from rivven.config.values import parse_address
 from rivven.core.start_failures import ExitCode, StartFailed
@@ -239,7 +239,7 @@ class Handshaker:
         """Handshakes with all nodes, and returns this node's membership status: MEMBER unless a member
         objects.
         """
-        return await self._ask(self._addresses())
+        return await self._handshake_all(self._addresses())
 
     async def ask_some(self, voters: Collection[int], *, starting: bool) -> Standing:
         """Asks some of the other nodes whether this node is still a member, while it has no lease. Repeated
@@ -258,15 +258,15 @@ class Handshaker:
             joining = [at for at in self._join if starting and at in addresses]
             due = [group[self._round % len(group)] for group in (voting, joining, addresses) if group]
             addresses = list(dict.fromkeys(due + voting if self._node_id in voters else due))
-        return await self._ask(addresses)
+        return await self._handshake_all(addresses)
 
-    async def _ask(self, addresses: Iterable[str]) -> Standing:
+    async def _handshake_all(self, addresses: Iterable[str]) -> Standing:
         """Handshakes with all these addresses at once, and returns the most severe membership status that
         peers have reported for this node.
         """
         if self._roster.state.outdated:
-            self._judge(Standing.OUTDATED)
-        await asyncio.gather(*map(self._compare, addresses))
+            self._record_status(Standing.OUTDATED)
+        await asyncio.gather(*map(self._compare_counters, addresses))
         # The answers may have brought a newer list of nodes, in which a connected peer is no member.
         self._links.recheck()
         return self.verdict
@@ -281,14 +281,14 @@ class Handshaker:
         roster = self._roster
         due = roster.suspects.union(silent) - {self._node_id}
         roster.suspects = set()
-        await asyncio.gather(*map(self._compare, filter(None, map(self._last_address, due))))
+        await asyncio.gather(*map(self._compare_counters, filter(None, map(self._last_address, due))))
 
     def _last_address(self, node_id: int) -> str | None:
         """Returns a node's address even if it was replaced, because a backup of it may be started there."""
         node = self._roster.newest.nodes.get(node_id)
         return node.address if node and not node.fingerprint else self._roster.address_of(node_id)
 
-    async def _compare(self, address: str) -> None:
+    async def _compare_counters(self, address: str) -> None:
         """Handshakes with one node: sends the highest member file counter seen from that node, and learns
         this node's membership status from the response.
         """
@@ -310,11 +310,11 @@ class Handshaker:
         if not renewed and (standing := roster.standing(peer)) is not Standing.MEMBER:
             self.problems[address] = InvalidRequest(f"node {peer.node_id} at {address} is {standing.value}")
             return
-        self._judge(response.standing)
+        self._record_status(response.standing)
         roster.learn(response.nodes or NodeList())
         self._moved |= response.moved
 
-    def _judge(self, standing: Standing) -> None:
+    def _record_status(self, standing: Standing) -> None:
         """Records a membership status that a peer has reported for this node, if it is one of `_VERDICTS` and
         more severe than the present `verdict`.
         """
@@ -342,7 +342,7 @@ class Handshaker:
             standing = roster.standing(peer, outdated=handshake.outdated)
             # The caller may in turn prove that this node's own data directory is outdated.
             if (seen := handshake.seen.get(roster.state.member)) and roster.is_behind(seen):
-                self._judge(Standing.OUTDATED)
+                self._record_status(Standing.OUTDATED)
         else:
             _check_address(hello.address)
             self._check_region(peer, handshake.region[:64])
@@ -370,7 +370,7 @@ class Handshaker:
     def _check_region(self, peer: Peer, region: str) -> None:
         """Refuses a joining node from another region. A check at its registration would be too late, because
         a member gets the metadata before it registers."""
-        members = members_of(self._roster.newest.nodes)
+        members = node_locations(self._roster.newest.nodes)
         others = {key: each for key, each in members.items() if key != peer.node_id}
         try:
             if peer.node_id not in members or members[peer.node_id].region != region:

@@ -154,7 +154,7 @@ class Heartbeats:
         received a Raft message from it.
         """
         self._deaf_since: float | None = None
-        links.serve(Call.HEARTBEAT, self._received)
+        links.serve(Call.HEARTBEAT, self._on_heartbeat)
 
     @property
     def lease_end(self) -> float:
@@ -189,7 +189,7 @@ class Heartbeats:
         self._clock.update()
         status = self._log.member.status()
         voters = set(map(node_of, status.voters))
-        applied = -1 if self._deaf() or not renewing else self._log.applied_index
+        applied = -1 if self._inbound_fails() or not renewing else self._log.applied_index
         proof = self._roster.proof(counter)
         heartbeat = NodeHeartbeat(
             epoch,
@@ -209,7 +209,7 @@ class Heartbeats:
         sent = _Sent(self._clock.monotonic(), heartbeat.now_ms)
         return [self._tasks.spawn(self._send_to(to, heartbeat, sent, voters), "heartbeat") for to in nodes]
 
-    def _deaf(self) -> bool:
+    def _inbound_fails(self) -> bool:
         """Whether inbound connections fail while outbound ones work. No follower can fetch from this node
         then, so it lets its session expire."""
         since = self._deaf_since
@@ -234,7 +234,7 @@ class Heartbeats:
     async def _send_to(self, node: int, heartbeat: NodeHeartbeat, sent: _Sent, voters: set[int]) -> None:
         """Sends a heartbeat to one node, and extends the lease if the answers so far allow that."""
         if node == self._node_id:
-            answer = HeartbeatAnswer(0, self._note(node, heartbeat), self._log.member.term)
+            answer = HeartbeatAnswer(0, self._record_heartbeat(node, heartbeat), self._log.member.term)
         else:
             try:
                 request = [msgpack.encode(heartbeat)]
@@ -264,7 +264,7 @@ class Heartbeats:
             # A confirmation means that this node had applied the controller's log as of the heartbeat before.
             self.informed_at = max(self.informed_at, min(self._confirmed_before, majority.at))
 
-    async def _received(self, peer: Peer, request: memoryview) -> Buffers:
+    async def _on_heartbeat(self, peer: Peer, request: memoryview) -> Buffers:
         heartbeat, hello, seen = decoded(request, NodeHeartbeat), hello_of(peer), self._roster.state.seen
         if refusal := self._roster.refusal(peer):  # Another process of this member may have a higher counter.
             self._links.recheck()
@@ -272,11 +272,11 @@ class Heartbeats:
         self._clock.note(peer.node_id, heartbeat.now_ms)
         if hello.member not in seen or heartbeat.counter > seen[hello.member].counter:
             seen[hello.member] = Seen(hello.process, heartbeat.counter, heartbeat.proof)
-        confirmed = self._note(peer.node_id, heartbeat)
+        confirmed = self._record_heartbeat(peer.node_id, heartbeat)
         counter, term = seen[hello.member].counter, self._log.member.term
         return [msgpack.encode(HeartbeatAnswer(counter, confirmed, term, self._clock.majority_ms()))]
 
-    def _note(self, node_id: int, heartbeat: NodeHeartbeat) -> bool:
+    def _record_heartbeat(self, node_id: int, heartbeat: NodeHeartbeat) -> bool:
         """Records another node's heartbeat, which may renew that node's session.
 
         Returns whether this node, as the controller, confirms the renewal.

@@ -21,7 +21,7 @@ Why this is safe
 ----------------
 - A command that may have had an effect is never reported as NOT_CONTROLLER: `under_way` and `retries`
   remember that possibility.
-- `forwarding.reply_of_repeat` turns an error that an earlier attempt's success has caused into that success.
+- `forwarding.reply_for_retry` turns an error that an earlier attempt's success has caused into that success.
 - The reply is held until this node's own image has the change, so a client reads its own writes.
 - The queue is only in memory. A crash loses only commands whose callers have had no answer.
 - A voter is demoted before it is removed or replaced, so that the others keep their majority.
@@ -43,10 +43,10 @@ from rivven.cluster.membership.roster import hello_of
 from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.forwarding import (
     REPEATABLE,
+    affected_topic,
+    command_for_retry,
     pack,
-    repeat_of,
-    reply_of_repeat,
-    subject_of,
+    reply_for_retry,
     unpack,
 )
 from rivven.cluster.metadata.image import ImageReplaced
@@ -112,7 +112,7 @@ class _Waiting:
     def fail_unanswered(self) -> None:
         """Fails the command, with an error that says whether it may still have had an effect."""
         refusal = NotLeading("nothing can be changed now: most voters cannot be reached")
-        self.answer(_unknown() if self.under_way or self.retries else refusal)
+        self.answer(_commit_unknown_error() if self.under_way or self.retries else refusal)
 
     def answer(self, reply: Any) -> None:
         if self.future.done():
@@ -143,10 +143,10 @@ class MetadataLog:
         self._tasks = Tasks()
         self._new_machine = new_machine
         self._version = 0
-        self.runner = ReplicatedRunner(self._machine, clock)
+        self.runner = ReplicatedRunner(self._create_machine, clock)
         self.on_commit = self.runner.on_commit
         self.on_commit.append(self._note_version)
-        self.runner.on_restore.append(self._restored)
+        self.runner.on_restore.append(self._on_snapshot_restored)
         self.member = RaftMember(member, journal, self.runner, self._tasks, self._send, failed)
         self.forwarded: Callable[[Peer, Any, Any], None] = lambda peer, command, reply: None
         """Called for each command that this controller has decided on behalf of another node."""
@@ -187,9 +187,9 @@ class MetadataLog:
         """Starts taking part in Raft. Before this call, `member.start` has only read the journal."""
         self._taking_part = True
         self._note_version(())
-        self._links.serve(Call.STEP, self._stepped)
+        self._links.serve(Call.STEP, self._on_raft_message)
         self._links.serve(Call.SNAPSHOT, self._snapshot_received)
-        self._links.serve(Call.SUBMIT, self._submitted)
+        self._links.serve(Call.SUBMIT, self._serve_submit)
         self._tasks.spawn(self._tick(), "ticks of the metadata log")
         self._tasks.spawn(self._forward(), "commands for the controller")
 
@@ -206,9 +206,9 @@ class MetadataLog:
             await self._tasks.cancel_all()
             for waiting in (*self._queue, *self._batch):
                 unknown = waiting.under_way or waiting.retries
-                waiting.answer(_unknown() if unknown else NotLeading("this node is stopping"))
+                waiting.answer(_commit_unknown_error() if unknown else NotLeading("this node is stopping"))
 
-    def _machine(self) -> MetadataMachine:
+    def _create_machine(self) -> MetadataMachine:
         machine = self._new_machine()
         machine.image.version = self._version  # Caches key on versions, so a new image must not repeat one.
         return machine
@@ -216,7 +216,7 @@ class MetadataLog:
     def _note_version(self, _events: tuple[Any, ...]) -> None:
         self._version = self.committed.image.version
 
-    def _restored(self, old: MetadataMachine) -> None:
+    def _on_snapshot_restored(self, old: MetadataMachine) -> None:
         """Tells the commit listeners that a snapshot has replaced the metadata image `old`, by passing them
         the new image's content as events.
         """
@@ -265,13 +265,13 @@ class MetadataLog:
         else:
             self.member.snapshot_sent(member, True)
 
-    def _stepped(self, peer: Peer, message: memoryview) -> None:
+    def _on_raft_message(self, peer: Peer, message: memoryview) -> None:
         self.stepped_at[peer.node_id] = self._clock.monotonic()
         if self._taking_part:
             self.member.receive(hello_of(peer).member, bytes(message))
 
     async def _snapshot_received(self, peer: Peer, message: memoryview) -> Buffers:
-        self._stepped(peer, message)
+        self._on_raft_message(peer, message)
         return []
 
     # -- commands --------------------------------------------------------------------------------------------
@@ -292,7 +292,7 @@ class MetadataLog:
         waiting.future.add_done_callback(lambda _: self._shares.add(who, -1))
         if deadline is not None:
             waiting.timed = True
-            waiting.before = subject_of(command, self.committed.image)
+            waiting.before = affected_topic(command, self.committed.image)
             timer = loop.call_at(deadline, waiting.fail_unanswered)
             waiting.future.add_done_callback(lambda _: timer.cancel())
         self._queue.append(waiting)
@@ -310,15 +310,17 @@ class MetadataLog:
             batch = self._batch = [waiting for waiting in batch if not waiting.future.done()]
             for waiting in batch:
                 waiting.under_way = True
-            commands = [repeat_of(waiting.command, waiting.retries) for waiting in batch]
-            replies = await self._attempt(commands) if batch else []
+            commands = [command_for_retry(waiting.command, waiting.retries) for waiting in batch]
+            replies = await self._attempt_batch(commands) if batch else []
             if again := [
-                each for each, reply in zip(batch, replies, strict=True) if self._goes_on(each, reply)
+                each
+                for each, reply in zip(batch, replies, strict=True)
+                if self._resolve_or_retry(each, reply)
             ]:
                 queue.extendleft(reversed(again))
                 await asyncio.sleep(TICK_SECONDS)
 
-    def _goes_on(self, waiting: _Waiting, reply: Any) -> bool:
+    def _resolve_or_retry(self, waiting: _Waiting, reply: Any) -> bool:
         """Resolves a command's future after an attempt, or returns True if the command must be retried."""
         waiting.under_way = False
         code = reply.code if isinstance(reply, RivvenError) else None
@@ -333,15 +335,15 @@ class MetadataLog:
             waiting.fail_unanswered()
         elif waiting.retries:
             image = self.committed.image
-            waiting.answer(reply_of_repeat(waiting.command, waiting.retries, reply, waiting.before, image))
+            waiting.answer(reply_for_retry(waiting.command, waiting.retries, reply, waiting.before, image))
         else:
             waiting.answer(reply)
         return False
 
-    async def _attempt(self, commands: list[Any]) -> Sequence[Any]:
+    async def _attempt_batch(self, commands: list[Any]) -> Sequence[Any]:
         """Makes one attempt to have a batch decided. Returns a reply or an error for each command."""
         leader, began = self.leader, self._clock.monotonic()
-        work = self._tasks.spawn(self._ask(leader, commands), "ask the controller")
+        work = self._tasks.spawn(self._decide_or_forward(leader, commands), "ask the controller")
         last_led = began
         while not (await asyncio.wait([work], timeout=TICK_SECONDS))[0]:
             now = self._clock.monotonic()
@@ -352,11 +354,11 @@ class MetadataLog:
             ran_since = self.stalls.ran_since
             if ran_since(began) > self.patience or ran_since(last_led) > 10 * TICK_SECONDS:
                 work.cancel()
-                return [_unknown()] * len(commands)
+                return [_commit_unknown_error()] * len(commands)
         # An unexpected error is logged with its task, and leaves the outcome of the whole batch unknown.
-        return [_unknown()] * len(commands) if work.exception() else work.result()
+        return [_commit_unknown_error()] * len(commands) if work.exception() else work.result()
 
-    async def _ask(self, leader: int, commands: list[Any]) -> Sequence[Any]:
+    async def _decide_or_forward(self, leader: int, commands: list[Any]) -> Sequence[Any]:
         """Decides a batch here if this node is the controller, and otherwise sends it to the node
         `leader`."""
         if self.runner.leads:
@@ -366,14 +368,16 @@ class MetadataLog:
         else:
             request = msgpack.encode([pack(command) async for command in pausing(commands)])
             try:
-                # `_attempt` cancels the call before this timeout, unless this process stalls meanwhile.
+                # `_attempt_batch` cancels the call before this timeout, unless this process stalls meanwhile.
                 answer = await self._links.call(leader, Call.SUBMIT, [request], SNAPSHOT_SECONDS)
                 index, packed = decoded(answer, tuple[int, list[bytes]])
                 replies = [unpack(reply) async for reply in pausing(packed)]
                 await self.runner.reached(index)
             except RivvenError as error:
                 # Only `Unreachable` proves that the batch was never sent.
-                return [NotLeading() if isinstance(error, Unreachable) else _unknown()] * len(commands)
+                return [NotLeading() if isinstance(error, Unreachable) else _commit_unknown_error()] * len(
+                    commands
+                )
         if getattr(replies[0], "code", None) is not ErrorCode.NOT_CONTROLLER:
             self._progress = self._clock.monotonic()
         return replies
@@ -416,7 +420,7 @@ class MetadataLog:
         self._retiring[node.member] = self._clock.monotonic() + RETIRING_SECONDS
         return NotLeading() if status.changing or node.member in status.voters else None
 
-    async def _submitted(self, peer: Peer, request: memoryview) -> Buffers:
+    async def _serve_submit(self, peer: Peer, request: memoryview) -> Buffers:
         """Serves the call SUBMIT: another node forwards its commands. One that cannot be decoded fails
         alone."""
         commands = []
@@ -426,9 +430,11 @@ class MetadataLog:
             except RivvenError as error:
                 commands.append(error)
         # Shielded, so that a sender that disconnects cannot keep its commands out of the audit trail.
-        return await asyncio.shield(self._tasks.spawn(self._decide_for(peer, commands), "forwarded commands"))
+        return await asyncio.shield(
+            self._tasks.spawn(self._decide_for_peer(peer, commands), "forwarded commands")
+        )
 
-    async def _decide_for(self, peer: Peer, commands: list[Any]) -> Buffers:
+    async def _decide_for_peer(self, peer: Peer, commands: list[Any]) -> Buffers:
         """Decides a peer's commands. Returns the replies, and the index that the peer must apply to see
         them."""
         packed = []
@@ -439,5 +445,5 @@ class MetadataLog:
         return [msgpack.encode((self.applied_index, packed))]
 
 
-def _unknown() -> CommitUnknown:
+def _commit_unknown_error() -> CommitUnknown:
     return CommitUnknown("the controller did not answer; the change may or may not have been made")

@@ -27,7 +27,7 @@ class ChangePropagation:
         self._log = log
         self._links = links
         self._quorum = quorum
-        links.serve(Call.CONFIRM, self._confirm)
+        links.serve(Call.CONFIRM, self._serve_confirm)
 
     async def unheard(self) -> list[int]:
         """Returns the nodes that do not confirm in time that they have applied this node's metadata
@@ -39,23 +39,23 @@ class ChangePropagation:
         down = others - missing
         with suppress(TimeoutError):
             async with asyncio.timeout(CONFIRM_SECONDS):
-                await asyncio.gather(*(self._ask(node, index, missing) for node in tuple(missing)))
+                await asyncio.gather(*(self._ask_to_confirm(node, index, missing) for node in tuple(missing)))
         if missing:  # A node that this one cannot reach may still follow the controller.
-            missing -= await self._following(index)
+            missing -= await self._nodes_with_entry(index)
         return sorted(down | missing)
 
-    async def _ask(self, node: int, index: int, missing: set[int]) -> None:
+    async def _ask_to_confirm(self, node: int, index: int, missing: set[int]) -> None:
         try:
             await self._links.call(node, Call.CONFIRM, [msgpack.encode(index)], CONFIRM_SECONDS)
         except RivvenError as error:
             if error.code is not ErrorCode.UNSUPPORTED_VERSION:
                 return
             # An older version lacks the call, so poll the controller for that node's progress.
-            while node not in await self._following(index):  # noqa: ASYNC110
+            while node not in await self._nodes_with_entry(index):  # noqa: ASYNC110
                 await asyncio.sleep(TICK_SECONDS)
         missing.discard(node)
 
-    async def _following(self, index: int) -> set[int]:
+    async def _nodes_with_entry(self, index: int) -> set[int]:
         """Returns the nodes that have stored the Raft entry `index`, and still send heartbeats."""
         try:
             members = (await self._quorum()).members
@@ -67,7 +67,7 @@ class ChangePropagation:
             if member.log_end >= index and 0 <= member.silent_ms <= LEASE_SECONDS * 1000
         }
 
-    async def _confirm(self, _peer: Peer, request: memoryview) -> Buffers:
+    async def _serve_confirm(self, _peer: Peer, request: memoryview) -> Buffers:
         try:
             async with asyncio.timeout(CONFIRM_SECONDS):
                 await self._log.runner.reached(decoded(request, int))

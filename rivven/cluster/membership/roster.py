@@ -92,10 +92,10 @@ class NodeRoster:
         """Returns the newest known list of nodes: the one in the local metadata, or one that a peer
         has sent.
         """
-        return max(self.committed(), self._told, key=_age)
+        return max(self.committed(), self._told, key=_recency_key)
 
     def learn(self, told: NodeList) -> None:
-        self._told = max(self._told, told, key=_age)
+        self._told = max(self._told, told, key=_recency_key)
 
     def hello(self) -> bytes:
         return msgpack.encode(self._hello)
@@ -137,7 +137,7 @@ class NodeRoster:
         return Standing.MEMBER
 
 
-def _age(nodes: NodeList) -> tuple[int, int]:
+def _recency_key(nodes: NodeList) -> tuple[int, int]:
     """Returns the key by which lists of nodes are ordered from old to new.
 
     The cluster's epoch counter comes before the Raft index, because a cluster recovery raises the counter

@@ -11,7 +11,7 @@ goes through these steps, all on the event loop:
 
 The tasks in `_registration` end with step 3, so that nothing registers a leaving node again. Those in
 `_tasks` run until step 4. Two of them end the process through `failed`: `_watch_disk` if the disk has failed,
-and `_watch_standing` if the node was removed or replaced, or its data directory is outdated.
+and `_watch_membership` if the node was removed or replaced, or its data directory is outdated.
 """
 
 from __future__ import annotations
@@ -105,9 +105,9 @@ class NodeMembership:
         self._heartbeats = Heartbeats(log, roster, links, clock, self._tasks)
         self._supervisor = Supervisor(config, log, self._heartbeats, handshaker, links, clock, self._tasks)
         self._propagation = ChangePropagation(self.node_id, log, links, self.quorum)
-        log.on_commit.append(self._committed)
-        links.serve(Call.QUORUM, self._describe)
-        self._tasks.spawn(self._watch_standing(), "this node's standing")
+        log.on_commit.append(self._on_commit)
+        links.serve(Call.QUORUM, self._serve_quorum)
+        self._tasks.spawn(self._watch_membership(), "this node's standing")
         self._tasks.spawn(self._watch_disk(), "this node's disk")
 
     @property
@@ -158,10 +158,10 @@ class NodeMembership:
         quorum = self._supervisor.quorum()
         return structs.replace(quorum, balance=self.balancer.state) if self.balancer else quorum
 
-    async def _describe(self, _peer: Peer, _request: memoryview) -> Buffers:
+    async def _serve_quorum(self, _peer: Peer, _request: memoryview) -> Buffers:
         return [msgpack.encode(self._own_quorum())]
 
-    def _committed(self, events: tuple[Any, ...]) -> None:
+    def _on_commit(self, events: tuple[Any, ...]) -> None:
         if any(isinstance(event, NodeEvent) for event in events):
             # Delayed, so that a node that requested its own removal still gets the reply.
             asyncio.get_running_loop().call_later(4 * TICK_SECONDS, self._links.recheck)
@@ -192,8 +192,8 @@ class NodeMembership:
         """Registers this node, starts heartbeats, and re-registers after any fencing. Raises StartFailed."""
         await self._register(node)
         self._registration.spawn(self._stay_registered(node), "register again")
-        self._registration.spawn(self._beat(), "heartbeats")
-        self._registration.spawn(self._count(), "the counter of the member file")
+        self._registration.spawn(self._send_heartbeats(), "heartbeats")
+        self._registration.spawn(self._advance_counter(), "the counter of the member file")
 
     async def _submit_until_committed(self, command: Any) -> Any:
         """Retries a command until it succeeds. Raises StartFailed for a refusal that no retry can cure."""
@@ -232,7 +232,7 @@ class NodeMembership:
         """Passes this node's groups to other nodes before it leaves. Returns whether that was committed."""
         if self._log.committed.image.nodes.level < GROUP_HANDOVER_LEVEL:
             return False
-        self._shorten_patience()
+        self._limit_shutdown_wait()
         try:
             await self._log.submit(HandOverGroups(self.node_id, self.epoch))
         except RivvenError as error:
@@ -240,7 +240,7 @@ class NodeMembership:
             return False
         return True
 
-    def _shorten_patience(self) -> None:
+    def _limit_shutdown_wait(self) -> None:
         """Limits how long a stopping node waits for the controller."""
         log = self._log
         log.patience = min(log.patience, LEAVE_SECONDS)
@@ -254,7 +254,7 @@ class NodeMembership:
         await self._registration.cancel_all()
         self._leaving = True
         log = self._log
-        self._shorten_patience()
+        self._limit_shutdown_wait()
         voters = log.member.status().voters
         try:
             await log.submit(FenceNode(self.node_id, self.epoch))
@@ -283,7 +283,7 @@ class NodeMembership:
 
     # -- liveness --------------------------------------------------------------------------------------------
 
-    async def _beat(self) -> None:
+    async def _send_heartbeats(self) -> None:
         """Sends heartbeats, and keeps `isolated` up to date."""
         began, hung = self._clock.monotonic(), 0
         while True:
@@ -312,7 +312,7 @@ class NodeMembership:
             elif before and not self.isolated:
                 _log.info("this node reaches the voters again")
 
-    async def _count(self) -> None:
+    async def _advance_counter(self) -> None:
         """Raises the member file's counter every second, while this node has a lease.
 
         Without that condition, a restored backup could count on in isolation until it no longer looked
@@ -334,7 +334,7 @@ class NodeMembership:
                 self._failed(storage_failure(f"the data directory has failed: {reason}", self.node_id))
                 return
 
-    async def _watch_standing(self) -> None:
+    async def _watch_membership(self) -> None:
         """Ends the process once this node learns that it is no longer a member of the cluster.
 
         A node without a lease may have been removed, so it asks its peers: after three heartbeat intervals,

@@ -8,7 +8,7 @@ controller:
 |---------------------|------------------------------------------------------------------------------------|
 | `_watch_nodes`      | fences nodes whose sessions have ended, changes the voters, hands over leadership  |
 | `_watch_partitions` | applies changed settings to partitions, moves replicas, elects preferred leaders   |
-| `_remind_silent`    | handshakes with nodes that are down or suspect, so that they learn their standing  |
+| `_contact_down_nodes`    | handshakes with nodes that are down or suspect, so that they learn their standing  |
 
 `heartbeats` explains sessions, leases and fencing. A member that is no voter is a *learner*, which only
 copies the log. Voters are named by member id, not by node id.
@@ -47,11 +47,11 @@ from rivven.cluster.metadata.balance import is_stalled
 from rivven.cluster.metadata.drains import drain_target
 from rivven.cluster.metadata.internal_replicas import (
     RackSpread,
-    copies_of,
-    fitted_minimum,
     follows_voters,
     internal_copies,
-    resized,
+    min_insync_events,
+    next_replica_list,
+    wanted_replica_count,
 )
 from rivven.cluster.metadata.nodes import Node, Nodes, node_of
 from rivven.cluster.metadata.partition_state import PartitionRow
@@ -138,21 +138,21 @@ class Supervisor:
         """
         self._displaced_groups: set[tuple[PartitionById, int]] = set()
         """The groups' partitions, with their leader epochs, that the last preferred elections found due."""
-        log.on_commit.append(self._committed)
+        log.on_commit.append(self._on_commit)
         tasks.spawn(self._watch_nodes(), "watch the nodes")
         tasks.spawn(self._watch_partitions(), "watch the partitions")
-        tasks.spawn(self._remind_silent(), "remind silent nodes")
+        tasks.spawn(self._contact_down_nodes(), "remind silent nodes")
 
     @property
     def _nodes(self) -> list[Node]:
         return list(self._log.committed.image.nodes.by_id.values())
 
-    def _age(self, node: Node) -> float:
+    def _seconds_in_state(self, node: Node) -> float:
         """Returns the seconds since the node last registered or was fenced, as far as this process saw it."""
         now = self._clock.monotonic()
-        return now - self._since.get(_state(node), now)
+        return now - self._since.get(_liveness_key(node), now)
 
-    def _committed(self, events: tuple[Any, ...]) -> None:
+    def _on_commit(self, events: tuple[Any, ...]) -> None:
         self._unsettled |= any(
             isinstance(event, TopicConfigsChanged | BrokerConfigsChanged) for event in events
         )
@@ -194,7 +194,7 @@ class Supervisor:
         while True:
             await asyncio.sleep(ROUND_SECONDS)
             now = self._clock.monotonic()
-            self._since = {state: self._since.get(state, now) for state in map(_state, self._nodes)}
+            self._since = {state: self._since.get(state, now) for state in map(_liveness_key, self._nodes)}
             self._note_full_disks(now)
             if not self._log.runner.leads or now - last > STALL_SECONDS:
                 listening_since = now
@@ -205,7 +205,7 @@ class Supervisor:
                         break
                     if node.alive and self._heartbeats.fencing.get(node.node_id) != node.epoch:
                         self._check_session(node, now, listened=listened)
-                self._keep_voters(listened=listened)
+                self._reconcile_voters(listened=listened)
             last = now
 
     def _note_full_disks(self, now: float) -> None:
@@ -220,7 +220,7 @@ class Supervisor:
         `listened` says that this controller has been able to receive heartbeats for GRACE_SECONDS.
         """
         heard = self._heartbeats.heard.get(node.node_id)
-        age = self._age(node)
+        age = self._seconds_in_state(node)
         # `silent` is the time since any heartbeat, and `behind` since one that renewed the session. A
         # registration counts as both, so neither exceeds the node's age.
         silent = behind = age
@@ -250,7 +250,7 @@ class Supervisor:
             await self._log.runner.submit(FenceNode(node.node_id, node.epoch))
         self._heartbeats.fencing.pop(node.node_id, None)
 
-    def _keep_voters(self, *, listened: bool) -> None:
+    def _reconcile_voters(self, *, listened: bool) -> None:
         """Takes at most one step: changes Raft's voters and learners, or hands over the leadership."""
         member, nodes = self._log.member, self._nodes
         status = member.status()
@@ -260,7 +260,11 @@ class Supervisor:
         retiring = self._log.retiring()
         # A member that is about to be removed or replaced is no candidate.
         nodes = [replace(node, member=0, alive=False) if node.member in retiring else node for node in nodes]
-        gone = {node.member for node in nodes if not node.alive and self._age(node) > VOTER_GONE_SECONDS}
+        gone = {
+            node.member
+            for node in nodes
+            if not node.alive and self._seconds_in_state(node) > VOTER_GONE_SECONDS
+        }
         chosen = choose_voters(nodes, status.voters, status.leader, gone, self._config.voters)
         # A controller does not demote itself. It hands over, and its successor demotes it.
         # If Raft refuses the chosen voters, keep the present ones and only update the learners.
@@ -277,14 +281,14 @@ class Supervisor:
             return
         if status.leader not in fit:
             self.hand_over(fit if fit or status.leader in chosen else chosen)
-        elif self._is_full(status.leader) and self.hand_over(self._with_room(fit)):
+        elif self._is_full(status.leader) and self.hand_over(self._members_with_space(fit)):
             _log.warning("the disk is full: this node hands over the controller's duties")
 
     def _is_full(self, member: int) -> bool:
         heard = self._heartbeats.heard.get(node_of(member))
         return heard is not None and heard.heartbeat.disk_full
 
-    def _with_room(self, members: set[int]) -> set[int]:
+    def _members_with_space(self, members: set[int]) -> set[int]:
         """Returns the `members` that still send heartbeats, and whose disks have not been full lately."""
         since, heard = self._clock.monotonic() - LEASE_SECONDS, self._heartbeats.heard
         return {
@@ -304,7 +308,7 @@ class Supervisor:
             self._log.member.transfer_to(max(best, key=lambda member: status.matched.get(member, 0)))
         return bool(others)
 
-    async def _remind_silent(self) -> None:
+    async def _contact_down_nodes(self) -> None:
         while True:
             await asyncio.sleep(1)
             await self._handshaker.remind(
@@ -337,7 +341,7 @@ class Supervisor:
         nodes, topics = image.nodes, image.of(Topics)
         version = max(nodes.version, topics.version, image.of(BrokerConfigs).version)
         down = [node for node in self._nodes if not node.alive]
-        gone = {node.node_id for node in down if self._age(node) > TARGET_GONE_SECONDS}
+        gone = {node.node_id for node in down if self._seconds_in_state(node) > TARGET_GONE_SECONDS}
         full = set(map(node_of, self._full_at))
         if (version, gone, full) == self._planned_for:
             return
@@ -349,17 +353,19 @@ class Supervisor:
         copies = internal_copies(nodes, self._config.voters)
         internal = [topic for topic in everything if topic.internal]
         following = {topic.topic_id async for topic in pausing(internal) if follows_voters(topic)}
-        unfit = [topic.topic_id async for topic in pausing(internal) if fitted_minimum(image, topic)]
+        unfit = [topic.topic_id async for topic in pausing(internal) if min_insync_events(image, topic)]
         moves: dict[PartitionById, tuple[int, ...]] = {}
         epochs: dict[PartitionById, int] = {}
         kept = Counter[int]()
-        async for partition, row in _rows(internal):
-            wanted = copies_of(row, copies, follows=partition[0] in following)
-            if target := resized(nodes, assigner, row, wanted, partition[1], kept) or spread.target(row):
+        async for partition, row in _partition_states(internal):
+            wanted = wanted_replica_count(row, copies, follows=partition[0] in following)
+            if target := next_replica_list(nodes, assigner, row, wanted, partition[1], kept) or spread.target(
+                row
+            ):
                 moves[partition], epochs[partition] = target, row.partition_epoch
         if any(topics.replica_counts[node] for node in nodes.draining):
             room = MOVES_AT_ONCE - await _running_drain_moves(nodes, everything)
-            async for partition, row in _rows(everything):
+            async for partition, row in _partition_states(everything):
                 if room <= 0 and not row.moving:
                     continue
                 # A topic whose size follows the voters may shrink with them. Any other keeps its size.
@@ -382,11 +388,11 @@ class Supervisor:
         steady = {
             node.node_id
             for node in self._nodes
-            if node.alive and not node.draining and self._age(node) > PREFERRED_SECONDS
+            if node.alive and not node.draining and self._seconds_in_state(node) > PREFERRED_SECONDS
         }
         displaced = [
             (partition, row.leader_epoch)
-            async for partition, row in _rows(list(image.topics_by_id.values()))
+            async for partition, row in _partition_states(list(image.topics_by_id.values()))
             if (first := row.replicas[0]) != row.leader and first in steady and first in row.synced
         ]
         groups = image.topics.get(GROUP_TOPIC)
@@ -400,13 +406,15 @@ class Supervisor:
 async def _running_drain_moves(nodes: Nodes, topics: list[Topic]) -> int:
     """Counts the moves off drained nodes, except stalled ones, which must not hold up the others."""
     down = frozenset(nodes.by_id) - nodes.alive
-    leaving = [row async for _, row in _rows(topics) if not nodes.draining.isdisjoint(row.removing)]
+    leaving = [
+        row async for _, row in _partition_states(topics) if not nodes.draining.isdisjoint(row.removing)
+    ]
     return sum(not is_stalled(row, down) for row in leaving)
 
 
-def _state(node: Node) -> tuple[int, int, bool]:
+def _liveness_key(node: Node) -> tuple[int, int, bool]:
     return node.node_id, node.epoch, node.alive
 
 
-def _rows(topics: list[Topic]) -> AsyncIterator[tuple[PartitionById, PartitionRow]]:
+def _partition_states(topics: list[Topic]) -> AsyncIterator[tuple[PartitionById, PartitionRow]]:
     return pausing(((topic.topic_id, index), row) for topic in topics for index, row in enumerate(topic.rows))

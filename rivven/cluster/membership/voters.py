@@ -20,7 +20,9 @@ def choose_voters(
     present = {node.member for node in candidates if node.member in voters}
     # Two voters stay two while the third is being replaced, but one voter never becomes two.
     size = min(
-        most, _odd(sum(bool(node.software) for node in nodes)), max(len(present), _odd(len(candidates)))
+        most,
+        _round_down_to_odd(sum(bool(node.software) for node in nodes)),
+        max(len(present), _round_down_to_odd(len(candidates))),
     )
     chosen: list[Node] = []
 
@@ -39,5 +41,5 @@ def choose_voters(
     return {node.member for node in chosen}
 
 
-def _odd(count: int) -> int:
+def _round_down_to_odd(count: int) -> int:
     return count - 1 + count % 2

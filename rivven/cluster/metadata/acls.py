@@ -1,7 +1,7 @@
 """Stores ACLs in the metadata, and matches them against filters (KIP-11, KIP-290).
 
 An ACL that could never apply, such as one for a wildcard of groups, is refused, because it would only look
-like protection. Where Kafka accepts such an ACL it is stored, and `doubt_about` explains the problem.
+like protection. Where Kafka accepts such an ACL it is stored, and `why_never_matches` explains the problem.
 """
 
 from __future__ import annotations
@@ -78,15 +78,15 @@ class Acls:
             AclsAdded,
             "acls",
             lambda event: str(len(event.bindings)),
-            lambda event: {"acls": [_acl_members(binding) for binding in event.bindings]},
-            lambda document: AclsAdded(_acls(document)),
+            lambda event: {"acls": [_encode_acl(binding) for binding in event.bindings]},
+            lambda document: AclsAdded(_decode_acls(document)),
         ),
         EventCodec(
             AclsRemoved,
             "acls-removed",
             lambda event: str(len(event.bindings)),
-            lambda event: {"acls": [_acl_members(binding) for binding in event.bindings]},
-            lambda document: AclsRemoved(_acls(document)),
+            lambda event: {"acls": [_encode_acl(binding) for binding in event.bindings]},
+            lambda document: AclsRemoved(_decode_acls(document)),
         ),
     )
     commands: ClassVar[tuple[type, ...]] = (CreateAcls, DeleteAcls, RemoveAcls)
@@ -133,7 +133,7 @@ class Acls:
         return (AclsAdded(bindings[start : start + ACLS_PER_RECORD]) for start in starts)
 
 
-def _acl_members(binding: AclBinding) -> list[Any]:
+def _encode_acl(binding: AclBinding) -> list[Any]:
     return [
         int(binding.resource_type),
         binding.resource_name,
@@ -145,7 +145,7 @@ def _acl_members(binding: AclBinding) -> list[Any]:
     ]
 
 
-def _acls(document: dict[str, Any]) -> tuple[AclBinding, ...]:
+def _decode_acls(document: dict[str, Any]) -> tuple[AclBinding, ...]:
     return tuple(
         AclBinding(
             ResourceType(resource_type),
@@ -190,8 +190,8 @@ def delete_acls(
     for asked in command.filters:
         try:
             check_filter(asked)
-            found = named(image, asked)
-            matched = matching(image.of(Acls).bindings, asked) if found is None else found
+            found = find_exact_acl(image, asked)
+            matched = matching_acls(image.of(Acls).bindings, asked) if found is None else found
             removed.update(dict.fromkeys(matched))
             results.append(matched)
         except RivvenError as error:
@@ -199,12 +199,12 @@ def delete_acls(
     return ((AclsRemoved(tuple(removed)),) if removed else ()), results
 
 
-def matching(bindings: Iterable[AclBinding], asked: AclFilter) -> list[AclBinding]:
+def matching_acls(bindings: Iterable[AclBinding], asked: AclFilter) -> list[AclBinding]:
     """Returns the ACLs that a filter matches, in their order."""
     return [binding for binding in bindings if matches(asked, binding)]
 
 
-def named(image: Image, asked: AclFilter) -> list[AclBinding] | None:
+def find_exact_acl(image: Image, asked: AclFilter) -> list[AclBinding] | None:
     """Looks up a filter that specifies every field, and so matches at most one ACL, without a scan. Returns
     None for any other filter."""
     if asked.pattern_type not in (PatternType.LITERAL, PatternType.PREFIXED):
@@ -271,7 +271,7 @@ def check_binding(binding: AclBinding) -> None:
     _check_host(binding.host)
 
 
-def doubt_about(binding: AclBinding) -> str:
+def why_never_matches(binding: AclBinding) -> str:
     """Returns why a valid ACL can never match, or an empty string if it can.
 
     Kafka stores such ACLs, so they are accepted, although their author meant something else.

@@ -44,12 +44,12 @@ class Assigner:
         # Beyond a few rounds the pattern repeats, which bounds the work for thousands of partitions.
         firsts = (leaders * 4)[:partitions]
         of_topic = Counter(firsts)
-        pattern = [self._filled((first,), factor, hosts, of_topic) for first in firsts]
+        pattern = [self._fill_from_hosts((first,), factor, hosts, of_topic) for first in firsts]
         return [pattern[index % len(pattern)] for index in range(partitions)]
 
     def filled(self, kept: tuple[int, ...], factor: int) -> tuple[int, ...]:
         """Returns `kept` plus live nodes, up to `factor` replicas or until no machine is left."""
-        return self._filled(kept, factor, [node for node in self._hosts if node.alive], Counter())
+        return self._fill_from_hosts(kept, factor, [node for node in self._hosts if node.alive], Counter())
 
     def off_drained(self, replicas: tuple[int, ...], down: Collection[int] = ()) -> tuple[int, ...]:
         """Replaces the drained and the `down` nodes in `replicas`, on the same machine if it can. It may
@@ -58,10 +58,10 @@ class Assigner:
         for old in (self._nodes[node_id] for node_id in replicas):
             near = [node for node in self._hosts if node.alive and node.machine == old.machine]
             leaves = old.draining or old.node_id in down
-            kept += self._filled((), 1, near, Counter()) if leaves else (old.node_id,)
+            kept += self._fill_from_hosts((), 1, near, Counter()) if leaves else (old.node_id,)
         return self.filled(kept, len(replicas))
 
-    def _filled(
+    def _fill_from_hosts(
         self, chosen: tuple[int, ...], factor: int, hosts: Sequence[Node], of_topic: Counter[int]
     ) -> tuple[int, ...]:
         while len(chosen) < factor:

@@ -141,21 +141,21 @@ class AuditHeads:
     def loss_of(self, node_id: int) -> str:
         """Returns the warning for declaring a node's disk lost, or "" if no audit line would go with it."""
         kept = self.newest_of(node_id)
-        return "" if kept is None or kept.left else unsaved(kept)
+        return "" if kept is None or kept.left else unsaved_warning(kept)
 
     def decide(self, command: Any, image: Image, now_ms: int) -> tuple[tuple[Any, ...], None]:
         if isinstance(command, KeepAuditKey):
             return (() if command.key in self.keys else (command.key,)), None
         if isinstance(command, NoteTrailCopy):
             image.of(Nodes).require_level(SAVED_TRAILS_LEVEL, "notes of saved audit trails")
-            return self._copied(command), None
+            return self._record_copy(command), None
         if command.sequence < 0 or not _HASH.fullmatch(command.hash):
             raise InvalidRequest(
                 "an audit trail's last line must be identified by a line number and a SHA-256 in hex"
             )
-        return (*self._unnoticed(image.of(Nodes), now_ms), *self._advanced(command)), None
+        return (*self._missed_departures(image.of(Nodes), now_ms), *self._advance_head(command)), None
 
-    def _advanced(self, command: KeepAuditHead) -> tuple[AuditHeadKept, ...]:
+    def _advance_head(self, command: KeepAuditHead) -> tuple[AuditHeadKept, ...]:
         known = self.head(command.member)
         kept = replace(
             known or AuditHeadKept(0, "", command.member, continues=command.continues),
@@ -166,7 +166,7 @@ class AuditHeads:
             kept = replace(kept, since_ms=command.since_ms)
         return () if kept == known else self._with_successor(kept)
 
-    def _copied(self, command: NoteTrailCopy) -> tuple[AuditHeadKept, ...]:
+    def _record_copy(self, command: NoteTrailCopy) -> tuple[AuditHeadKept, ...]:
         kept = self.head(command.member)
         if kept is None:
             raise InvalidRequest(f"the cluster knows no audit trail of the member {command.member}")
@@ -178,7 +178,7 @@ class AuditHeads:
         newest = self.newest_of(node_of(kept.member))
         return (kept, newest) if newest is not None and newest.member > kept.member else (kept,)
 
-    def _unnoticed(self, nodes: Nodes, now_ms: int) -> Iterator[AuditHeadKept]:
+    def _missed_departures(self, nodes: Nodes, now_ms: int) -> Iterator[AuditHeadKept]:
         """Yields the events for trails that have left under a controller of an older version."""
         for kept in self._by_member.values():
             if kept.member and not kept.left and nodes.by_id:
@@ -193,7 +193,7 @@ class AuditHeads:
             return
         if event.member not in self._by_member:
             self._by_member = {
-                member: kept for member, kept in self._by_member.items() if not _goes_on_as(kept, event)
+                member: kept for member, kept in self._by_member.items() if not _is_same_trail(kept, event)
             }
         self._by_member[event.member] = event
         if event.left:
@@ -205,14 +205,14 @@ class AuditHeads:
         return iter([*self.trails(), *self.keys])
 
 
-def _goes_on_as(old: AuditHeadKept, new: AuditHeadKept) -> bool:
+def _is_same_trail(old: AuditHeadKept, new: AuditHeadKept) -> bool:
     """Whether two members have the same trail: the node's disk was never declared lost, or has returned."""
     if node_of(old.member) != node_of(new.member) or old.member > new.member:
         return False
     return not old.left or old.member == new.continues
 
 
-def unsaved(kept: AuditHeadKept) -> str:
+def unsaved_warning(kept: AuditHeadKept) -> str:
     """Returns what only the disk of a trail's node has, as a warning. It is empty if all is saved."""
     if kept.saved:
         return ""

@@ -11,11 +11,12 @@ Terms
 
 The goals, by priority, and the steps that pursue them:
 1. No replica on a lost node: `_repair`, only in an automatic plan.
-2. No full disk: `_relieve`.
-3. The replicas of a partition in different racks: `_even_numbers`.
-4. Even bytes: `_even_bytes`.
-5. Even replica counts, per topic and overall: `_even_numbers` among machines, `_even_processes` within one.
-6. Even leaders: `_even_leaders`.
+2. No full disk: `_relieve_full_disks`.
+3. The replicas of a partition in different racks: `_balance_counts`.
+4. Even bytes: `_balance_bytes`.
+5. Even replica counts, per topic and overall: `_balance_counts` among machines, `_balance_processes` within
+   one.
+6. Even leaders: `_balance_leaders`.
 
 The planner is greedy. Each step looks at one partition, and changes its target if that is an improvement. No
 step gives up a higher goal for a lower one, so planning terminates, and repeated plans converge.
@@ -100,7 +101,7 @@ class _Counts:
         self.firsts: dict[int, int] = {}
 
 
-def _add(counts: dict[int, int], key: int, amount: int) -> None:
+def _add_count(counts: dict[int, int], key: int, amount: int) -> None:
     counts[key] = counts.get(key, 0) + amount
 
 
@@ -127,7 +128,7 @@ class _Enough(Exception):
     """
 
 
-def _in_rack(rack: str | None, others: list[str | None]) -> int:
+def _count_in_rack(rack: str | None, others: list[str | None]) -> int:
     return 0 if rack is None else others.count(rack)
 
 
@@ -139,7 +140,7 @@ def is_stalled(row: PartitionRow, missing: frozenset[int]) -> bool:
     return row.leader == NO_LEADER or not missing.isdisjoint(awaited)
 
 
-def unfit_for(row: PartitionRow, lost: frozenset[int], exhausted: frozenset[int]) -> frozenset[int]:
+def unusable_nodes(row: PartitionRow, lost: frozenset[int], exhausted: frozenset[int]) -> frozenset[int]:
     """Returns the `lost` nodes, plus the `exhausted` nodes that the partition's reassignment waits for."""
     behind = without(row.adding, row.synced) or without(row.target, row.synced) if row.moving else ()
     return lost | exhausted.intersection(behind) if behind else lost
@@ -172,13 +173,13 @@ class _Planner:
         """The partitions that the plan has changed, each with the `Move.cause` of its first change."""
 
     def plan(self, topics: list[Topic]) -> Planning:
-        everything = yield from self._read(topics)
+        everything = yield from self._count_current_load(topics)
         broken, movable = [], []
         for part in everything:
             row = part.row
             if row.leader == NO_LEADER:
                 continue
-            if self._scope and self._unfit(part):
+            if self._scope and self._replicas_to_replace(part):
                 broken.append(part)
             elif not row.moving and self._hosts.issuperset(row.replicas):
                 movable.append(part)
@@ -188,7 +189,7 @@ class _Planner:
             for part in sorted(broken, key=lambda part: len(part.row.in_sync(self._hosts))):
                 self._repair(part)
                 yield
-            yield from self._improve(movable)
+            yield from self._improve_balance(movable)
         moves = []
         for part, cause in self._causes.items():
             if part.target != part.row.target:
@@ -196,7 +197,7 @@ class _Planner:
             yield
         return moves
 
-    def _read(self, topics: list[Topic]) -> Generator[None, None, list[_Planned]]:
+    def _count_current_load(self, topics: list[Topic]) -> Generator[None, None, list[_Planned]]:
         """Counts every partition at its present target, and derives the mean bytes of a machine."""
         parts = []
         for node in self._machine:
@@ -205,14 +206,16 @@ class _Planner:
         for topic in topics:
             counts = _Counts()
             for index, row in enumerate(topic.rows):
-                stuck = not row.automatic and is_stalled(row, unfit_for(row, self._lost, self._exhausted))
+                stuck = not row.automatic and is_stalled(
+                    row, unusable_nodes(row, self._lost, self._exhausted)
+                )
                 size = self._disks.count(topic.topic_id, index, row, stuck)
                 parts.append(_Planned(topic.name, index, row, row.target, size, counts))
                 yield
         least = max(SMALL_BYTES, sum(part.size for part in parts) // (10 * len(parts) or 1))
         for part in parts:
             part.weight = min(part.size, max(0, 2 * (part.size - least)))
-            self._count(part, 1)
+            self._count_target(part, 1)
             yield
         self._mean = sum(self._bytes[machine] for machine in self._processes) // (len(self._processes) or 1)
         self._slack = max(SLACK_BYTES, self._mean // SLACK_SHARE)
@@ -221,42 +224,44 @@ class _Planner:
                 self._disks.room[machine] = max(self._disks.room[machine], SLACK_BYTES)
         return parts
 
-    def _improve(self, movable: list[_Planned]) -> _Steps:
+    def _improve_balance(self, movable: list[_Planned]) -> _Steps:
         largest = sorted(movable, key=lambda part: -part.size)
-        yield from _each(self._relieve, largest)
+        yield from _for_each_partition(self._relieve_full_disks, largest)
         if self._scope and not self._scope.levelling:
             return
         # Even out replica counts first: that often evens the bytes too, and spreads each topic.
-        yield from _until_done(self._even_numbers, movable)
-        while (yield from _each(self._even_bytes, largest)):
-            yield from _until_done(self._even_numbers, movable)
-        yield from _until_done(self._even_processes, movable)
-        yield from _until_done(self._even_leaders, movable)
+        yield from _repeat_until_stable(self._balance_counts, movable)
+        while (yield from _for_each_partition(self._balance_bytes, largest)):
+            yield from _repeat_until_stable(self._balance_counts, movable)
+        yield from _repeat_until_stable(self._balance_processes, movable)
+        yield from _repeat_until_stable(self._balance_leaders, movable)
 
     # -- changing the plan -----------------------------------------------------------------------------------
 
-    def _count(self, part: _Planned, sign: int) -> None:
+    def _count_target(self, part: _Planned, sign: int) -> None:
         """Adds a partition's target to all counts, or subtracts it with `sign` -1."""
         for counts in (part.counts, self._total):
-            _add(counts.firsts, part.target[0], sign)
+            _add_count(counts.firsts, part.target[0], sign)
             for node in part.target:
-                _add(counts.nodes, node, sign)
-                _add(counts.machines, self._machine[node], sign)
+                _add_count(counts.nodes, node, sign)
+                _add_count(counts.machines, self._machine[node], sign)
         for node in part.target:
             self._bytes[self._machine[node]] += sign * part.weight
 
-    def _change(self, part: _Planned, target: Replicas, cause: str, source: int) -> None:
+    def _set_target(self, part: _Planned, target: Replicas, cause: str, source: int) -> None:
         if self._scope and part not in self._causes and len(self._causes) >= self._scope.moves:
             raise _Enough
         self._causes.setdefault(part, (cause, source))
-        self._count(part, -1)
+        self._count_target(part, -1)
         part.target = target
-        self._count(part, 1)
+        self._count_target(part, 1)
         self._emptiest, self._lightest = [], []
 
-    def _exchange(self, part: _Planned, source: int, target: int, cause: str) -> None:
+    def _move_replica(self, part: _Planned, source: int, target: int, cause: str) -> None:
         """Plans to move one replica. The space that it frees is not reused, as moves may run in any order."""
-        self._change(part, tuple(target if node == source else node for node in part.target), cause, source)
+        self._set_target(
+            part, tuple(target if node == source else node for node in part.target), cause, source
+        )
         for node, size in ((source, -part.size), (target, part.size)):
             self._disks.excess[self._machine[node]] += size
             if node not in part.row.replicas:
@@ -264,7 +269,7 @@ class _Planner:
 
     # -- scoring a placement ---------------------------------------------------------------------------------
 
-    def _others(self, part: _Planned, source: int) -> tuple[list[int], list[str | None]]:
+    def _other_replica_domains(self, part: _Planned, source: int) -> tuple[list[int], list[str | None]]:
         """Returns the machines and the racks of the partition's replicas other than `source`."""
         others = without(part.target, (source,))
         return [self._machine[node] for node in others], [self._rack[node] for node in others]
@@ -278,11 +283,11 @@ class _Planner:
     def _process_load(self, part: _Planned, node: int, less: int = 0) -> tuple[int, int]:
         return part.counts.nodes.get(node, 0) - less, self._total.nodes.get(node, 0) - less
 
-    def _process(self, part: _Planned, machine: int) -> int:
+    def _choose_process(self, part: _Planned, machine: int) -> int:
         """Returns the process of a machine that should get the partition: the one with the lowest load."""
         return min(self._processes[machine], key=lambda node: self._process_load(part, node))
 
-    def _by_load(self, part: _Planned) -> Iterator[int]:
+    def _machines_by_load(self, part: _Planned) -> Iterator[int]:
         """Yields all machines, the least loaded first (see `_load`).
 
         Only those with replicas of the topic need sorting.
@@ -297,14 +302,14 @@ class _Planner:
         off = self._bytes[machine] - self._mean
         return max(0, abs(off + more) - self._slack) ** 2 - max(0, abs(off) - self._slack) ** 2
 
-    def _best(self, part: _Planned, source: int) -> tuple[int, int] | None:
+    def _best_destination(self, part: _Planned, source: int) -> tuple[int, int] | None:
         """Returns the best machine to move a partition's replica on `source` to, as (number of the
         partition's other replicas in its rack, machine).
         """
-        taken, racks = self._others(part, source)
+        taken, racks = self._other_replica_domains(part, source)
         candidates = [
             (
-                _in_rack(self._rack[machine], racks),
+                _count_in_rack(self._rack[machine], racks),
                 machine != self._machine[source],
                 self._unevenness(machine, part.weight),
                 self._load(part, machine),
@@ -315,10 +320,10 @@ class _Planner:
         ]
         return (min(candidates)[0], min(candidates)[-1]) if candidates else None
 
-    def _unfit(self, part: _Planned) -> list[int]:
+    def _replicas_to_replace(self, part: _Planned) -> list[int]:
         """Returns the replicas to replace. A running move is changed only if it is automatic and stalled."""
         row = part.row
-        unfit = unfit_for(row, self._lost, self._exhausted)
+        unfit = unusable_nodes(row, self._lost, self._exhausted)
         if row.moving and not (row.automatic and is_stalled(row, unfit)):
             return []
         return [node for node in row.target if node in unfit]
@@ -327,84 +332,88 @@ class _Planner:
 
     def _repair(self, part: _Planned) -> None:
         """Replaces the partition's replicas on lost nodes, and those that a stalled move waits for."""
-        for source in self._unfit(part):
+        for source in self._replicas_to_replace(part):
             cause = "down" if source in self._lost else "no_room"
-            taken, _ = self._others(part, source)
+            taken, _ = self._other_replica_domains(part, source)
             # Prefer a replica that a running move was about to remove, because it still has the data.
             back = [
                 key for key in part.row.removing if key in self._hosts and self._machine[key] not in taken
             ]
             if back:
-                self._exchange(part, source, back[0], cause)
-            elif best := self._best(part, source):
-                self._exchange(part, source, self._process(part, best[1]), cause)
+                self._move_replica(part, source, back[0], cause)
+            elif best := self._best_destination(part, source):
+                self._move_replica(part, source, self._choose_process(part, best[1]), cause)
 
-    def _relieve(self, part: _Planned) -> bool:
+    def _relieve_full_disks(self, part: _Planned) -> bool:
         """Moves replicas off full disks, to disks that stay below full. Returns whether any moved."""
         before, excess = part.target, self._disks.excess
         if part.size < SMALL_BYTES:
             return False
         for source in before:
-            if excess[self._machine[source]] > 0 and (best := self._best(part, source)):
-                keeps_racks = best[0] <= _in_rack(self._rack[source], self._others(part, source)[1])
+            if excess[self._machine[source]] > 0 and (best := self._best_destination(part, source)):
+                keeps_racks = best[0] <= _count_in_rack(
+                    self._rack[source], self._other_replica_domains(part, source)[1]
+                )
                 if keeps_racks and excess[best[1]] + part.size <= 0:
-                    self._exchange(part, source, self._process(part, best[1]), "full")
+                    self._move_replica(part, source, self._choose_process(part, best[1]), "full")
         return part.target != before
 
-    def _even_numbers(self, part: _Planned) -> bool:
+    def _balance_counts(self, part: _Planned) -> bool:
         """Moves one replica to a less shared rack or a less loaded machine. Returns whether one moved."""
         for source in sorted(part.target, key=lambda node: self._load(part, self._machine[node]))[::-1]:
-            home, (taken, racks) = self._machine[source], self._others(part, source)
-            present = _in_rack(self._rack[source], racks), self._load(part, home, 1)
-            fewest = min(_in_rack(rack, racks) for rack in self._racks) if present[0] else 0
+            home, (taken, racks) = self._machine[source], self._other_replica_domains(part, source)
+            present = _count_in_rack(self._rack[source], racks), self._load(part, home, 1)
+            fewest = min(_count_in_rack(rack, racks) for rack in self._racks) if present[0] else 0
             relief = self._unevenness(home, -part.weight)
-            for machine in self._by_load(part):
+            for machine in self._machines_by_load(part):
                 load = self._load(part, machine)
                 # The machines come by rising load, so no later one can be better.
                 if (fewest, load) >= present:
                     break
                 if machine == home or machine in taken or not self._disks.fits(machine, part.size):
                     continue
-                shared = _in_rack(self._rack[machine], racks)
+                shared = _count_in_rack(self._rack[machine], racks)
                 unevener = relief + self._unevenness(machine, part.weight) > 0
                 # A better rack always wins. With an equal rack, the bytes must not become less even.
                 if (shared, unevener, load) < (present[0], False, present[1]):
                     cause = "racks" if shared < present[0] else "partitions"
-                    self._exchange(part, source, self._process(part, machine), cause)
+                    self._move_replica(part, source, self._choose_process(part, machine), cause)
                     return True
         return False
 
-    def _even_bytes(self, part: _Planned) -> bool:
+    def _balance_bytes(self, part: _Planned) -> bool:
         """Moves one replica from a machine with many bytes to one with few. Returns whether one moved."""
         if not part.weight or part.weight < part.size:
             return False
         held, slack = self._bytes, self._slack
         self._lightest = self._lightest or sorted(self._processes, key=held.__getitem__)
         for source in sorted(part.target, key=lambda node: -held[self._machine[node]]):
-            own, (taken, racks) = held[self._machine[source]], self._others(part, source)
+            own, (taken, racks) = held[self._machine[source]], self._other_replica_domains(part, source)
             for machine in self._lightest:
                 near = max(own - self._mean, self._mean - held[machine]) <= 2 * slack
                 # Stop if both are near the mean, or if the move would only reverse their difference.
                 if near or own - held[machine] <= part.weight + slack:
                     break
-                keeps_racks = _in_rack(self._rack[machine], racks) <= _in_rack(self._rack[source], racks)
+                keeps_racks = _count_in_rack(self._rack[machine], racks) <= _count_in_rack(
+                    self._rack[source], racks
+                )
                 if keeps_racks and machine not in taken and self._disks.fits(machine, part.size):
-                    self._exchange(part, source, self._process(part, machine), "bytes")
+                    self._move_replica(part, source, self._choose_process(part, machine), "bytes")
                     return True
         return False
 
-    def _even_processes(self, part: _Planned) -> bool:
+    def _balance_processes(self, part: _Planned) -> bool:
         """Moves one replica to a less loaded process of the same machine. Returns whether one moved."""
         for source in part.target:
             machine = self._machine[source]
-            target = self._process(part, machine)
+            target = self._choose_process(part, machine)
             evener = self._process_load(part, target) < self._process_load(part, source, 1)
             if evener and self._disks.fits(machine, part.size):
-                self._exchange(part, source, target, "partitions")
+                self._move_replica(part, source, target, "partitions")
                 return True
         return False
 
-    def _even_leaders(self, part: _Planned) -> bool:
+    def _balance_leaders(self, part: _Planned) -> bool:
         """Makes the replica whose node leads the fewest partitions the preferred leader.
 
         Returns whether that is a change.
@@ -416,11 +425,13 @@ class _Planner:
         first = min(part.target, key=leads)
         if leads(first) >= leads(part.target[0], 1):
             return False
-        self._change(part, (first, *without(part.target, (first,))), "leaders", part.target[0])
+        self._set_target(part, (first, *without(part.target, (first,))), "leaders", part.target[0])
         return True
 
 
-def _each(step: Callable[[_Planned], bool], parts: list[_Planned]) -> Generator[None, None, bool]:
+def _for_each_partition(
+    step: Callable[[_Planned], bool], parts: list[_Planned]
+) -> Generator[None, None, bool]:
     """Runs a step of the rebalancing planner once for each partition. Returns whether it changed any."""
     changed = False
     for part in parts:
@@ -429,8 +440,8 @@ def _each(step: Callable[[_Planned], bool], parts: list[_Planned]) -> Generator[
     return changed
 
 
-def _until_done(step: Callable[[_Planned], bool], parts: list[_Planned]) -> _Steps:
-    while (yield from _each(step, parts)):
+def _repeat_until_stable(step: Callable[[_Planned], bool], parts: list[_Planned]) -> _Steps:
+    while (yield from _for_each_partition(step, parts)):
         pass
 
 
@@ -445,7 +456,7 @@ def plan_rebalance(
     return _Planner(nodes, disks or Disks(), scope).plan(topics)
 
 
-def fewer(nodes: Nodes, row: PartitionRow, copies: int, kept: Counter[int]) -> Replicas:
+def reduce_replicas(nodes: Nodes, row: PartitionRow, copies: int, kept: Counter[int]) -> Replicas:
     """Chooses which `copies` replicas a partition keeps when its replication factor is lowered.
 
     `kept` counts the earlier choices by node, so that they are spread.
@@ -457,7 +468,7 @@ def fewer(nodes: Nodes, row: PartitionRow, copies: int, kept: Counter[int]) -> R
             (
                 node not in row.synced,
                 by_id[node].draining,
-                _in_rack(by_id[node].rack, [by_id[other].rack for other in chosen]),
+                _count_in_rack(by_id[node].rack, [by_id[other].rack for other in chosen]),
                 kept[node],
                 node,
             )
@@ -474,7 +485,7 @@ def plan_replication_factor(nodes: Nodes, topics: Topics, topic: Topic, copies: 
     kept = Counter(row.leader for row in topic.rows)
     for index, row in enumerate(topic.rows):
         more = len(row.target) > copies
-        target = fewer(nodes, row, copies, kept) if more else assigner.filled(row.target, copies)
+        target = reduce_replicas(nodes, row, copies, kept) if more else assigner.filled(row.target, copies)
         if len(target) < copies:
             raise RivvenError(
                 f"a replication factor of {copies} needs as many live machines that are not drained; there"

@@ -70,7 +70,7 @@ Such a limit outlasts a restart, so it must leave room for the admin client that
 
 def parsed_topic_value(name: str, text: str) -> str:
     """The canonical text of a topic setting's value; raises InvalidConfig."""
-    return _canonical(_setting(KNOWN, name, "topic"), text)
+    return _canonical_value(_require_setting(KNOWN, name, "topic"), text)
 
 
 def checked_topic_configs(own: dict[str, str], defaults: Mapping[str, str]) -> dict[str, str]:
@@ -138,13 +138,15 @@ def altered_broker_configs(
     for change in command.changes:
         if change.operation == ConfigOperation.DELETE and change.name not in current:
             continue
-        if not _setting(DYNAMIC_SETTINGS, change.name, "broker").mutable:
+        if not _require_setting(DYNAMIC_SETTINGS, change.name, "broker").mutable:
             raise InvalidRequest(f"Cannot update these configs dynamically: {change.name}")
         if nodes and command.scope != CLUSTER_SCOPE and change.name in TOPIC_SYNONYMS:
             raise InvalidConfig(
                 f"{change.name} must be the same for all replicas: set it for the whole cluster"
             )
-    defaults = {name: text for name, value in static.items() if (text := _text(name, value)) is not None}
+    defaults = {
+        name: text for name, value in static.items() if (text := _format_value(name, value)) is not None
+    }
     configs = changed_configs(DYNAMIC_SETTINGS, "broker", current, command.changes, command.replace, defaults)
     _check_topics_still_work(topic_configs, {**dynamic, command.scope: configs}, node_id, static)
     return configs
@@ -200,13 +202,13 @@ def changed_configs(
             # Any name is accepted, because a setting that is not set needs no deletion.
             configs.pop(change.name, None)
             continue
-        setting = _setting(table, change.name, noun)
+        setting = _require_setting(table, change.name, noun)
         if change.operation not in ConfigOperation.__members__.values():
             raise InvalidRequest(f"{change.operation} is not a known operation on a setting")
         if change.value is None:
             raise InvalidRequest(f"{change.name}: a value is missing")
         if change.operation == ConfigOperation.SET:
-            configs[change.name] = _canonical(setting, change.value)
+            configs[change.name] = _canonical_value(setting, change.value)
         else:
             present = configs.get(change.name, defaults.get(change.name, ""))
             configs[change.name] = _edited_list(setting, present, change.operation, change.value)
@@ -216,16 +218,16 @@ def changed_configs(
 def _edited_list(setting: Setting, present: str, operation: int, text: str) -> str:
     if setting.type is not SettingKind.LIST:
         raise InvalidConfig(f"{setting.name} is not a list")
-    named = dict.fromkeys(filter(None, _canonical(setting, text).split(",")))
+    named = dict.fromkeys(filter(None, _canonical_value(setting, text).split(",")))
     members = dict.fromkeys(filter(None, present.split(",")))
     if operation == ConfigOperation.APPEND:
         members |= named
     else:
         members = {member: None for member in members if member not in named}
-    return _canonical(setting, ",".join(members))
+    return _canonical_value(setting, ",".join(members))
 
 
-def _setting(table: Mapping[str, Setting], name: str, noun: str) -> Setting:
+def _require_setting(table: Mapping[str, Setting], name: str, noun: str) -> Setting:
     setting = table.get(name)
     if setting is None:
         if reason := REFUSED.get(noun, {}).get(name):
@@ -234,12 +236,12 @@ def _setting(table: Mapping[str, Setting], name: str, noun: str) -> Setting:
     return setting
 
 
-def _canonical(setting: Setting, text: str) -> str:
+def _canonical_value(setting: Setting, text: str) -> str:
     try:
         return canonical(setting, text)
     except ValueError as error:
         raise InvalidConfig(f"{setting.name}: {error}") from None
 
 
-def _text(name: str, value: SettingValue) -> str | None:
+def _format_value(name: str, value: SettingValue) -> str | None:
     return BROKER_SETTINGS[name].format(value)

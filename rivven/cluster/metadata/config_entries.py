@@ -98,7 +98,7 @@ def topic_entries(
 ) -> list[ConfigEntry]:
     """Returns a topic's `wanted` entries, or all, sorted by name. `defaults` are the broker's defaults."""
     entries = []
-    for name in _names(KNOWN, wanted):
+    for name in _wanted_names(KNOWN, wanted):
         setting = KNOWN[name]
         sources = list(_topic_sources(name, own, layers))
         source = sources[0].source if sources else ConfigSource.DEFAULT
@@ -121,7 +121,7 @@ def group_entries(
 ) -> list[ConfigEntry]:
     """Settings of a group, all or the wanted ones, by name."""
     entries = []
-    for name in _names(GROUP_SETTINGS, wanted):
+    for name in _wanted_names(GROUP_SETTINGS, wanted):
         setting = GROUP_SETTINGS[name]
         if f"group.{name}" in BROKER_SETTINGS:
             sources = tuple(layers.sources(f"group.{name}"))
@@ -136,7 +136,7 @@ def group_entries(
 def subscription_entries(own: Mapping[str, str], wanted: Collection[str] | None) -> list[ConfigEntry]:
     """Settings of a subscription to the metrics of clients, all or the wanted ones, by name."""
     entries = []
-    for name in _names(SUBSCRIPTION_SETTINGS, wanted):
+    for name in _wanted_names(SUBSCRIPTION_SETTINGS, wanted):
         setting = SUBSCRIPTION_SETTINGS[name]
         source = ConfigSource.DYNAMIC_CLIENT_METRICS if name in own else ConfigSource.DEFAULT
         value = own.get(name, setting.format(setting.default))
@@ -147,7 +147,7 @@ def subscription_entries(own: Mapping[str, str], wanted: Collection[str] | None)
 def broker_entries(layers: BrokerLayers, wanted: Collection[str] | None = None) -> list[ConfigEntry]:
     """Settings of this broker, all or the wanted ones, by name. A throttle is listed only while it is set."""
     entries = []
-    for name in _names({*BROKER_SETTINGS, *layers.cluster, *layers.node}, wanted):
+    for name in _wanted_names({*BROKER_SETTINGS, *layers.cluster, *layers.node}, wanted):
         setting = DYNAMIC_SETTINGS[name]
         sources = tuple(layers.sources(name))
         value = sources[0].value if sources else None
@@ -159,7 +159,7 @@ def broker_entries(layers: BrokerLayers, wanted: Collection[str] | None = None) 
 def cluster_entries(layers: BrokerLayers, wanted: Collection[str] | None = None) -> list[ConfigEntry]:
     """The dynamic settings of all brokers (resource name ""): only what is set."""
     entries = []
-    for name in _names(layers.cluster, wanted):
+    for name in _wanted_names(layers.cluster, wanted):
         value = layers.cluster[name]
         sources = (Synonym(name, value, ConfigSource.DYNAMIC_DEFAULT_BROKER),)
         entries.append(
@@ -168,6 +168,6 @@ def cluster_entries(layers: BrokerLayers, wanted: Collection[str] | None = None)
     return entries
 
 
-def _names(table: Iterable[str], wanted: Collection[str] | None) -> list[str]:
+def _wanted_names(table: Iterable[str], wanted: Collection[str] | None) -> list[str]:
     names = sorted(table)
     return names if wanted is None else [name for name in names if name in wanted]

@@ -61,7 +61,7 @@ class MetadataMachine:
         if self.image.of(ErasureOrders).orders:
             from rivven.cluster.metadata import erasure_copy_tracking  # Only a broker that erases needs this.
 
-            events = (*events, *erasure_copy_tracking.noted_before(events, self.image))
+            events = (*events, *erasure_copy_tracking.note_ending_copiers(events, self.image))
         if keeps:  # A soft delete causes no cleanup until the topic is purged.
             return Outcome(events=events, replies=((ticket, reply),))
         check_stored_names(command, events, reply, self.image)

@@ -127,10 +127,10 @@ class DataRules:
     def added_kib(self, event: RulesRevision) -> int:
         """Returns by how many KiB a new revision changes the total size of the retained revisions."""
         dropped = self.revisions[0].rules if len(self.revisions) == REVISIONS_MAX else ()
-        return _kib(event.rules) - _kib(dropped)
+        return _size_kib(event.rules) - _size_kib(dropped)
 
 
-def _kib(rules: Sequence[DataRule]) -> int:
+def _size_kib(rules: Sequence[DataRule]) -> int:
     return -(-len(json.encode(rules)) // 1024) if rules else 0
 
 
@@ -138,5 +138,5 @@ def check_size(rules: Sequence[DataRule]) -> None:
     """Raises InvalidRequest if the data rules exceed the count or size limit of one revision."""
     if len(rules) > DATA_RULES_MAX:
         raise InvalidRequest(f"there can be at most {DATA_RULES_MAX} data rules")
-    if _kib(rules) > REVISION_KIB_MAX:
+    if _size_kib(rules) > REVISION_KIB_MAX:
         raise InvalidRequest(f"all data rules together may take at most {REVISION_KIB_MAX} KiB as JSON")

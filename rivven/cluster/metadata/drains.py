@@ -44,16 +44,16 @@ def drain_target(
     # A replica that was about to be removed still has the records, so it is the cheapest stand-in.
     spare = [node for node in row.removing if node in nodes.alive and node not in nodes.draining]
     arriving = [node for node in unfit if node in row.adding]
-    target = assigner.off_drained(_exchanged(nodes, row.target, arriving, spare), hopeless)
+    target = assigner.off_drained(_swap_in_spares(nodes, row.target, arriving, spare), hopeless)
     if len(target) < min(len(row.target), enough):
         # No other node has room. A drained node that was being filled can still be let go.
         let_go = [node for node in arriving if node in nodes.draining]
         old = (*spare, *without(row.removing, row.adding))
-        target = without(_exchanged(nodes, row.target, let_go, old), let_go)
-    return () if target == row.target else as_before(nodes, row, target)
+        target = without(_swap_in_spares(nodes, row.target, let_go, old), let_go)
+    return () if target == row.target else restore_order(nodes, row, target)
 
 
-def _exchanged(nodes: Nodes, target: Replicas, leaving: Sequence[int], spare: Sequence[int]) -> Replicas:
+def _swap_in_spares(nodes: Nodes, target: Replicas, leaving: Sequence[int], spare: Sequence[int]) -> Replicas:
     """Puts `spare` replicas in the places of `leaving` ones, as far as there are some on free machines."""
     for old in leaving:
         taken = nodes.machines(without(target, (old,)))
@@ -75,7 +75,7 @@ def origin_of(row: PartitionRow, draining: frozenset[int]) -> MoveOrigin:
     return MoveOrigin(original, original if of_drain else ())
 
 
-def before_drain(row: PartitionRow, draining: frozenset[int]) -> MoveOrigin:
+def origin_before_drain(row: PartitionRow, draining: frozenset[int]) -> MoveOrigin:
     """Returns the origin to store when a drain changes the partition's target or throttle."""
     origin = origin_of(row, draining)
     return origin if origin.target else replace(origin, target=row.target, throttle=row.throttle)
@@ -87,7 +87,7 @@ def drain_rate(nodes: Nodes, leaving: Collection[int]) -> int | None:
     return min((node.throttle for node in known if node.throttle), default=None)
 
 
-def taken_by_drain(row: PartitionRow, draining: frozenset[int]) -> Replicas:
+def replicas_moved_by_drain(row: PartitionRow, draining: frozenset[int]) -> Replicas:
     """Returns the leaving replicas that stay if their nodes' drains are undone now."""
     if row.leader == NO_LEADER:
         return ()
@@ -97,7 +97,7 @@ def taken_by_drain(row: PartitionRow, draining: frozenset[int]) -> Replicas:
 
 def undrained_target(nodes: Nodes, row: PartitionRow, ended: Collection[int]) -> Replicas:
     """Returns the partition's target once the drains of the `ended` nodes are undone. Other drains go on."""
-    returning = [node for node in taken_by_drain(row, nodes.draining) if node in ended]
+    returning = [node for node in replicas_moved_by_drain(row, nodes.draining) if node in ended]
     if not returning:
         return row.target
     wanted = origin_of(row, nodes.draining).target
@@ -120,7 +120,7 @@ def cancelled_target(nodes: Nodes, row: PartitionRow) -> Replicas:
     return _ordered_like(nodes, without(row.replicas, row.adding), origin_of(row, nodes.draining).replicas)
 
 
-def as_before(nodes: Nodes, row: PartitionRow, target: Replicas) -> Replicas:
+def restore_order(nodes: Nodes, row: PartitionRow, target: Replicas) -> Replicas:
     """Returns `target`, in the order from before the move if it leaves nothing of that move."""
     back = cancelled_target(nodes, row)
     return back if set(back) == set(target) else target

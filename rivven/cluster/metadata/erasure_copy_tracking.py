@@ -92,17 +92,17 @@ class CopierSurvey:
         realm = realm_of(order.prefix)
         if realm not in self._by_realm:
             self._by_realm[realm] = _copiers_in(self._image, realm)
-        return _noted(order, self._by_realm[realm], self._image)
+        return _with_copier_notes(order, self._by_realm[realm], self._image)
 
 
-def unwatched(order: ErasureOrder) -> ErasureOrder:
+def mark_unwatched(order: ErasureOrder) -> ErasureOrder:
     """Returns the order with the note that makes it unwatched."""
     caveats = OrderCaveats.from_sentences(order.copies)
     caveats.search_again.append(UNWATCHED)
     return replace(order, copies=caveats.sentences())
 
 
-def noted_before(events: Iterable[Any], image: MetadataImage) -> Iterator[ErasureOrder]:
+def note_ending_copiers(events: Iterable[Any], image: MetadataImage) -> Iterator[ErasureOrder]:
     """Yields the watched orders that gain a note, if `events` are about to change or remove a copier."""
     tenants = set()
     for event in events:
@@ -152,12 +152,12 @@ def _copiers_in(image: MetadataImage, realm: str) -> _Copiers:
     return _Copiers(outputs, [each for each in own if each.consent], exported)
 
 
-def _noted(order: ErasureOrder, copiers: _Copiers, image: MetadataImage) -> ErasureOrder:
+def _with_copier_notes(order: ErasureOrder, copiers: _Copiers, image: MetadataImage) -> ErasureOrder:
     if _has_new_owner(order, image):
         return order
     caveats = OrderCaveats.from_sentences(order.copies)
     notes = dict.fromkeys(caveats.search_again)
-    for note in _notes(order, copiers, image, named=caveats.names_copiers):
+    for note in _copier_notes(order, copiers, image, named=caveats.names_copiers):
         if note not in notes and len(notes) >= NAMED_COPIERS:
             notes[TOO_MANY] = None
             break
@@ -174,7 +174,9 @@ def _has_new_owner(order: ErasureOrder, image: MetadataImage) -> bool:
     return namespace is not None and namespace.prefix != order.prefix
 
 
-def _notes(order: ErasureOrder, copiers: _Copiers, image: MetadataImage, *, named: bool) -> Iterator[str]:
+def _copier_notes(
+    order: ErasureOrder, copiers: _Copiers, image: MetadataImage, *, named: bool
+) -> Iterator[str]:
     """Yields a note for each copier of the order's topics, and for each copier of their copies."""
     searched = {local(topic.name) for topic in order.topics}
     # For each topic that may have the records: one of the order's topics that they come from.

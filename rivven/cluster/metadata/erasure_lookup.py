@@ -32,7 +32,7 @@ def may_be_listed(image: MetadataImage, topic: Topic) -> bool:
     """Whether an order lists records of the topic, or could do so at any moment."""
     if topic.configs.get(ERASABLE) == "true":
         return True
-    return any(each.topic_id == topic.topic_id for order in _orders(image) for each in order.topics)
+    return any(each.topic_id == topic.topic_id for order in _effective_orders(image) for each in order.topics)
 
 
 def orders_listing(
@@ -43,7 +43,7 @@ def orders_listing(
     An order's tombstones count too, because they hold the keys.
     """
     status = image.of(ErasureOrders).status
-    for order in _orders(image):
+    for order in _effective_orders(image):
         topics = (topic for topic in order.topics if topic.topic_id == topic_id)
         for part in (each for topic in topics for each in topic.ranges if each.partition == partition):
             nearby = b"".join(
@@ -54,12 +54,12 @@ def orders_listing(
                 yield OrderedOffsets(order, status[order.key].state == "complete", found)
 
 
-def fate_of(image: MetadataImage, topic_id: UUID, partition: int, offset: int) -> RecordFate:
+def erasure_state_of(image: MetadataImage, topic_id: UUID, partition: int, offset: int) -> RecordFate:
     orders = list(orders_listing(image, topic_id, partition, [offset]))
     if not orders:
         return "unlisted"
     return "erased" if any(each.complete for each in orders) else "listed"
 
 
-def _orders(image: MetadataImage) -> list[ErasureOrder]:
+def _effective_orders(image: MetadataImage) -> list[ErasureOrder]:
     return image.of(ErasureOrders).in_state("waiting", "running", "complete")

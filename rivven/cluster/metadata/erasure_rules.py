@@ -2,7 +2,7 @@
 
 `erasure_orders` explains the states of an order, and layouts. A running order ends only when, at one moment:
 - every present member that ever held one of its topics is alive (`nodes_of`);
-- each of them has reported its disk and the bucket clean, under the present layout (`layout_of`);
+- each of them has reported its disk and the bucket clean, under the present layout (`epochs_digest`);
 - every replica of its partitions is in sync, so that none can still fetch an erased record (`out_of_sync`).
 
 A member that was removed or replaced can no longer confirm. It does not hold up the order, but is named in
@@ -18,7 +18,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from rivven.cluster.metadata.erasure_copy_tracking import WATCHED_RECORDS, CopierSurvey, unwatched
+from rivven.cluster.metadata.erasure_copy_tracking import WATCHED_RECORDS, CopierSurvey, mark_unwatched
 from rivven.cluster.metadata.erasure_orders import (
     BUCKET,
     BucketScope,
@@ -72,14 +72,16 @@ _SCOPES: tuple[BucketScope, ...] = ("none", "checked", "unreached")
 
 def decide(command: Any, image: MetadataImage, now_ms: int) -> Decided:
     if isinstance(command, OrderErasure):
-        return _order(replace(command.order, requested_ms=now_ms), image)
+        return _place_order(replace(command.order, requested_ms=now_ms), image)
     if isinstance(command, StartErasure):
-        return tuple(_start(command.key, image, now_ms)), None
+        return tuple(_start_order(command.key, image, now_ms)), None
     if isinstance(command, CancelErasure):
         return _cancel(command, image, now_ms), None
     if isinstance(command, NoteTombstones):
         return (_with_tombstones(command, image),), None
-    return tuple(event for report in command.reports for event in _report(report, image, now_ms)), None
+    return tuple(
+        event for report in command.reports for event in _record_progress(report, image, now_ms)
+    ), None
 
 
 # -- who has to confirm --------------------------------------------------------------------------------------
@@ -106,7 +108,7 @@ def nodes_of(order: ErasureOrder, image: MetadataImage) -> list[int]:
     return sorted(map(node_of, filter(image.nodes.has_member, members_of(order, image))))
 
 
-def layout_of(order: ErasureOrder, image: MetadataImage) -> str:
+def epochs_digest(order: ErasureOrder, image: MetadataImage) -> str:
     """Returns a digest of the epochs of an erasure order's partitions and nodes. It changes whenever a
     replica may have copied an erased record again, or the order has grown.
     """
@@ -114,7 +116,7 @@ def layout_of(order: ErasureOrder, image: MetadataImage) -> str:
     facts = (
         image.of(Identifiers).generation,
         [(node.member, node.epoch) for node in nodes],
-        [row.partition_epoch for row in _rows(order, image)],
+        [row.partition_epoch for row in _partition_states(order, image)],
         [topic.topic_id in image.topics_by_id for topic in order.topics],
         [(each.checked_end, len(each.tombstones)) for topic in order.topics for each in topic.ranges],
     )
@@ -125,11 +127,11 @@ def out_of_sync(order: ErasureOrder, image: MetadataImage) -> set[int]:
     """Returns the nodes with an out-of-sync replica of an erasure order's partitions. Such a replica may
     still fetch an erased record, or keep one.
     """
-    rows, alive = _rows(order, image), image.nodes.alive
+    rows, alive = _partition_states(order, image), image.nodes.alive
     return {node for row in rows for node in set(row.hosts).difference(row.in_sync(alive))}
 
 
-def awaited(
+def unreported_nodes(
     order: ErasureOrder, image: MetadataImage, reports: Mapping[int, ErasureReport], clean: int, own: int
 ) -> list[int]:
     """Returns the nodes that have not yet reported that an erasure order has reached the stage `clean` (DISKS
@@ -138,7 +140,7 @@ def awaited(
     `reports` are the order's reports by node id. `own` is this node's id, which is used only without a
     cluster.
     """
-    layout, clustered = layout_of(order, image), bool(image.nodes.by_id)
+    layout, clustered = epochs_digest(order, image), bool(image.nodes.by_id)
     done = {node for node, report in reports.items() if report.layout == layout and report.clean >= clean}
     if not clustered:
         return sorted({own} - done)
@@ -147,16 +149,16 @@ def awaited(
     )
 
 
-def held_by(order: ErasureOrder, image: MetadataImage) -> list[str]:
+def blocking_topics(order: ErasureOrder, image: MetadataImage) -> list[str]:
     """Returns the topics of an erasure order that no longer allow erasure.
 
     They keep the order from starting.
     """
     topics = ((each, image.topics_by_id.get(each.topic_id)) for each in order.topics)
-    return [local(each.name) for each, topic in topics if topic is not None and not _erasable(topic)]
+    return [local(each.name) for each, topic in topics if topic is not None and not _is_erasable(topic)]
 
 
-def queued_behind(order: ErasureOrder, image: MetadataImage, expiry_ms: int) -> bool:
+def must_queue(order: ErasureOrder, image: MetadataImage, expiry_ms: int) -> bool:
     """Whether an order should wait for a running order that rewrites one of the same topics.
 
     Each start makes the nodes read those topics anew, so a stream of orders would keep all from ending. An
@@ -170,24 +172,24 @@ def queued_behind(order: ErasureOrder, image: MetadataImage, expiry_ms: int) -> 
     )
 
 
-def _rows(order: ErasureOrder, image: MetadataImage) -> Iterator[PartitionRow]:
+def _partition_states(order: ErasureOrder, image: MetadataImage) -> Iterator[PartitionRow]:
     for each in order.topics:
         if (topic := image.topics_by_id.get(each.topic_id)) is not None and topic.rows:
             yield from (topic.rows[searched.partition] for searched in each.ranges)
 
 
-def _erasable(topic: Topic) -> bool:
+def _is_erasable(topic: Topic) -> bool:
     return topic.configs.get(ERASABLE) == "true"
 
 
-def _compacted(topic: Topic, image: MetadataImage) -> bool:
+def _is_compacted(topic: Topic, image: MetadataImage) -> bool:
     return running_config(topic.configs, image.broker.topic_defaults(image.broker_configs)).compacted
 
 
 # -- ordering ------------------------------------------------------------------------------------------------
 
 
-def _order(order: ErasureOrder, image: MetadataImage) -> Decided:
+def _place_order(order: ErasureOrder, image: MetadataImage) -> Decided:
     image.nodes.require_level(ERASURE_LEVEL, "erasure orders")
     family = image.of(ErasureOrders)
     # A repeated order, as after a lost reply, is answered with the stored one.
@@ -198,20 +200,22 @@ def _order(order: ErasureOrder, image: MetadataImage) -> Decided:
                 ErrorCode.DUPLICATE_RESOURCE,
             )
         return (), known
-    order = replace(order, topics=tuple(_checked(topic, image) for topic in order.topics))
+    order = replace(order, topics=tuple(_check_topic(topic, image) for topic in order.topics))
     ledger, by_tenant = Ledger(), Counter[str]()
     for each in family.in_state("waiting", "running"):
         weight = weight_of(each)
         ledger.add(each.holder, weight)
         by_tenant[tenant_of(realm_of(each.prefix))] += weight
     if by_tenant[tenant_of(realm_of(order.prefix))] + weight_of(order) > WATCHED_RECORDS:
-        order = unwatched(order)
+        order = mark_unwatched(order)
     if not ledger.fits(order.holder, weight_of(order), OPEN_RECORDS_MAX):
-        raise _refused("too many records wait for their erasure; order more when earlier orders have ended")
-    return (*_dropped(family, order.requested_ms), order), order
+        raise _policy_violation(
+            "too many records wait for their erasure; order more when earlier orders have ended"
+        )
+    return (*_drop_ended_orders(family, order.requested_ms), order), order
 
 
-def _checked(asked: ErasedTopic, image: MetadataImage) -> ErasedTopic:
+def _check_topic(asked: ErasedTopic, image: MetadataImage) -> ErasedTopic:
     """Checks one topic of a new erasure order, and returns it with the details that only the metadata knows.
 
     Raises RivvenError if its records cannot be erased.
@@ -222,14 +226,14 @@ def _checked(asked: ErasedTopic, image: MetadataImage) -> ErasedTopic:
             f"the topic {name} is gone, or was created again since the search for the records to erase"
         )
     if topic.internal:
-        raise _refused(f"{name} is an internal topic, whose records cannot be erased")
-    if not _erasable(topic):
+        raise _policy_violation(f"{name} is an internal topic, whose records cannot be erased")
+    if not _is_erasable(topic):
         reason = f"the topic {name} does not allow erasure; set {ERASABLE}=true on it"
         raise ErasureNotAllowed(reason, topic=name)
     if any(each.partition >= topic.partitions for each in asked.ranges):
         raise UnknownTopicOrPartition(f"the topic {name} has only {topic.partitions} partitions")
     holders = image.of(Holders).by_topic.get(topic.topic_id)
-    return replace(asked, compacted=_compacted(topic, image), members=holders.members if holders else ())
+    return replace(asked, compacted=_is_compacted(topic, image), members=holders.members if holders else ())
 
 
 def weight_of(order: ErasureOrder) -> int:
@@ -248,7 +252,7 @@ def weight_of(order: ErasureOrder) -> int:
     )
 
 
-def _dropped(family: ErasureOrders, now_ms: int) -> Iterator[ErasureDropped]:
+def _drop_ended_orders(family: ErasureOrders, now_ms: int) -> Iterator[ErasureDropped]:
     """Yields the events that drop ended erasure orders beyond ENDED_RECORDS, beginning with the oldest orders
     of the tenant that has the most. Cancelled and failed orders go before complete ones.
     """
@@ -272,22 +276,22 @@ def _dropped(family: ErasureOrders, now_ms: int) -> Iterator[ErasureDropped]:
 # -- the life of an order ------------------------------------------------------------------------------------
 
 
-def _start(key: str, image: MetadataImage, now_ms: int) -> Iterator[Any]:
+def _start_order(key: str, image: MetadataImage, now_ms: int) -> Iterator[Any]:
     family = image.of(ErasureOrders)
     order = family.orders.get(key)
-    if order is None or family.status[key].state != "waiting" or held_by(order, image):
+    if order is None or family.status[key].state != "waiting" or blocking_topics(order, image):
         return
     for each in order.topics:
         topic = image.topics_by_id.get(each.topic_id)
-        if topic is not None and _compacted(topic, image) != each.compacted:
+        if topic is not None and _is_compacted(topic, image) != each.compacted:
             failure = f"the cleanup.policy of {local(each.name)} has changed since the search"
             yield ErasureStatus(key, "failed", finished_ms=now_ms, failure=failure)
             return
-    yield from _as_a_trim(order, image, now_ms)
+    yield from _trim_events(order, image, now_ms)
     yield ErasureStatus(key, "running", now_ms)
 
 
-def _as_a_trim(order: ErasureOrder, image: MetadataImage, now_ms: int) -> Iterator[Any]:
+def _trim_events(order: ErasureOrder, image: MetadataImage, now_ms: int) -> Iterator[Any]:
     """Yields the events that mark an erasure order's topics as having had records deleted on request.
 
     Otherwise a redrive would take an erased record for an expired one, and send its dead letter's copy back.
@@ -306,12 +310,12 @@ def _cancel(command: CancelErasure, image: MetadataImage, now_ms: int) -> tuple[
         failure = f"{command.principal} has abandoned it, so some copies may still have the records"
         return (replace(status, state="failed", finished_ms=now_ms, failure=failure),)
     if status.state == "running":
-        raise _refused(
+        raise _policy_violation(
             "the erasure order has started, so it can only be abandoned; abandoning it stops the work, but"
             " brings no record back"
         )
     if status.state == "complete":
-        raise _refused("the erasure order is complete, so it cannot be cancelled")
+        raise _policy_violation("the erasure order is complete, so it cannot be cancelled")
     return ()
 
 
@@ -321,9 +325,11 @@ def _with_tombstones(command: NoteTombstones, image: MetadataImage) -> ErasureOr
     """
     state, order = _status_of(command.key, image).state, image.of(ErasureOrders).orders[command.key]
     if state != "running":
-        raise _refused("the order's wait is not over" if state == "waiting" else f"the order is {state}")
-    if held := held_by(order, image):
-        raise _refused(f"the topic {held[0]} no longer has {ERASABLE}=true")
+        raise _policy_violation(
+            "the order's wait is not over" if state == "waiting" else f"the order is {state}"
+        )
+    if held := blocking_topics(order, image):
+        raise _policy_violation(f"the topic {held[0]} no longer has {ERASABLE}=true")
     noted = {(topic.topic_id, each.partition): each for topic in command.topics for each in topic.ranges}
 
     def grown(topic: ErasedTopic, old: ErasedRange) -> ErasedRange:
@@ -349,7 +355,7 @@ def _with_tombstones(command: NoteTombstones, image: MetadataImage) -> ErasureOr
     return replace(order, topics=topics)
 
 
-def _report(report: ErasureReport, image: MetadataImage, now_ms: int) -> Iterator[Any]:
+def _record_progress(report: ErasureReport, image: MetadataImage, now_ms: int) -> Iterator[Any]:
     """Yields the events for one node's progress report on an erasure order, and ends the order if no other
     report is awaited.
     """
@@ -365,7 +371,7 @@ def _report(report: ErasureReport, image: MetadataImage, now_ms: int) -> Iterato
     # A failure does not end a running order at once: the nodes first remove what they can.
     order, failure = family.orders[report.key], status.failure or report.failure
     reports = {**family.reports.get(report.key, {}), report.node_id: report}
-    if awaited(order, image, reports, BUCKET, report.node_id):
+    if unreported_nodes(order, image, reports, BUCKET, report.node_id):
         if failure != status.failure:
             yield replace(status, failure=failure)
         return
@@ -375,7 +381,7 @@ def _report(report: ErasureReport, image: MetadataImage, now_ms: int) -> Iterato
     former = {node_of(member) for member in members_of(order, image) if not nodes.has_member(member)}
     if (noted := CopierSurvey(image).noted(order)) is not order:
         yield noted
-    yield from _as_a_trim(order, image, now_ms)
+    yield from _trim_events(order, image, now_ms)
     yield replace(
         status,
         state="failed" if failure else "complete",
@@ -393,5 +399,5 @@ def _status_of(key: str, image: MetadataImage) -> ErasureStatus:
     return status
 
 
-def _refused(reason: str) -> RivvenError:
+def _policy_violation(reason: str) -> RivvenError:
     return RivvenError(reason, ErrorCode.POLICY_VIOLATION)

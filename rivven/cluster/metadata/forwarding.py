@@ -64,7 +64,7 @@ def _defaults(kind: Any) -> dict[str, Any] | None:
     return dict.fromkeys(kind.__annotations__, NODEFAULT) if tuple in kind.__bases__ else None
 
 
-def _named_in(hint: Any) -> Iterator[type]:
+def _types_in_hint(hint: Any) -> Iterator[type]:
     inner = get_args(hint)
     if isinstance(hint, type) and issubclass(hint, Enum):
         yield hint
@@ -72,7 +72,7 @@ def _named_in(hint: Any) -> Iterator[type]:
         yield hint
         inner = tuple(get_type_hints(hint).values())
     for part in inner:
-        yield from _named_in(part)
+        yield from _types_in_hint(part)
 
 
 @cache
@@ -80,13 +80,13 @@ def known_types() -> dict[str, type]:
     roots: list[type] = [Topic]
     for family in (*FAMILIES, *NESTED):
         roots += [*family.commands, *(codec.event for codec in family.codecs)]
-    kinds = {kind for root in roots for kind in _named_in(root)}
+    kinds = {kind for root in roots for kind in _types_in_hint(root)}
     by_name = {_wire_name(kind): kind for kind in kinds}
     assert len(by_name) == len(kinds), "two types of the metadata share a name"
     return by_name
 
 
-def repeat_of(command: Any, retries: int) -> Any:
+def command_for_retry(command: Any, retries: int) -> Any:
     """Returns the command to send after `retries` attempts with an unknown outcome.
 
     A retried `CreateTopic` gets a new topic id, since an earlier attempt's topic may be deleted by now. A
@@ -97,23 +97,23 @@ def repeat_of(command: Any, retries: int) -> Any:
     return command
 
 
-def reply_of_repeat(
+def reply_for_retry(
     command: Any, retries: int, reply: Any, before: Topic | None, image: MetadataImage
 ) -> Any:
     """Returns the reply to a retry, turning an error caused by an earlier attempt's success into success.
 
-    `before` is the command's `subject_of` at submission, and `image` already includes the retry.
+    `before` is the command's `affected_topic` at submission, and `image` already includes the retry.
     """
     if isinstance(command, ElectLeaders | ElectUncleanly | Reassign) and isinstance(reply, list):
         # "Nothing to do" is what a retry finds after the earlier attempt has worked.
         return [None if error and error.code in _NOTHING_LEFT else error for error in reply]
     if not isinstance(reply, RivvenError):
         return reply
-    topic = subject_of(command, image)
+    topic = affected_topic(command, image)
     match command:
         case CreateTopic() if made := image.topics.get(command.name):
             # Only the id tells an earlier attempt's topic from one that another client has created.
-            if any(repeat_of(command, each).topic_id == made.topic_id for each in range(retries)):
+            if any(command_for_retry(command, each).topic_id == made.topic_id for each in range(retries)):
                 return made
         case DeleteTopic() if before is not None and topic is None:
             return before
@@ -122,7 +122,7 @@ def reply_of_repeat(
     return reply
 
 
-def subject_of(command: Any, image: MetadataImage) -> Topic | None:
+def affected_topic(command: Any, image: MetadataImage) -> Topic | None:
     """Returns the topic that a command deletes or adds partitions to, or None."""
     if isinstance(command, DeleteTopic):
         topic = image.topics_by_id.get(command.topic_id)
@@ -131,13 +131,13 @@ def subject_of(command: Any, image: MetadataImage) -> Topic | None:
 
 
 def pack(value: Any) -> bytes:
-    return msgpack.encode(_plain(value))
+    return msgpack.encode(_to_wire(value))
 
 
 def unpack(data: bytes) -> Any:
     """Decodes what `pack` encoded. Raises UNSUPPORTED_VERSION for an unknown type or field."""
     try:
-        return _built(msgpack.decode(data))
+        return _from_wire(msgpack.decode(data))
     except (MsgspecError, LookupError, TypeError, ValueError, AttributeError, RecursionError):
         raise RivvenError(
             "another node does not understand this metadata change; finish the upgrade of all nodes",
@@ -145,7 +145,7 @@ def unpack(data: bytes) -> Any:
         ) from None
 
 
-def _plain(value: Any) -> Any:
+def _to_wire(value: Any) -> Any:
     kind: type = type(value)
     # Only the controller validates client input, so values that MessagePack cannot hold must reach it too.
     if kind is str and not value.isascii():
@@ -155,15 +155,15 @@ def _plain(value: Any) -> Any:
     if kind in _SCALARS:
         return value
     if kind.__name__ in _COLLECTIONS:
-        return [kind.__name__, [_plain(item) for item in value]]
+        return [kind.__name__, [_to_wire(item) for item in value]]
     if isinstance(value, bytearray | memoryview):
         return bytes(value)
     if isinstance(value, UUID):
         return ["uuid", value.bytes]
     if isinstance(value, RivvenError):
-        return ["error", [_plain(value.message), int(value.code)]]
+        return ["error", [_to_wire(value.message), int(value.code)]]
     if isinstance(value, Mapping):
-        return ["dict", [[_plain(key), _plain(item)] for key, item in value.items()]]
+        return ["dict", [[_to_wire(key), _to_wire(item)] for key, item in value.items()]]
     type_name = _wire_name(kind)
     known = known_types().get(type_name) is kind
     if isinstance(value, Enum):
@@ -174,15 +174,15 @@ def _plain(value: Any) -> Any:
             " metadata type"
         )
     fields = ((name, getattr(value, name), default) for name, default in (_defaults(kind) or {}).items())
-    return [type_name, {name: _plain(item) for name, item, default in fields if item != default}]
+    return [type_name, {name: _to_wire(item) for name, item, default in fields if item != default}]
 
 
-def _built(plain: Any) -> Any:
+def _from_wire(plain: Any) -> Any:
     if type(plain) in _SCALARS:
         return plain
     name, content = plain
     if name in _COLLECTIONS:
-        return _COLLECTIONS[name](map(_built, content))
+        return _COLLECTIONS[name](map(_from_wire, content))
     match name:
         case "text":
             return content.decode(*_ODD_TEXT)
@@ -191,10 +191,10 @@ def _built(plain: Any) -> Any:
         case "uuid":
             return UUID(bytes=content)
         case "error":
-            return RivvenError(_built(content[0]), ErrorCode(content[1]))
+            return RivvenError(_from_wire(content[0]), ErrorCode(content[1]))
         case "dict":
-            return {_built(key): _built(item) for key, item in content}
+            return {_from_wire(key): _from_wire(item) for key, item in content}
     kind = known_types()[name]
     if issubclass(kind, Enum):
         return kind(content)
-    return kind(**{field: _built(item) for field, item in content.items()})
+    return kind(**{field: _from_wire(item) for field, item in content.items()})

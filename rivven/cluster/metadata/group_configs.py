@@ -218,7 +218,7 @@ class GroupConfigs:
         """
 
     def value(self, group_id: str, name: str, broker: Mapping[str, Any]) -> int:
-        return _value(self.by_group.get(group_id, {}), name, broker)
+        return _effective_value(self.by_group.get(group_id, {}), name, broker)
 
     def text(self, group_id: str, name: str) -> str:
         setting = GROUP_SETTINGS[name]
@@ -254,7 +254,7 @@ class GroupConfigs:
             if not low <= int(text) <= high:
                 raise InvalidConfig(f"{name} must be in the range {low} to {high} inclusive.")
         for heartbeat, session in _SESSIONS.items():
-            if _value(own, heartbeat, broker) >= _value(own, session, broker):
+            if _effective_value(own, heartbeat, broker) >= _effective_value(own, session, broker):
                 raise InvalidConfig(f"{session} must be greater than {heartbeat}")
         if own and not current and len(self.by_group) >= GROUPS_MAX:
             raise RivvenError(f"at most {GROUPS_MAX} groups can have settings", ErrorCode.POLICY_VIOLATION)
@@ -287,7 +287,7 @@ def _bounds(name: str, broker: Mapping[str, Any]) -> tuple[int, int]:
     return broker[f"group.{kind}.min.{rest}"], broker[f"group.{kind}.max.{rest}"]
 
 
-def _value(own: Mapping[str, str], name: str, broker: Mapping[str, Any]) -> int:
+def _effective_value(own: Mapping[str, str], name: str, broker: Mapping[str, Any]) -> int:
     if name not in own:
         return int(broker[f"group.{name}"])
     if name not in _BOUNDED:

@@ -23,7 +23,7 @@ from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.interfaces import Family, Image
 from rivven.cluster.metadata.key_operations import KeyOrders
 from rivven.cluster.metadata.mirrors.bridges import Bridges
-from rivven.cluster.metadata.mirrors.inherited_rules import Inheritances, joined
+from rivven.cluster.metadata.mirrors.inherited_rules import Inheritances, merge_rules
 from rivven.cluster.metadata.nodes import Nodes
 from rivven.cluster.metadata.ownership.labels import Marks
 from rivven.cluster.metadata.placement import Placement
@@ -159,7 +159,7 @@ class MetadataImage(Image):
         rules = self.own_rules_covering(stored)
         topic = self.topics.get(stored) if rules or self.inherited else None
         if topic is not None and topic.topic_id in self.inherited:
-            rules = joined(rules, self.inherited[topic.topic_id].rules)
+            rules = merge_rules(rules, self.inherited[topic.topic_id].rules)
         return () if topic is not None and topic.internal else rules
 
     def region_limits(self) -> Iterator[tuple[str, tuple[str, ...]]]:

@@ -15,7 +15,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from rivven.cluster.metadata.assignment import DEFAULT_REPLICAS, Assigner
-from rivven.cluster.metadata.balance import fewer
+from rivven.cluster.metadata.balance import reduce_replicas
 from rivven.cluster.metadata.interfaces import Image
 from rivven.cluster.metadata.nodes import INTERNAL_REPLICAS_LEVEL, RACK_SPREAD_LEVEL, Nodes
 from rivven.cluster.metadata.partition_state import PartitionRow
@@ -64,7 +64,7 @@ def follows_voters(topic: Topic) -> bool:
     return all(len(row.target) <= DEFAULT_REPLICAS for row in topic.rows)
 
 
-def copies_of(row: PartitionRow, copies: int, *, follows: bool) -> int:
+def wanted_replica_count(row: PartitionRow, copies: int, *, follows: bool) -> int:
     """Returns how many replicas a partition of an internal topic should have.
 
     That is `copies` if the topic `follows` the number of voters, and otherwise its present number, but at
@@ -73,7 +73,7 @@ def copies_of(row: PartitionRow, copies: int, *, follows: bool) -> int:
     return copies if follows else max(DEFAULT_REPLICAS, len(row.target))
 
 
-def resized(
+def next_replica_list(
     nodes: Nodes, assigner: Assigner, row: PartitionRow, wanted: int, index: int, kept: Counter[int]
 ) -> tuple[int, ...]:
     """Returns the next replica list that brings a partition of an internal topic closer to `wanted` replicas.
@@ -85,7 +85,7 @@ def resized(
         return ()
     usable = nodes.alive - nodes.draining
     if count > wanted:  # A replica goes only while no other is missing.
-        return fewer(nodes, row, wanted, kept) if row.in_sync(usable) == row.replicas else ()
+        return reduce_replicas(nodes, row, wanted, kept) if row.in_sync(usable) == row.replicas else ()
     if len(nodes.machines(usable)) < DEFAULT_REPLICAS:
         return ()
     target = assigner.filled(row.replicas, wanted)
@@ -116,11 +116,11 @@ class RackSpread:
         if not self._takers or row.moving or row.in_sync(self._usable) != row.replicas:
             return ()
         target = row.replicas
-        while better := self._exchanged(target, row.leader):
+        while better := self._best_exchange(target, row.leader):
             target = better
         return () if target == row.replicas else target
 
-    def _exchanged(self, replicas: tuple[int, ...], leader: int) -> tuple[int, ...]:
+    def _best_exchange(self, replicas: tuple[int, ...], leader: int) -> tuple[int, ...]:
         """Returns the replicas after the one exchange that helps most, or () if none helps."""
         by_id, load = self._nodes.by_id, self._load
         shares = Counter(rack for node in replicas if (rack := by_id[node].rack) is not None)
@@ -146,7 +146,7 @@ class RackSpread:
         return tuple(taker if node == source else node for node in replicas)
 
 
-def fitted_minimum(image: Image, topic: Topic) -> tuple[Any, ...]:
+def min_insync_events(image: Image, topic: Topic) -> tuple[Any, ...]:
     """Returns the events, if any are due, that fit an internal topic's `min.insync.replicas` to its
     replicas."""
     fitted, rows = topic.sizing.fitted_minimum, topic.rows

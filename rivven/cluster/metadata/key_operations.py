@@ -48,7 +48,7 @@ erasure certificate states.
 KeyOperation = Literal["rotate", "rewrap", "reencrypt", "rotate-signing", "shred"]
 
 
-def claim_of(provider: str, kek_id: str) -> str:
+def kek_claim_id(provider: str, kek_id: str) -> str:
     """Returns the id under which a node registers a key-encryption key as its own.
 
     It omits the Vault or Cloud KMS version, because an erasure destroys all versions.
@@ -199,14 +199,14 @@ class KeyOrders:
     def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
         nodes = image.of(Nodes)
         if isinstance(command, ClaimKeys):
-            return self._claim(command.keys, nodes)
+            return self._claim_keks(command.keys, nodes)
         if isinstance(command, GiveOrder):
             events, order = self.give(replace(command.order, requested_ms=now_ms), image)
             return (() if command.validate_only else events), order
         known = self.orders.get(command.part.order_id)
         return ((command.part,) if known and command.part.member in self.awaited(known, nodes) else ()), None
 
-    def _claim(self, keys: MemberKeys, nodes: Nodes) -> Decided:
+    def _claim_keks(self, keys: MemberKeys, nodes: Nodes) -> Decided:
         self.check_claims(keys.member, set(keys.keks), nodes)
         return (() if keys == self.keys.get(keys.member) else (keys,)), None
 
@@ -230,14 +230,14 @@ class KeyOrders:
         """
         # The id becomes part of file names.
         if not re.fullmatch("[0-9a-f]{32}", order.id) or order.id in self.orders:
-            raise _refused("a key operation needs a new id of 32 hex digits")
+            raise _refusal("a key operation needs a new id of 32 hex digits")
         nodes = image.of(Nodes)
         for node in nodes.by_id.values():
             if node.epoch and node.member not in self.keys:
-                raise _refused(f"node {node.node_id} has no keys; set up its storage.encryption first")
+                raise _refusal(f"node {node.node_id} has no keys; set up its storage.encryption first")
         finished = [old for old in self.orders.values() if not self.awaited(old, nodes)]
         if len(self.orders) - len(finished) >= OPEN_ORDERS_MAX:
-            raise _refused(
+            raise _refusal(
                 f"{OPEN_ORDERS_MAX} operations on keys are unfinished; check whether a node is down"
             )
         remote = image.of(RemoteKeys)
@@ -245,11 +245,11 @@ class KeyOrders:
         if order.operation != "shred":
             order = replace(order, members=tuple(filter(nodes.has_member, self.keys)))
             renewed = () if bucket is None else remote.decide(RenewRemoteKey(bucket.topic_id), image, 0)[0]
-            return (*self._dropped(finished), order, *renewed), order
+            return (*self._drop_finished(finished), order, *renewed), order
         if isinstance(order, TenantOrder):
             # Address all members ever: the holders of the tenant's deleted topics are no longer known.
             order = replace(order, members=tuple(self.keys))
-            return (*self._dropped(finished), order), order
+            return (*self._drop_finished(finished), order), order
         # What remains is the shredding of one topic. Its deletion is part of the same commit.
         assert order.topic_id is not None
         deleted, _ = image.of(Topics).decide(
@@ -260,15 +260,15 @@ class KeyOrders:
             order = replace(order, remote_keys=tuple(bucket.holders), plain_objects=bucket.was_plain)
         if (holders.plain or order.plain_objects) and not order.accept_plaintext:
             where = f"on node {node_of(holders.plain[0])}" if holders.plain else "in the bucket"
-            raise _refused(
+            raise _refusal(
                 f"{order.name} was once stored unencrypted {where}, and"
                 " destroying keys does not reach copies of that; --accept-plaintext-history goes on and"
                 " states it in the certificate"
             )
         order = replace(order, members=holders.members, plain=holders.plain, key_names=holders.key_names)
-        return (*self._dropped(finished), order, *deleted), order
+        return (*self._drop_finished(finished), order, *deleted), order
 
-    def _dropped(self, finished: list[KeyOrder]) -> Iterator[OrderDropped]:
+    def _drop_finished(self, finished: list[KeyOrder]) -> Iterator[OrderDropped]:
         """Yields the events that remove finished key operations from the metadata.
 
         The newest erasures stay, up to FINISHED_BYTES_MAX.
@@ -297,5 +297,5 @@ class KeyOrders:
         return iter([*self.keys.values(), *self.orders.values(), *parts])
 
 
-def _refused(reason: str) -> RivvenError:
+def _refusal(reason: str) -> RivvenError:
     return RivvenError(reason, ErrorCode.POLICY_VIOLATION)

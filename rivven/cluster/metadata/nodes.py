@@ -376,14 +376,14 @@ class Nodes:
         if rejected is not None and command.node_id not in self.by_id:
             self._check_room()
             self.check_levels(rejected.node_id, rejected.levels)
-            return self._admitted(rejected)
+            return self._admit_node(rejected)
         node = self.known(command.node_id)
         if not node.fingerprint or node.fingerprint != command.fingerprint:
             raise InvalidRequest(
                 f"node {node.node_id} is not waiting for approval with that key fingerprint: compare it with"
                 " the one in the node's log"
             )
-        return self._admitted(node)
+        return self._admit_node(node)
 
     def _enrol(self, command: EnrolNode) -> Decided:
         node_id = command.node_id
@@ -412,14 +412,14 @@ class Nodes:
             levels=command.levels,
         )
         if command.approved and not self.require_approval and not node.member:
-            return self._admitted(node)
+            return self._admit_node(node)
         return (() if node == old else (NodeChanged(node),)), node
 
     def _check_room(self) -> None:
         if len(self.by_id) >= NODES_MAX:
             raise RivvenError(f"a cluster has at most {NODES_MAX} nodes", ErrorCode.POLICY_VIOLATION)
 
-    def _admitted(self, node: Node) -> Decided:
+    def _admit_node(self, node: Node) -> Decided:
         if node.member:
             return (), node
         node = replace(node, member=member_of(node.node_id, self.counter + 1))

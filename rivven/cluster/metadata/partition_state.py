@@ -257,28 +257,28 @@ def changed(row: PartitionRow, **fields: Any) -> PartitionRow:
     return replace(row, partition_epoch=row.partition_epoch + 1, **fields)
 
 
-def throttled(row: PartitionRow, rate: int | None) -> PartitionRow:
+def with_throttle(row: PartitionRow, rate: int | None) -> PartitionRow:
     """Sets the throttle of a running reassignment. A `rate` of None keeps the current one."""
     return changed(row, throttle=rate) if row.adding and rate not in (None, row.throttle) else row
 
 
 def first_row(replicas: tuple[int, ...], rules: PartitionRules) -> PartitionRow:
     """Returns the state of a new partition. All replicas are in sync, because the log is empty."""
-    row = settled(PartitionRow(replicas, replicas, replicas[0]), rules)
+    row = apply_due_changes(PartitionRow(replicas, replicas, replicas[0]), rules)
     return replace(row, leader_epoch=0, partition_epoch=0) if row.partition_epoch else row
 
 
-def settled(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
+def apply_due_changes(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
     """Returns the partition state with all due changes made: completes a finished reassignment, drops dead
     ISR members down to the minimum, and elects a leader.
     """
     if row.moving:
-        row = _ended_if_complete(row, rules)
+        row = _finish_move_if_done(row, rules)
     serving = row.in_sync(rules.alive)
     in_doubt = row.in_doubt(rules.alive)
     if serving and len(serving) < len(row.synced):
         # Live members in doubt stay. Those that seem to serve may have crashed too, and not be fenced yet.
-        row = _shrunk(row, without(row.synced, serving + in_doubt), rules)
+        row = _shrink_isr(row, without(row.synced, serving + in_doubt), rules)
     candidates = without(serving, rules.draining) or serving
     if row.leader in candidates:
         return row
@@ -287,7 +287,7 @@ def settled(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
     return row if row.leader == NO_LEADER else changed(row, leader=NO_LEADER)
 
 
-def compared(
+def after_log_comparison(
     row: PartitionRow, ends: Collection[LogEnd], may_join: Collection[int], rules: PartitionRules
 ) -> PartitionRow:
     """Returns the partition state after the logs of its crashed ISR members were compared: the longest logs
@@ -309,7 +309,9 @@ def compared(
         if may_lead and by_node[node].continues(best):
             candidates.append(by_node[node])
     trusted = longest(candidates)
-    return settled(changed(row, synced=row.synced + trusted, doubted=without(row.doubted, trusted)), rules)
+    return apply_due_changes(
+        changed(row, synced=row.synced + trusted, doubted=without(row.doubted, trusted)), rules
+    )
 
 
 def electable(row: PartitionRow, rules: PartitionRules) -> tuple[int, ...]:
@@ -322,7 +324,7 @@ def electable(row: PartitionRow, rules: PartitionRules) -> tuple[int, ...]:
     return tuple(node for node in nodes if node in rules.alive and not predecessors(row, node, rules))
 
 
-def contenders(row: PartitionRow, rules: PartitionRules) -> tuple[int, ...]:
+def unclean_candidates(row: PartitionRow, rules: PartitionRules) -> tuple[int, ...]:
     """Returns the replicas whose logs an unclean election compares: all that run, and are not damaged.
 
     Those that are not `electable` count too, because they may have more than the others.
@@ -330,7 +332,7 @@ def contenders(row: PartitionRow, rules: PartitionRules) -> tuple[int, ...]:
     return tuple(node for node in without(row.hosts, row.failed) if node in rules.alive)
 
 
-def elects_by_itself(row: PartitionRow, rules: PartitionRules) -> bool:
+def wants_unclean_election(row: PartitionRow, rules: PartitionRules) -> bool:
     """Whether the topic's settings call for an unclean election now.
 
     Live members in doubt elect one of themselves instead, which loses nothing.
@@ -339,11 +341,11 @@ def elects_by_itself(row: PartitionRow, rules: PartitionRules) -> bool:
     return rules.unclean and needed and bool(electable(row, rules))
 
 
-def best_left(
+def best_unclean_leader(
     row: PartitionRow, ends: Collection[LogEnd], may_join: Collection[int], rules: PartitionRules
 ) -> int:
-    """Returns the winner of an unclean election. `ends` are those of all `contenders`, and some replica must
-    be `electable`.
+    """Returns the winner of an unclean election. `ends` are those of all `unclean_candidates`, and some
+    replica must be `electable`.
     """
     usual = electable(row, rules)
     best = longest(ends) if ends else usual
@@ -359,13 +361,15 @@ def best_left(
 
 def elected_uncleanly(row: PartitionRow, node: int, rules: PartitionRules) -> PartitionRow:
     """Returns the state after an unclean election: `node` leads, whatever records it lacks."""
-    row = _succeeded(row, node, rules)
+    row = _replace_predecessors(row, node, rules)
     marks = {"purged": without(row.purged, (node,)), "refilling": without(row.refilling, (node,))}
     epoch = row.leader_epoch + 1
-    return settled(changed(row, leader=node, synced=(node,), doubted=(), unclean_epoch=epoch, **marks), rules)
+    return apply_due_changes(
+        changed(row, leader=node, synced=(node,), doubted=(), unclean_epoch=epoch, **marks), rules
+    )
 
 
-def altered(
+def with_isr_change(
     row: PartitionRow, joining: Collection[int], leaving: Collection[int], rules: PartitionRules
 ) -> PartitionRow:
     """Applies as much of a leader's ISR change as is safe. The partition epoch rises in any case, which tells
@@ -373,10 +377,10 @@ def altered(
     marks = {name: without(getattr(row, name), joining) for name in ("failed", "refilling", "doubted")}
     row = changed(row, synced=(*row.synced, *joining), **marks)
     for node in joining:
-        row = _succeeded(row, node, rules)
+        row = _replace_predecessors(row, node, rules)
     # Dead replicas leave the ISR first, or a lagging one would leave in their place.
-    row = settled(row, rules)
-    return _shrunk(row, without(leaving, (row.leader,)), rules)
+    row = apply_due_changes(row, rules)
+    return _shrink_isr(row, without(leaving, (row.leader,)), rules)
 
 
 def predecessors(row: PartitionRow, node: int, rules: PartitionRules) -> tuple[int, ...]:
@@ -387,7 +391,7 @@ def predecessors(row: PartitionRow, node: int, rules: PartitionRules) -> tuple[i
     return tuple(old for old in row.removing if firsts.get(old, old) == firsts.get(node, node))
 
 
-def _succeeded(row: PartitionRow, node: int, rules: PartitionRules) -> PartitionRow:
+def _replace_predecessors(row: PartitionRow, node: int, rules: PartitionRules) -> PartitionRow:
     """Replaces the old replica as soon as a new one on the same machine joins the ISR. So a machine never
     counts twice for `min.insync.replicas`."""
     if not (old := predecessors(row, node, rules)):
@@ -397,7 +401,7 @@ def _succeeded(row: PartitionRow, node: int, rules: PartitionRules) -> Partition
     return changed(row, replicas=without(row.replicas, old), adding=adding, leader=leader)
 
 
-def restarted(
+def after_restart(
     row: PartitionRow, node: int, rules: PartitionRules, *, clean: bool, doubts: bool
 ) -> PartitionRow:
     """Returns the partition state after a node has registered again.
@@ -409,8 +413,8 @@ def restarted(
     if doubts and rules.durable and not clean and node in row.synced and without(row.comparable, (node,)):
         # It keeps its place in `synced`: the members that seem to run may have crashed too.
         row = changed(row, doubted=(*row.doubted, node), failed=without(row.failed, (node,)))
-        return settled(row, rules)
-    row = settled(row, replace(rules, alive=rules.alive - {node}))
+        return apply_due_changes(row, rules)
+    row = apply_due_changes(row, replace(rules, alive=rules.alive - {node}))
     if node in row.failed:
         row = changed(row, failed=without(row.failed, (node,)))
     if not clean and not rules.durable and node in row.synced:
@@ -419,17 +423,19 @@ def restarted(
             row = changed(row, synced=others)
         else:
             row = changed(row, unclean_epoch=row.leader_epoch + 1)
-    return settled(row, rules)
+    return apply_due_changes(row, rules)
 
 
-def failed(row: PartitionRow, node: int, rules: PartitionRules) -> PartitionRow:
+def after_replica_failure(row: PartitionRow, node: int, rules: PartitionRules) -> PartitionRow:
     """Returns the state after a replica was damaged. The last ISR member stays, as an operator may repair it.
     The new leader epoch makes the leader forget that replica's log end offset."""
     synced = without(row.synced, (node,)) or row.synced
-    return settled(changed(row, synced=synced, failed=(*row.failed, node), leader=row.leader), rules)
+    return apply_due_changes(
+        changed(row, synced=synced, failed=(*row.failed, node), leader=row.leader), rules
+    )
 
 
-def purged(row: PartitionRow, node: int, rules: PartitionRules) -> PartitionRow:
+def after_purge(row: PartitionRow, node: int, rules: PartitionRules) -> PartitionRow:
     """Returns the partition state in which a node may delete its replica of a soft-deleted topic, if that
     replica can be spared.
 
@@ -438,19 +444,19 @@ def purged(row: PartitionRow, node: int, rules: PartitionRules) -> PartitionRow:
     if not row.may_purge(node, rules.alive):
         return row
     others = {name: without(getattr(row, name), (node,)) for name in ("synced", "failed", "refilling")}
-    return settled(changed(row, purged=(*row.purged, node), leader=row.leader, **others), rules)
+    return apply_due_changes(changed(row, purged=(*row.purged, node), leader=row.leader, **others), rules)
 
 
-def restored(row: PartitionRow) -> PartitionRow:
+def after_restore(row: PartitionRow) -> PartitionRow:
     """Returns the partition state after a soft-deleted topic was restored: its purged replicas fetch
     again.
     """
     return changed(row, purged=(), refilling=row.refilling + row.purged) if row.purged else row
 
 
-def lost(row: PartitionRow, node: int, rules: PartitionRules) -> PartitionRow:
+def after_disk_loss(row: PartitionRow, node: int, rules: PartitionRules) -> PartitionRow:
     """Returns the state after a node's disk was lost. The node leaves the ISR even as its last member."""
-    return settled(changed(row, synced=without(row.synced, (node,))), rules)
+    return apply_due_changes(changed(row, synced=without(row.synced, (node,))), rules)
 
 
 def reassigned(row: PartitionRow, target: tuple[int, ...], rules: PartitionRules) -> PartitionRow:
@@ -463,10 +469,12 @@ def reassigned(row: PartitionRow, target: tuple[int, ...], rules: PartitionRules
         return row
     epoch = {"leader": row.leader} if without(row.replicas, replicas) else {}
     adding = without(replicas, original)
-    return settled(changed(row, replicas=replicas, adding=adding, removing=removing, **epoch), rules)
+    return apply_due_changes(
+        changed(row, replicas=replicas, adding=adding, removing=removing, **epoch), rules
+    )
 
 
-def _ended_if_complete(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
+def _finish_move_if_done(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
     target = row.target
     staying = without(row.in_sync(rules.alive), row.removing)
     before = len(without(row.synced, row.adding))
@@ -480,7 +488,7 @@ def _ended_if_complete(row: PartitionRow, rules: PartitionRules) -> PartitionRow
     return changed(row, replicas=target, adding=(), removing=(), leader=leader)
 
 
-def _shrunk(row: PartitionRow, leaving: Collection[int], rules: PartitionRules) -> PartitionRow:
+def _shrink_isr(row: PartitionRow, leaving: Collection[int], rules: PartitionRules) -> PartitionRow:
     spare = max(0, len(row.synced) - row.floor(rules.min_insync))
     gone = [node for node in row.synced if node in leaving][:spare]
     return changed(row, synced=without(row.synced, gone)) if gone else row

@@ -21,7 +21,7 @@ from rivven.cluster.metadata.audit_trail_heads import REMOVED, REPLACED, AuditHe
 from rivven.cluster.metadata.effective_broker_configs import CLUSTER_SCOPE
 from rivven.cluster.metadata.identifiers import Identifiers, ProducerIdsReserved
 from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image
-from rivven.cluster.metadata.internal_replicas import fitted_minimum, follows_voters
+from rivven.cluster.metadata.internal_replicas import follows_voters, min_insync_events
 from rivven.cluster.metadata.nodes import (
     DOUBTS_LEVEL,
     ENCRYPTED,
@@ -333,8 +333,10 @@ class _Draft:
 
     def throttled_by_drain(self, row: PartitionRow, rate: int | None) -> PartitionRow:
         """Gives a move the throttle of a drain, and notes the former one for the end of that drain."""
-        new = partition_state.throttled(row, rate)
-        return row if new is row else self.with_origin(new, drains.before_drain(row, self.nodes.draining))
+        new = partition_state.with_throttle(row, rate)
+        return (
+            row if new is row else self.with_origin(new, drains.origin_before_drain(row, self.nodes.draining))
+        )
 
     def change(
         self, partition: PartitionById, decide: Callable[[PartitionRow, PartitionRules], PartitionRow]
@@ -411,12 +413,14 @@ def _register(draft: _Draft, command: RegisterNode) -> int:
     draft.put_node(
         replace(node, epoch=nodes.counter + 1, alive=True, draining=draining, throttle=old.throttle)
     )
-    restarted = partial(partition_state.restarted, clean=command.clean, doubts=nodes.level >= DOUBTS_LEVEL)
+    restarted = partial(
+        partition_state.after_restart, clean=command.clean, doubts=nodes.level >= DOUBTS_LEVEL
+    )
     wanted_again = old.draining and not draining  # A process that is no longer surplus.
 
     def registered(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
         row = restarted(_without_past_drains(draft, row), node.node_id, rules)
-        return _undrained(draft, {node.node_id}, row, rules) if wanted_again else row
+        return _revert_drains(draft, {node.node_id}, row, rules) if wanted_again else row
 
     draft.change_all(node.node_id, registered)
     return nodes.counter + 1
@@ -446,7 +450,7 @@ def _fence(draft: _Draft, command: FenceNode) -> None:
     node = draft.nodes.by_id.get(command.node_id)
     if node is not None and node.alive and node.epoch == command.epoch:
         draft.put_node(replace(node, alive=False))
-        draft.change_all(node.node_id, partition_state.settled)
+        draft.change_all(node.node_id, partition_state.apply_due_changes)
 
 
 def _hand_over_groups(draft: _Draft, command: HandOverGroups) -> None:
@@ -457,7 +461,9 @@ def _hand_over_groups(draft: _Draft, command: HandOverGroups) -> None:
 
     def handed_over(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
         # A draining node leads only where no other can.
-        return partition_state.settled(row, replace(rules, draining=rules.draining | {node.node_id}))
+        return partition_state.apply_due_changes(
+            row, replace(rules, draining=rules.draining | {node.node_id})
+        )
 
     for index, row in enumerate(topic.rows):
         if row.leader == node.node_id:
@@ -478,10 +484,10 @@ def _drain(draft: _Draft, command: DrainNode) -> None:
     def drained(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
         row = _without_past_drains(draft, row)
         if not command.draining:
-            row = _undrained(draft, changing, row, rules)
+            row = _revert_drains(draft, changing, row, rules)
         elif not changing.isdisjoint(without(row.replicas, row.adding) + row.removing):
             row = draft.throttled_by_drain(row, rate)
-        return partition_state.settled(row, rules)
+        return partition_state.apply_due_changes(row, rules)
 
     for node_id in sorted(changing):
         draft.change_all(node_id, drained)
@@ -494,7 +500,7 @@ def _without_past_drains(draft: _Draft, row: PartitionRow) -> PartitionRow:
     return draft.with_origin(row, MoveOrigin(row.origin.replicas))
 
 
-def _undrained(draft: _Draft, ended: set[int], row: PartitionRow, rules: PartitionRules) -> PartitionRow:
+def _revert_drains(draft: _Draft, ended: set[int], row: PartitionRow, rules: PartitionRules) -> PartitionRow:
     """Reverts what the drains of the `ended` nodes have changed in a partition's running move."""
     nodes = draft.nodes  # As before this command, so the `ended` nodes still have their throttles.
     origin = drains.origin_of(row, nodes.draining)
@@ -506,7 +512,7 @@ def _undrained(draft: _Draft, ended: set[int], row: PartitionRow, rules: Partiti
         new = partition_state.reassigned(row, drains.undrained_target(nodes, row, ended), rules)
     if row.throttle in rates:  # Any other rate was set later, or by another drain.
         remaining = drains.drain_rate(nodes, without(new.removing, ended))
-        new = partition_state.throttled(new, remaining or origin.throttle)
+        new = partition_state.with_throttle(new, remaining or origin.throttle)
     return new
 
 
@@ -521,7 +527,7 @@ def _replace(draft: _Draft, command: ReplaceNode) -> None:
             " accept the loss of records"
         )
     draft.put_node(replace(node, member=0, fingerprint="", epoch=0))
-    draft.change_all(node_id, lambda row, rules: partition_state.lost(row, node_id, rules))
+    draft.change_all(node_id, lambda row, rules: partition_state.after_disk_loss(row, node_id, rules))
 
 
 def _remove(draft: _Draft, command: RemoveNode) -> None:
@@ -539,15 +545,15 @@ def _remove(draft: _Draft, command: RemoveNode) -> None:
         # A partition with no replica left gets an empty one, which only an unclean election makes leader.
         replicas = without(row.replicas, (node_id,)) or (others[0],)
         adding = row.adding if without(replicas, row.adding) else ()
-        removing = without(row.removing, _stand_in(draft.nodes, row, node_id))
+        removing = without(row.removing, _substitute_replica(draft.nodes, row, node_id))
         second = [
             new for new in replicas if without(partition_state.predecessors(row, new, rules), (node_id,))
         ]
         if second and not (adding and removing):  # The move ends: one replica per machine.
             replicas, removing = without(replicas, second), ()
         if node_id in row.adding:
-            replicas = drains.as_before(draft.nodes, row, replicas)
-        return partition_state.settled(
+            replicas = drains.restore_order(draft.nodes, row, replicas)
+        return partition_state.apply_due_changes(
             partition_state.changed(row, replicas=replicas, adding=adding, removing=removing), rules
         )
 
@@ -556,7 +562,7 @@ def _remove(draft: _Draft, command: RemoveNode) -> None:
     draft.change_all(node_id, removed)
 
 
-def _stand_in(nodes: Nodes, row: PartitionRow, node_id: int) -> tuple[int, ...]:
+def _substitute_replica(nodes: Nodes, row: PartitionRow, node_id: int) -> tuple[int, ...]:
     """Returns the replica, if any, that a move no longer removes because this node leaves its target."""
     if node_id not in row.target:
         return ()
@@ -576,7 +582,7 @@ def _recover(draft: _Draft, command: RecoverCluster) -> None:
     for node in nodes.by_id.values():
         draft.put_node(replace(node if node is survivor else replace(node, member=0, epoch=0), alive=False))
 
-    def leaped(row: PartitionRow, _rules: PartitionRules) -> PartitionRow:
+    def raise_epoch(row: PartitionRow, _rules: PartitionRules) -> PartitionRow:
         epoch = row.leader_epoch + RECOVERY_LEAP
         # A lost entry may have taken any member out of the ISR, so the survivors compare their logs.
         doubted = row.synced if nodes.level >= DOUBTS_LEVEL and len(row.comparable) > 1 else row.doubted
@@ -584,7 +590,7 @@ def _recover(draft: _Draft, command: RecoverCluster) -> None:
             replace(row, leader_epoch=epoch), leader=NO_LEADER, unclean_epoch=epoch, doubted=doubted
         )
 
-    draft.change_all(None, leaped)
+    draft.change_all(None, raise_epoch)
 
 
 def _alter_synced(draft: _Draft, command: AlterSynced) -> None:
@@ -600,7 +606,7 @@ def _alter_synced(draft: _Draft, command: AlterSynced) -> None:
             joining = [node for node in joining if keys.may_join(row, draft.nodes, node)]
         if change.successor in row.in_sync(rules.alive):
             row = partition_state.changed(row, leader=change.successor)
-        return partition_state.altered(row, joining, change.leaving, rules)
+        return partition_state.with_isr_change(row, joining, change.leaving, rules)
 
     for change in command.changes:
         draft.change(change.partition, partial(alter, change))
@@ -617,7 +623,7 @@ def _fail_replicas(draft: _Draft, command: FailReplicas) -> None:
         draft.change(
             partition,
             lambda row, rules: (
-                partition_state.failed(row, node_id, rules) if node_id in row.replicas else row
+                partition_state.after_replica_failure(row, node_id, rules) if node_id in row.replicas else row
             ),
         )
 
@@ -627,12 +633,14 @@ def _purge_replicas(draft: _Draft, command: PurgeReplicas) -> list[int]:
     topic, node_id = draft.topics.require_soft_deleted(command.topic_id, command.deleted_ms), command.node_id
     spare = [index for index, row in enumerate(topic.rows) if row.may_purge(node_id, draft.nodes.alive)]
     for index in spare:
-        draft.change((topic.topic_id, index), lambda row, rules: partition_state.purged(row, node_id, rules))
+        draft.change(
+            (topic.topic_id, index), lambda row, rules: partition_state.after_purge(row, node_id, rules)
+        )
     return spare
 
 
 def _elect(draft: _Draft, command: ElectLeaders) -> list[RivvenError | None]:
-    elect = _elect_sole if command.unclean else _elect_preferred
+    elect = _elect_only_candidate if command.unclean else _elect_preferred
     return [draft.change(partition, elect) for partition in command.partitions]
 
 
@@ -644,7 +652,9 @@ def _elect_longest(draft: _Draft, command: ElectLongestLogs) -> None:
             return row  # There has been a leader since, so the logs may have changed.
         # A node that has registered again may have crashed, and lost more.
         ends = [each for each in logs.ends if (each.node_id, each.node_epoch) in lives]
-        return partition_state.compared(row, ends, _with_keys(draft.image, logs, row), rules)
+        return partition_state.after_log_comparison(
+            row, ends, _replicas_with_keys(draft.image, logs, row), rules
+        )
 
     for logs in command.partitions:
         draft.change(logs.partition, partial(elect, logs))
@@ -662,7 +672,7 @@ def _elect_preferred(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
     return partition_state.changed(row, leader=first)
 
 
-def _with_keys(image: Image, logs: ComparedLogs, row: PartitionRow) -> list[int]:
+def _replicas_with_keys(image: Image, logs: ComparedLogs, row: PartitionRow) -> list[int]:
     """Returns the replicas that can read the partition's records in the bucket, and so may join its ISR."""
     keys = image.of(RemoteKeys).by_topic.get(logs.partition[0])
     return [node for node in row.replicas if not keys or keys.may_join(row, image.of(Nodes), node)]
@@ -672,10 +682,10 @@ def _check_electable(row: PartitionRow, rules: PartitionRules) -> None:
     if row.leader != NO_LEADER:
         raise RivvenError("no election is needed: the partition has a leader", ErrorCode.ELECTION_NOT_NEEDED)
     if not partition_state.electable(row, rules):
-        raise no_election("no replica is alive")
+        raise election_error("no replica is alive")
 
 
-def no_election(why: str) -> RivvenError:
+def election_error(why: str) -> RivvenError:
     return RivvenError(f"no leader can be elected: {why}", ErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE)
 
 
@@ -684,31 +694,33 @@ def unclean_winner(image: Image, logs: ComparedLogs, row: PartitionRow, rules: P
     present log of every contender, because the one that is missing may be the best.
     """
     _check_electable(row, rules)
-    contenders, nodes = partition_state.contenders(row, rules), image.of(Nodes).by_id
+    contenders, nodes = partition_state.unclean_candidates(row, rules), image.of(Nodes).by_id
     lives = {(node, nodes[node].epoch) for node in contenders}
     heard = {(each.node_id, each.node_epoch) for each in logs.ends}
     if row.leader_epoch != logs.leader_epoch or heard - lives:
-        raise no_election("the replicas have changed while their logs were compared; try again")
+        raise election_error("the replicas have changed while their logs were compared; try again")
     if lives - heard:
         node, _ = min(lives - heard)
-        raise no_election(f"node {node} runs, but has not said what its replica holds; try again, or stop it")
-    return partition_state.best_left(row, logs.ends, _with_keys(image, logs, row), rules)
+        raise election_error(
+            f"node {node} runs, but has not said what its replica holds; try again, or stop it"
+        )
+    return partition_state.best_unclean_leader(row, logs.ends, _replicas_with_keys(image, logs, row), rules)
 
 
 def _elect_uncleanly(draft: _Draft, command: ElectUncleanly) -> list[RivvenError | None]:
     def elect(logs: ComparedLogs, row: PartitionRow, rules: PartitionRules) -> PartitionRow:
         winner = unclean_winner(draft.image, logs, row, rules)
-        if command.automatic and not partition_state.elects_by_itself(row, rules):
-            raise no_election("an automatic unclean election is no longer due")
+        if command.automatic and not partition_state.wants_unclean_election(row, rules):
+            raise election_error("an automatic unclean election is no longer due")
         return partition_state.elected_uncleanly(row, winner, rules)
 
     return [draft.change(logs.partition, partial(elect, logs)) for logs in command.partitions]
 
 
-def _elect_sole(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
+def _elect_only_candidate(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
     _check_electable(row, rules)
-    if len(partition_state.contenders(row, rules)) > 1:
-        raise no_election("this node's release does not compare the replicas' logs; ask an upgraded node")
+    if len(partition_state.unclean_candidates(row, rules)) > 1:
+        raise election_error("this node's release does not compare the replicas' logs; ask an upgraded node")
     return partition_state.elected_uncleanly(row, partition_state.electable(row, rules)[0], rules)
 
 
@@ -716,7 +728,7 @@ def _reassign(draft: _Draft, command: Reassign) -> list[RivvenError | None]:
     added: Counter[int] = Counter()
     draft.nodes.check_throttle(bool(command.throttle))
     if not command.targets and command.throttle is not None:
-        draft.change_all(None, lambda row, _rules: partition_state.throttled(row, command.throttle))
+        draft.change_all(None, lambda row, _rules: partition_state.with_throttle(row, command.throttle))
 
     follows = cache(lambda topic_id: follows_voters(draft.topics.by_id[topic_id]))
 
@@ -751,19 +763,19 @@ def _reassign(draft: _Draft, command: Reassign) -> list[RivvenError | None]:
             draft.note_chooser(topic, "operator")
         elif resizes and len(target) > DEFAULT_REPLICAS:
             draft.note_chooser(topic, "voters")
-        return _moved(draft, command, row, target, rules)
+        return _start_move(draft, command, row, target, rules)
 
     return [
         draft.change(partition, partial(reassign, partition, target)) for partition, target in command.targets
     ]
 
 
-def _moved(
+def _start_move(
     draft: _Draft, command: Reassign, row: PartitionRow, target: tuple[int, ...], rules: PartitionRules
 ) -> PartitionRow:
     """Starts a partition's move, or gives it a new target, and notes whose move it is."""
     if command.supervised and not rules.draining.isdisjoint(row.replicas):
-        origin, automatic = drains.before_drain(row, rules.draining), row.automatic
+        origin, automatic = drains.origin_before_drain(row, rules.draining), row.automatic
     else:  # Whoever names the target owns the whole move from now on.
         origin, automatic = MoveOrigin(drains.origin_of(row, rules.draining).replicas), command.automatic
     row = draft.with_origin(partition_state.reassigned(row, target, rules), origin)
@@ -771,7 +783,7 @@ def _moved(
         row = partition_state.changed(row, automatic=automatic)
     if command.throttle is None and not row.throttle:
         return draft.throttled_by_drain(row, drains.drain_rate(draft.nodes, row.removing))
-    return partition_state.throttled(row, command.throttle)
+    return partition_state.with_throttle(row, command.throttle)
 
 
 def _choose_replicas(draft: _Draft, command: ChooseReplicas) -> None:
@@ -785,9 +797,9 @@ def _choose_replicas(draft: _Draft, command: ChooseReplicas) -> None:
     draft.note_chooser(topic, command.by)
 
 
-def _fit_minimums(draft: _Draft, command: FitMinimums) -> None:
+def _fit_min_insync(draft: _Draft, command: FitMinimums) -> None:
     for topic in filter(None, map(draft.topics.by_id.get, command.topic_ids)):
-        draft.first_events += fitted_minimum(draft.image, topic)
+        draft.first_events += min_insync_events(draft.image, topic)
 
 
 _DECISIONS: dict[type, Callable[[_Draft, Any], Any]] = {
@@ -805,7 +817,7 @@ _DECISIONS: dict[type, Callable[[_Draft, Any], Any]] = {
     ElectUncleanly: _elect_uncleanly,
     Reassign: _reassign,
     ChooseReplicas: _choose_replicas,
-    FitMinimums: _fit_minimums,
+    FitMinimums: _fit_min_insync,
     RecoverCluster: _recover,
-    SettleRows: lambda draft, _command: draft.change_all(None, partition_state.settled),
+    SettleRows: lambda draft, _command: draft.change_all(None, partition_state.apply_due_changes),
 }

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from rivven.cluster.metadata.image import FAMILIES
-from rivven.cluster.metadata.topic_settings import newer_than_first
+from rivven.cluster.metadata.topic_settings import needs_newer_record_version
 from rivven.machine.state_machine import JournalRecord
 
 FIRST_VERSION = 1
@@ -37,7 +37,7 @@ def encode(event: Any) -> JournalRecord:
 
 
 def _version_of(members: Mapping[str, Any]) -> int:
-    newer = "super" in members or ("configs" in members and newer_than_first(members["configs"]))
+    newer = "super" in members or ("configs" in members and needs_newer_record_version(members["configs"]))
     return FORMAT_VERSION if newer else FIRST_VERSION
 
 

@@ -65,16 +65,16 @@ class KeptLocation:
         return iter(() if self.location == NOWHERE else (self.location,))
 
 
-def members_of(nodes: Mapping[int, Node]) -> dict[int, Location]:
+def node_locations(nodes: Mapping[int, Node]) -> dict[int, Location]:
     """Returns the regions (`Location`) of all nodes that have registered at least once."""
     return {key: Location.of(node) for key, node in nodes.items() if node.software}
 
 
 def locations_of(image: Image, own_id: int) -> dict[int, Location]:
-    return members_of(image.of(Nodes).by_id) or {own_id: image.of(KeptLocation).location}
+    return node_locations(image.of(Nodes).by_id) or {own_id: image.of(KeptLocation).location}
 
 
-def outside(region: str | None, permitted: Sequence[str], whose: str) -> str:
+def region_violation(region: str | None, permitted: Sequence[str], whose: str) -> str:
     """Returns why data may not be in `region`, as the end of a sentence, or an empty string if it may."""
     if not permitted or region in permitted:
         return ""
@@ -82,11 +82,11 @@ def outside(region: str | None, permitted: Sequence[str], whose: str) -> str:
     return f"{where}, but the data of {whose} may only be in {', '.join(permitted)}"
 
 
-def misplaced(location: Location, node_id: int, permitted: Sequence[str], whose: str) -> str:
+def location_violation(location: Location, node_id: int, permitted: Sequence[str], whose: str) -> str:
     """Returns why a node or its bucket is outside the `permitted` regions, or an empty string."""
-    if why := outside(location.region, permitted, whose):
+    if why := region_violation(location.region, permitted, whose):
         return f"node {node_id} {why}"
-    if location.bucket is not None and (why := outside(location.bucket, permitted, whose)):
+    if location.bucket is not None and (why := region_violation(location.bucket, permitted, whose)):
         return f"the bucket of node {node_id} {why}"
     return ""
 
@@ -118,8 +118,8 @@ def check_location(image: Any, node_id: int, location: Location) -> None:
     """Raises INCONSISTENT_CLUSTER_ID unless a node may serve this cluster and all its tenants."""
     check_same_region(locations_of(image, node_id), node_id, location)
     for whose, permitted in image.region_limits():
-        if why := misplaced(location, node_id, permitted, whose):
-            if outside(location.region, permitted, whose):
+        if why := location_violation(location, node_id, permitted, whose):
+            if region_violation(location.region, permitted, whose):
                 raise RivvenError(why, ErrorCode.INCONSISTENT_CLUSTER_ID)
             raise BucketMisplaced(why)
 
@@ -135,6 +135,6 @@ def checked_regions(asked: Iterable[str], image: Image, whose: str) -> tuple[str
     if regions:
         image.of(Nodes).require_level(REGIONS_LEVEL, "regions")
     for node_id, location in locations_of(image, image.broker.node_id).items():
-        if why := misplaced(location, node_id, regions, whose):
+        if why := location_violation(location, node_id, regions, whose):
             raise RivvenError(why, ErrorCode.POLICY_VIOLATION)
     return regions

@@ -122,7 +122,7 @@ class RemoteFolders:
             topic_id, era = event.topic_id, self.eras[event.topic_id]
             if isinstance(event, TopicDeleted):
                 yield FolderReleased(topic_id, era)
-            elif _tiered(image.of(Topics).by_id[topic_id].configs) and not _tiered(event.configs):
+            elif _is_tiered(image.of(Topics).by_id[topic_id].configs) and not _is_tiered(event.configs):
                 yield from (FolderReleased(topic_id, era), FolderUsed(topic_id, max(era + 1, now_ms)))
 
     def apply(self, event: Any, version: int) -> None:
@@ -141,5 +141,5 @@ class RemoteFolders:
         return iter([*self.released.values(), *(FolderUsed(*pair) for pair in self.eras.items())])
 
 
-def _tiered(configs: Mapping[str, str]) -> bool:
+def _is_tiered(configs: Mapping[str, str]) -> bool:
     return configs.get("remote.storage.enable", "").strip().lower() == "true"

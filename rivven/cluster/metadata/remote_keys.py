@@ -204,7 +204,7 @@ class RemoteKeys:
         reply = None
         match command:
             case HoldRemoteKey():
-                new = _held(old, command, nodes)
+                new = _with_key_holder(old, command, nodes)
             case ReleaseRemoteKey(key_id=key_id, member=member):
                 hosts = {nodes.known(node).member for row in topic.rows for node in row.replicas}
                 # A lost key is gone in any case. Otherwise only a member without a replica may drop it, and
@@ -221,7 +221,7 @@ class RemoteKeys:
             case RenewRemoteKey() if topic.topic_id in self.by_topic and not old.resealing:
                 new = replace(old, round=old.round + 1)
             case PartitionResealed():
-                new = _resealed(old, command, topic)
+                new = _with_resealed_partition(old, command, topic)
         if new == old:
             return (), reply
         # Only a real change needs the level, since only that writes an event which older nodes lack.
@@ -240,7 +240,7 @@ class RemoteKeys:
         return iter([*self.by_topic.values(), *([] if former == FormerKeks({}) else [former])])
 
 
-def before_restore(image: Image, topic_id: UUID) -> History:
+def storage_before_restore(image: Image, topic_id: UUID) -> History:
     """Returns how a topic was stored before the last restore from the bucket, such as encrypted or plain. A
     topic that was created after the restore counts as encrypted.
     """
@@ -250,7 +250,7 @@ def before_restore(image: Image, topic_id: UUID) -> History:
     return "unknown" if histories is None else histories.get(topic_id, "encrypted")
 
 
-def _held(old: RemoteKeyState, command: HoldRemoteKey, nodes: Nodes) -> RemoteKeyState:
+def _with_key_holder(old: RemoteKeyState, command: HoldRemoteKey, nodes: Nodes) -> RemoteKeyState:
     key_id, number = command.key_id, round_of(command.key_id)
     if command.made and key_id not in old.holders and (number != old.round or old.within_reach(nodes)):
         raise RivvenError(
@@ -264,7 +264,7 @@ def _held(old: RemoteKeyState, command: HoldRemoteKey, nodes: Nodes) -> RemoteKe
     return new if number <= old.round else replace(new, round=number, resealed=())
 
 
-def _resealed(old: RemoteKeyState, command: PartitionResealed, topic: Topic) -> RemoteKeyState:
+def _with_resealed_partition(old: RemoteKeyState, command: PartitionResealed, topic: Topic) -> RemoteKeyState:
     deposed = bool(topic.rows) and topic.rows[command.partition].leader_epoch != command.leader_epoch
     if deposed or not old.resealing or command.round != old.round:
         return old

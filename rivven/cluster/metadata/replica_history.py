@@ -53,9 +53,9 @@ class Holders:
         """
         match event:
             case Placed(topic_id, rows) if topics.replicas_version == topics.version:
-                self._note(topics.by_id[topic_id], (row for _, row in rows), nodes)
+                self._record_holders(topics.by_id[topic_id], (row for _, row in rows), nodes)
             case TopicConfigsChanged(topic_id):
-                self._note(topics.by_id[topic_id], topics.by_id[topic_id].rows, nodes)
+                self._record_holders(topics.by_id[topic_id], topics.by_id[topic_id].rows, nodes)
             case RemoteKeyState(topic_id, holders) if old := self.by_topic.get(topic_id):
                 # After a restore, a node may have a remote key without ever having had a replica.
                 members = set(old.members).union(*holders.values()) - {0}
@@ -66,9 +66,9 @@ class Holders:
                 self._seen[node.node_id] = node.member, node.encrypts
                 if topics.replica_counts[node.node_id]:  # A new node must not cost every node a full pass.
                     for topic in topics.by_id.values():
-                        self._note(topic, topic.rows, nodes)
+                        self._record_holders(topic, topic.rows, nodes)
 
-    def _note(self, topic: Topic, rows: Iterable[PartitionRow], nodes: Nodes) -> None:
+    def _record_holders(self, topic: Topic, rows: Iterable[PartitionRow], nodes: Nodes) -> None:
         old = self.by_topic.get(topic.topic_id) or TopicHolders(topic.topic_id, key_names=())
         members, plain, own = set(old.members), set(old.plain), topic.configs.get(ENCRYPTED)
         for node_id in {node_id for row in rows for node_id in row.replicas}:

@@ -171,7 +171,7 @@ def _match_keys(credential: Revocable) -> tuple[_Key, ...]:
     return ()
 
 
-def _journal_members(event: RevocationsStored) -> dict[str, Any]:
+def _encode_revocation(event: RevocationsStored) -> dict[str, Any]:
     entry = event.entry
     optional = {
         "issuer": entry.issuer or None,
@@ -191,7 +191,7 @@ class Revocations:
             RevocationsStored,
             "revoked",
             lambda event: event.entry.id,
-            _journal_members,
+            _encode_revocation,
             lambda document: RevocationsStored(convert(document, Revocation)),
         ),
         EventCodec(
@@ -231,14 +231,14 @@ class Revocations:
         entry = command.revocation
         _check(entry)
         reached_ms = now_ms if command.expiry_ms is None else min(now_ms, command.expiry_ms)
-        expired = self._past(image.of(Tokens), reached_ms, entry.key)
+        expired = self._expired_ids(image.of(Tokens), reached_ms, entry.key)
         if entry.id not in self.by_id and len(self) - len(expired) >= REVOCATIONS_MAX:
             reason = f"there can be at most {REVOCATIONS_MAX} revocations"
             raise RivvenError(reason, ErrorCode.POLICY_VIOLATION)
         dropped = (RevocationsDropped(expired),) if expired else ()
         return (*dropped, RevocationsStored(entry)), entry
 
-    def _past(self, tokens: Tokens, now_ms: int, kept: _Key) -> tuple[str, ...]:
+    def _expired_ids(self, tokens: Tokens, now_ms: int, kept: _Key) -> tuple[str, ...]:
         """Returns the ids of the revocations that may be removed: their credential has expired, and no API
         token that is still valid was issued under it.
         """

@@ -130,8 +130,8 @@ class Roles:
             RolePut,
             "role",
             lambda event: str(event.role.name),
-            lambda event: _role_members(event.role),
-            lambda document: RolePut(_role(document)),
+            lambda event: _encode_role(event.role),
+            lambda document: RolePut(_decode_role(document)),
         ),
         EventCodec(
             RoleDeleted,
@@ -274,7 +274,7 @@ def _principals(members: tuple[str, ...]) -> tuple[str, ...]:
         raise InvalidRequest(str(error)) from None
 
 
-def _role_members(role: DynamicRole) -> dict[str, Any]:
+def _encode_role(role: DynamicRole) -> dict[str, Any]:
     members: dict[str, Any] = {
         "name": role.name,
         "permissions": [[permit.resource, list(permit.actions)] for permit in role.permits],
@@ -284,6 +284,6 @@ def _role_members(role: DynamicRole) -> dict[str, Any]:
     return members
 
 
-def _role(document: dict[str, Any]) -> DynamicRole:
+def _decode_role(document: dict[str, Any]) -> DynamicRole:
     permits = tuple(Permit(resource, tuple(actions)) for resource, actions in document["permissions"])
     return DynamicRole(document["name"], permits, document.get("description", ""))

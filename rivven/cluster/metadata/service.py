@@ -214,12 +214,12 @@ class MetadataService:
             command = CreateTopic(
                 name, self.new_topic_id(), partitions, configs=tuple(configs.items()), internal=True
             )
-            topic = await self._create_or_take(command)
+            topic = await self._create_or_get(command)
         return topic
 
     async def create_default_topic(self, name: str) -> Topic:
         """Auto-creates a topic with the broker's defaults, or returns the existing one."""
-        return await self._create_or_take(CreateTopic(name, self.new_topic_id(), DEFAULT))
+        return await self._create_or_get(CreateTopic(name, self.new_topic_id(), DEFAULT))
 
     async def note_trim(self, topic_id: uuid.UUID) -> None:
         """Records that a topic's records are about to be deleted on request (not by retention), by resetting
@@ -231,7 +231,7 @@ class MetadataService:
         if topic is not None and topic.untrimmed_since_ms:
             await self.submit(WatchTrims(topic_id, trimmed=True))
 
-    async def _create_or_take(self, command: CreateTopic) -> Topic:
+    async def _create_or_get(self, command: CreateTopic) -> Topic:
         try:
             created = await self.submit(command)
         except RivvenError as error:
@@ -239,9 +239,9 @@ class MetadataService:
             if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS or existing is None:
                 raise
             return existing
-        return self._committed(created)
+        return self._committed_topic(created)
 
-    def _committed(self, topic: Topic) -> Topic:
+    def _committed_topic(self, topic: Topic) -> Topic:
         """Returns the image's version of a new topic. Raises if another command has deleted it since."""
         current = self.image.topics_by_id.get(topic.topic_id)
         if current is None:

@@ -26,7 +26,7 @@ from rivven.cluster.metadata.interfaces import Decided, Image
 from rivven.cluster.metadata.mirrors.bridges import MirrorDropped
 from rivven.cluster.metadata.nodes import PAST_READERS_LEVEL, SOFT_DELETE_LEVEL
 from rivven.cluster.metadata.ownership.cleanup import dropped_labels
-from rivven.cluster.metadata.partition_state import restored
+from rivven.cluster.metadata.partition_state import after_restore
 from rivven.cluster.metadata.registry.records import in_context
 from rivven.cluster.metadata.registry.subjects import Subjects
 from rivven.cluster.metadata.tenants.realms import SOFT_DELETED_PARTITIONS, RealmEvent
@@ -78,7 +78,7 @@ def decide(command: DeleteTopic | RestoreTopic | PurgeTopic, image: MetadataImag
     check_name(image.of(Topics), name)
     _check_masks(topic, topic.kept, name, image)
     # Partitions of which a replica was purged meanwhile need a new row, so that it is filled again.
-    rows = tuple(map(restored, topic.rows))
+    rows = tuple(map(after_restore, topic.rows))
     refilling = tuple((index, rows[index]) for index, row in enumerate(topic.rows) if row.purged)
     placed = [Placed(topic.topic_id, refilling)] if refilling else []
     renamed = TopicRenamed(topic.topic_id, name, topic.former)
@@ -92,9 +92,9 @@ def _soft_delete(command: DeleteTopic, image: MetadataImage, now_ms: int) -> Dec
         image.nodes.require_level(PAST_READERS_LEVEL, "notes of a deleted topic's readers")
     # Deletion times of one name must increase, even if the clocks of two controllers disagree.
     deleted_ms = max([now_ms, *(at + 1 for at, _ in image.formerly(topic.name))])
-    masks = _on_read(image.own_rules_covering(topic.name))
+    masks = _read_masks(image.own_rules_covering(topic.name))
     subjects = [local(topic.name) + suffix for suffix in _SUFFIXES if masks]
-    subjects += [subject for rule in masks for subject in _config(rule).subjects]
+    subjects += [subject for rule in masks for subject in _mask_config(rule).subjects]
     deletion = SoftDeletion(
         topic.name,
         deleted_ms,
@@ -105,10 +105,10 @@ def _soft_delete(command: DeleteTopic, image: MetadataImage, now_ms: int) -> Dec
     )
     former = (*topic.former, FormerName(topic.name, deleted_ms))[-FORMER_NAMES_MAX:]
     renamed = TopicRenamed(topic.topic_id, soft_deleted_name(topic.name, topic.topic_id), former, deletion)
-    return (*dropped_labels(deleted, image), *_ended_sharing(topic, image), renamed), topic
+    return (*dropped_labels(deleted, image), *_end_mirror_and_exports(topic, image), renamed), topic
 
 
-def _ended_sharing(topic: Topic, image: MetadataImage) -> Iterator[Any]:
+def _end_mirror_and_exports(topic: Topic, image: MetadataImage) -> Iterator[Any]:
     """Yields the events that end a soft-deleted topic's mirroring and its exports, which nobody could
     withdraw later. A mirror's inherited data rules stay."""
     if topic.topic_id in image.mirrors:
@@ -121,12 +121,12 @@ def _ended_sharing(topic: Topic, image: MetadataImage) -> Iterator[Any]:
 # -- masks -------------------------------------------------------------------------------------------------
 
 
-def _on_read(rules: Iterable[DataRule]) -> list[DataRule]:
+def _read_masks(rules: Iterable[DataRule]) -> list[DataRule]:
     """Returns the masks that apply on read, the only data rules that hide parts of stored records."""
     return [rule for rule in rules if isinstance(rule.config, MaskField) and rule.config.when == "read"]
 
 
-def _config(mask: DataRule) -> MaskField:
+def _mask_config(mask: DataRule) -> MaskField:
     assert isinstance(mask.config, MaskField)
     return mask.config
 
@@ -142,32 +142,36 @@ def _check_masks(topic: Topic, deletion: SoftDeletion, name: str, image: Metadat
     owner: Image = image.realms.images.get(realm_of(name), image)
     old, new = local(deletion.name), local(name)
     after = {rule.name: replace(rule, topics=(new,)) for rule in image.own_rules_covering(name)}
-    before = _on_read(image.own_rules_covering(deletion.name))
+    before = _read_masks(image.own_rules_covering(deletion.name))
     # The topic has only digests of its masks, so their settings are looked up in the rules' history.
     for rule_name, digest in deletion.masks:
         history = (rule for each in reversed(owner.of(DataRules).revisions) for rule in each.rules)
         same = (rule for rule in history if rule.name == rule_name and _digest(rule) == digest)
         if (found := next(same, None)) is None:
-            raise _refused(
+            raise _policy_violation(
                 f"the mask {rule_name} covered {old} at its deletion; put it back as it was before you"
                 " restore the topic"
             )
         before.append(found)
     for rule in before:
         if rule.name not in after:
-            raise _refused(
+            raise _policy_violation(
                 f"the mask {rule.name} covered {old}; make it cover {new} before you restore the topic under"
                 " that name"
             )
         for lifted in lifted_masks([replace(rule, topics=(new,))], [after[rule.name]]):
-            raise _refused(f"the mask {rule.name} hides less than at the topic's deletion: {lifted.shows}")
+            raise _policy_violation(
+                f"the mask {rule.name} hides less than at the topic's deletion: {lifted.shows}"
+            )
     inherited = image.inherited.get(topic.topic_id)
-    masks = [*(after[rule.name] for rule in before), *_on_read(inherited.rules if inherited else ())]
+    masks = [*(after[rule.name] for rule in before), *_read_masks(inherited.rules if inherited else ())]
     registry = owner.of(Subjects)
     for rule in masks:
         for suffix in _SUFFIXES:
             # A mask reads tags and former field names from the subjects that are named after the topic.
-            named = [each for each in _config(rule).subjects if each.endswith("-key") == (suffix == "-key")]
+            named = [
+                each for each in _mask_config(rule).subjects if each.endswith("-key") == (suffix == "-key")
+            ]
             had, has = (
                 {
                     key
@@ -177,13 +181,13 @@ def _check_masks(topic: Topic, deletion: SoftDeletion, name: str, image: Metadat
                 for own in (old, new)
             )
             if had != has:
-                raise _refused(
+                raise _policy_violation(
                     f"the mask {rule.name} depends on the schemas of {old}{suffix}, and {new}{suffix} has"
                     " others; register the same ones, or name both subjects in the mask"
                 )
 
 
-def _refused(reason: str) -> RivvenError:
+def _policy_violation(reason: str) -> RivvenError:
     return RivvenError(reason, ErrorCode.POLICY_VIOLATION)
 
 
@@ -195,7 +199,7 @@ def oldest_first(image: MetadataImage) -> list[tuple[Topic, SoftDeletion]]:
     return sorted(((each, each.kept) for each in topics if each.kept), key=lambda pair: pair[1].deleted_ms)
 
 
-def crowded_out(image: MetadataImage, deleted: list[Topic]) -> tuple[Topic, str] | None:
+def next_early_purge(image: MetadataImage, deleted: list[Topic]) -> tuple[Topic, str] | None:
     """Returns the next soft-deleted topic to purge before its grace period ends, to make room for partitions,
     with the reason.
 
@@ -229,7 +233,7 @@ def crowded_out(image: MetadataImage, deleted: list[Topic]) -> tuple[Topic, str]
     return None
 
 
-def worth_purging(sizes: Mapping[UUID, int], least: float) -> list[UUID]:
+def choose_purges(sizes: Mapping[UUID, int], least: float) -> list[UUID]:
     """Chooses the soft-deleted topics to purge in order to free at least `least` bytes: the oldest that does
     so alone, or else as few as possible, or none.
 

@@ -159,7 +159,7 @@ class TokensForgotten(Struct, frozen=True):
     token_ids: tuple[str, ...]
 
 
-def _secret_members(secret: HashedSecret) -> dict[str, Any]:
+def _encode_secret(secret: HashedSecret) -> dict[str, Any]:
     return {
         "digest": b64encode(secret.digest).decode(),
         "key": secret.key_id,
@@ -167,7 +167,7 @@ def _secret_members(secret: HashedSecret) -> dict[str, Any]:
     }
 
 
-def _secret(document: Mapping[str, Any]) -> HashedSecret:
+def _decode_secret(document: Mapping[str, Any]) -> HashedSecret:
     return HashedSecret(
         b64decode(document["digest"], validate=True),
         str(document["key"]),
@@ -175,7 +175,7 @@ def _secret(document: Mapping[str, Any]) -> HashedSecret:
     )
 
 
-def _origin_members(origin: TokenOrigin) -> dict[str, Any]:
+def _encode_origin(origin: TokenOrigin) -> dict[str, Any]:
     named = {"id": origin.id, "issuer": origin.issuer, "subject": origin.subject, "serial": origin.serial}
     members: dict[str, Any] = {"kind": origin.kind, **{name: text for name, text in named.items() if text}}
     if origin.issued_at_ms is not None:
@@ -183,7 +183,7 @@ def _origin_members(origin: TokenOrigin) -> dict[str, Any]:
     return members
 
 
-def _origin(document: Mapping[str, Any]) -> TokenOrigin:
+def _decode_origin(document: Mapping[str, Any]) -> TokenOrigin:
     return TokenOrigin(
         kind=str(document["kind"]),
         id=str(document.get("id", "")),
@@ -194,14 +194,14 @@ def _origin(document: Mapping[str, Any]) -> TokenOrigin:
     )
 
 
-def _token_members(event: TokenStored) -> dict[str, Any]:
+def _encode_token(event: TokenStored) -> dict[str, Any]:
     token = event.token
     members: dict[str, Any] = {
         "id": token.token_id,
         "owner": str(token.owner),
         "creator": str(token.creator),
         "label": token.label,
-        "secret": _secret_members(token.secret),
+        "secret": _encode_secret(token.secret),
         "issued": token.issued_at_ms,
         "expires": token.expires_at_ms,
         "max": token.max_expires_at_ms,
@@ -215,9 +215,9 @@ def _token_members(event: TokenStored) -> dict[str, Any]:
     if token.allowed_cidrs:
         members["cidrs"] = list(token.allowed_cidrs)
     if token.origin is not None:
-        members["origin"] = _origin_members(token.origin)
+        members["origin"] = _encode_origin(token.origin)
     if token.previous is not None:
-        members["previous"] = _secret_members(token.previous)
+        members["previous"] = _encode_secret(token.previous)
         members["previous_until"] = token.previous_until_ms
     if token.revoked_at_ms is not None:
         members["revoked"] = token.revoked_at_ms
@@ -232,7 +232,7 @@ def _token_members(event: TokenStored) -> dict[str, Any]:
     return members
 
 
-def _token(document: dict[str, Any]) -> TokenStored:
+def _decode_token(document: dict[str, Any]) -> TokenStored:
     scope, previous, origin = (document.get(name) for name in ("scope", "previous", "origin"))
     used_ms, used_from = document.get("used", (None, ""))
     namespace, namespace_number = document.get("namespace", ("", 0))
@@ -242,7 +242,7 @@ def _token(document: dict[str, Any]) -> TokenStored:
             owner=Principal.parse(document["owner"]),
             creator=Principal.parse(document["creator"]),
             label=document["label"],
-            secret=_secret(document["secret"]),
+            secret=_decode_secret(document["secret"]),
             issued_at_ms=document["issued"],
             expires_at_ms=document["expires"],
             max_expires_at_ms=document["max"],
@@ -250,9 +250,9 @@ def _token(document: dict[str, Any]) -> TokenStored:
             scope=None if scope is None else tuple(scope),
             allowed_cidrs=tuple(document.get("cidrs", ())),
             local_owner=document["local"],
-            origin=None if origin is None else _origin(origin),
+            origin=None if origin is None else _decode_origin(origin),
             version=document["version"],
-            previous=None if previous is None else _secret(previous),
+            previous=None if previous is None else _decode_secret(previous),
             previous_until_ms=document.get("previous_until", 0),
             revoked_at_ms=document.get("revoked"),
             last_used_ms=used_ms,
@@ -266,7 +266,7 @@ def _token(document: dict[str, Any]) -> TokenStored:
 
 
 TOKEN_CODECS = (
-    EventCodec(TokenStored, "token", lambda event: event.token.token_id, _token_members, _token),
+    EventCodec(TokenStored, "token", lambda event: event.token.token_id, _encode_token, _decode_token),
     EventCodec(
         TokensUsed,
         "tokens-used",

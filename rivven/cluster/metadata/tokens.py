@@ -248,22 +248,22 @@ class Tokens:
             case IssueToken():
                 return self._issue(command, now_ms)
             case RenewToken(digest, by, period_ms):
-                token = self._renewable(digest, by)
-                return self._until(token, period_ms, now_ms)
+                token = self._require_renewable(digest, by)
+                return self._set_expiry(token, period_ms, now_ms)
             case ExpireToken(digest, by, period_ms):
-                token = self._renewable(digest, by)
+                token = self._require_renewable(digest, by)
                 if period_ms < 0:
-                    return self._revoked(token, now_ms)
-                return self._until(token, period_ms, now_ms)
+                    return self._revoke_token(token, now_ms)
+                return self._set_expiry(token, period_ms, now_ms)
             case RevokeToken(token_id):
-                return self._revoked(self._known(token_id), now_ms)
+                return self._revoke_token(self._require_token(token_id), now_ms)
             case RevokeTokensOf(owner):
                 events = self.revoked_with(owner, now_ms)
                 return events, len(events)
             case RotateToken():
                 return self._rotate(command, now_ms)
             case NoteOwnerGroups(token_id, groups):
-                token = self._known(token_id)
+                token = self._require_token(token_id)
                 changed = token.with_groups(groups)
                 return (() if changed is token else (TokenStored(changed),)), None
             case RecordTokenUses(uses):
@@ -298,7 +298,9 @@ class Tokens:
             raise RivvenError(
                 f"an owner can have at most {TOKENS_PER_OWNER_MAX} valid tokens", ErrorCode.POLICY_VIOLATION
             )
-        forgotten = self._forgettable(now_ms if command.expiry_ms is None else min(now_ms, command.expiry_ms))
+        forgotten = self._removable_tokens(
+            now_ms if command.expiry_ms is None else min(now_ms, command.expiry_ms)
+        )
         if len(self._tokens) - len(forgotten) >= TOKENS_MAX:
             raise RivvenError(f"there can be at most {TOKENS_MAX} tokens", ErrorCode.POLICY_VIOLATION)
         end = now_ms + command.lifetime_ms
@@ -326,23 +328,23 @@ class Tokens:
             events = (TokensForgotten(forgotten), *events)
         return events, token
 
-    def _forgettable(self, now_ms: int) -> tuple[str, ...]:
+    def _removable_tokens(self, now_ms: int) -> tuple[str, ...]:
         """Finds the expired or revoked tokens that may be removed, because they have been listed for long
         enough. At the token limit, recently invalidated ones count too.
         """
         grace_ms = LISTED_AFTER_END_MS if len(self._tokens) < TOKENS_MAX else 0
         return tuple(self._ends.due(now_ms - grace_ms, FORGOTTEN_AT_ONCE_MAX)[0])
 
-    def _known(self, token_id: str) -> Token:
+    def _require_token(self, token_id: str) -> Token:
         token = self._tokens.get(token_id)
         if token is None:
             raise RivvenError("there is no such token", ErrorCode.DELEGATION_TOKEN_NOT_FOUND)
         return token
 
-    def _renewable(self, digest: bytes, by: Principal) -> Token:
+    def _require_renewable(self, digest: bytes, by: Principal) -> Token:
         """Returns the token with this digest, if `by` may renew or expire it. Raises RivvenError
         otherwise."""
-        token = self._known(self._by_digest.get(digest, ""))
+        token = self._require_token(self._by_digest.get(digest, ""))
         if token.revoked_at_ms is not None:
             raise RivvenError("there is no such token", ErrorCode.DELEGATION_TOKEN_NOT_FOUND)
         if not token.may_renew(by):
@@ -352,20 +354,20 @@ class Tokens:
             )
         return token
 
-    def _until(self, token: Token, period_ms: int, now_ms: int) -> tuple[Events, Token]:
+    def _set_expiry(self, token: Token, period_ms: int, now_ms: int) -> tuple[Events, Token]:
         """Sets an active token's expiry to `period_ms` from now, but not beyond its maximum lifetime."""
         _check_active(token, now_ms)
         changed = replace(token, expires_at_ms=min(token.max_expires_at_ms, now_ms + period_ms))
         return (TokenStored(changed),), changed
 
-    def _revoked(self, token: Token, now_ms: int) -> tuple[Events, Token]:
+    def _revoke_token(self, token: Token, now_ms: int) -> tuple[Events, Token]:
         if token.revoked_at_ms is not None:
             return (), token
         changed = replace(token, revoked_at_ms=now_ms, previous=None, previous_until_ms=0)
         return (TokenStored(changed),), changed
 
     def _rotate(self, command: RotateToken, now_ms: int) -> tuple[Events, Token]:
-        token = self._known(command.token_id)
+        token = self._require_token(command.token_id)
         _check_active(token, now_ms)
         if not 0 <= command.overlap_ms <= OVERLAP_MAX_MS:
             raise InvalidRequest(
@@ -388,7 +390,7 @@ class Tokens:
     def apply(self, event: Any, version: int) -> None:
         match event:
             case TokenStored(token):
-                self._forget(token.token_id, keep_position=True)
+                self._remove_token(token.token_id, keep_position=True)
                 self._tokens[token.token_id] = token
                 self._by_digest[token.secret.digest] = token.token_id
                 self._by_owner.setdefault(token.owner, {})[token.token_id] = None
@@ -396,7 +398,7 @@ class Tokens:
                 self.version = version
             case TokensForgotten(token_ids):
                 for token_id in token_ids:
-                    self._forget(token_id)
+                    self._remove_token(token_id)
                 self.version = version
             case TokensUsed(uses):
                 for token_id, used_ms, used_from in uses:
@@ -405,7 +407,7 @@ class Tokens:
                         changed = replace(known, last_used_ms=used_ms, last_used_from=used_from)
                         self._tokens[token_id] = changed
 
-    def _forget(self, token_id: str, *, keep_position: bool = False) -> None:
+    def _remove_token(self, token_id: str, *, keep_position: bool = False) -> None:
         """Removes a token from the indexes. With `keep_position` it keeps its rank in the order of issue."""
         token = self._tokens.get(token_id)
         if token is None:

@@ -25,7 +25,7 @@ TIER_SETTINGS: Final = frozenset(
 """The topic settings of tiered storage. Nodes below cluster level 6 support only their defaults."""
 
 
-def _fixed(name: str, kind: SettingKind, value: SettingValue, doc: str) -> Setting:
+def _fixed_setting(name: str, kind: SettingKind, value: SettingValue, doc: str) -> Setting:
     return Setting(name=name, type=kind, default=value, doc=f"{doc} No other value is supported.")
 
 
@@ -34,23 +34,23 @@ _NO_RECOMPRESSION: Final = "The level at which the broker recompresses: that of 
 _NO_COPY_LAG: Final = "Uploads to the bucket are not held back."
 
 _FIXED_OF_KAFKA_4_4: Final = table(
-    _fixed(
+    _fixed_setting(
         "max.decompressed.message.bytes",
         SettingKind.INT,
         2_147_483_639,
         "The broker decompresses at most 64 MiB of a batch, in every topic.",
     ),
-    _fixed("remote.copy.lag.bytes", SettingKind.LONG, -1, _NO_COPY_LAG),
-    _fixed("remote.copy.lag.ms", SettingKind.LONG, 0, _NO_COPY_LAG),
+    _fixed_setting("remote.copy.lag.bytes", SettingKind.LONG, -1, _NO_COPY_LAG),
+    _fixed_setting("remote.copy.lag.ms", SettingKind.LONG, 0, _NO_COPY_LAG),
 )
 
 FIXED: Final[dict[str, Setting]] = table(
-    _fixed("compression.gzip.level", SettingKind.INT, -1, _NO_RECOMPRESSION),
-    _fixed("compression.lz4.level", SettingKind.INT, 9, _NO_RECOMPRESSION),
-    _fixed("compression.zstd.level", SettingKind.INT, 3, _NO_RECOMPRESSION),
+    _fixed_setting("compression.gzip.level", SettingKind.INT, -1, _NO_RECOMPRESSION),
+    _fixed_setting("compression.lz4.level", SettingKind.INT, 9, _NO_RECOMPRESSION),
+    _fixed_setting("compression.zstd.level", SettingKind.INT, 3, _NO_RECOMPRESSION),
     *_FIXED_OF_KAFKA_4_4.values(),
-    _fixed("segment.index.bytes", SettingKind.INT, 10_485_760, "Indexes grow as their segment does."),
-    _fixed(
+    _fixed_setting("segment.index.bytes", SettingKind.INT, 10_485_760, "Indexes grow as their segment does."),
+    _fixed_setting(
         "segment.jitter.ms", SettingKind.LONG, 0, "Segments are closed at their age, not earlier by chance."
     ),
 )
@@ -179,15 +179,15 @@ def running_config(own: Mapping[str, str], defaults: Mapping[str, str]) -> Topic
     if own.get(CLEANUP_POLICY) != "":
         return topic_config(own, defaults)
     others = {name: text for name, text in own.items() if name != CLEANUP_POLICY}
-    return _never_cleaned(topic_config(others, defaults))
+    return _without_cleanup(topic_config(others, defaults))
 
 
 @lru_cache(maxsize=1024)
-def _never_cleaned(config: TopicConfig) -> TopicConfig:
+def _without_cleanup(config: TopicConfig) -> TopicConfig:
     return replace(config, cleanup_policy=frozenset())
 
 
-def newer_than_first(configs: Mapping[str, str]) -> bool:
+def needs_newer_record_version(configs: Mapping[str, str]) -> bool:
     """Whether brokers that know only version 1 of the metadata records would misread these topic settings."""
     return (
         configs.get(CLEANUP_POLICY) == ""

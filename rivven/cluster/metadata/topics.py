@@ -205,7 +205,7 @@ class BrokerConfigsChanged(Struct, frozen=True):
     configs: Mapping[str, str]
 
 
-def _placed_members(event: Placed) -> dict[str, Any]:
+def _encode_placed(event: Placed) -> dict[str, Any]:
     members: dict[str, Any] = {"id": event.topic_id.hex, "rows": b64encode(pack_rows(event.rows)).decode()}
     if throttles := [[index, row.throttle] for index, row in event.rows if row.throttle]:
         members["throttles"] = throttles
@@ -216,7 +216,7 @@ def _placed_members(event: Placed) -> dict[str, Any]:
     return members
 
 
-def _placed_of(document: Mapping[str, Any]) -> Placed:
+def _decode_placed(document: Mapping[str, Any]) -> Placed:
     rows = unpack_rows(b64decode(document["rows"]))
     if throttles := dict(document.get("throttles", ())):
         rows = tuple((index, replace(row, throttle=throttles.get(index, 0))) for index, row in rows)
@@ -286,8 +286,8 @@ class Topics:
             Placed,
             "placed",
             lambda event: event.topic_id.hex,
-            _placed_members,
-            _placed_of,
+            _encode_placed,
+            _decode_placed,
         ),
     )
     commands: ClassVar[tuple[type, ...]] = (
@@ -397,7 +397,7 @@ class Topics:
                 topic = self.by_id.pop(topic_id)
                 self._drop_names(topic)
                 self.partition_count -= topic.partitions
-                self._count(topic.rows, -1)
+                self._count_replicas(topic.rows, -1)
             case TopicRenamed(topic_id, name, former, kept):
                 topic = self.by_id[topic_id]
                 self._drop_names(topic)
@@ -413,8 +413,8 @@ class Topics:
                 for index, row in changed:
                     # The slices let one statement serve both an existing partition and a new one at the end.
                     if index == len(rows) or rows[index].replicas != row.replicas:
-                        self._count(rows[index : index + 1], -1)
-                        self._count((row,), 1)
+                        self._count_replicas(rows[index : index + 1], -1)
+                        self._count_replicas((row,), 1)
                         self.replicas_version = version
                     rows[index : index + 1] = (row,)
                 self._put(replace(topic, rows=tuple(rows), version=self.version))
@@ -430,7 +430,7 @@ class Topics:
             case TopicSized(topic_id, sizing):
                 self._put(replace(self.by_id[topic_id], sizing=sizing, version=version))
 
-    def _count(self, rows: Iterable[PartitionRow], step: int) -> None:
+    def _count_replicas(self, rows: Iterable[PartitionRow], step: int) -> None:
         """Adds partition states to the replica counts by node, or subtracts them with `step` -1."""
         for row in rows:
             self.first_counts[row.replicas[0]] += step
@@ -465,7 +465,7 @@ class Topics:
                 del self.by_former_name[name]
 
     def events(self) -> Iterator[Any]:
-        return (event for topic in list(self.by_id.values()) for event in creation(topic))
+        return (event for topic in list(self.by_id.values()) for event in creation_events(topic))
 
 
 class BrokerConfigs:
@@ -520,17 +520,17 @@ def rules_of(image: Image, configs: Mapping[str, str]) -> PartitionRules:
     )
 
 
-def creation(topic: Topic) -> tuple[Any, ...]:
+def creation_events(topic: Topic) -> tuple[Any, ...]:
     """Returns the events that create the topic in its current state."""
     created = TopicCreated(topic.name, topic.topic_id, topic.partitions, topic.configs, topic.internal)
     renamed = [TopicRenamed(topic.topic_id, topic.name, topic.former, topic.kept)] if topic.former else []
     sized = [] if topic.sizing == UNSIZED else [TopicSized(topic.topic_id, topic.sizing)]
     since = topic.untrimmed_since_ms
     watched = [TopicConfigsChanged(topic.topic_id, topic.configs, since)] if since else []
-    return (created, *renamed, *sized, *watched, *_placed(topic, 0))
+    return (created, *renamed, *sized, *watched, *_placement_event(topic, 0))
 
 
-def _placed(topic: Topic, first: int) -> tuple[Placed, ...]:
+def _placement_event(topic: Topic, first: int) -> tuple[Placed, ...]:
     """Returns the event with the states of the topic's partitions from index `first` on, or none on a single
     node.
     """
@@ -577,7 +577,7 @@ def _create_topic(
         factor = configured
     rows = _new_rows(image, configs, partitions, factor, assigned)
     topic = Topic(command.name, command.topic_id, partitions, configs, command.internal, 0, rows)
-    return (() if command.validate_only else creation(topic)), topic
+    return (() if command.validate_only else creation_events(topic)), topic
 
 
 def _new_rows(
@@ -653,7 +653,7 @@ def _create_partitions(topics: Topics, command: CreatePartitions, image: Image) 
     grown = replace(topic, partitions=command.count, version=0, rows=topic.rows + rows)
     if command.validate_only:
         return (), grown
-    return (PartitionsAdded(topic.topic_id, command.count), *_placed(grown, topic.partitions)), grown
+    return (PartitionsAdded(topic.topic_id, command.count), *_placement_event(grown, topic.partitions)), grown
 
 
 def _check_nodes(image: Image, configs: Mapping[str, str], before: Mapping[str, str]) -> None:

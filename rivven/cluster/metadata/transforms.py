@@ -70,7 +70,7 @@ def group_of(name: str) -> str:
     return f"transform.{name}"
 
 
-def needs_of(deployment: Deployment) -> Iterator[Grant]:
+def required_permissions(deployment: Deployment) -> Iterator[Grant]:
     """Yields the permissions that a deployment needs to run."""
     group, literal = group_of(deployment.name), PatternType.LITERAL
     yield Grant(Operation.READ, Pattern(ResourceType.TOPIC, deployment.input, literal))
@@ -203,7 +203,7 @@ class Transforms:
                 masked = tuple(each for each in before.current.masked if each in command.masked)
                 return (replace(before, current=replace(before.current, masked=masked)),), None
             if before.state != "stopped":
-                after = self._reported(before, command, image)
+                after = self._apply_report(before, command, image)
         if after == before:
             return (), None
         after = replace(after, changed_ms=now_ms)
@@ -213,7 +213,7 @@ class Transforms:
         image.of(Nodes).require_level(WASM_LEVEL, "transforms")
         if deployed.deployment.needs_placement_level:
             image.of(Nodes).require_level(PLACEMENT_LEVEL, "transforms with the partitioner murmur2")
-        name, deployed = deployed.deployment.name, self._numbered(deployed)
+        name, deployed = deployed.deployment.name, self._assign_serial(deployed)
         if refusal := module_refusal(deployed, image):
             raise RivvenError(refusal, ErrorCode.POLICY_VIOLATION)
         made = Transform(name, deployed.deployment.serial, deployed, now_ms)
@@ -223,10 +223,10 @@ class Transforms:
             raise RivvenError(f"there can be at most {TRANSFORMS_MAX} transforms", ErrorCode.POLICY_VIOLATION)
         return (made,), (before, made)
 
-    def _numbered(self, deployed: Deployed) -> Deployed:
+    def _assign_serial(self, deployed: Deployed) -> Deployed:
         return replace(deployed, deployment=replace(deployed.deployment, serial=self._last_serial + 1))
 
-    def _reported(self, before: Transform, report: ReportTransform, image: Image) -> Transform:
+    def _apply_report(self, before: Transform, report: ReportTransform, image: Image) -> Transform:
         current, back = before.current, before.fallback
         if report.event in ("started", "committed"):
             current = replace(current, committed=current.committed or report.event == "committed")
@@ -236,7 +236,7 @@ class Transforms:
         first_try = not current.committed and not current.restores
         if back is None or not first_try or not report.may_roll_back or module_refusal(back, image):
             return replace(before, state="stopped", reason=report.reason)
-        restored = replace(self._numbered(back), committed=False, restores=back.deployment.serial)
+        restored = replace(self._assign_serial(back), committed=False, restores=back.deployment.serial)
         why = f"rolled back from serial {report.serial}: {report.reason}"
         return replace(before, current=restored, state="pending", reason="", rollback=why)
 

@@ -226,11 +226,11 @@ class ScramCredentials:
             lambda event: event.user,
             lambda event: {
                 "user": event.user,
-                **_verifier_members(event.verifier),
+                **_encode_verifier(event.verifier),
                 **({"preferred": True} if event.preferred else {}),
             },
             lambda document: ScramUpserted(
-                document["user"], _verifier(document), document.get("preferred", False)
+                document["user"], _decode_verifier(document), document.get("preferred", False)
             ),
         ),
         EventCodec(
@@ -323,7 +323,7 @@ class ScramCredentials:
         return chain(others, (ScramUpserted(user, verifier, True) for user, verifier in preferred.items()))
 
 
-def _verifier_members(verifier: ScramVerifier) -> dict[str, Any]:
+def _encode_verifier(verifier: ScramVerifier) -> dict[str, Any]:
     return {
         "mechanism": verifier.mechanism.value,
         "iterations": verifier.iterations,
@@ -333,7 +333,7 @@ def _verifier_members(verifier: ScramVerifier) -> dict[str, Any]:
     }
 
 
-def _verifier(document: dict[str, Any]) -> ScramVerifier:
+def _decode_verifier(document: dict[str, Any]) -> ScramVerifier:
     return ScramVerifier(
         mechanism=ScramMechanism(document["mechanism"]),
         salt=b64decode(document["salt"], validate=True),
@@ -364,9 +364,9 @@ def alter_scram(image: Image, command: AlterScram, now_ms: int) -> tuple[tuple[A
                     "a credential is changed twice in one request", ErrorCode.DUPLICATE_RESOURCE
                 )
             if isinstance(change, ScramDeletion):
-                event = _deletion(image, change)
+                event = _delete_credential(image, change)
             else:
-                event = _upsertion(change)
+                event = _upsert_credential(change)
                 new = not image.of(ScramCredentials).verifiers(user) and user not in events
                 added += new
                 check_room(image, added if new else 0)
@@ -428,7 +428,7 @@ def store_scram(image: Image, command: StoreScram) -> tuple[Any, ...]:
     return tuple(events)
 
 
-def _deletion(image: Image, change: ScramDeletion) -> Any:
+def _delete_credential(image: Image, change: ScramDeletion) -> Any:
     mechanism = _mechanism(change.mechanism)
     _check_user(change.user)
     if image.of(ScramCredentials).verifier(change.user, mechanism) is None:
@@ -436,16 +436,18 @@ def _deletion(image: Image, change: ScramDeletion) -> Any:
     return ScramDeleted(change.user, mechanism)
 
 
-def _upsertion(change: ScramUpsertion) -> Any:
+def _upsert_credential(change: ScramUpsertion) -> Any:
     mechanism = _mechanism(change.mechanism)
     _check_user(change.user)
     # Kafka allows at most 16,384 iterations. Clients accept a million, and human-chosen passwords need more.
     if not ITERATIONS_MIN <= change.iterations <= ITERATIONS_MAX:
-        raise _unacceptable(f"SCRAM iterations must be {ITERATIONS_MIN} to {ITERATIONS_MAX}")
+        raise _credential_error(f"SCRAM iterations must be {ITERATIONS_MIN} to {ITERATIONS_MAX}")
     if not 0 < len(change.salt) <= SALT_BYTES_MAX:
-        raise _unacceptable(f"the SCRAM salt must have 1 to {SALT_BYTES_MAX} bytes")
+        raise _credential_error(f"the SCRAM salt must have 1 to {SALT_BYTES_MAX} bytes")
     if len(change.salted_password) != mechanism.key_bytes:
-        raise _unacceptable(f"the salted password of {mechanism.value} must have {mechanism.key_bytes} bytes")
+        raise _credential_error(
+            f"the salted password of {mechanism.value} must have {mechanism.key_bytes} bytes"
+        )
     verifier = verifier_from_salted_password(
         mechanism, change.salted_password, change.salt, change.iterations
     )
@@ -461,7 +463,7 @@ def _mechanism(code: int) -> ScramMechanism:
 
 def _check_user(user: str) -> None:
     if not 0 < len(user) <= USER_CHARACTERS_MAX:
-        raise _unacceptable(f"the user name must have 1 to {USER_CHARACTERS_MAX} characters")
+        raise _credential_error(f"the user name must have 1 to {USER_CHARACTERS_MAX} characters")
 
 
 def check_room(image: Image, added: int) -> None:
@@ -470,7 +472,7 @@ def check_room(image: Image, added: int) -> None:
         raise RivvenError(f"there can be at most {USERS_MAX} users", ErrorCode.POLICY_VIOLATION)
 
 
-def _unacceptable(message: str) -> RivvenError:
+def _credential_error(message: str) -> RivvenError:
     return RivvenError(message, ErrorCode.UNACCEPTABLE_CREDENTIAL)
 
 

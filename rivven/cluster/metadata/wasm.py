@@ -145,11 +145,11 @@ class WasmModules:
             wanted = f"{name}/{version}" if version else name
             revoked = chain.from_iterable(each.modules for each in self.revoked.values())
             if any(wanted in (each, each.partition("/")[0]) for each in revoked):
-                raise _refused(f"the WebAssembly module {wanted} is revoked")
+                raise _refusal(f"the WebAssembly module {wanted} is revoked")
             raise RivvenError(f"there is no WebAssembly module {wanted}", ErrorCode.RESOURCE_NOT_FOUND)
         found = max(named, key=lambda each: each.version)
         if reason := self.refusal(name, found.version, found.sha256):
-            raise _refused(reason)
+            raise _refusal(reason)
         return found
 
     def is_whole(self, module: WasmModule) -> bool:
@@ -160,7 +160,7 @@ class WasmModules:
         events = self._events_of(command.change, command.sha256)
         entries, size = (sum(self.growth(event)[index] for event in events) for index in (0, 1))
         if entries > 0 and len(self.vendors) + len(self.modules) + len(self.revoked) >= WASM_ENTRIES_MAX:
-            raise _refused(
+            raise _refusal(
                 f"there can be at most {WASM_ENTRIES_MAX} WebAssembly vendors, modules and revocations"
             )
         if size > 0 and image.realms.root() is image:  # For a namespace, `Realms` checks the limit.
@@ -175,7 +175,7 @@ class WasmModules:
             case WasmPiece(module, number):
                 found = self.modules.get(module)
                 if found is None or found.sha256 != sha256 or number > len(self.pieces[module]):
-                    raise _refused(
+                    raise _refusal(
                         f"the WebAssembly module {module} was revoked or removed during its import"
                     )
                 # Chunks must come in order. One that is stored already is ignored.
@@ -194,9 +194,9 @@ class WasmModules:
         """Whether importing this module changes anything. A repeated import is no error, so that an
         interrupted import can finish."""
         if module.sha256 in self.revoked:
-            raise _refused(f"the WebAssembly module is revoked: its code has the SHA-256 {module.sha256}")
+            raise _refusal(f"the WebAssembly module is revoked: its code has the SHA-256 {module.sha256}")
         if module.vendor not in self.vendors:
-            raise _refused(f"the vendor's key {module.vendor} is not trusted")
+            raise _refusal(f"the vendor's key {module.vendor} is not trusted")
         old = self.modules.get(module.id)
         if old is not None and old.sha256 != module.sha256:
             reason = f"there is another module {module.id} already; sign this one with a new version"
@@ -247,5 +247,5 @@ def require_wasm_level(image: Image) -> None:
     image.of(Nodes).require_level(WASM_LEVEL, "Wasm modules")
 
 
-def _refused(reason: str) -> RivvenError:
+def _refusal(reason: str) -> RivvenError:
     return RivvenError(reason, ErrorCode.POLICY_VIOLATION)

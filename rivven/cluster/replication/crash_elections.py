@@ -25,7 +25,7 @@ from rivven.cluster.metadata.placement import ComparedLogs, ElectLongestLogs
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.peer_interfaces import Membership
 from rivven.cluster.replication.log_ends import EndAsked, LogEnds
-from rivven.cluster.replication.partition_queue import ITEMS_PER_STEP, named
+from rivven.cluster.replication.partition_queue import ITEMS_PER_STEP, abbreviate_list
 from rivven.cluster.replication.replica import Replica
 from rivven.core.tasks import Tasks
 from rivven.core.time_slices import pausing
@@ -95,14 +95,16 @@ class Doubts:
                 await self._some_wait.wait()
             await asyncio.sleep(ROUND_SECONDS)
             ready = [
-                each async for replica in pausing(list(self._since)) if (each := self._if_ready(replica))
+                each
+                async for replica in pausing(list(self._since))
+                if (each := self._election_if_ready(replica))
             ]
             silent: set[int] = set()
             for first in range(0, len(ready), ITEMS_PER_STEP):
                 with suppress(RivvenError):  # The next round tries again.
                     await self._elect(ready[first : first + ITEMS_PER_STEP], silent)
 
-    def _if_ready(self, replica: Replica) -> _Leaderless | None:
+    def _election_if_ready(self, replica: Replica) -> _Leaderless | None:
         """Returns a leaderless replica's election state if the logs can be compared now.
 
         Returns None if the replica is not tracked or is offline, or while the election waits for a replica
@@ -144,5 +146,5 @@ class Doubts:
             _log.warning(
                 "%s: after its crash this node leads without a comparison, because no other replica answers."
                 " If its disk has damaged the records of the last second, they are lost",
-                named(without_all),
+                abbreviate_list(without_all),
             )

@@ -13,7 +13,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.peer_interfaces import Membership
 from rivven.cluster.replicas import Replicas
 from rivven.cluster.replication import follower_state
-from rivven.cluster.replication.partition_queue import Backlog, named
+from rivven.cluster.replication.partition_queue import Backlog, abbreviate_list
 from rivven.cluster.replication.replica import Replica
 from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
@@ -53,24 +53,24 @@ class Damage:
     def start(self, tasks: Tasks) -> None:
         tasks.spawn(self._reports.run(), "report damaged replicas")
         tasks.spawn(self._repairs.run(), "make damaged replicas anew")
-        tasks.spawn(self._host_again(), "create refused replicas")
+        tasks.spawn(self._retry_creation(), "create refused replicas")
 
     def check_replica(self, replica: Replica) -> None:
         if replica.deleted:
             self._reported.pop(replica, None)
-        elif self._unreported(replica):
+        elif self._needs_report(replica):
             self._reports.add(replica)
-        elif self._may_renew(replica) or self._has_healed(replica):
+        elif self._may_replace_log(replica) or self._has_healed(replica):
             self._repairs.add(replica)
 
-    def _unreported(self, replica: Replica) -> bool:
+    def _needs_report(self, replica: Replica) -> bool:
         if replica.log.online:
             return False
         row, node_id = replica.row, self._membership.node_id
         forgotten = row is not None and not replica.busy and follower_state.failure_is_forgotten(row, node_id)
         return forgotten or self._reported.get(replica, 0) < replica.node_epoch
 
-    def _may_renew(self, replica: Replica) -> bool:
+    def _may_replace_log(self, replica: Replica) -> bool:
         if replica.log.online or replica.busy or replica.disputed or replica.row is None:
             return False
         reported = self._reported.get(replica) == replica.node_epoch
@@ -86,14 +86,14 @@ class Damage:
 
     async def _report(self, replicas: list[Replica]) -> None:
         node_id, epoch = self._membership.node_id, self._membership.epoch
-        if failed := [replica for replica in replicas if not replica.deleted and self._unreported(replica)]:
+        if failed := [replica for replica in replicas if not replica.deleted and self._needs_report(replica)]:
             await self._metadata.submit(FailReplicas(node_id, epoch, tuple(each.log.key for each in failed)))
             for replica in failed:
                 self._reported[replica] = epoch
                 self._review(replica)
-            self._log_last_members(failed)
+            self._log_unrepairable(failed)
 
-    def _log_last_members(self, failed: list[Replica]) -> None:
+    def _log_unrepairable(self, failed: list[Replica]) -> None:
         """Logs the offline replicas that cannot be rebuilt automatically, and so need the operator's
         decision.
         """
@@ -109,13 +109,13 @@ class Damage:
                 " start those nodes and run `rivven cluster elect --unclean`. A `rivven log repair` here"
                 " gives up what this replica lacks, and may make them cut it off too"
             )
-        _log.error("%s: the only in-sync replica is offline. %s", named(list(last)), advice)
+        _log.error("%s: the only in-sync replica is offline. %s", abbreviate_list(list(last)), advice)
 
     async def _repair(self, replicas: list[Replica]) -> None:
         for replica in replicas:
             try:
-                if self._may_renew(replica):
-                    await self._renew(replica)
+                if self._may_replace_log(replica):
+                    await self._replace_log(replica)
                 elif self._has_healed(replica):
                     await self._replicas.delete_damaged(replica)
                     _log.info("%s is in sync again, and its damaged replica is removed", replica)
@@ -124,7 +124,7 @@ class Damage:
                 await asyncio.sleep(RETRY_SECONDS)
             self._review(replica)
 
-    async def _renew(self, replica: Replica) -> None:
+    async def _replace_log(self, replica: Replica) -> None:
         replica.busy = True
         try:
             await self._replicas.renew(replica, 0, LeaderEpochs())
@@ -134,7 +134,7 @@ class Damage:
         self._metrics.replica_renewals.value += 1
         _log.warning("%s is copied anew; %s.damaged is kept until it is in sync", replica, replica.log.path)
 
-    async def _host_again(self) -> None:
+    async def _retry_creation(self) -> None:
         """Retries replicas that the disk failed to create, and reports them so that they leave the ISR."""
         replicas, node_id = self._replicas, self._membership.node_id
         while True:
@@ -150,14 +150,14 @@ class Damage:
                 for topic_id in replicas.unhosted
                 if (topic := image.topics_by_id.get(topic_id))
                 for index, row in enumerate(topic.rows)
-                if _holds_up(row, node_id, alive) and replicas.partition(topic.name, index) is None
+                if _blocks_others(row, node_id, alive) and replicas.partition(topic.name, index) is None
             )
             if missing:
                 with suppress(RivvenError):
                     await self._metadata.submit(FailReplicas(node_id, self._membership.epoch, missing))
 
 
-def _holds_up(row: PartitionRow, node_id: int, alive: frozenset[int]) -> bool:
+def _blocks_others(row: PartitionRow, node_id: int, alive: frozenset[int]) -> bool:
     """Whether other replicas wait for this one: to commit, or to compare their logs with it."""
     if node_id in row.synced:
         return bool(without(row.in_sync(alive) + row.in_doubt(alive), (node_id,)))

@@ -24,7 +24,7 @@ Why crashes and races are safe
 - A part of a response is used only if it names the followed leader epoch and the log's present end. A late or
   repeated one is ignored.
 - While its log is appended to or truncated, a replica is `busy` and gets no new role. If its role has ended
-  meanwhile, `_report` or the backoff has it reviewed.
+  meanwhile, `_queue_end_offset` or the backoff has it reviewed.
 - The fetcher stores no state of its own. After any failed fetch it opens a new session and lists all
   positions.
 """
@@ -166,7 +166,7 @@ class Fetcher:
     def add(self, replica: Replica) -> None:
         internal = self._context.replicas.is_internal(replica.topic_name)
         followed = self._followed[replica.key] = _FollowedReplica(replica, internal=internal)
-        self._report(followed)
+        self._queue_end_offset(followed)
         if not self._running:
             self._running = True
             self._context.tasks.spawn(self._run(), f"follow node {self._leader}")
@@ -182,16 +182,16 @@ class Fetcher:
         """
         if replica.key in self._storing and follower_state.may_report(replica.log):
             self._end_storing(replica.key)
-            self._appended(self._followed[replica.key], True)
+            self._on_append(self._followed[replica.key], True)
 
     def ask_again(self, replica: Replica) -> None:
         """Sends the replica's end offset to the leader again, so that the leader repeats its own offsets for
         the partition.
         """
         if not (followed := self._followed[replica.key]).paused:
-            self._report(followed)
+            self._queue_end_offset(followed)
 
-    def _appended(self, followed: _FollowedReplica, stored: bool) -> None:
+    def _on_append(self, followed: _FollowedReplica, stored: bool) -> None:
         """Reports the replica's end offset to the leader after an append, or pauses the partition if the
         write failed and was undone.
         """
@@ -200,7 +200,7 @@ class Fetcher:
             return
         if stored:
             followed.refusals = 0
-        self._report(followed, stored)
+        self._queue_end_offset(followed, stored)
 
     def _end_storing(self, key: bytes) -> None:
         self._storing.discard(key)
@@ -211,7 +211,7 @@ class Fetcher:
         """Whether the replica is still followed in the role for which `followed` was made."""
         return self._followed.get(followed.replica.key) is followed
 
-    def _report(self, followed: _FollowedReplica, stored: bool | None = None) -> None:
+    def _queue_end_offset(self, followed: _FollowedReplica, stored: bool | None = None) -> None:
         """Queues the replica's end offset for the next fetch request, once the disk has `stored` the log up
         to it.
         """
@@ -240,7 +240,7 @@ class Fetcher:
                     session = next(context.sessions)
                     self._changed = dict.fromkeys(self._followed)
                 try:
-                    await self._take(await self._fetch(session, sequence))
+                    await self._apply_response(await self._fetch(session, sequence))
                 except Exception as error:  # noqa: BLE001 - the other partitions must still be copied
                     if not isinstance(error, RivvenError):
                         _log.exception("copying from node %d failed and will be tried again", self._leader)
@@ -276,7 +276,7 @@ class Fetcher:
             elif follower_state.may_report(followed.replica.log):
                 positions.append(followed.position())
             else:
-                self._report(followed)
+                self._queue_end_offset(followed)
         replicas = self._context.replicas
         fetch = Fetch(
             self.node_epoch,
@@ -294,7 +294,7 @@ class Fetcher:
         finally:
             self._parked = None
 
-    async def _take(self, answer: memoryview) -> None:
+    async def _apply_response(self, answer: memoryview) -> None:
         """Applies each part of a fetch response to its replica."""
         context, now_ms = self._context, self._context.clock.now_ms()
         parts, batches = decode_answer(answer)
@@ -309,7 +309,7 @@ class Fetcher:
             log = replica.log
             # A part for another offset cannot be used, so the leader is told the present position.
             if part.offset != log.log_end_offset or log.offline_reason is not None or replica.deleted:
-                self._report(followed)
+                self._queue_end_offset(followed)
             elif part.diverged is not None or part.restart is not None:
                 replica.busy = followed.paused = True
                 context.tasks.spawn(self._truncate_or_reset(followed, part), f"mend {replica}")
@@ -318,13 +318,13 @@ class Fetcher:
                 if part.high_watermark > replica.high_watermark:
                     replica.commit(follower_state.learnt_high_watermark(log, part.high_watermark))
                 if replica.remote is not None or part.log_start > _saved_start(replica):
-                    self._follow_start(followed, part)
+                    self._follow_log_start(followed, part)
                 if part.size:
                     await self._append(followed, part, batches[batches_end - part.size : batches_end], now_ms)
                     if (appends := appends + 1) % APPENDS_PER_SLICE == 0:
                         await asyncio.sleep(0)
 
-    def _follow_start(self, followed: _FollowedReplica, part: Part) -> None:
+    def _follow_log_start(self, followed: _FollowedReplica, part: Part) -> None:
         """Follows the leader's deletions and uploads, but never beyond what is committed here."""
         replica = followed.replica
         start = min(part.log_start, replica.high_watermark)
@@ -360,7 +360,7 @@ class Fetcher:
             raise
         replica.busy = followed.got_damage = False
         self._context.metrics.replicated_bytes.value += part.size
-        self._appended(followed, follower_state.may_report(replica.log))
+        self._on_append(followed, follower_state.may_report(replica.log))
 
     # -- beside the cycle ------------------------------------------------------------------------------------
 
@@ -404,7 +404,7 @@ class Fetcher:
             await asyncio.sleep(PAUSE_SECONDS)
         followed.trimming = False
         if not followed.paused:
-            self._report(followed)
+            self._queue_end_offset(followed)
 
     def _pause(self, followed: _FollowedReplica, reason: str) -> None:
         """Stops fetching a partition after a failure, and resumes it after a backoff."""
@@ -422,7 +422,7 @@ class Fetcher:
 
     def _resume(self, followed: _FollowedReplica) -> None:
         followed.paused, followed.end = False, 0
-        self._report(followed)
+        self._queue_end_offset(followed)
 
 
 def _mark_damaged(replica: Replica, error: Exception) -> None:

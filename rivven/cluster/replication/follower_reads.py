@@ -73,9 +73,9 @@ class SharedReads:
         """Moves the batches of `replica.unwritten` that have been written to the segment into the cache."""
         while replica.unwritten and replica.unwritten[0].next_offset <= replica.log.written_end:
             result = replica.unwritten.pop(0)
-            self._keep(leadership, result.first_offset, result, len(leadership.counted) - 1)
+            self._cache_read(leadership, result.first_offset, result, len(leadership.counted) - 1)
 
-    def _keep(self, leadership: Leadership, offset: int, result: ReadResult, takers: int) -> None:
+    def _cache_read(self, leadership: Leadership, offset: int, result: ReadResult, takers: int) -> None:
         if takers > 0 and self._bytes < SHARED_BYTES_MAX:
             self._reads[leadership, offset] = result, takers
             self._bytes += result.size
@@ -95,7 +95,7 @@ class SharedReads:
                 return None
             takers = len(leadership.counted) - 1
         if takers > 1 and fresh and result.size:
-            self._keep(leadership, offset, result, takers - 1)
+            self._cache_read(leadership, offset, result, takers - 1)
         return result
 
 
@@ -229,7 +229,7 @@ class FollowerCursor:
             epochs,
         )
 
-    def _boundary(self) -> int | None:
+    def _new_log_start(self) -> int | None:
         """Returns the offset at which a follower begins a new log, skipping the records that are in remote
         storage.
 
@@ -242,17 +242,17 @@ class FollowerCursor:
         return remote.boundary()
 
     async def _prepare_skip(self, boundary: int) -> None:
-        from rivven.cluster.tiering.replica_bootstrap import producers_at
+        from rivven.cluster.tiering.replica_bootstrap import producer_snapshot_at
 
         log, remote = self.replica.log, self.replica.remote
         assert remote is not None
         start, epochs = remote.start, log.usable().epochs.between(0, boundary)
-        skipped = Skipped(start, remote.era, await producers_at(log, boundary))
+        skipped = Skipped(start, remote.era, await producer_snapshot_at(log, boundary))
         self._skip = Restart(boundary, epochs, log.tombstones_end, skipped)
 
     async def read_cold(self) -> None:
         """Does the disk read that `take` needs, on a thread, and keeps the result. Raises RivvenError."""
-        if (boundary := self._boundary()) is not None:
+        if (boundary := self._new_log_start()) is not None:
             await self._prepare_skip(boundary)
             return
         log, position = self.replica.log, self.position
@@ -279,7 +279,7 @@ class FollowerCursor:
         if self.diverged is not None:
             return self.news(), []
         replica, leadership, position = self.replica, self.leadership, self.position
-        if replica.remote is not None and self._boundary() is not None:
+        if replica.remote is not None and self._new_log_start() is not None:
             part = self.news()
             part.restart, self._skip = self._skip, None
             ready = part.restart is not None and part.restart.offset >= replica.local_start_offset
@@ -306,7 +306,7 @@ class FollowerCursor:
         if first > position.end:
             far = max(first, result.next_offset) - position.end > RELATIVE_OFFSET_MAX
             if far or not result.size or first >= replica.high_watermark:
-                result = self._end_of_gap(min(first, position.end + RELATIVE_OFFSET_MAX))
+                result = self._gap_batch(min(first, position.end + RELATIVE_OFFSET_MAX))
         buffers, part.size, end = list(result.buffers), result.size, result.next_offset
         while end < log.written_end and part.size < max_bytes and not self.allowance:
             more = reads.read(replica, leadership, end, READ_BYTES)
@@ -315,19 +315,19 @@ class FollowerCursor:
             buffers += more.buffers
             part.size, end = part.size + more.size, more.next_offset
         if position.got_damage:
-            self._check(buffers)
+            self._verify_batches(buffers)
         if end == log.written_end and self.node not in leadership.counted:
             leadership.sent_all(self.node, now)
         part.epochs = tuple(epochs.between(position.end, end))
         self.sent_end = end
         return part, buffers
 
-    def _end_of_gap(self, end: int) -> ReadResult:
+    def _gap_batch(self, end: int) -> ReadResult:
         """Returns an empty batch that ends at `end`, which advances the follower's log over an offset gap."""
         batch = gap_batch(end - 1, self.replica.log.epoch_for_offset(end - 1))
         return ReadResult([batch], len(batch), end - 1, end)
 
-    def _check(self, buffers: list[Buffer]) -> None:
+    def _verify_batches(self, buffers: list[Buffer]) -> None:
         """Verifies batches that a follower reported as corrupt, and takes the log offline if they are.
         Unencrypted batches are not verified on read, so a follower may see the corruption first."""
         log, batches, end = self.replica.log, b"".join(buffers), self.position.end

@@ -45,10 +45,10 @@ async def restart(replicas: Replicas, replica: Replica, order: Restart, metrics:
     """Resets the log to empty, at the leader's log start or after its tiered records. Raises RivvenError."""
     log, prepare = replica.log, None
     if (skipped := order.skipped) is not None:
-        from rivven.cluster.tiering.replica_bootstrap import prepared
+        from rivven.cluster.tiering.replica_bootstrap import snapshot_saver
         from rivven.log.remote_start import RemoteStart
 
-        prepare = prepared(RemoteStart(skipped.start, skipped.era), order.offset, skipped.producers)
+        prepare = snapshot_saver(RemoteStart(skipped.start, skipped.era), order.offset, skipped.producers)
     if prepare or not log.log_start_offset == log.log_end_offset == order.offset:
         if log.size_bytes:
             metrics.replica_renewals.value += 1

@@ -209,12 +209,12 @@ class Leader:
     def add(self, replica: Replica) -> None:
         """Registers a replica that has become leader, or whose partition state has changed."""
         self.replicas[replica.key] = replica
-        replica.log.written_listener = partial(self._written, replica)
+        replica.log.written_listener = partial(self._on_batches_written, replica)
         self._watched[replica] = None
         for session in self._sessions.values():
             if (position := session.positions.pop(replica.key, None)) is not None:
-                self._take_position(session, position)
-        self._decide(replica)
+                self._accept_position(session, position)
+        self._update_isr(replica)
 
     def remove(self, replica: Replica) -> None:
         del self.replicas[replica.key]
@@ -233,7 +233,7 @@ class Leader:
         return [
             node
             for node in (replica.leadership.followers if replica.leadership else ())
-            if self._hears(node) and replica.key in self._sessions[node].cursors
+            if self._has_recent_fetch(node) and replica.key in self._sessions[node].cursors
         ]
 
     def followed(self, replica: Replica, nodes: Collection[int], since: float) -> bool:
@@ -260,7 +260,7 @@ class Leader:
             self._fetched = asyncio.get_running_loop().create_future()
         return self._fetched
 
-    def _hears(self, node: int) -> bool:
+    def _has_recent_fetch(self, node: int) -> bool:
         return node in self._sessions and self._now - self._sessions[node].heard_at < SILENT_SECONDS
 
     def progressed(self, replica: Replica) -> None:
@@ -268,14 +268,14 @@ class Leader:
         if (leadership := replica.leadership) is None:
             return
         if (end := leadership.committed_end(replica.log)) > replica.high_watermark:
-            self._commit(replica, end)
+            self._raise_high_watermark(replica, end)
             return
         for node in leadership.followers:
             session = self._sessions.get(node)
             if session and (cursor := session.cursors.get(replica.key)) and cursor.stale:
                 session.stale[cursor] = None
 
-    def _commit(self, replica: Replica, end: int) -> None:
+    def _raise_high_watermark(self, replica: Replica, end: int) -> None:
         """Raises the high watermark to `end`, which is news for every follower."""
         leadership = replica.leadership
         assert leadership is not None
@@ -284,7 +284,7 @@ class Leader:
             if (session := self._sessions.get(node)) and (cursor := session.cursors.get(replica.key)):
                 session.stale[cursor] = None
 
-    def _written(self, replica: Replica) -> None:
+    def _on_batches_written(self, replica: Replica) -> None:
         """Wakes the fetches that wait for a replica's new batches. The log calls it after each write."""
         if replica.unwritten and replica.leadership is not None:
             self._reads.keep_written(replica, replica.leadership)
@@ -301,7 +301,7 @@ class Leader:
                 if session.parked is not None:
                     session.wake()
 
-    def _decide(self, replica: Replica, silent: Collection[int] = ()) -> None:
+    def _update_isr(self, replica: Replica, silent: Collection[int] = ()) -> None:
         """Requests an ISR change if the replica needs one, and advances its high watermark.
 
         `silent` lists the followers that have stopped fetching although records wait for them.
@@ -354,13 +354,13 @@ class Leader:
         for key in fetch.dropped:
             session.drop(key)
         for position in fetch.positions:
-            if self.full or not self._take_in_step(session, position):
+            if self.full or not self._accept_caught_up(session, position):
                 session.drop(position.partition)
-                self._take_position(session, position)
-        return self._answer(session)
+                self._accept_position(session, position)
+        return self._build_response(session)
 
-    def _take_in_step(self, session: _Session, position: Position) -> bool:
-        """A shortcut for `_take_position`, if the follower has stored exactly the batches that it was sent.
+    def _accept_caught_up(self, session: _Session, position: Position) -> bool:
+        """A shortcut for `_accept_position`, if the follower has stored exactly the batches that it was sent.
 
         Its cursor then waits for no read, throttle or retry, and can stand for the new position.
         """
@@ -379,12 +379,12 @@ class Leader:
             session.due[cursor] = None
         self._watched[replica] = None
         if (end := leadership.committed_end(log)) > replica.high_watermark:
-            self._commit(replica, end)
+            self._raise_high_watermark(replica, end)
         elif cursor.stale:
             session.stale[cursor] = None
         return True
 
-    def _take_position(self, session: _Session, position: Position) -> None:
+    def _accept_position(self, session: _Session, position: Position) -> None:
         """Accepts the end offset that a follower has reported for a partition, by creating a cursor for it.
         An offset that cannot be accepted yet stays in `session.positions`.
         """
@@ -398,7 +398,7 @@ class Leader:
         if log.must_wait_to_open and position.end and position.last_epoch < log.leader_epoch:
             # Only the open log knows where an older epoch ends.
             session.positions[key] = position
-            self._open_in_turn(replica, then=partial(self._add_again, replica))
+            self._open_in_background(replica, then=partial(self._add_again, replica))
             return
         try:
             diverged = leadership.heard(node, node_epoch, replica.log, position)
@@ -412,7 +412,7 @@ class Leader:
             session.offer(cursor)
         self._watched[replica] = None
         if self.full or follower.lagging or not leadership.row.is_trusted(node):
-            self._decide(replica)
+            self._update_isr(replica)
         else:  # A healthy member's position changes no ISR.
             self.progressed(replica)
 
@@ -420,7 +420,7 @@ class Leader:
         if replica.leadership is not None:
             self.add(replica)
 
-    def _open_in_turn(self, replica: Replica, then: Callable[[], None]) -> None:
+    def _open_in_background(self, replica: Replica, then: Callable[[], None]) -> None:
         """Opens a log in its own task (`log/open_pacing`), so that its wait delays no other partition."""
 
         async def open_log() -> None:
@@ -431,7 +431,7 @@ class Leader:
 
         self._tasks.spawn(open_log(), "open a log for a follower")
 
-    async def _answer(self, session: _Session) -> Buffers:
+    async def _build_response(self, session: _Session) -> Buffers:
         """Builds the response to a follower's fetch. It waits until there are batches to send, or until a
         timer or the follower asks for an answer."""
         parts: list[Part] = []
@@ -439,7 +439,7 @@ class Leader:
         room, slices = ANSWER_BYTES, 1
         while True:
             if session.due or session.cold:
-                room = self._collect(session, parts, buffers, room)
+                room = self._collect_due_partitions(session, parts, buffers, room)
             # More cursors are due and fit: let other tasks run, then go on with the same response.
             if session.due and room > 0 and slices < SLICES_PER_ANSWER:
                 slices += 1
@@ -450,11 +450,13 @@ class Leader:
             session.parked = asyncio.get_running_loop().create_future()
             await session.parked
         if session.news_due:
-            _add_news(session, parts)
+            _add_offset_updates(session, parts)
         session.answered_at = self._clock.monotonic()
         return [encode_parts(parts), *buffers]
 
-    def _collect(self, session: _Session, parts: list[Part], buffers: list[Buffer], room: int) -> int:
+    def _collect_due_partitions(
+        self, session: _Session, parts: list[Part], buffers: list[Buffer], room: int
+    ) -> int:
         """Adds the partitions that need a response to a follower's fetch response, in up to `room` bytes.
         Returns the room left.
         """
@@ -472,7 +474,7 @@ class Leader:
                 continue
             cursor.awaits_batches = False
             if cursor.replica.log.must_wait_to_open:
-                self._open_in_turn(cursor.replica, then=partial(session.offer, cursor))
+                self._open_in_background(cursor.replica, then=partial(session.offer, cursor))
                 continue
             if session.node not in cursor.leadership.counted and not self._may_send(cursor):
                 self._held[cursor] = session
@@ -480,7 +482,7 @@ class Leader:
             try:
                 taken = cursor.take(self._reads, share, self._now)
             except RivvenError as error:
-                self._postpone(session, cursor, error)
+                self._retry_read_later(session, cursor, error)
                 continue
             if taken is None:
                 session.cold[cursor] = None
@@ -507,7 +509,7 @@ class Leader:
             cursor.allowance = self._allowances.grant(cursor.rates, READ_BYTES, self._now)
         return bool(cursor.allowance or not cursor.rates)
 
-    def _release(self, cursor: FollowerCursor) -> None:
+    def _end_throttle(self, cursor: FollowerCursor) -> None:
         """Queues a throttled follower's partition for a response again if the rate allows, or forgets it if
         its cursor is outdated.
         """
@@ -527,12 +529,12 @@ class Leader:
             await cursor.read_cold()
         except RivvenError as error:
             session.reading.discard(cursor)
-            self._postpone(session, cursor, error)
+            self._retry_read_later(session, cursor, error)
         else:
             session.offer(cursor)
         session.wake()
 
-    def _postpone(self, session: _Session, cursor: FollowerCursor, error: RivvenError) -> None:
+    def _retry_read_later(self, session: _Session, cursor: FollowerCursor, error: RivvenError) -> None:
         _log.debug("%s cannot be read for node %d: %s", cursor.replica, session.node, error)
         self._failed.append((session, cursor))
 
@@ -546,7 +548,7 @@ class Leader:
                 self._now += TICK_SECONDS
                 self._reads.clear()
                 for cursor in list(islice(self._held, HELD_PER_TICK)):
-                    self._release(cursor)
+                    self._end_throttle(cursor)
                 for session in list(self._sessions.values()):
                     if session.stale:
                         session.news_due = True
@@ -558,13 +560,13 @@ class Leader:
                 session, cursor = self._failed.pop()
                 session.offer(cursor)
             async for cursor in pausing(list(self._held), 256):
-                self._release(cursor)
+                self._end_throttle(cursor)
             self._allowances.forget_unused(self._now)
             watched, self._watched = self._watched, {}
             async for replica in pausing(watched, 256):
-                self._check(replica)
+                self._check_lag(replica)
 
-    def _check(self, replica: Replica) -> None:
+    def _check_lag(self, replica: Replica) -> None:
         """Marks a partition's lagging followers, and requests the ISR change that follows from it."""
         if (leadership := replica.leadership) is not None:
             again = leadership.check(self._now, replica.log.written_end, self._lag_seconds)
@@ -574,12 +576,14 @@ class Leader:
             since = self._now - self._stranded_seconds
             followers = leadership.followers.items()
             silent = [
-                node for node, follower in followers if follower.since <= since and not self._hears(node)
+                node
+                for node, follower in followers
+                if follower.since <= since and not self._has_recent_fetch(node)
             ]
-            self._decide(replica, silent)
+            self._update_isr(replica, silent)
 
 
-def _add_news(session: _Session, parts: list[Part]) -> None:
+def _add_offset_updates(session: _Session, parts: list[Part]) -> None:
     """Adds the new offsets of partitions without batches to a follower's fetch response.
 
     A cursor that was sent batches, or is due for some, gets them with batches or for its next position.

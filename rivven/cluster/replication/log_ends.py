@@ -45,7 +45,7 @@ class LogEnds:
         self._links = links
 
     def start(self) -> None:
-        self._links.serve(Call.LOG_ENDS, self._answer)
+        self._links.serve(Call.LOG_ENDS, self._serve_log_ends)
 
     async def collect(
         self, questions: Sequence[tuple[EndAsked, Collection[int]]], silent: set[int]
@@ -62,7 +62,7 @@ class LogEnds:
 
         async def ask(node: int) -> None:
             try:
-                answers = await self._ends_at(node, [questions[number][0] for number in by_node[node]])
+                answers = await self._ask_node(node, [questions[number][0] for number in by_node[node]])
             except RivvenError:
                 silent.add(node)
                 return
@@ -73,13 +73,13 @@ class LogEnds:
         await asyncio.gather(*map(ask, sorted(by_node.keys() - silent)))
         return ends
 
-    async def _ends_at(self, node: int, asked: list[EndAsked]) -> list[LogEnd | None]:
+    async def _ask_node(self, node: int, asked: list[EndAsked]) -> list[LogEnd | None]:
         if node == self._membership.node_id:
             return await self._own_ends(asked)
         answer = await self._links.call(node, Call.LOG_ENDS, [msgpack.encode(asked)], ANSWER_SECONDS)
         return decoded(answer, list[LogEnd | None])
 
-    async def _answer(self, _peer: Peer, request: memoryview) -> Buffers:
+    async def _serve_log_ends(self, _peer: Peer, request: memoryview) -> Buffers:
         return [msgpack.encode(await self._own_ends(decoded(request, list[EndAsked])))]
 
     async def _own_ends(self, asked: list[EndAsked]) -> list[LogEnd | None]:

@@ -51,6 +51,6 @@ class Backlog(Generic[T]):
                 await asyncio.sleep(0)
 
 
-def named(items: Sequence[object]) -> str:
+def abbreviate_list(items: Sequence[object]) -> str:
     """Returns the first three items and the count of the rest, for a log message."""
     return ", ".join(map(str, items[:3])) + (f" and {len(items) - 3} more" if len(items) > 3 else "")

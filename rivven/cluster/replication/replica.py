@@ -244,7 +244,9 @@ class Replica(Partition):
         try:
             appended = log.writer.append(batch, header, now_ms, internal=internal)
         except SequenceRefused as error:
-            if error.code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER and (found := self._repeated(header)):
+            if error.code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER and (
+                found := self._find_duplicate(header)
+            ):
                 return found
             raise
         if len(batch) >= KEPT_BATCH_BYTES and not (appended.duplicate or log.config.encryption_enabled):
@@ -253,7 +255,7 @@ class Replica(Partition):
                 self.unwritten.append(ReadResult([batch], len(batch), first, end))
         return appended
 
-    def _repeated(self, header: BatchHeader) -> Appended | None:
+    def _find_duplicate(self, header: BatchHeader) -> Appended | None:
         """Returns the original append if the batch duplicates one that an earlier leader wrote. The Java
         client has five batches in flight per connection, and may send new ones before its retries. The log's
         producer state has forgotten the originals by then."""

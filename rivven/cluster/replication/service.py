@@ -53,7 +53,7 @@ from rivven.cluster.replication.fetcher import Fetcher, FollowerContext
 from rivven.cluster.replication.leader import Leader
 from rivven.cluster.replication.leader_state import Leadership
 from rivven.cluster.replication.log_ends import LogEnds
-from rivven.cluster.replication.partition_queue import Backlog, named
+from rivven.cluster.replication.partition_queue import Backlog, abbreviate_list
 from rivven.cluster.replication.replica import Replica
 from rivven.cluster.replication.throttle import ReplicationRates
 from rivven.cluster.replication.unclean_elections import AutomaticElections, UncleanElections
@@ -99,7 +99,7 @@ class Replication:
         self._tasks = tasks
         self._metrics = metrics
         self._reviews = Backlog(self._review_all)
-        self._requests = Backlog(self._alter_synced)
+        self._requests = Backlog(self._submit_isr_changes)
         lag_ms = metadata.broker_values["replica.lag.time.max.ms"]
         assert isinstance(lag_ms, int)
         # Followers that are down must be fenced first, or a leader would hand over to one of them.
@@ -137,8 +137,8 @@ class Replication:
     def start(self) -> None:
         self._replicas.review = self.review
         self._context.links.serve(Call.FETCH, self._leader.handle)
-        self._metadata.on_commit(self._committed)
-        self._membership.on_registered.append(self._review_everything)
+        self._metadata.on_commit(self._on_commit)
+        self._membership.on_registered.append(self._queue_all_reviews)
         self._tasks.spawn(self._reviews.run(), "take roles")
         self._tasks.spawn(self._requests.run(), "change the ISR")
         self._tasks.spawn(self._leader.run(), "watch followers")
@@ -151,12 +151,12 @@ class Replication:
         self._metrics.watch_replication(
             leaders=lambda: len(self._leader.replicas),
             under_replicated=lambda: sum(
-                count < len(without(led.row.hosts, led.row.adding)) for led, count in self._in_sync()
+                count < len(without(led.row.hosts, led.row.adding)) for led, count in self._isr_sizes()
             ),
-            below_minimum=lambda: sum(count < led.floor for led, count in self._in_sync()),
+            below_minimum=lambda: sum(count < led.floor for led, count in self._isr_sizes()),
             lag=self._largest_lag,
         )
-        self._review_everything()
+        self._queue_all_reviews()
 
     # -- replica.ReplicaManager ------------------------------------------------------------------------------
 
@@ -200,7 +200,7 @@ class Replication:
 
     # -- roles -----------------------------------------------------------------------------------------------
 
-    def _committed(self, events: tuple[object, ...]) -> None:
+    def _on_commit(self, events: tuple[object, ...]) -> None:
         """Queues each replica that newly committed metadata events may affect, so that its role as leader or
         follower is checked again.
         """
@@ -215,9 +215,9 @@ class Replication:
                 for partition in self._replicas.partitions_of(topic.name):  # A follower may have got a key.
                     self._reviews.add(partition)
         if any(isinstance(event, NodeChanged) for event in events):
-            self._review_everything()  # A caught-up follower may join the ISR only once it is registered.
+            self._queue_all_reviews()  # A caught-up follower may join the ISR only once it is registered.
 
-    def _review_everything(self) -> None:
+    def _queue_all_reviews(self) -> None:
         for partition in self._replicas:
             self._reviews.add(partition)
 
@@ -255,13 +255,13 @@ class Replication:
                 if replica.remote is not None and not replica.remote.end:
                     self._following[replica].ask_again(replica)
         if row is not None and old is not None and row is not old and row.leader == node_id:
-            self._note_changes(replica, old, row)
+            self._log_isr_changes(replica, old, row)
         self._damage.check_replica(replica)
         self._doubts.check_replica(replica)
         if changed:
-            self._announce(replica)
+            self._announce_role(replica)
 
-    def _announce(self, replica: Replica) -> None:
+    def _announce_role(self, replica: Replica) -> None:
         self._replicas.changed()
         for listener in self._replicas.on_role:
             listener(replica)
@@ -297,7 +297,9 @@ class Replication:
         if replica.waits_for_head:  # `Tiering` reads the head, then asks for another review.
             led = replica.leads
             replica.resign()
-            self._say(logging.WARNING, "after an unclean election, this node reads the bucket first", replica)
+            self._queue_log_line(
+                logging.WARNING, "after an unclean election, this node reads the bucket first", replica
+            )
             return led
         if leadership is None and not replica.leads and log.written_end < log.log_end_offset:
             replica.busy = True
@@ -306,7 +308,7 @@ class Replication:
         if leadership is None:
             replica.lead(Leadership(log.key, row, log.config.min_insync_replicas, log.log_end_offset))
             if row.unclean_epoch == row.leader_epoch:
-                self._say(
+                self._queue_log_line(
                     logging.WARNING, "this node leads by an unclean election; records may be lost", replica
                 )
         else:
@@ -352,12 +354,12 @@ class Replication:
             return
         if serves:
             replica.resume_serving()
-            self._say(logging.INFO, "this node serves clients again", replica)
+            self._queue_log_line(logging.INFO, "this node serves clients again", replica)
         else:
             replica.stop_serving()
             why = "it reaches neither the voters nor all in-sync replicas"
-            self._say(logging.WARNING, f"this node lets its clients go: {why}", replica)
-        self._announce(replica)
+            self._queue_log_line(logging.WARNING, f"this node lets its clients go: {why}", replica)
+        self._announce_role(replica)
 
     # -- ISR changes -----------------------------------------------------------------------------------------
 
@@ -371,7 +373,7 @@ class Replication:
             self._leader.note_disk(self._membership.node_id, full=not self._replicas.directory.accepting)
             await asyncio.sleep(DISK_SECONDS)
 
-    async def _alter_synced(self, replicas: list[Replica]) -> None:
+    async def _submit_isr_changes(self, replicas: list[Replica]) -> None:
         """Sends the pending ISR changes of these replicas to the controller, as one command."""
         changes = tuple(
             each.leadership.asked for each in replicas if each.leadership and each.leadership.asked
@@ -379,18 +381,18 @@ class Replication:
         if changes:
             await self._metadata.submit(AlterSynced(self._membership.node_id, changes))
 
-    def _note_changes(self, replica: Replica, old: PartitionRow, row: PartitionRow) -> None:
+    def _log_isr_changes(self, replica: Replica, old: PartitionRow, row: PartitionRow) -> None:
         """Counts and logs the nodes that have joined or left the ISR of a partition that this node leads."""
         for node in without(row.synced, old.synced):
             self._metrics.synced_joins.value += 1
-            self._say(logging.INFO, f"node {node} has joined the ISR", replica)
+            self._queue_log_line(logging.INFO, f"node {node} has joined the ISR", replica)
         for node in without(old.synced, row.synced):
             self._metrics.synced_leaves.value += 1
             if node in row.replicas and node != row.leader:
-                why = self._why_left(node, replica, old, row)
-                self._say(logging.WARNING, f"node {node} has left the ISR: {why}", replica)
+                why = self._isr_exit_reason(node, replica, old, row)
+                self._queue_log_line(logging.WARNING, f"node {node} has left the ISR: {why}", replica)
 
-    def _why_left(self, node: int, replica: Replica, old: PartitionRow, row: PartitionRow) -> str:
+    def _isr_exit_reason(self, node: int, replica: Replica, old: PartitionRow, row: PartitionRow) -> str:
         """The likeliest reason why a node has left the ISR. The partition state does not record one."""
         if node in row.purged:
             return "it purges its replica of this deleted topic"
@@ -406,19 +408,19 @@ class Replication:
             return "it lags; check its disk and its link to this node"
         return "it has started again"
 
-    def _say(self, level: int, text: str, replica: Replica) -> None:
+    def _queue_log_line(self, level: int, text: str, replica: Replica) -> None:
         """Logs `text` about a replica soon, in one line with all other replicas that get the same text."""
         if not self._lines:
-            self._tasks.spawn(self._write_lines(), "log changes of partitions")
+            self._tasks.spawn(self._flush_log_lines(), "log changes of partitions")
         self._lines[level, text].append(replica)
 
-    async def _write_lines(self) -> None:
+    async def _flush_log_lines(self) -> None:
         await asyncio.sleep(LINES_SECONDS)
         for (level, text), replicas in self._lines.items():
-            _log.log(level, "%s: %s", named(replicas), text)
+            _log.log(level, "%s: %s", abbreviate_list(replicas), text)
         self._lines.clear()
 
-    def _in_sync(self) -> Iterator[tuple[Leadership, int]]:
+    def _isr_sizes(self) -> Iterator[tuple[Leadership, int]]:
         """Yields each leadership of this node with the number of its live in-sync replicas."""
         alive = self.alive
         for replica in self._leader.replicas.values():

@@ -115,12 +115,12 @@ def _rates(image: MetadataImage, topic: Topic, index: int, follower: int, side: 
     if row.throttle and follower in row.adding:
         yield ByteRate((side, node, row.throttle), row.throttle)
     listed = topic.configs.get(f"{side}.replication.throttled.replicas")
-    if listed and (listed == "*" or f"{index}:{node}" in _members(listed)):
+    if listed and (listed == "*" or f"{index}:{node}" in _parse_replica_list(listed)):
         name, dynamic = f"{side}.replication.throttled.rate", image.broker_configs
         if text := dynamic.get(str(node), {}).get(name) or dynamic.get(CLUSTER_SCOPE, {}).get(name):
             yield ByteRate((side, node), int(text))
 
 
 @lru_cache(256)
-def _members(listed: str) -> frozenset[str]:
+def _parse_replica_list(listed: str) -> frozenset[str]:
     return frozenset(listed.split(","))

@@ -34,7 +34,7 @@ from rivven.cluster.metadata.placement import (
     ComparedLogs,
     ElectLeaders,
     ElectUncleanly,
-    no_election,
+    election_error,
     unclean_winner,
 )
 from rivven.cluster.metadata.service import MetadataService
@@ -42,7 +42,7 @@ from rivven.cluster.metadata.topics import Placed, rules_of
 from rivven.cluster.peer_interfaces import Membership
 from rivven.cluster.replication import crash_elections
 from rivven.cluster.replication.log_ends import EndAsked, LogEnds
-from rivven.cluster.replication.partition_queue import named
+from rivven.cluster.replication.partition_queue import abbreviate_list
 from rivven.core.tasks import Tasks
 from rivven.core.time_slices import pausing
 from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
@@ -90,7 +90,9 @@ class UncleanPlan(Struct, frozen=True):
     def only_as(self, leader: int, digest: str) -> UncleanPlan:
         """Returns this plan, which is refused unless it is the one that the operator has confirmed."""
         if self.refusal is None and (self.leader, self.digest) != (leader, digest):
-            return self.refused(no_election("the replicas have changed since the dry run; look at it again"))
+            return self.refused(
+                election_error("the replicas have changed since the dry run; look at it again")
+            )
         return self
 
     def refused(self, refusal: RivvenError) -> UncleanPlan:
@@ -114,23 +116,23 @@ class UncleanElections:
             if not at_once:  # This brings the node up to date, and waits for a new controller.
                 await self._metadata.submit(InitialiseCluster(self._metadata.image.cluster_id))
         except RivvenError as error:
-            return [self._blank(each).refused(error) async for each in pausing(partitions)]
-        plans = [self._blank(each) async for each in pausing(partitions)]
+            return [self._empty_plan(each).refused(error) async for each in pausing(partitions)]
+        plans = [self._empty_plan(each) async for each in pausing(partitions)]
         heard_at = self._clock.monotonic()
         while True:
             waiting, silent = False, set[int]()
             for first in range(0, len(plans), PARTITIONS_AT_ONCE):
                 some = plans[first : first + PARTITIONS_AT_ONCE]
-                questions = [self._question(plan) for plan in some]
+                questions = [self._log_end_request(plan) for plan in some]
                 answers = await self._log_ends.collect(questions, silent)
                 for number, ends in enumerate(answers):
                     waiting |= len(ends) < len(questions[number][1])
                     if ends:
-                        plans[first + number] = _with_ends(some[number], ends)
+                        plans[first + number] = _with_log_ends(some[number], ends)
                         heard_at = self._clock.monotonic()
                 await asyncio.sleep(0)
             if at_once or not waiting or self._clock.monotonic() - heard_at > SILENCE_SECONDS:
-                return [self._judged(plan) async for plan in pausing(plans)]
+                return [self._choose_winner(plan) async for plan in pausing(plans)]
             await asyncio.sleep(ROUND_SECONDS)
 
     async def carry_out(self, plans: Sequence[UncleanPlan], *, automatic: bool = False) -> list[UncleanPlan]:
@@ -142,36 +144,40 @@ class UncleanElections:
             some = due[first : first + PARTITIONS_AT_ONCE]
             if failure is None:
                 try:
-                    errors = await self._metadata.submit(self._command([plans[n] for n in some], automatic))
+                    errors = await self._metadata.submit(
+                        self._election_command([plans[n] for n in some], automatic)
+                    )
                 except RivvenError as error:
                     failure = error  # Without a quorum, each further command would wait just as long.
             for position, number in enumerate(some):
-                if refusal := failure or errors[position] or self._overtaken(plans[number]):
+                if refusal := failure or errors[position] or self._error_unless_elected(plans[number]):
                     done[number] = plans[number].refused(refusal)
         return done
 
-    def _state(self, partition: PartitionById) -> tuple[PartitionRow, PartitionRules] | None:
+    def _row_and_rules(self, partition: PartitionById) -> tuple[PartitionRow, PartitionRules] | None:
         image = self._metadata.image
         topic = image.topics_by_id.get(partition[0])
         return None if topic is None else (topic.rows[partition[1]], rules_of(image, topic.configs))
 
-    def _blank(self, partition: PartitionById) -> UncleanPlan:
+    def _empty_plan(self, partition: PartitionById) -> UncleanPlan:
         topic = self._metadata.image.topics_by_id.get(partition[0])
         if topic is None:
             return UncleanPlan(ComparedLogs(partition, -1, ()))
         return UncleanPlan(ComparedLogs(partition, topic.rows[partition[1]].leader_epoch, ()), topic.name)
 
-    def _question(self, plan: UncleanPlan) -> tuple[EndAsked, tuple[int, ...]]:
+    def _log_end_request(self, plan: UncleanPlan) -> tuple[EndAsked, tuple[int, ...]]:
         """Returns the question for a partition, and the nodes that have yet to answer it."""
         logs, nodes = plan.logs, tuple[int, ...]()
-        if state := self._state(logs.partition):
+        if state := self._row_and_rules(logs.partition):
             row, rules = state
             if (row.leader, row.leader_epoch) == (NO_LEADER, logs.leader_epoch):
-                nodes = without(partition_state.contenders(row, rules), [each.node_id for each in logs.ends])
+                nodes = without(
+                    partition_state.unclean_candidates(row, rules), [each.node_id for each in logs.ends]
+                )
         return EndAsked(*logs.partition, logs.leader_epoch, EPOCHS_ASKED), nodes
 
-    def _judged(self, plan: UncleanPlan) -> UncleanPlan:
-        if (state := self._state(plan.logs.partition)) is None:
+    def _choose_winner(self, plan: UncleanPlan) -> UncleanPlan:
+        if (state := self._row_and_rules(plan.logs.partition)) is None:
             return plan.refused(UnknownTopicOrPartition("there is no such partition"))
         row, rules = state
         plan = replace(plan, row=row, running=tuple(node for node in row.replicas if node in rules.alive))
@@ -181,7 +187,7 @@ class UncleanElections:
             return plan.refused(error)
         if self._controller_is_old() and winner != (first := partition_state.electable(row, rules)[0]):
             why = f"the controller's release would elect node {first}, but node {winner} has the best log"
-            return plan.refused(no_election(f"{why}; upgrade the controller, or stop node {first}"))
+            return plan.refused(election_error(f"{why}; upgrade the controller, or stop node {first}"))
         return replace(plan, leader=winner)
 
     def _controller_is_old(self) -> bool:
@@ -190,8 +196,8 @@ class UncleanElections:
         other = node is not None and node.node_id != self._membership.node_id
         return node is not None and other and node.levels[1] < COMPARES_FROM
 
-    def _command(self, plans: list[UncleanPlan], automatic: bool) -> ElectLeaders | ElectUncleanly:
-        if not automatic and self._controller_is_old() and all(map(self._is_first, plans)):
+    def _election_command(self, plans: list[UncleanPlan], automatic: bool) -> ElectLeaders | ElectUncleanly:
+        if not automatic and self._controller_is_old() and all(map(self._is_first_electable, plans)):
             return ElectLeaders(tuple(plan.logs.partition for plan in plans), unclean=True)
         # An old controller refuses this command whole. The epochs only serve the plan's reader.
         logs = (
@@ -200,21 +206,21 @@ class UncleanElections:
         )
         return ElectUncleanly(tuple(logs), automatic)
 
-    def _is_first(self, plan: UncleanPlan) -> bool:
-        state = self._state(plan.logs.partition)
+    def _is_first_electable(self, plan: UncleanPlan) -> bool:
+        state = self._row_and_rules(plan.logs.partition)
         return state is not None and partition_state.electable(*state)[:1] == (plan.leader,)
 
-    def _overtaken(self, plan: UncleanPlan) -> RivvenError | None:
+    def _error_unless_elected(self, plan: UncleanPlan) -> RivvenError | None:
         """Returns an error unless the winner leads. A command that was retried cannot tell who has won."""
-        state = self._state(plan.logs.partition)
+        state = self._row_and_rules(plan.logs.partition)
         if state is not None and state[0].leader == plan.leader:
             return None
         if state is not None and state[0].leader != NO_LEADER:
             return RivvenError(f"node {state[0].leader} leads meanwhile", ErrorCode.ELECTION_NOT_NEEDED)
-        return no_election(f"node {plan.leader} was elected, but no longer leads")
+        return election_error(f"node {plan.leader} was elected, but no longer leads")
 
 
-def _with_ends(plan: UncleanPlan, ends: Iterable[LogEnd]) -> UncleanPlan:
+def _with_log_ends(plan: UncleanPlan, ends: Iterable[LogEnd]) -> UncleanPlan:
     return replace(plan, logs=replace(plan.logs, ends=(*plan.logs.ends, *ends)))
 
 
@@ -242,10 +248,10 @@ class AutomaticElections:
 
     def start(self, tasks: Tasks) -> None:
         self._leaderless.update(self._metadata.image.topics_by_id)
-        self._metadata.on_commit(self._committed)
+        self._metadata.on_commit(self._on_commit)
         tasks.spawn(self._run(), "run automatic unclean elections")
 
-    def _committed(self, events: tuple[object, ...]) -> None:
+    def _on_commit(self, events: tuple[object, ...]) -> None:
         for event in events:
             if isinstance(event, Placed) and any(row.leader == NO_LEADER for _, row in event.rows):
                 self._leaderless.add(event.topic_id)
@@ -260,10 +266,10 @@ class AutomaticElections:
             if self._membership.controller != self._membership.node_id:
                 self._due_since.clear()
                 await self._forget_those_with_leaders()
-            elif ready := await self._ready():
+            elif ready := await self._due_partitions():
                 with suppress(RivvenError):  # The next round tries again.
                     plans = await self._elections.plan(ready, at_once=True)
-                    self._report(await self._elections.carry_out(self._still(plans), automatic=True))
+                    self._report(await self._elections.carry_out(self._drop_postponed(plans), automatic=True))
 
     async def _forget_those_with_leaders(self) -> None:
         async for topic_id in pausing(list(self._leaderless)):
@@ -271,7 +277,7 @@ class AutomaticElections:
             if topic is None or all(row.leader != NO_LEADER for row in topic.rows):
                 self._leaderless.discard(topic_id)
 
-    async def _ready(self) -> list[PartitionById]:
+    async def _due_partitions(self) -> list[PartitionById]:
         """Returns the partitions whose elections are due, and wait for no replica any more."""
         await self._forget_those_with_leaders()
         now, ready, due = self._clock.monotonic(), [], {}
@@ -281,34 +287,36 @@ class AutomaticElections:
             if topic is None or not (rules := rules_of(self._metadata.image, topic.configs)).unclean:
                 continue
             async for index, row in pausing(enumerate(topic.rows), 256):
-                if partition_state.elects_by_itself(row, rules):
+                if partition_state.wants_unclean_election(row, rules):
                     key = (topic_id, index), row.leader_epoch
                     due[key] = self._due_since.get(key, now)
-                    if not self._waits(row, rules.alive, due[key]):
+                    if not self._awaits_replica(row, rules.alive, due[key]):
                         ready.append((topic_id, index))
         self._due_since = due
         return ready
 
-    def _waits(self, row: PartitionRow, alive: Iterable[int], since: float) -> bool:
+    def _awaits_replica(self, row: PartitionRow, alive: Iterable[int], since: float) -> bool:
         """Whether a replica that is down may still come back in time with a better log."""
         down = without(row.hosts, set(alive))
         last = max((max(since, self._alive_at.get(node, since)) for node in down), default=None)
         return last is not None and self._clock.monotonic() - last < crash_elections.ABSENT_SECONDS
 
-    def _still(self, plans: list[UncleanPlan]) -> list[UncleanPlan]:
+    def _drop_postponed(self, plans: list[UncleanPlan]) -> list[UncleanPlan]:
         """Drops the plans that must wait again, because a replica has gone while the others were asked."""
         return [
             plan
             for plan in plans
             if (since := self._due_since.get((plan.logs.partition, plan.logs.leader_epoch))) is not None
             and plan.row is not None
-            and not self._waits(plan.row, plan.running, since)
+            and not self._awaits_replica(plan.row, plan.running, since)
         ]
 
     def _report(self, plans: list[UncleanPlan]) -> None:
         for node in sorted({plan.leader for plan in plans} - {NO_LEADER}):
             won = [plan for plan in plans if plan.leader == node]
-            _log.warning("%s: node %d has the best log that is left, and is elected", named(won), node)
+            _log.warning(
+                "%s: node %d has the best log that is left, and is elected", abbreviate_list(won), node
+            )
         now = self._clock.monotonic()
         blocked = [
             plan
@@ -319,4 +327,4 @@ class AutomaticElections:
         ]
         if blocked and now - self._blocked_at > 60:
             self._blocked_at = now
-            _log.warning("%s: the unclean election waits: %s", named(blocked), blocked[0].refusal)
+            _log.warning("%s: the unclean election waits: %s", abbreviate_list(blocked), blocked[0].refusal)

@@ -197,7 +197,7 @@ class RemotePart:
         if self.two_tiers:
             try:
                 async with asyncio.timeout(HEAD_SECONDS):
-                    await (await self._writable()).advance_start(offset)
+                    await (await self._wait_writable()).advance_start(offset)
             except TimeoutError:
                 raise StorageFailed(
                     "the bucket has not saved the new start of the log in time;"
@@ -205,7 +205,7 @@ class RemotePart:
                 ) from None
         await self.follow_start(offset)
 
-    async def _writable(self) -> RemoteLog:
+    async def _wait_writable(self) -> RemoteLog:
         """Waits until the remote log is writable, which takes a moment after a start or an election."""
         while self.writer is None or not self.writer.store.writable:
             if not self.has_bucket or not self._partition.leads:

@@ -14,7 +14,7 @@ from rivven.log.remote_start import RemoteStart
 from rivven.workers.threads import on_worker
 
 
-async def producers_at(log: PartitionLog, boundary: int) -> bytes:
+async def producer_snapshot_at(log: PartitionLog, boundary: int) -> bytes:
     """The snapshot of producers and open transactions at a segment's base. Raises KAFKA_STORAGE_ERROR."""
     context, loaded = log.context, log.usable()
     segments, plan = loaded.segments[: loaded.number_of(boundary) + 1], log.open_plan(log.checkpoint_entry)
@@ -25,7 +25,9 @@ async def producers_at(log: PartitionLog, boundary: int) -> bytes:
         raise StorageFailed(f"the producer state at offset {boundary} cannot be read: {error}") from error
 
 
-def prepared(start: RemoteStart, boundary: int, producers: bytes | None) -> Callable[[Files, str], None]:
+def snapshot_saver(
+    start: RemoteStart, boundary: int, producers: bytes | None
+) -> Callable[[Files, str], None]:
     """Returns a callback for `Replicas.renew` that saves a producer snapshot and a log start offset, for a
     new replica that skips the records in remote storage.
     """

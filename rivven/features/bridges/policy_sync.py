@@ -20,7 +20,7 @@ from rivven.api.configs import BRIDGE_RESOURCE, ConfigResource
 from rivven.api.context import BRIDGE_CLIENT
 from rivven.cluster.metadata.data_rules import DataRules, PutDataRules
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.mirrors.inherited_rules import Inheritances, Inherited, adoption, joined
+from rivven.cluster.metadata.mirrors.inherited_rules import Inheritances, Inherited, adopt_rules, merge_rules
 from rivven.cluster.metadata.registry.records import CopySchemas
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants.view import RealmMetadata
@@ -198,7 +198,7 @@ async def _apply_policy(
     """
     before = metadata.image.of(Inheritances).of(topic.topic_id)
     subjects = tuple(sorted({version.subject for version, _ in terms.versions})) if terms.rules else ()
-    both = joined(before.rules, terms.rules), tuple(sorted({*before.subjects, *subjects}))
+    both = merge_rules(before.rules, terms.rules), tuple(sorted({*before.subjects, *subjects}))
     try:
         # The empty stamp says that the new policy is not yet in force.
         if both != (before.rules, before.subjects):
@@ -232,5 +232,5 @@ async def _adopt_inherited_masks(owner: MetadataService, masks: Inherited) -> No
     can then be removed only by a change that names them.
     """
     own = owner.image.of(DataRules)
-    if (revision := adoption(own, [masks], 0)) is not None:
+    if (revision := adopt_rules(own, [masks], 0)) is not None:
         await owner.submit(PutDataRules(revision.rules, revision.principal, own.revision))

@@ -20,7 +20,7 @@ from rivven.cluster.metadata.mirrors.bridges import (
     ChangeBridge,
     CreateBridge,
 )
-from rivven.cluster.metadata.mirrors.write_rules import WAITS, can_hold_up
+from rivven.cluster.metadata.mirrors.write_rules import WAITS, can_block_mirror
 from rivven.errors import InvalidRequest, RivvenError
 from rivven.features.bridges.controller import BridgeParts
 from rivven.features.bridges.credentials import seal_properties, unseal_properties
@@ -151,7 +151,7 @@ class BridgeService:
         taken = {each for each in names if bridge.prefix + each in image.topics and each not in own}
         covered: dict[str, list[str]] = {}
         for name in names - taken:
-            for rule in filter(can_hold_up, self._own_rules(bridge.prefix + name)):
+            for rule in filter(can_block_mirror, self._own_rules(bridge.prefix + name)):
                 covered.setdefault(rule.name, []).append(name)
         notes = (
             [f"these topics are here already, and are left alone: {abbreviate_list(taken)}"] if taken else []

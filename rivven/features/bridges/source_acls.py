@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from rivven.cluster.metadata.acls import check_binding, doubt_about
+from rivven.cluster.metadata.acls import check_binding, why_never_matches
 from rivven.cluster.metadata.quotas import QuotaAlteration, QuotaFamily
 from rivven.core.actions import TYPE_WORDS
 from rivven.core.time_slices import pausing
@@ -107,7 +107,7 @@ def _check_acl(
     check_binding(binding)
     if kind not in _IN_FILES or operation in _ONLY_IN_ROLES or (name, pattern) == ("*", PatternType.PREFIXED):
         raise InvalidRequest("a file for `rivven apply` cannot express this ACL")
-    if doubt := doubt_about(binding):
+    if doubt := why_never_matches(binding):
         raise InvalidRequest(never_matches(doubt))
     return operation
 

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from rivven.cluster.metadata.data_rules import TopicCover
-from rivven.cluster.metadata.mirrors.inherited_rules import Inheritances, joined
+from rivven.cluster.metadata.mirrors.inherited_rules import Inheritances, merge_rules
 from rivven.core.actions import WordError
 from rivven.features.data_rules.mask_review import MaskReview, RulesFor
 from rivven.features.data_rules.review import is_imported
@@ -69,7 +69,7 @@ class RuleDryRun:
         covering = in_force = image.rules_covering(self._stored)
         inherited = () if topic is None else image.of(Inheritances).of(topic.topic_id).rules
         if candidate is not None:
-            covering = joined(TopicCover(candidate).of(body.topic), inherited)
+            covering = merge_rules(TopicCover(candidate).of(body.topic), inherited)
         rules = self._rules_for(self._stored, covering)
         masks = self._masks_of_reader(rules.masks)
         if not covering:

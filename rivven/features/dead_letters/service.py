@@ -35,7 +35,7 @@ from rivven.features.dead_letters.erasure_guard import ErasureGuard
 from rivven.features.dead_letters.letters import GONE_ERROR, Failed
 from rivven.features.dead_letters.sender import LetterSender
 from rivven.groups.share.commands import FindArchiving, FindCauses, FinishArchiving
-from rivven.groups.share.delivery import GONE, INVALID_DELAY, REJECTED, TOO_LATE, Run, Span, weight
+from rivven.groups.share.delivery import GONE, INVALID_DELAY, REJECTED, TOO_LATE, Run, Span, in_flight_count
 from rivven.groups.share.group import terms_of
 from rivven.groups.share.worker_acks import FailureCause
 from rivven.protocol.namespaces import realm_of, tenant_of
@@ -126,7 +126,7 @@ class DeadLetterService:
             terms = terms_of(s.metadata.image, group.group_id, "", s.groups.steady_ms())
             for partition in [partition for partition, window in group.windows.items() if window.runs]:
                 if runs := group.archiving(s.metadata.image, partition, terms).runs:
-                    found.setdefault(group.group_id, {})[partition] = weight(runs)
+                    found.setdefault(group.group_id, {})[partition] = in_flight_count(runs)
                 if turn.over():
                     await turn.next()
         return found

@@ -265,7 +265,7 @@ class Eraser:
         parts: _Parts = defaultdict(list)
         async for order in pausing(orders, ORDERS_PER_PAUSE):
             # The layout is taken first. If it changes during the work, the report does not count.
-            layout = erasure_rules.layout_of(order, self._metadata.image)
+            layout = erasure_rules.epochs_digest(order, self._metadata.image)
             status = self._orders.status.get(order.key)
             if status is None or status.state not in ("running", "complete"):
                 continue
@@ -419,7 +419,7 @@ class Eraser:
         if not self._is_running(own.key):
             return False
         known = {**family.reports.get(own.key, {}), self._node_id: own}
-        return not erasure_rules.awaited(
+        return not erasure_rules.unreported_nodes(
             family.orders[own.key], self._metadata.image, known, DISKS, own.node_id
         )
 

@@ -17,7 +17,7 @@ from typing import Any
 from rivven.audit.events import FAILURE, SUCCESS, AuditEvent, by_operator, timestamp
 from rivven.clock import Clock
 from rivven.cluster.metadata.erasure_orders import ErasureOrder, ErasureOrders, ErasureStatus, StartErasure
-from rivven.cluster.metadata.erasure_rules import held_by, queued_behind
+from rivven.cluster.metadata.erasure_rules import blocking_topics, must_queue
 from rivven.cluster.metadata.service import MetadataService
 from rivven.core.time_slices import pausing
 from rivven.core.timestamp_ages import Ages
@@ -114,11 +114,11 @@ class ErasureSchedule:
             own_ms = self._metadata.broker_number(WAIT_SETTING)
             due = []
             async for order in pausing(waiting if self._in_charge() else (), 16):
-                if ages[order.requested_ms] < max(order.wait_ms, own_ms) or held_by(order, image):
+                if ages[order.requested_ms] < max(order.wait_ms, own_ms) or blocking_topics(order, image):
                     continue
                 if self.held_for_ms(order):
                     self._warn_of_hold(order)
-                elif not queued_behind(order, image, self._clock.expiry_ms()):
+                elif not must_queue(order, image, self._clock.expiry_ms()):
                     due.append(StartErasure(order.key))
             with suppress(RivvenError):  # One commit starts them all, so that they share their rewrites.
                 await self._metadata.submit_all(due)

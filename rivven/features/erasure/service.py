@@ -250,16 +250,16 @@ class ErasureService:
         state: State = status.state
         waiting_for: list[int] = []
         problems = [status.failure] if status.failure else []
-        if state == "waiting" and (held := erasure_rules.held_by(order, image)):
+        if state == "waiting" and (held := erasure_rules.blocking_topics(order, image)):
             state, problems = "held", [f"{name} no longer has {ERASABLE}=true" for name in held]
-        elif state == "waiting" and erasure_rules.queued_behind(order, image, call.now_ms):
+        elif state == "waiting" and erasure_rules.must_queue(order, image, call.now_ms):
             problems = ["after its wait, it starts when an earlier order for the same topic has ended"]
         elif state == "running":
             if any(each.lacks_tombstones and each.topic_id in image.topics_by_id for each in order.topics):
                 state = "needs_tombstones"
                 problems += self._moved_topics(call, order)
             for clean in (DISKS, BUCKET):
-                waiting_for = waiting_for or erasure_rules.awaited(
+                waiting_for = waiting_for or erasure_rules.unreported_nodes(
                     order, image, reports, clean, self._metadata.node_id
                 )
             behind = erasure_rules.out_of_sync(order, image)

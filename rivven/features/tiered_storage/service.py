@@ -33,7 +33,7 @@ from uuid import UUID
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.cluster.tiering.remote_log_view import RemotePart
-from rivven.cluster.tiering.replica_bootstrap import prepared
+from rivven.cluster.tiering.replica_bootstrap import snapshot_saver
 from rivven.config.settings import LONG_MAX
 from rivven.core.tasks import Tasks
 from rivven.core.time_slices import pausing
@@ -407,5 +407,5 @@ async def begin_at_remote_end(
     The new log has no producer state. That is safe, since every transaction with an uploaded record has
     ended.
     """
-    prepare = prepared(RemoteStart(archive.start, part.era), archive.end, None)
+    prepare = snapshot_saver(RemoteStart(archive.start, part.era), archive.end, None)
     await replicas.renew(partition, archive.end, LeaderEpochs(archive.head.epochs), prepare)

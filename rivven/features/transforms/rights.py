@@ -13,11 +13,17 @@ from msgspec import Struct, json
 
 from rivven.api.realms import Realm
 from rivven.cluster.metadata.data_rules import DataRules
-from rivven.cluster.metadata.mirrors.inherited_rules import Inheritances, joined
+from rivven.cluster.metadata.mirrors.inherited_rules import Inheritances, merge_rules
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.token_records import Token
 from rivven.cluster.metadata.tokens import SCOPE_ENTRIES_MAX
-from rivven.cluster.metadata.transforms import Deployed, Deployment, Transforms, module_refusal, needs_of
+from rivven.cluster.metadata.transforms import (
+    Deployed,
+    Deployment,
+    Transforms,
+    module_refusal,
+    required_permissions,
+)
 from rivven.core.actions import Grant, Pattern
 from rivven.identity.authenticator import TRANSFORM, Credential
 from rivven.identity.authenticator_services import AuthenticationServices
@@ -52,7 +58,7 @@ class TransformRights(Struct, frozen=True):
 
     def scope(self, deployment: Deployment, ceiling: tuple[str, ...] | None) -> tuple[str, ...]:
         unmask = Grant(Operation.UNMASK, Pattern(ResourceType.RULE, WILDCARD, PatternType.LITERAL))
-        wanted = rights_of((*needs_of(deployment), unmask), implied=True)
+        wanted = rights_of((*required_permissions(deployment), unmask), implied=True)
         if ceiling is not None:
             wanted = intersect_rights(wanted, rights_of_scope(ceiling, self.roles))
         # Unmask entries sort last, so if the scope is cut off, some masks stay in force.
@@ -104,7 +110,7 @@ class TransformRights(Struct, frozen=True):
         image = self.metadata.image
         rules, namespace = image.of(DataRules).covering(topic), image.realms.namespaces.get(self.realm)
         if found := image.topics.get((namespace.prefix if namespace else "") + topic):
-            rules = joined(rules, image.of(Inheritances).of(found.topic_id).rules)
+            rules = merge_rules(rules, image.of(Inheritances).of(found.topic_id).rules)
         masks = (each for each in rules if isinstance(each.config, MaskField) and each.config.when == "read")
         return {_digest(rule): rule.name for rule in masks}
 

@@ -32,7 +32,7 @@ from rivven.cluster.metadata.transforms import (
     group_of,
     has_placement,
     module_refusal,
-    needs_of,
+    required_permissions,
 )
 from rivven.cluster.metadata.wasm import WASM_LEVEL, WasmModules
 from rivven.core.actions import pattern_text
@@ -228,7 +228,7 @@ class TransformService:
         topics = [*filter(None, (deployment.input, *deployment.outputs, deployment.dead_letter))]
         if len(set(topics)) < len(topics):
             raise Problem(422, "the input, each output and the dead-letter topic must be different topics")
-        for operation, pattern in needs_of(deployment):
+        for operation, pattern in required_permissions(deployment):
             kind, name = pattern.resource_type, pattern.name
             stored = _stored_topic_name(call, name) if kind is ResourceType.TOPIC else call.stored(name)
             if not call.access.allowed(operation, kind, stored):

@@ -22,7 +22,7 @@ T = TypeVar("T")
 Steps = Generator[None, None, T]
 
 
-def finish(steps: Steps[T]) -> T:
+def run_to_completion(steps: Steps[T]) -> T:
     """Run a generator of steps to its end without pausing, and return its result."""
     while True:
         try:
@@ -114,10 +114,10 @@ class _Shares:
 
     def fill(self) -> Steps[None]:
         """Gives each partition that no member has kept to the member with the fewest partitions."""
-        takers = self._takers()
+        takers = self._members_by_load()
         for topic, free in self._free.values():
             for index in sorted(free):
-                self._give(takers, index * len(self._ids) + topic)
+                self._assign_to_least_loaded(takers, index * len(self._ids) + topic)
                 yield
             yield
 
@@ -126,7 +126,7 @@ class _Shares:
         whether any has moved.
         """
         loads = self._loads
-        takers = self._takers()
+        takers = self._members_by_load()
         moved = False
         yield
         givers = [(-loads[member], member) for member, held in self._held.items() if held]
@@ -136,7 +136,7 @@ class _Shares:
             _, taker = takers[0]
             if loads[giver] - loads[taker] <= 1:
                 break
-            self._give(takers, self._held[giver].pop())
+            self._assign_to_least_loaded(takers, self._held[giver].pop())
             loads[giver] -= 1
             if self._held[giver]:
                 heapreplace(givers, (-loads[giver], giver))
@@ -157,13 +157,13 @@ class _Shares:
                 targets[member][self._ids[topic]] = frozenset(indexes)
                 yield
 
-    def _takers(self) -> list[tuple[int, int]]:
+    def _members_by_load(self) -> list[tuple[int, int]]:
         """Returns a heap of (partition count, member), with the least loaded member first."""
         takers = [(self._loads[member], member) for member in self._pool.members]
         heapify(takers)
         return takers
 
-    def _give(self, takers: list[tuple[int, int]], partition: int) -> None:
+    def _assign_to_least_loaded(self, takers: list[tuple[int, int]], partition: int) -> None:
         member = takers[0][1]
         self._held[member].append(partition)
         self._loads[member] += 1

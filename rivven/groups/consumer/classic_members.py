@@ -27,7 +27,7 @@ from rivven.groups.commands import (
 )
 from rivven.groups.consumer import embedded_protocol
 from rivven.groups.consumer.group import ConsumerGroup, ConsumerMember, MemberProgress
-from rivven.groups.consumer.reconciliation import free
+from rivven.groups.consumer.reconciliation import free_partitions
 from rivven.groups.consumer.transition import ConsumerTransition, unknown_member
 from rivven.groups.offsets import CONSUMER
 from rivven.groups.settings import name_fits
@@ -50,7 +50,7 @@ def join(transition: ConsumerTransition, request: MemberRequest) -> JoinReply | 
             return JoinReply(ErrorCode.MEMBER_ID_REQUIRED, member_id)
     elif member_id in group.members or command.instance_id is not None:
         # A member that rejoins must not be fenced. Any other id is new, from MEMBER_ID_REQUIRED.
-        command = replace(command, instance_id=_caller(transition, command).instance_id)
+        command = replace(command, instance_id=_requesting_member(transition, command).instance_id)
     member, owned = embedded_protocol.read_member(
         command.group_id, joining.member_of(command, member_id), transition.image
     )
@@ -65,7 +65,7 @@ def join(transition: ConsumerTransition, request: MemberRequest) -> JoinReply | 
 
 def sync(transition: ConsumerTransition, request: MemberRequest) -> SyncReply | Subscription | Unassigned:
     command = request.command
-    member = _caller(transition, command)
+    member = _requesting_member(transition, command)
     assert member.classic is not None
     protocol = command.protocol or member.classic.protocols[0][0]
     if command.protocol_type not in (None, CONSUMER) or protocol not in dict(member.classic.protocols):
@@ -86,7 +86,7 @@ def heartbeat(
     transition: ConsumerTransition, request: MemberRequest
 ) -> ErrorCode | Subscription | Unassigned:
     member_id = request.command.member_id
-    member = _caller(transition, request.command)
+    member = _requesting_member(transition, request.command)
     if pending_work := transition.admit(request, member_id, member):
         return pending_work
     duty = transition.group.duties.get(member_id)
@@ -114,7 +114,9 @@ def leave(transition: ConsumerTransition, command: LeaveGroup) -> tuple[ErrorCod
     return tuple(errors)
 
 
-def _caller(transition: ConsumerTransition, command: JoinGroup | SyncGroup | Heartbeat) -> ConsumerMember:
+def _requesting_member(
+    transition: ConsumerTransition, command: JoinGroup | SyncGroup | Heartbeat
+) -> ConsumerMember:
     """Returns the classic member that sent a request. Raises RivvenError if it is unknown or fenced, or names
     an old generation.
     """
@@ -140,6 +142,8 @@ def _must_rejoin(group: ConsumerGroup, member_id: str) -> bool:
     if assignment.progress is MemberProgress.STABLE:
         return False
     return any(
-        free(group, assignment, topic_id, indexes.difference(assignment.assigned.get(topic_id, ())))
+        free_partitions(
+            group, assignment, topic_id, indexes.difference(assignment.assigned.get(topic_id, ()))
+        )
         for topic_id, indexes in group.targets.get(member_id, {}).items()
     )

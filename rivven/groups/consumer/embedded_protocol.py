@@ -45,7 +45,7 @@ def read_member(
         member.rebalance_timeout_ms,
         classic=Classic(member.session_timeout_ms, member.protocols),
     )
-    return converted, _by_id(read.owned_partitions, image, translation)
+    return converted, _partitions_by_topic_id(read.owned_partitions, image, translation)
 
 
 def read_assignment(group_id: str, data: bytes, image: MetadataImage) -> tuple[Partitions, bytes | None]:
@@ -53,7 +53,9 @@ def read_assignment(group_id: str, data: bytes, image: MetadataImage) -> tuple[P
     if not data:
         return {}, None
     read = _parse(ConsumerProtocolAssignment, data)
-    return _by_id(read.assigned_partitions, image, image.translation_for(group_id)), read.user_data
+    return _partitions_by_topic_id(
+        read.assigned_partitions, image, image.translation_for(group_id)
+    ), read.user_data
 
 
 def write_assignment(
@@ -85,7 +87,7 @@ def _parse(layout: type[Data], data: bytes) -> Any:
     )
 
 
-def _by_id(entries: list[Any], image: MetadataImage, translation: Translation) -> Partitions:
+def _partitions_by_topic_id(entries: list[Any], image: MetadataImage, translation: Translation) -> Partitions:
     found: dict[UUID, set[int]] = {}
     for entry in entries:
         if entry.partitions and (topic := image.topics.get(translation.stored_topic(entry.topic))):

@@ -79,14 +79,14 @@ class Assignment(Struct, frozen=True, dict=True):
     def held(self) -> frozenset[tuple[object, int]]:
         """All partitions that the member has or is still revoking, as (hashed topic id, partition)."""
         return frozenset(
-            (hashed(key), index)
+            (topic_id_key(key), index)
             for owned in (self.assigned, self.revoking)
             for key, indexes in owned.items()
             for index in indexes
         )
 
 
-def hashed(topic_id: object) -> object:
+def topic_id_key(topic_id: object) -> object:
     """Returns a topic id as a key that hashes quickly. Hashing a UUID takes a call in Python."""
     return getattr(topic_id, "int", topic_id)
 
@@ -261,10 +261,10 @@ class ConsumerGroup:
         same = resolved.same_topics(known) if known or pattern else resolved.topics == names
         if not same:
             self.changes += 1
-            self._spread(resolved)
+            self._share_regex_matches(resolved)
         self.resolved[member_id] = resolved
 
-    def _spread(self, resolved: Resolved) -> None:
+    def _share_regex_matches(self, resolved: Resolved) -> None:
         """Adds the topics that one member has newly found for a regex to the other members with a regex, so
         that the first is not assigned all their partitions.
 
@@ -298,19 +298,19 @@ class ConsumerGroup:
         if member.classic is not None:
             self.classic_count += step
             for name in dict(member.classic.protocols):
-                _count(self.supporters, name, step)
+                _adjust_count(self.supporters, name, step)
 
     def _index_assignment(self, old: Assignment | None, new: Assignment | None) -> None:
         for assignment, step in ((new, 1), (old, -1)):
             if assignment is not None:
-                _count(self.stages, (assignment.epoch, assignment.progress), step)
+                _adjust_count(self.stages, (assignment.epoch, assignment.progress), step)
         before = old.held if old else frozenset()
         after = new.held if new else frozenset()
         self.holders.update(after - before)
         for partition in before - after:
-            _count(self.holders, partition, -1)
+            _adjust_count(self.holders, partition, -1)
 
 
-def _count(counter: Counter[Any], key: object, step: int) -> None:
+def _adjust_count(counter: Counter[Any], key: object, step: int) -> None:
     if count := counter.pop(key, 0) + step:
         counter[key] = count

@@ -67,8 +67,8 @@ from rivven.groups.consumer.target_assignment import (
     PlanTargets,
     SetTargets,
     TargetsPlanned,
-    outdated,
-    too_soon,
+    is_outdated,
+    is_too_recent,
 )
 from rivven.groups.consumer.transition import ConsumerTransition, MemberSeen, unknown_member
 from rivven.groups.events import ConsumerStored, Key, StreamsStored
@@ -228,7 +228,7 @@ class ConsumerGroups:
             transition.volatile.append(command)
             return _outcome([transition], ticket, None)
         # What remains is `PlanTargets`. The reply is a plan for the caller to run, or None if none is due.
-        if group is None or not outdated(group, image) or too_soon(group, image, now.steady_ms):
+        if group is None or not is_outdated(group, image) or is_too_recent(group, image, now.steady_ms):
             return _outcome([], ticket, None)
         if isinstance(group, StreamsGroup):
             return _outcome([], ticket, TaskPlan(group, image))

@@ -23,7 +23,7 @@ from rivven.groups.commands import (
     Unprepared,
 )
 from rivven.groups.consumer.group import Assignment, ConsumerGroup, ConsumerMember, MemberProgress
-from rivven.groups.consumer.reconciliation import Available, may_continue, settled
+from rivven.groups.consumer.reconciliation import Available, has_reached_target, may_continue
 from rivven.groups.consumer.transition import ConsumerTransition, PreparedAssignment, unknown_member
 from rivven.groups.events import Key
 from rivven.groups.settings import GroupSettings, name_fits
@@ -47,7 +47,7 @@ def check(command: ConsumerHeartbeat, settings: GroupSettings) -> None:
         raise InvalidRequest("the heartbeat's member epoch is below -2, or its rebalance timeout below -1")
     if command.epoch == AWAY and command.instance_id is None:
         raise InvalidRequest("only a static member, which has an instance id, can leave with member epoch -2")
-    if command.epoch == JOIN and (not _is_full(command) or command.owned):
+    if command.epoch == JOIN and (not _has_all_fields(command) or command.owned):
         raise InvalidRequest(
             "a heartbeat that joins a group needs a rebalance timeout, a subscription"
             " and an empty list of partitions"
@@ -64,23 +64,23 @@ def heartbeat(
 ) -> HeartbeatReply | Subscription | Unassigned | Unprepared:
     """Decides a heartbeat. Returns the reply, or work that the caller must do before it asks again."""
     command = request.command
-    member = caller(transition, command)
+    member = requesting_member(transition, command)
     if command.epoch < JOIN:
         leave(transition, command, member)
         return HeartbeatReply(command.epoch)
-    member = _updated(member, command)
+    member = _updated_member(member, command)
     if pending_work := transition.admit(request, command.member_id, member):
         return pending_work
     if isinstance(request.prepared, PreparedAssignment):
         transition.prepared = request.prepared
-    elif _is_long(transition.group, request):
+    elif _has_many_topics(transition.group, request):
         return Unprepared(transition.prepare(command.member_id, command.owned))
-    assignment, must_send = advance(transition, request, member)
+    assignment, must_send = reconcile_member(transition, request, member)
     interval_ms = transition.setting("heartbeat.interval.ms")
     return HeartbeatReply(assignment.epoch, interval_ms, transition.shown(assignment) if must_send else None)
 
 
-def advance(
+def reconcile_member(
     transition: ConsumerTransition,
     request: MemberRequest,
     member: ConsumerMember,
@@ -100,11 +100,11 @@ def advance(
     transition.renew(member_id, member, duty)
     changed = after is not before and after.assigned != before.assigned
     # It is sent unchanged too if the member may have missed a response, or may now see other topics.
-    must_send = changed or _is_full(command) or request.resolved or command.epoch != before.epoch
+    must_send = changed or _has_all_fields(command) or request.resolved or command.epoch != before.epoch
     return after, bool(must_send)
 
 
-def _is_long(group: ConsumerGroup, request: MemberRequest) -> bool:
+def _has_many_topics(group: ConsumerGroup, request: MemberRequest) -> bool:
     """Whether the member has so many topics that its assignment must be computed outside the state
     machine."""
     command = request.command
@@ -113,19 +113,19 @@ def _is_long(group: ConsumerGroup, request: MemberRequest) -> bool:
     if len(assignment.assigned) + len(assignment.revoking) + len(target) <= TOPICS_AT_ONCE:
         return False
     return (
-        not settled(assignment, group.target.epoch)
+        not has_reached_target(assignment, group.target.epoch)
         or request.resolved is not None
         or command.owned is not None
     )
 
 
-def _is_full(command: ConsumerHeartbeat) -> bool:
+def _has_all_fields(command: ConsumerHeartbeat) -> bool:
     """Whether the heartbeat has every field, as on a join or after a response may have been lost."""
     subscribes = command.names is not None or command.pattern is not None
     return subscribes and command.rebalance_timeout_ms != -1 and command.owned is not None
 
 
-def caller(transition: ConsumerTransition, command: ConsumerHeartbeat) -> ConsumerMember:
+def requesting_member(transition: ConsumerTransition, command: ConsumerHeartbeat) -> ConsumerMember:
     """Returns the member that sends the heartbeat, or a blank one for a join.
 
     Raises RivvenError if the member is unknown or fenced, or if its instance id is still in use.
@@ -163,7 +163,7 @@ def leave(transition: ConsumerTransition, command: ConsumerHeartbeat, member: Co
     transition.renew(command.member_id, member, None)
 
 
-def _updated(member: ConsumerMember, command: ConsumerHeartbeat) -> ConsumerMember:
+def _updated_member(member: ConsumerMember, command: ConsumerHeartbeat) -> ConsumerMember:
     """Returns the member with the heartbeat's fields. A field that is not sent keeps its value."""
     (names, pattern) = member.subscription
     timeout_ms = command.rebalance_timeout_ms

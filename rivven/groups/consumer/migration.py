@@ -18,7 +18,7 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.groups import group as classic
 from rivven.groups.commands import JoinReply, Partitions, SyncReply
 from rivven.groups.consumer import embedded_protocol
-from rivven.groups.consumer.assignors import Steps, finish
+from rivven.groups.consumer.assignors import Steps, run_to_completion
 from rivven.groups.consumer.group import Assignment, MemberProgress, Owned, TargetEpoch
 from rivven.groups.consumer.stored_records import encode
 from rivven.groups.consumer.transition import ConsumerTransition
@@ -44,24 +44,26 @@ def check_upgrade(transition: ConsumerTransition, old: classic.Group) -> None:
     if not old.members:
         return
     if transition.group.kind != CONSUMER:
-        raise _stays("a classic group with members cannot become a streams group: stop all its members first")
+        raise _upgrade_refusal(
+            "a classic group with members cannot become a streams group: stop all its members first"
+        )
     if not transition.settings.upgrades:
-        raise _stays(
+        raise _upgrade_refusal(
             "group.consumer.migration.policy forbids the change from the classic to the consumer protocol"
         )
     if old.protocol_type != CONSUMER:
-        raise _stays("the classic group's members are not consumers")
+        raise _upgrade_refusal("the classic group's members are not consumers")
     size = 0
     for member in old.members.values():
         _assignor, subscription = member.protocols[0]
         size += len(subscription) + len(member.assignment)
     if size > GROUP_BYTES_MAX:
-        raise _stays("the classic group's subscriptions and assignments are too large to convert")
+        raise _upgrade_refusal("the classic group's subscriptions and assignments are too large to convert")
 
 
 def convert(old: classic.Group, image: MetadataImage) -> Steps[_Converted]:
     """Convert a classic group's members to records of a `consumer` group, outside the state machine."""
-    converted = _Converted(_basis(old, image), [])
+    converted = _Converted(_conversion_inputs(old, image), [])
     epoch = max(old.generation, 1)
     for member_id, member in old.members.items():
         try:
@@ -69,12 +71,14 @@ def convert(old: classic.Group, image: MetadataImage) -> Steps[_Converted]:
             yield
             assigned, user_data = embedded_protocol.read_assignment(old.group_id, member.assignment, image)
         except RivvenError as error:
-            raise _stays(error.message) from None
+            raise _upgrade_refusal(error.message) from None
         if user_data and old.protocol not in PLAIN_ASSIGNORS:
-            raise _stays("the classic group's members use an assignor of their own, which stores user data")
-        revoking = _since(unrevoked(owned, assigned), epoch)
+            raise _upgrade_refusal(
+                "the classic group's members use an assignor of their own, which stores user data"
+            )
+        revoking = _assignment_since(unrevoked_partitions(owned, assigned), epoch)
         progress = MemberProgress.UNREVOKED if revoking else MemberProgress.STABLE
-        assignment = Assignment(epoch, epoch, progress, _since(assigned, epoch), revoking)
+        assignment = Assignment(epoch, epoch, progress, _assignment_since(assigned, epoch), revoking)
         _ = assignment.held  # Fill the cache here, outside the state machine.
         for key, value in ((Key.MEMBER, new), (Key.TARGET, assigned), (Key.ASSIGNMENT, assignment)):
             event = ConsumerStored(old.group_id, key, member_id, value)
@@ -83,7 +87,7 @@ def convert(old: classic.Group, image: MetadataImage) -> Steps[_Converted]:
     return converted
 
 
-def _basis(old: classic.Group, image: MetadataImage) -> object:
+def _conversion_inputs(old: classic.Group, image: MetadataImage) -> object:
     return old.generation, old.protocol, old.members, image.topics_version
 
 
@@ -96,8 +100,8 @@ def upgrade(transition: ConsumerTransition, old: classic.Group, prepared: Any) -
     # A rebalance may have been under way, so every member must reach a new epoch.
     transition.store(Key.EPOCH, epoch + bool(old.members))
     transition.store(Key.TARGET_EPOCH, TargetEpoch(epoch, transition.now.date_ms))
-    fits = isinstance(prepared, _Converted) and prepared.basis == _basis(old, transition.image)
-    converted = prepared if fits else finish(convert(old, transition.image))
+    fits = isinstance(prepared, _Converted) and prepared.basis == _conversion_inputs(old, transition.image)
+    converted = prepared if fits else run_to_completion(convert(old, transition.image))
     transition.events += converted.events
     for event in converted.events:
         if event.key is Key.MEMBER:
@@ -120,7 +124,7 @@ def upgrade(transition: ConsumerTransition, old: classic.Group, prepared: Any) -
     ]
 
 
-def unrevoked(owned: Partitions, assigned: Partitions) -> Partitions:
+def unrevoked_partitions(owned: Partitions, assigned: Partitions) -> Partitions:
     """Returns partitions that a cooperative member may still read, although no longer assigned to it."""
     return {topic_id: indexes.difference(assigned.get(topic_id, ())) for topic_id, indexes in owned.items()}
 
@@ -166,14 +170,14 @@ def downgrade(transition: ConsumerTransition) -> bool:
     return True
 
 
-def _since(partitions: Partitions, epoch: int) -> Owned:
+def _assignment_since(partitions: Partitions, epoch: int) -> Owned:
     """Returns the partitions in the form of an assignment, each marked as held since `epoch`."""
     return {
         topic_id: dict.fromkeys(sorted(indexes), epoch) for topic_id, indexes in partitions.items() if indexes
     }
 
 
-def _stays(reason: str) -> RivvenError:
+def _upgrade_refusal(reason: str) -> RivvenError:
     return RivvenError(
         f"the group stays classic, instead of changing its protocol: {reason}", ErrorCode.GROUP_ID_NOT_FOUND
     )

@@ -22,7 +22,7 @@ from uuid import UUID
 
 from rivven.groups.commands import Partitions
 from rivven.groups.consumer.assignors import Steps
-from rivven.groups.consumer.group import Assignment, ConsumerGroup, MemberProgress, Owned, hashed
+from rivven.groups.consumer.group import Assignment, ConsumerGroup, MemberProgress, Owned, topic_id_key
 
 Available = Callable[[Any, frozenset[int]], list[int]]
 """Filters a topic's partitions down to those that the member may take now."""
@@ -38,15 +38,15 @@ def reconcile(
     # After a `Reshuffle`, a test aid, a member keeps nothing on its way into that command's epoch. A static
     # member that was away has a negative epoch.
     may_keep = {} if max(current.epoch, 0) < group.reshuffled <= epoch else target
-    return _steps(current, epoch, may_keep, target, reported, available)
+    return _next_assignment(current, epoch, may_keep, target, reported, available)
 
 
-def settled(current: Assignment, epoch: int) -> bool:
+def has_reached_target(current: Assignment, epoch: int) -> bool:
     """Whether the member has reached the target of `epoch`, with nothing left to revoke or to wait for."""
     return current.epoch == epoch and current.progress is MemberProgress.STABLE
 
 
-def _steps(
+def _next_assignment(
     current: Assignment,
     epoch: int,
     may_keep: Partitions,
@@ -59,7 +59,7 @@ def _steps(
     A member that must revoke partitions stays in its epoch until it reports them gone. Then it enters
     `epoch`, and takes those partitions of its target that are available.
     """
-    if settled(current, epoch) or still_owns(reported, current.revoking):
+    if has_reached_target(current, epoch) or still_owns(reported, current.revoking):
         return current
     kept: dict[UUID, dict[int, int]] = {}
     revoking: dict[UUID, dict[int, int]] = {}
@@ -102,10 +102,12 @@ def still_owns(reported: Partitions | None, revoking: Owned) -> bool:
     )
 
 
-def free(group: ConsumerGroup, own: Assignment, topic_id: object, indexes: frozenset[int]) -> list[int]:
+def free_partitions(
+    group: ConsumerGroup, own: Assignment, topic_id: object, indexes: frozenset[int]
+) -> list[int]:
     """Returns those of a topic's partitions `indexes` that no other member holds. `own` is the asking
     member's assignment."""
-    key = hashed(topic_id)
+    key = topic_id_key(topic_id)
     held = {*own.revoking.get(topic_id, ()), *own.assigned.get(topic_id, ())}
     # `holders` counts the asking member too, so a partition that it holds itself is free at a count of 1.
     return sorted(index for index in indexes if group.holders.get((key, index), 0) == int(index in held))

@@ -58,7 +58,7 @@ def encode(event: ConsumerStored) -> JournalRecord:
         data = struct.pack(">iib", value.epoch, value.previous_epoch, value.progress)
         data += _owned_bytes(value.assigned) + _owned_bytes(value.revoking) + _NO_TAGS
     else:
-        data = write_data(layout.__name__, 0, _written(event.key, value))
+        data = write_data(layout.__name__, 0, _to_stored(event.key, value))
     return JournalRecord(key, bytes(2) + data)
 
 
@@ -67,11 +67,11 @@ def decode(kind: Key, key: bytes, data: bytes | None) -> ConsumerStored:
     names = parse_data(key_layout, 0, key, 2)
     value = None
     if data is not None:
-        value = _read(kind, parse_data(layout.__name__, int.from_bytes(data[:2]), data, 2))
+        value = _from_stored(kind, parse_data(layout.__name__, int.from_bytes(data[:2]), data, 2))
     return ConsumerStored(names.group_id, kind, getattr(names, "member_id", ""), value)
 
 
-def _written(kind: Key, value: Any) -> Any:
+def _to_stored(kind: Key, value: Any) -> Any:
     """Converts a group epoch, a target epoch or a member to the structure of Kafka's record."""
     match kind:
         case Key.EPOCH:
@@ -99,7 +99,7 @@ def _written(kind: Key, value: Any) -> Any:
     )
 
 
-def _read(kind: Key, value: Any) -> Any:
+def _from_stored(kind: Key, value: Any) -> Any:
     """Converts the parsed value of a consumer group's record to the value that the group keeps in memory."""
     match kind:
         case Key.EPOCH:
@@ -134,8 +134,8 @@ def _read(kind: Key, value: Any) -> Any:
 def _target_bytes(target: Partitions) -> bytes:
     """Encode a target assignment by hand, like `_owned_bytes`, to reuse the bytes of equal partition lists.
     Most of thousands of topics have the same partitions."""
-    tails = {indexes: _ints(sorted(indexes)) + _NO_TAGS for indexes in set(target.values())}
-    return _array([key.bytes + tails[indexes] for key, indexes in target.items()]) + _NO_TAGS
+    tails = {indexes: _encode_ints(sorted(indexes)) + _NO_TAGS for indexes in set(target.values())}
+    return _encode_array([key.bytes + tails[indexes] for key, indexes in target.items()]) + _NO_TAGS
 
 
 def _owned_bytes(owned: Owned) -> bytes:
@@ -148,17 +148,17 @@ def _owned_bytes(owned: Owned) -> bytes:
     for key, since in owned.items():
         if since != previous:
             previous = since
-            epochs = _ints(since.values())
-            tail = _ints(since) + _ONLY_TAG_0 + uvarint(len(epochs)) + epochs
+            epochs = _encode_ints(since.values())
+            tail = _encode_ints(since) + _ONLY_TAG_0 + uvarint(len(epochs)) + epochs
         topics.append(key.bytes + tail)
-    return _array(topics)
+    return _encode_array(topics)
 
 
-def _array(items: list[bytes]) -> bytes:
+def _encode_array(items: list[bytes]) -> bytes:
     return uvarint(len(items) + 1) + b"".join(items)
 
 
-def _ints(numbers: Collection[int]) -> bytes:
+def _encode_ints(numbers: Collection[int]) -> bytes:
     return uvarint(len(numbers) + 1) + struct.pack(f">{len(numbers)}i", *numbers)
 
 

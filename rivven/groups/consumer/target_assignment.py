@@ -57,7 +57,7 @@ class TargetsPlanned(Struct, frozen=True):
     steady_ms: int
 
 
-def outdated(group: ConsumerGroup, image: MetadataImage) -> bool:
+def is_outdated(group: ConsumerGroup, image: MetadataImage) -> bool:
     """Whether members, subscriptions or topics have changed since the group's target was computed."""
     basis = group.basis
     if basis is None:
@@ -65,7 +65,7 @@ def outdated(group: ConsumerGroup, image: MetadataImage) -> bool:
     return basis.changes != group.changes or basis.metadata_version != group.metadata_version(image)
 
 
-def too_soon(group: ConsumerGroup, image: MetadataImage, steady_ms: int) -> bool:
+def is_too_recent(group: ConsumerGroup, image: MetadataImage, steady_ms: int) -> bool:
     """Whether the group's last target assignment is so recent that a new one must wait for a later heartbeat.
     A group without assigned partitions never waits."""
     name = f"{group.kind}.assignment.interval.ms"
@@ -99,20 +99,24 @@ class Plan:
     def steps(self) -> Steps[list[SetTargets]]:
         # A static member keeps its place in this order when it comes back with a new id.
         ids = sorted(self._members, key=lambda member_id: self._members[member_id].instance_id or member_id)
-        pools, sizes_hash = yield from self._pools(ids)
-        if unchanged := self._unchanged(sizes_hash):
+        pools, sizes_hash = yield from self._topics_by_subscribers(ids)
+        if unchanged := self._unchanged_command(sizes_hash):
             return unchanged
         before = [self._targets.get(member_id, {}) for member_id in ids]
         after = yield from ASSIGNORS[self._assignor](pools, before)
         basis = Basis(self._changes, self._version, sizes_hash)
         return (yield from self._parts(zip(ids, after, strict=True), basis))
 
-    def _unchanged(self, sizes_hash: int) -> list[SetTargets]:
+    def _unchanged_command(self, sizes_hash: int) -> list[SetTargets]:
         """Returns the one command that marks the target assignment as current, if only topics that the group
         does not use have changed. Otherwise returns an empty list.
         """
         if self._basis and (self._basis.changes, self._basis.sizes_hash) == (self._changes, sizes_hash):
-            return [self._part(self._epoch, {}, self._basis._replace(metadata_version=self._version))]
+            return [
+                self._set_targets_command(
+                    self._epoch, {}, self._basis._replace(metadata_version=self._version)
+                )
+            ]
         return []
 
     def _parts(self, targets: Iterable[tuple[str, Partitions]], basis: Basis) -> Steps[list[SetTargets]]:
@@ -129,18 +133,20 @@ class Plan:
                 epoch = max(epoch, self._target_epoch + 1)
                 size += 1 + len(new)
             if size >= TARGETS_AT_ONCE:
-                parts.append(self._part(epoch, changed))
+                parts.append(self._set_targets_command(epoch, changed))
                 changed = {}
                 size = 0
             yield
-        return [*parts, self._part(epoch, changed, basis)]
+        return [*parts, self._set_targets_command(epoch, changed, basis)]
 
-    def _part(self, epoch: int, targets: dict[str, Partitions], basis: Basis | None = None) -> SetTargets:
+    def _set_targets_command(
+        self, epoch: int, targets: dict[str, Partitions], basis: Basis | None = None
+    ) -> SetTargets:
         follows = self._revision
         self._revision = object()
         return SetTargets(self._group_id, follows, self._revision, epoch, targets, basis)
 
-    def _pools(self, ids: list[str]) -> Steps[tuple[list[TopicPool], int]]:
+    def _topics_by_subscribers(self, ids: list[str]) -> Steps[tuple[list[TopicPool], int]]:
         """Groups the topics that have the same subscribers. Also returns a hash of all their partition
         counts."""
         # Members with the same set of topics are handled once, since most of a group's members are alike.
@@ -178,10 +184,12 @@ class Plan:
         # The member's ACLs are unknown until its next request, so its regex stands for the topics in its
         # target, and for matching topics that are in no target yet.
         topics = map(self._view.topics_by_id.get, self._targets.get(member_id, ()))
-        return names.union((topic.name for topic in topics if topic is not None), self._new.get(pattern, ()))
+        return names.union(
+            (topic.name for topic in topics if topic is not None), self._new_regex_matches.get(pattern, ())
+        )
 
     @cached_property
-    def _new(self) -> dict[str, set[str]]:
+    def _new_regex_matches(self) -> dict[str, set[str]]:
         """By regular expression: the matching topics that some member may read and that are in no member's
         target assignment yet.
         """

@@ -24,10 +24,10 @@ from rivven.cluster.metadata.group_configs import GroupConfigs
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.commands import MemberRequest, Partitions, Resolved, Subscription, Unassigned
-from rivven.groups.consumer.assignors import Steps, finish
+from rivven.groups.consumer.assignors import Steps, run_to_completion
 from rivven.groups.consumer.group import Assignment, ConsumerGroup, ConsumerMember, TargetEpoch
-from rivven.groups.consumer.reconciliation import Available, free, reconcile, settled
-from rivven.groups.consumer.target_assignment import outdated
+from rivven.groups.consumer.reconciliation import Available, free_partitions, has_reached_target, reconcile
+from rivven.groups.consumer.target_assignment import is_outdated
 from rivven.groups.events import Key
 from rivven.groups.settings import GroupSettings
 from rivven.machine.state_machine import Moment
@@ -130,7 +130,7 @@ class ConsumerTransition:
         if not member.wants_same(former):
             self.store(Key.EPOCH, group.epoch + 1)
         changed = self.events or not resolved.same_topics(known)
-        if changed or (not request.assigned and outdated(group, self.image)):
+        if changed or (not request.assigned and is_outdated(group, self.image)):
             self.renew(member_id, member, group.duties.get(member_id))
             return Unassigned(request.command)
         return None
@@ -140,19 +140,21 @@ class ConsumerTransition:
     ) -> Assignment:
         """Moves a member's assignment one step towards its target, and stores and returns it."""
         current = self.group.assignments[member_id]
-        if settled(current, self.group.target.epoch):
+        if has_reached_target(current, self.group.target.epoch):
             return current
         ready = self.prepared
         # Only taking a partition depends on the other members, who may have acted meanwhile.
         if (
             ready
-            and ready.basis == self._basis(member_id)
+            and ready.basis == self._reconciliation_inputs(member_id)
             and self.group.holders.keys().isdisjoint(ready.taken)
         ):
             after = ready.assignment
         else:
-            after = finish(
-                reconcile(self.group, member_id, reported, available or partial(self._free, current))
+            after = run_to_completion(
+                reconcile(
+                    self.group, member_id, reported, available or partial(self._free_partitions, current)
+                )
             )
         self.store(Key.ASSIGNMENT, after, member_id)
         return after
@@ -162,23 +164,23 @@ class ConsumerTransition:
         outside the state machine. Changes no state.
         """
         current = self.group.assignments[member_id]
-        basis = self._basis(member_id)
-        reconciling = reconcile(self.group, member_id, reported, partial(self._free, current))
+        basis = self._reconciliation_inputs(member_id)
+        reconciling = reconcile(self.group, member_id, reported, partial(self._free_partitions, current))
 
         def steps() -> Steps[PreparedAssignment]:
             after = yield from reconciling
             taken = after.held - current.held
-            return PreparedAssignment(basis, after, taken, (yield from self._showing(after)))
+            return PreparedAssignment(basis, after, taken, (yield from self._visible_assignment(after)))
 
         return steps()
 
-    def _basis(self, member_id: str) -> tuple[object, ...]:
+    def _reconciliation_inputs(self, member_id: str) -> tuple[object, ...]:
         """The inputs of a member's reconciliation. A prepared result is valid while they stay the same."""
         group = self.group
         return self._resolved, group.target.epoch, group.assignments[member_id], group.targets.get(member_id)
 
-    def _free(self, own: Assignment, topic_id: UUID, indexes: frozenset[int]) -> list[int]:
-        return free(self.group, own, topic_id, indexes) if self._visible(topic_id) else []
+    def _free_partitions(self, own: Assignment, topic_id: UUID, indexes: frozenset[int]) -> list[int]:
+        return free_partitions(self.group, own, topic_id, indexes) if self._is_visible(topic_id) else []
 
     def shown(self, assignment: Assignment) -> dict[UUID, list[int]]:
         """The assigned partitions, without topics that the admitted member may not describe."""
@@ -186,17 +188,17 @@ class ConsumerTransition:
         # The basis begins with the member's resolved topics, which decide what it may see.
         if ready and ready.assignment is assignment and ready.basis[0] is self._resolved:
             return ready.shown
-        return finish(self._showing(assignment))
+        return run_to_completion(self._visible_assignment(assignment))
 
-    def _showing(self, assignment: Assignment) -> Steps[dict[UUID, list[int]]]:
+    def _visible_assignment(self, assignment: Assignment) -> Steps[dict[UUID, list[int]]]:
         shown = {}
         for topic_id, indexes in assignment.assigned.items():
-            if self._visible(topic_id):
+            if self._is_visible(topic_id):
                 shown[topic_id] = sorted(indexes)
             yield
         return shown
 
-    def _visible(self, topic_id: UUID) -> bool:
+    def _is_visible(self, topic_id: UUID) -> bool:
         assert self._resolved is not None
         topic = self.image.topics_by_id.get(topic_id)
         return topic is not None and topic.name in self._resolved.topics

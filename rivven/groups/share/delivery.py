@@ -22,8 +22,8 @@ States of a record
 | archiving | a negative `until_ms` | finished by `archive`, or at once if the group has no dead letters |
 
 The runs of a window never overlap, and only available records are locked, so a record has at most one holder.
-No timer ends a lock. `current` makes the records of expired locks available, and commands apply it to the
-stored window before they decide.
+No timer ends a lock. `release_expired_locks` makes the records of expired locks available, and commands apply
+it to the stored window before they decide.
 
 Spare deliveries
 ----------------
@@ -197,7 +197,7 @@ class Terms(NamedTuple):
         return TAKEN_LOCKS * self.lock_ms
 
 
-def current(window: Window, terms: Terms) -> Window:
+def release_expired_locks(window: Window, terms: Terms) -> Window:
     """Returns a partition's delivery state with the records of expired locks released. Records that have
     failed for good stay in it only until their dead letters are written.
     """
@@ -205,22 +205,22 @@ def current(window: Window, terms: Terms) -> Window:
     for stored in window.runs:
         run = stored
         if run.holder and run.until_ms <= terms.steady_ms:
-            run = interrupted(run, terms)
-        if exhausted(run, terms):
+            run = interrupt_lock(run, terms)
+        if is_exhausted(run, terms):
             run = run._replace(until_ms=ATTEMPTS_EXHAUSTED)
-        if terms.dead_letters or not archiving(run):
+        if terms.dead_letters or not is_archiving(run):
             runs.append(run)
-    return window._replace(runs=_joined(runs))
+    return window._replace(runs=_merge_runs(runs))
 
 
-def interrupted(run: Run, terms: Terms) -> Run:
+def interrupt_lock(run: Run, terms: Terms) -> Run:
     """Ends a lock whose delivery has neither succeeded nor failed. An insured lock spares its records."""
     if terms.insures and run.holder.startswith(INSURED) and run.deliveries < SPARE_DELIVERIES_MAX:
         return Run(run.first, run.end, run.deliveries, until_ms=SPARED)
     return Run(run.first, run.end, run.deliveries)
 
 
-def uncounted(run: Run) -> Run:
+def undo_delivery(run: Run) -> Run:
     """Ends a lock as if its delivery had not happened."""
     earlier = max(0, run.deliveries - 1)
     # The delivery may have been a spare one, which the count alone would not allow again. Below the limit the
@@ -228,12 +228,12 @@ def uncounted(run: Run) -> Run:
     return Run(run.first, run.end, earlier, until_ms=SPARED if earlier > 1 else 0)
 
 
-def insured(holder: str, deliveries: int, terms: Terms) -> str:
+def insured_holder(holder: str, deliveries: int, terms: Terms) -> str:
     """Returns the `Run.holder` for a lock whose holder wants it insured. Only a last delivery needs that."""
     return INSURED + holder if terms.insures and deliveries >= terms.deliveries_max else holder
 
 
-def retimed(window: Window, end_of: Callable[[Run], int]) -> Window:
+def retime_locks(window: Window, end_of: Callable[[Run], int]) -> Window:
     """Returns a partition's delivery state with the end of each lock replaced by `end_of`, to change between
     dates and monotonic times.
     """
@@ -244,29 +244,29 @@ def retimed(window: Window, end_of: Callable[[Run], int]) -> Window:
     return Window(window.end, window.leader_epoch, tuple(runs))
 
 
-def exhausted(run: Run, terms: Terms) -> bool:
+def is_exhausted(run: Run, terms: Terms) -> bool:
     """Whether a range of records is not locked, failed or spared, but has been delivered as often as the
     share group allows.
     """
-    return run.deliveries >= terms.deliveries_max and available(run) and run.until_ms != SPARED
+    return run.deliveries >= terms.deliveries_max and is_available(run) and run.until_ms != SPARED
 
 
-def archiving(run: Run) -> bool:
+def is_archiving(run: Run) -> bool:
     """Whether a range of records has failed, and waits to be written to the dead-letter topic."""
     return run.until_ms < 0
 
 
-def available(run: Run) -> bool:
-    return not (run.holder or archiving(run))
+def is_available(run: Run) -> bool:
+    return not (run.holder or is_archiving(run))
 
 
-def taken_over(run: Run) -> bool:
+def is_held_by_worker(run: Run) -> bool:
     """Whether a job worker has taken the lock on these records over from the member that fetched them."""
     # Workers are given names that are longer than any member id, so that a lock needs no flag.
     return len(run.holder.removeprefix(INSURED)) > MEMBER_ID_BYTES_MAX
 
 
-def holds(run: Run, terms: Terms) -> bool:
+def holds_lock(run: Run, terms: Terms) -> bool:
     return run.holder in (terms.member_id, INSURED + terms.member_id)
 
 
@@ -275,14 +275,14 @@ def continues(offer: Offer, end: int) -> bool:
     return offer.first <= end < offer.end
 
 
-def vacancies(runs: Iterable[Run], terms: Terms) -> int:
+def free_in_flight_slots(runs: Iterable[Run], terms: Terms) -> int:
     """How many more records a share group may have in flight in a partition besides `runs`. The result may be
     negative.
     """
-    return terms.unfinished_max - weight(runs)
+    return terms.unfinished_max - in_flight_count(runs)
 
 
-def weight(runs: Iterable[Run]) -> int:
+def in_flight_count(runs: Iterable[Run]) -> int:
     """How many records of these ranges count towards a share group's limit on records in flight. A range of
     deleted records gets a single entry in the dead-letter topic, so it counts as one.
     """
@@ -293,11 +293,11 @@ def next_offset(window: Window, terms: Terms, *, full: bool = False) -> int | No
     """The first offset that a member could acquire, or None while the partition or the group has reached its
     limit on records in flight.
     """
-    fresh = window.end if not full and vacancies(window.runs, terms) > 0 else None
-    return next((run.first for run in window.runs if available(run)), fresh)
+    fresh = window.end if not full and free_in_flight_slots(window.runs, terms) > 0 else None
+    return next((run.first for run in window.runs if is_available(run)), fresh)
 
 
-def halvings(deliveries: int, terms: Terms) -> int:
+def fetch_halvings(deliveries: int, terms: Terms) -> int:
     """How many times to halve a fetch of records with this delivery count. As in Kafka, the throttling begins
     when half of the allowed deliveries are used."""
     # The delivery count from which records are throttled: half the limit, but not after a single failure,
@@ -316,11 +316,11 @@ def acquire(
     Returns the partition's new delivery state, and the ranges that were locked. Unless `exact`, the last
     batch is taken whole. `alone` is False if the fetch has records of another partition already.
 
-    Records that have failed often are throttled (`halvings`). They share a fetch only with others of the same
-    delivery count, and a last delivery with none, so that one bad record does not use up the deliveries of
-    its neighbours.
+    Records that have failed often are throttled (`fetch_halvings`). They share a fetch only with others of
+    the same delivery count, and a last delivery with none, so that one bad record does not use up the
+    deliveries of its neighbours.
     """
-    runs, end = _surviving(window, offer)
+    runs, end = _surviving_runs(window, offer)
     untouched, redeliverable = _split_redeliverable(runs, offer)
     locked: list[Run] = []
 
@@ -334,18 +334,18 @@ def acquire(
         until_ms = terms.steady_ms + terms.lock_ms
         holder = terms.member_id
         if terms.wants_insurance:
-            holder = insured(holder, run.deliveries + 1, terms)
+            holder = insured_holder(holder, run.deliveries + 1, terms)
         locked.append(Run(run.first, stop, run.deliveries + 1, holder, until_ms))
         return stop
 
     # Step 1: records that are available in the window. The first of them decides about throttling.
     deliveries = redeliverable[0].deliveries if redeliverable else 0
-    throttled = halvings(deliveries, terms) > 0
+    throttled = fetch_halvings(deliveries, terms) > 0
     if throttled:
         exact = True
         wanted = _throttled_count(redeliverable, wanted, terms) if alone else 0
     for run in redeliverable:
-        if run.deliveries != deliveries and (throttled or halvings(run.deliveries, terms)):
+        if run.deliveries != deliveries and (throttled or fetch_halvings(run.deliveries, terms)):
             wanted = 0  # Throttled records do not mix with others, so the fetch ends here.
         untouched.append(run._replace(first=lock(run)))
     if throttled:
@@ -353,7 +353,7 @@ def acquire(
 
     # Step 2: records that were never delivered, as far as the limit on records in flight allows.
     if continues(offer, end):
-        room = max(0, vacancies(untouched + locked, terms))
+        room = max(0, free_in_flight_slots(untouched + locked, terms))
         for run, batch in split_runs([Run(end, offer.end, deliveries=0)], offer.batches):
             if batch is None:
                 end = run.end  # There is nothing to deliver at these offsets.
@@ -362,7 +362,7 @@ def acquire(
             room -= end - run.first
             if end < run.end:
                 break
-    return Window(end, offer.leader_epoch, _joined(sorted(untouched + locked))), _joined(locked)
+    return Window(end, offer.leader_epoch, _merge_runs(sorted(untouched + locked))), _merge_runs(locked)
 
 
 def _split_redeliverable(runs: Iterable[Run], offer: Offer) -> tuple[list[Run], list[Run]]:
@@ -375,7 +375,7 @@ def _split_redeliverable(runs: Iterable[Run], offer: Offer) -> tuple[list[Run], 
     untouched = []
     offered = []
     for run, read in split_runs(runs, [Span(offer.first, offer.end)]):
-        if read and available(run):
+        if read and is_available(run):
             offered.append(run)
         else:
             untouched.append(run)
@@ -392,18 +392,18 @@ def _throttled_count(runs: Sequence[Run], wanted: int, terms: Terms) -> int:
     if terms.jobs or deliveries + 1 >= terms.deliveries_max:
         return min(wanted, 1)
     suspects = size(run for run in runs if run.deliveries == deliveries)
-    share = min(wanted >> halvings(deliveries, terms), suspects // 2)
+    share = min(wanted >> fetch_halvings(deliveries, terms), suspects // 2)
     return min(wanted, max(1, share))
 
 
-def _surviving(window: Window, offer: Offer) -> tuple[list[Run], int]:
+def _surviving_runs(window: Window, offer: Offer) -> tuple[list[Run], int]:
     """Returns the unfinished record ranges and end offset of a partition's delivery state, without records
     lost to retention or to an unclean election.
     """
     end = window.end if offer.epoch_end is None else min(window.end, offer.epoch_end)
     runs = [
         # Locked and archiving records stay even below the log start offset: their outcome is still due.
-        run._replace(first=max(run.first, offer.log_start if available(run) else 0), end=min(run.end, end))
+        run._replace(first=max(run.first, offer.log_start if is_available(run) else 0), end=min(run.end, end))
         for run in window.runs
     ]
     return runs, max(end, offer.log_start)
@@ -421,11 +421,13 @@ def acknowledge(window: Window, spans: Sequence[Span], terms: Terms) -> tuple[Wi
     for run, span in split_runs(window.runs, spans):
         if span is None:
             runs.append(run)
-        elif holds(run, terms):
+        elif holds_lock(run, terms):
             not_held -= run.end - run.first
             # ACCEPT has no case, and neither has GAP without jobs: leaving the run out finishes it.
             if span.verdict is AcknowledgeType.RELEASE:
-                runs.append(interrupted(run, terms))  # A worker reports a failure by its own request instead.
+                runs.append(
+                    interrupt_lock(run, terms)
+                )  # A worker reports a failure by its own request instead.
             elif span.verdict is AcknowledgeType.REJECT:
                 runs.append(Run(run.first, run.end, run.deliveries, until_ms=REJECTED))
             elif span.verdict is AcknowledgeType.GAP and terms.jobs:
@@ -438,14 +440,14 @@ def acknowledge(window: Window, spans: Sequence[Span], terms: Terms) -> tuple[Wi
             runs.append(run)
     if not_held and not terms.jobs:
         return window, False
-    return current(window._replace(runs=tuple(runs)), terms), not not_held
+    return release_expired_locks(window._replace(runs=tuple(runs)), terms), not not_held
 
 
-def give_back(window: Window, spans: Sequence[Span], terms: Terms) -> Window:
+def release_undelivered(window: Window, spans: Sequence[Span], terms: Terms) -> Window:
     """Undoes the member's delivery of these records, which were locked for it but never sent."""
     parts = split_runs(window.runs, spans)
-    runs = (uncounted(run) if span and holds(run, terms) else run for run, span in parts)
-    return window._replace(runs=_joined(runs))
+    runs = (undo_delivery(run) if span and holds_lock(run, terms) else run for run, span in parts)
+    return window._replace(runs=_merge_runs(runs))
 
 
 def archive(window: Window, leader_epoch: int, spans: Sequence[Span]) -> Window:
@@ -456,14 +458,16 @@ def archive(window: Window, leader_epoch: int, spans: Sequence[Span]) -> Window:
     if leader_epoch != window.leader_epoch:
         return window
     parts = split_runs(window.runs, spans)
-    return window._replace(runs=_joined(run for run, written in parts if not (written and archiving(run))))
+    return window._replace(
+        runs=_merge_runs(run for run, written in parts if not (written and is_archiving(run)))
+    )
 
 
 def release_all(window: Window, terms: Terms) -> Window:
     """Ends all locks of the requesting member, which is closing its session."""
-    # The locks are made to look expired, and `current` releases them.
-    runs = tuple(run._replace(until_ms=0) if holds(run, terms) else run for run in window.runs)
-    return current(window._replace(runs=runs), terms)
+    # The locks are made to look expired, and `release_expired_locks` releases them.
+    runs = tuple(run._replace(until_ms=0) if holds_lock(run, terms) else run for run in window.runs)
+    return release_expired_locks(window._replace(runs=runs), terms)
 
 
 def size(ranges: Iterable[Run | Span]) -> int:
@@ -488,7 +492,7 @@ def split_runs(runs: Iterable[Run], spans: Sequence[Span]) -> Iterator[tuple[Run
             first = end
 
 
-def _joined(runs: Iterable[Run]) -> tuple[Run, ...]:
+def _merge_runs(runs: Iterable[Run]) -> tuple[Run, ...]:
     """Merges neighbouring ranges of records that have the same state, and drops empty ones. `runs` must be
     ascending.
     """

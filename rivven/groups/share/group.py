@@ -65,13 +65,14 @@ class ShareGroup(Struct):
         if stored is None or not stored.runs:
             return stored
         began_ms = terms.steady_ms if self.resumed_ms is None else self.resumed_ms
-        return self.timed.get(partition) or delivery.retimed(
-            stored, lambda run: began_ms + (terms.taken_ms if delivery.taken_over(run) else terms.lock_ms)
+        return self.timed.get(partition) or delivery.retime_locks(
+            stored,
+            lambda run: began_ms + (terms.taken_ms if delivery.is_held_by_worker(run) else terms.lock_ms),
         )
 
     def current(self, partition: PartitionById, terms: Terms) -> Window:
         """Returns a partition's delivery state, with the records of expired locks released."""
-        return delivery.current(self.window(partition, terms) or Window(0), terms)
+        return delivery.release_expired_locks(self.window(partition, terms) or Window(0), terms)
 
     def unfinished(self, partition: PartitionById, terms: Terms) -> OpenRecords:
         return OpenRecords(self.current(partition, terms), self.waiting.get(partition))
@@ -144,7 +145,7 @@ class ShareGroup(Struct):
         topic = image.topics_by_id.get(partition[0])
         if window is None or not window.runs or topic is None or topic.kept:
             return Window(0)
-        return window._replace(runs=tuple(filter(delivery.archiving, self.current(partition, terms).runs)))
+        return window._replace(runs=tuple(filter(delivery.is_archiving, self.current(partition, terms).runs)))
 
     def unsettled(self, image: MetadataImage, partitions: Iterable[PartitionById], steady_ms: int) -> str:
         """Returns the unfinished work that forbids resetting or deleting these partitions even when the group
@@ -155,7 +156,7 @@ class ShareGroup(Struct):
         for partition in partitions:
             if terms.dead_letters and self.archiving(image, partition, terms).runs:
                 return "unwritten dead letters"
-            if terms.jobs and any(map(delivery.taken_over, self.current(partition, terms).runs)):
+            if terms.jobs and any(map(delivery.is_held_by_worker, self.current(partition, terms).runs)):
                 return "jobs that a worker holds"
         return ""
 

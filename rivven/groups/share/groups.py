@@ -153,21 +153,23 @@ class ShareGroups:
         elif isinstance(key, str):
             self._assigned_ms.pop((event.group_id, key), None)
             self._timers.set((event.group_id, key), None if value is None else _LOADED)
-            _put(group.members, key, value)
+            _put_or_delete(group.members, key, value)
         elif len(key) == 3:
             group.put_page(key, value)
         else:
             group.timed.pop(key, None)
             if value is None:
                 group.causes.pop(key, None)
-            _put(group.windows, key, value)
+            _put_or_delete(group.windows, key, value)
         if not (group.epoch or group.members or group.windows or group.waiting):
             del self._groups[event.group_id]
 
     def wake(self, steady_ms: int) -> Outcome:
         """Removes the members whose session has expired, and starts the sessions of those just loaded."""
         due, again = self._timers.due(steady_ms, MEMBERS_PER_WAKE)
-        seen = tuple(self._seen(*key, steady_ms) for key in due if self._timers.get(key) == _LOADED)
+        seen = tuple(
+            self._member_seen_event(*key, steady_ms) for key in due if self._timers.get(key) == _LOADED
+        )
         late = tuple(ShareStored(*key, None) for key in due if self._timers.get(key) != _LOADED)
         # An expired member's assignment may be the group's only record of its topics' partition counts.
         boundaries = []
@@ -206,24 +208,26 @@ class ShareGroups:
                 )
         except RivvenError as error:
             return Outcome(replies=((ticket, MemberRefused(error.message, error.code)),))
-        kept = tuple(self._causes(group, changes, reported_causes, request.principal, steady_ms))
+        kept = tuple(self._failure_causes(group, changes, reported_causes, request.principal, steady_ms))
         timed = tuple(
             LocksTimed(group_id, partition, window)
-            for partition, window in _windows(changes)
+            for partition, window in _changed_windows(changes)
             if any(run.holder for run in window.runs)
         )
         # Locks are stored with dates. The volatile events in `timed` keep their monotonic times.
         for each in timed:
-            changes[each.partition] = delivery.retimed(
+            changes[each.partition] = delivery.retime_locks(
                 each.window, lambda run: now.date_ms + run.until_ms - steady_ms
             )
         events = tuple(ShareStored(group_id, *change) for change in changes.items())
         if isinstance(command, Beat) and isinstance(reply, ShareMember):
-            seen = self._seen(group_id, command.member_id, steady_ms, assigned=command.member_id in changes)
+            seen = self._member_seen_event(
+                group_id, command.member_id, steady_ms, assigned=command.member_id in changes
+            )
             return Outcome(events, (seen,), ((ticket, reply),), seen.deadline)
         return Outcome(events, timed + kept, ((ticket, reply),))
 
-    def _causes(
+    def _failure_causes(
         self, group: ShareGroup, changes: _Changes, reported_causes: Causes, principal: str, steady_ms: int
     ) -> Iterator[CausesKept]:
         """Yields the reasons why jobs have failed, to be kept until those jobs are written to the dead-letter
@@ -237,8 +241,8 @@ class ShareGroups:
         if not (terms.dead_letters or group.causes):
             return
         room = None  # It is looked up only if there is a cause to keep.
-        for partition, window in _windows(changes):
-            ended = worker_acks.expired(group.window(partition, terms) or window, window, steady_ms)
+        for partition, window in _changed_windows(changes):
+            ended = worker_acks.expired_offsets(group.window(partition, terms) or window, window, steady_ms)
             new = dict.fromkeys(ended, worker_acks.EXPIRED) | reported_causes.get(partition, {})
             old = group.causes.get(partition, {})
             kept = worker_acks.awaited(window, old)
@@ -250,13 +254,13 @@ class ShareGroups:
             if kept != old:
                 yield CausesKept(group.group_id, partition, kept)
 
-    def _seen(
+    def _member_seen_event(
         self, group_id: str, member_id: str, steady_ms: int, *, assigned: bool = False
     ) -> ShareMemberSeen:
         timeout_ms = setting(self._image(), group_id, "share.session.timeout.ms")
         return ShareMemberSeen(group_id, member_id, steady_ms + timeout_ms, steady_ms if assigned else None)
 
-    def _too_soon(self, group_id: str, member_id: str, steady_ms: int) -> bool:
+    def _was_just_assigned(self, group_id: str, member_id: str, steady_ms: int) -> bool:
         """Whether a member got its last assignment so recently that new topics and partitions must wait
         (share.assignment.interval.ms).
         """
@@ -269,11 +273,11 @@ class ShareGroups:
         steady_ms = now.steady_ms
         match command:
             case Beat():
-                return self._beat(group, command, changes, steady_ms)
+                return self._heartbeat(group, command, changes, steady_ms)
             case Describe():
                 if not group.epoch:
                     raise group_not_found(group.group_id)
-                full = self._job_turn(group, next(iter(group.members), ""), now).full
+                full = self._job_limits(group, next(iter(group.members), ""), now).full
                 return replace(group.copy(), full=full)
             case SetWindows(windows):
                 if group.members:
@@ -288,7 +292,7 @@ class ShareGroups:
                     )
                 if windows:
                     changes[None] = group.epoch + 1
-                    changes.update(self._around(group, windows).items())
+                    changes.update(self._sibling_windows(group, windows).items())
                     changes.update(windows.items())
                     changes.update((key, None) for key, _ in group.pages(windows))
                 return None
@@ -313,8 +317,8 @@ class ShareGroups:
         terms = terms_of(self._image(), group.group_id, command.member_id, steady_ms)
         if isinstance(command, Acknowledge):  # A member that has just left may still finish its records.
             return _acknowledge(group, command, changes, terms)
-        member = _member(group, command.member_id)
-        turn = self._job_turn(group, command.member_id, now)
+        member = _require_member(group, command.member_id)
+        turn = self._job_limits(group, command.member_id, now)
         if isinstance(command, FindPositions):
             return _find_positions(group, member, command.places, changes, terms, turn)
         terms = terms._replace(wants_insurance=member.wants_insurance)
@@ -335,10 +339,10 @@ class ShareGroups:
             changes.update((key, page) for key, page in new.items() if page != old.get(key))
         if not command.windows.keys() <= group.windows.keys():
             changes[None] = group.epoch + 1
-            changes.update(self._around(group, dict(command.windows)).items())
+            changes.update(self._sibling_windows(group, dict(command.windows)).items())
         return True
 
-    def _job_turn(self, group: ShareGroup, member_id: str, now: Moment) -> _JobTurn:
+    def _job_limits(self, group: ShareGroup, member_id: str, now: Moment) -> _JobTurn:
         if not group.waiting:
             return _JobTurn(now.expiry_ms)
         # The key of each page repeats the group's name, and a reset deletes all pages in one command.
@@ -346,7 +350,7 @@ class ShareGroups:
         memory = self._room(group.group_id, "", member_id) // (2 * memory_costs.ENTRY)
         return _JobTurn(now.expiry_ms, memory, group.waiting_count >= most or not memory)
 
-    def _around(
+    def _sibling_windows(
         self, group: ShareGroup, windows: dict[PartitionById, Window | None]
     ) -> dict[PartitionById, Window]:
         """Returns the delivery states of other partitions to store when an operator resets those in
@@ -369,13 +373,15 @@ class ShareGroups:
         new = [(topic_id, topics[topic_id].partitions) for topic_id in sizes.keys() - known]
         return added | dict.fromkeys(added_partitions.boundaries(new, after), added_partitions.ADDED)
 
-    def _beat(self, group: ShareGroup, beat: Beat, changes: _Changes, steady_ms: int) -> ShareMember | None:
+    def _heartbeat(
+        self, group: ShareGroup, beat: Beat, changes: _Changes, steady_ms: int
+    ) -> ShareMember | None:
         """Handles a heartbeat that joins, stays or leaves. Returns the member, or None if it has left."""
         names = beat.names or ()
         rack_id = beat.rack_id
         old = None
         if beat.epoch != JOIN:
-            old = _member(group, beat.member_id)
+            old = _require_member(group, beat.member_id)
             if beat.epoch == LEAVE:
                 changes.update(_boundaries(group, old.assigned).items())
                 changes[beat.member_id] = None
@@ -398,7 +404,9 @@ class ShareGroups:
         if (
             old is not None
             and (old.names, old.rack_id) == (names, rack_id)
-            and (old.assigned == assigned or self._too_soon(group.group_id, beat.member_id, steady_ms))
+            and (
+                old.assigned == assigned or self._was_just_assigned(group.group_id, beat.member_id, steady_ms)
+            )
         ):
             return old
         assigned = _reassign(group, beat.member_id, dict(assigned), changes)
@@ -417,7 +425,7 @@ class ShareGroups:
         """
         granted = []
         wanted = command.records_max
-        for partition, offer in _first(group, command.offers):
+        for partition, offer in _limit_to_one_command(group, command.offers):
             old = group.window(partition, terms)
             window = old or Window(offer.first)
             # The window has changed its leader epoch since the leader read it, or that leader is replaced.
@@ -428,14 +436,14 @@ class ShareGroups:
             # A window for a topic that this node does not know yet would be deleted as obsolete.
             if not outdated and partition[0] in self._image().topics_by_id:
                 alone = command.alone and wanted == command.records_max
-                window = delivery.current(window, terms)
+                window = delivery.release_expired_locks(window, terms)
                 if terms.jobs or partition in group.waiting:
                     pages = PageChanges(group.waiting.get(partition))
                     expiry_ms, _, full = turn
                     window, runs = jobs.acquire(
                         window, pages, offer, terms, expiry_ms, wanted, command.exact, alone=alone, full=full
                     )
-                    _store(changes, partition, pages)
+                    _store_pages(changes, partition, pages)
                 else:
                     window, runs = delivery.acquire(window, offer, terms, wanted, command.exact, alone=alone)
                 if window != old:
@@ -443,23 +451,23 @@ class ShareGroups:
             wanted -= delivery.size(runs)
             granted.append(runs)
             # Records that have failed often get a fetch of their own, so the other partitions give nothing.
-            if runs and delivery.halvings(runs[0].deliveries - 1, terms):
+            if runs and delivery.fetch_halvings(runs[0].deliveries - 1, terms):
                 return granted + [()] * (len(command.offers) - len(granted))
         return granted
 
 
-def _put(table: dict[Any, Any], key: object, value: object) -> None:
+def _put_or_delete(table: dict[Any, Any], key: object, value: object) -> None:
     if value is None:
         table.pop(key, None)
     else:
         table[key] = value
 
 
-def _windows(changes: dict[Any, Any]) -> list[tuple[PartitionById, Window]]:
+def _changed_windows(changes: dict[Any, Any]) -> list[tuple[PartitionById, Window]]:
     return [(partition, value) for partition, value in changes.items() if isinstance(value, Window)]
 
 
-def _store(changes: _Changes, partition: PartitionById, pages: PageChanges) -> None:
+def _store_pages(changes: _Changes, partition: PartitionById, pages: PageChanges) -> None:
     changes.update(((*partition, number), page) for number, page in pages.changed.items())
 
 
@@ -501,7 +509,10 @@ def _find_positions(
     partition before any heartbeat has, so such a partition gets its delivery state here.
 
     """
-    partitions = [partition for partition, _ in _first(group, [(partition, ()) for partition in partitions])]
+    partitions = [
+        partition
+        for partition, _ in _limit_to_one_command(group, [(partition, ()) for partition in partitions])
+    ]
     # The highest partition without a window shows how many partitions its topic has at least.
     sizes = {
         topic_id: index + 1 for topic_id, index in sorted(p for p in partitions if p not in group.windows)
@@ -518,7 +529,7 @@ def _find_positions(
             if len(changes) - len(added) >= PAGE_JOBS:
                 break
         elif window.runs:
-            offset = delivery.next_offset(delivery.current(window, terms), terms)
+            offset = delivery.next_offset(delivery.release_expired_locks(window, terms), terms)
             positions.append(SharePosition(offset, window.leader_epoch))
         else:  # Most partitions are idle, and each group asks about them every second.
             positions.append(SharePosition(window.end, window.leader_epoch))
@@ -535,7 +546,7 @@ def _job_position(
 ) -> SharePosition:
     """Returns where a share group that runs jobs reads a partition next, after making its due jobs
     available."""
-    window = delivery.current(window, terms)
+    window = delivery.release_expired_locks(window, terms)
     oldest = None
     due_in_ms = None
     if (waiting := group.waiting.get(partition)) is not None:
@@ -543,16 +554,16 @@ def _job_position(
             due_in_ms = waiting.due_ms - turn.expiry_ms
         else:
             pages = PageChanges(waiting)
-            window = jobs.with_due(window, pages, terms, turn.expiry_ms, max(1, turn.memory))
+            window = jobs.activate_due_jobs(window, pages, terms, turn.expiry_ms, max(1, turn.memory))
             if pages.changed:
                 changes[partition] = window
-                _store(changes, partition, pages)
-        oldest = waiting.oldest if delivery.vacancies(window.runs, terms) > 0 else None
+                _store_pages(changes, partition, pages)
+        oldest = waiting.oldest if delivery.free_in_flight_slots(window.runs, terms) > 0 else None
     offset = delivery.next_offset(window, terms, full=turn.full)
     return SharePosition(offset, window.leader_epoch, window.end if terms.jobs else None, oldest, due_in_ms)
 
 
-def _first(
+def _limit_to_one_command(
     group: ShareGroup, items: Iterable[tuple[PartitionById, Any]]
 ) -> Iterator[tuple[PartitionById, Any]]:
     """Yields as many of the items as one command may handle (`RUNS_AT_ONCE`), and at least one."""
@@ -565,7 +576,7 @@ def _first(
             return
 
 
-def _member(group: ShareGroup, member_id: str) -> ShareMember:
+def _require_member(group: ShareGroup, member_id: str) -> ShareMember:
     if member_id not in group.members:
         raise RivvenError("the group has no such member", ErrorCode.UNKNOWN_MEMBER_ID)
     return group.members[member_id]
@@ -573,11 +584,11 @@ def _member(group: ShareGroup, member_id: str) -> ShareMember:
 
 def _acknowledge(group: ShareGroup, command: Acknowledge, changes: _Changes, terms: Terms) -> list[ErrorCode]:
     codes = []
-    for partition, spans in _first(group, command.spans):
+    for partition, spans in _limit_to_one_command(group, command.spans):
         old = group.window(partition, terms) or Window(0)
-        window = delivery.current(old, terms)
+        window = delivery.release_expired_locks(old, terms)
         if command.unsent:
-            window, held_all = delivery.give_back(window, spans, terms), True
+            window, held_all = delivery.release_undelivered(window, spans, terms), True
         else:
             window, held_all = delivery.acknowledge(window, spans, terms)
         codes.append(ErrorCode.NONE if held_all else ErrorCode.INVALID_RECORD_STATE)
@@ -606,7 +617,9 @@ def _apply_worker_acks(
     """
     codes = []
     by_partition = dict(command.acks)
-    for partition, sent in _first(group, ((partition, each.notes) for partition, each in command.acks)):
+    for partition, sent in _limit_to_one_command(
+        group, ((partition, each.notes) for partition, each in command.acks)
+    ):
         if not terms.jobs and not all(ack.taken for ack in sent):
             codes.append(ErrorCode.GROUP_ID_NOT_FOUND)  # As Kafka answers a commit for a share group.
             continue
@@ -617,7 +630,7 @@ def _apply_worker_acks(
             changes[partition] = window
             pages = PageChanges(group.waiting.get(partition))
             pages.add(waiting)
-            _store(changes, partition, pages)
+            _store_pages(changes, partition, pages)
             reported_causes[partition] = {
                 ack.offset: FailureCause(ack.error, ack.text) for ack in applied if ack.error
             }

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from rivven.groups.share.delivery import Terms, archiving, available, size
+from rivven.groups.share.delivery import Terms, is_archiving, is_available, size
 from rivven.groups.share.group import ShareGroup
 from rivven.groups.share.waiting_jobs import WaitingCounts
 from rivven.types import PartitionById
@@ -40,12 +40,12 @@ def count_jobs(
 ) -> PartitionJobs:
     window, waiting = group.unfinished(partition, terms)
     kept = WaitingCounts(0, 0, None) if waiting is None else waiting.counts_from(log_start)
-    unlocked = [run for run in window.runs if available(run)]
+    unlocked = [run for run in window.runs if is_available(run)]
     free = [run._replace(first=max(run.first, log_start)) for run in unlocked if run.end > log_start]
     lost = size(unlocked) - size(free)
     if waiting is not None:
         lost += waiting.count - kept.jobs
-    unwritten = size(run for run in window.runs if archiving(run))
+    unwritten = size(run for run in window.runs if is_archiving(run))
     return PartitionJobs(
         end=window.end,
         ready=size(run for run in free if not run.deliveries),

@@ -9,20 +9,20 @@
 
 States of a job
 ---------------
-| from      | to         | when                                                      | decided in     |
-|-----------|------------|-----------------------------------------------------------|----------------|
-| new       | locked     | a member fetches it, and it has no delay or is due        | `acquire`      |
-| new       | waiting    | its delay is not over                                     | `acquire`      |
-| new       | archiving  | it is gone, or its delay is invalid or outlasts retention | `acquire`      |
-| waiting   | available  | it is due, and the window has room                        | `with_due`     |
-| available | locked     | a member fetches it                                       | `acquire`      |
-| locked    | waiting    | a worker releases it with a pause                         | `worker_acks`  |
-| locked    | the others | it is acknowledged, or its lock ends                      | `delivery`     |
-| unlocked  | archiving  | it is gone                                                | `without_gone` |
-| any       | forgotten  | an unclean election has cut its record off                | `truncated`    |
+| from      | to         | when                                                      | decided in            |
+|-----------|------------|-----------------------------------------------------------|-----------------------|
+| new       | locked     | a member fetches it, and it has no delay or is due        | `acquire`             |
+| new       | waiting    | its delay is not over                                     | `acquire`             |
+| new       | archiving  | it is gone, or its delay is invalid or outlasts retention | `acquire`             |
+| waiting   | available  | it is due, and the window has room                        | `activate_due_jobs`   |
+| available | locked     | a member fetches it                                       | `acquire`             |
+| locked    | waiting    | a worker releases it with a pause                         | `worker_acks`         |
+| locked    | the others | it is acknowledged, or its lock ends                      | `delivery`            |
+| unlocked  | archiving  | it is gone                                                | `fail_removed_jobs`   |
+| any       | forgotten  | an unclean election has cut its record off                | `drop_truncated_jobs` |
 
 An archiving job stays in the window until its dead letter is written. A group without dead letters drops it
-at once (`delivery.current`).
+at once (`delivery.release_expired_locks`).
 
 Why no job is lost or started early
 -----------------------------------
@@ -52,20 +52,20 @@ def is_due(due_ms: int, expiry_ms: int) -> bool:
     return due_ms <= expiry_ms
 
 
-def with_due(window: Window, pages: PageChanges, terms: Terms, expiry_ms: int, most: int) -> Window:
+def activate_due_jobs(window: Window, pages: PageChanges, terms: Terms, expiry_ms: int, most: int) -> Window:
     """Makes at most `most` delayed jobs whose time has come available for delivery, unless some jobs are
     available already. Returns the partition's new delivery state, and removes those jobs from `pages`.
 
     It moves few, because each command costs more when more records are in flight.
     """
-    if pages.stored is None or any(map(delivery.available, window.runs)):
+    if pages.stored is None or any(map(delivery.is_available, window.runs)):
         return window
-    most = min(most, PAGE_JOBS, delivery.vacancies(window.runs, terms))
+    most = min(most, PAGE_JOBS, delivery.free_in_flight_slots(window.runs, terms))
     due = pages.take(pages.stored.due_pages(expiry_ms), lambda job: is_due(job.due_ms, expiry_ms), most)
-    return delivery.current(_with(window, _runs(due)), terms) if due else window
+    return delivery.release_expired_locks(_add_runs(window, _runs_of_jobs(due)), terms) if due else window
 
 
-def truncated(window: Window, pages: PageChanges, end: int) -> Window:
+def drop_truncated_jobs(window: Window, pages: PageChanges, end: int) -> Window:
     """Forgets the jobs that an unclean election has cut off, because others will get their offsets."""
     if pages.stored is not None and end < window.end:
         pages.take(pages.stored.pages, lambda job: job.offset >= end, math.inf)
@@ -73,25 +73,29 @@ def truncated(window: Window, pages: PageChanges, end: int) -> Window:
     return Window(min(window.end, end), window.leader_epoch, runs)
 
 
-def without_gone(window: Window, pages: PageChanges, offer: Offer, terms: Terms) -> Window:
+def fail_removed_jobs(window: Window, pages: PageChanges, offer: Offer, terms: Terms) -> Window:
     """Marks for the dead-letter topic the unlocked jobs whose records no longer exist: those below the log's
     start, or in the range that the leader has read but in none of its batches.
 
     """
     start = offer.log_start
     offered = Span(max(start, offer.first), offer.end)
-    gaps = [Span(0, start), *without([offered], offer.batches)]
+    gaps = [Span(0, start), *subtract_spans([offered], offer.batches)]
     runs = []
     for run, gap in delivery.split_runs(window.runs, gaps):
-        runs.append(run._replace(until_ms=GONE) if gap and delivery.available(run) else run)
+        runs.append(run._replace(until_ms=GONE) if gap and delivery.is_available(run) else run)
     # Retention has removed records that the group never looked at.
     if window.end < start:
         runs.append(Run(window.end, start, 0, until_ms=GONE))
     if pages.stored is not None:
         # Only as many as fit the window. A later command takes the others.
-        room = delivery.vacancies(runs, terms)
-        runs += _runs(pages.take(pages.stored.pages_below(start), lambda job: job.offset < start, room), GONE)
-    return delivery.current(Window(max(window.end, start), window.leader_epoch, tuple(sorted(runs))), terms)
+        room = delivery.free_in_flight_slots(runs, terms)
+        runs += _runs_of_jobs(
+            pages.take(pages.stored.pages_below(start), lambda job: job.offset < start, room), GONE
+        )
+    return delivery.release_expired_locks(
+        Window(max(window.end, start), window.leader_epoch, tuple(sorted(runs))), terms
+    )
 
 
 def acquire(
@@ -113,12 +117,12 @@ def acquire(
     """
     # First remove what the log no longer has, so that none of it is delivered.
     if offer.epoch_end is not None:
-        window = truncated(window, pages, offer.epoch_end)
+        window = drop_truncated_jobs(window, pages, offer.epoch_end)
         offer = replace(offer, epoch_end=None)
-    window = without_gone(window, pages, offer, terms)
+    window = fail_removed_jobs(window, pages, offer, terms)
     first = window.end
     # If no new job may be taken, the offer ends where the new jobs begin.
-    if full or not is_scanned(offer, first) or delivery.vacancies(window.runs, terms) <= 0:
+    if full or not is_scanned(offer, first) or delivery.free_in_flight_slots(window.runs, terms) <= 0:
         offer = replace(offer, end=min(offer.end, first))
     # Hide the new jobs that must not run now from `delivery.acquire`, which then passes over them.
     later = [
@@ -127,7 +131,7 @@ def acquire(
         if each.offset >= first and (each.due_ms < 0 or not is_due(each.due_ms, expiry_ms))
     ]
     skipped = [Span(each.offset, each.offset + 1) for each in later]
-    offer = replace(offer, batches=tuple(without(offer.batches, skipped)))
+    offer = replace(offer, batches=tuple(subtract_spans(offer.batches, skipped)))
     window, taken = delivery.acquire(window, offer, terms, wanted, exact, alone=alone)
     # Each job that the window's end has passed over needs a place: a dead letter, or a page.
     passed = [Run(first, window.end, 0, until_ms=GONE)]
@@ -144,7 +148,7 @@ def acquire(
             waiting.append(WaitingJob(offset, due_ms, 0))
     pages.add(waiting)
     if failed:
-        window = delivery.current(_with(window, failed), terms)
+        window = delivery.release_expired_locks(_add_runs(window, failed), terms)
     return window, taken
 
 
@@ -156,15 +160,15 @@ def is_scanned(offer: Offer, first: int) -> bool:
     return offer.delays_from <= first
 
 
-def without(spans: Iterable[Span], others: Iterable[Span]) -> list[Span]:
+def subtract_spans(spans: Iterable[Span], others: Iterable[Span]) -> list[Span]:
     """Returns the parts of `spans` that `others` do not cover. Both must be ascending."""
     parts = delivery.split_runs((Run(span.first, span.end, 0) for span in spans), list(others))
     return [Span(run.first, run.end) for run, other in parts if other is None]
 
 
-def _runs(jobs: Iterable[WaitingJob], until_ms: int = 0) -> list[Run]:
+def _runs_of_jobs(jobs: Iterable[WaitingJob], until_ms: int = 0) -> list[Run]:
     return [Run(job.offset, job.offset + 1, job.deliveries, "", until_ms) for job in jobs]
 
 
-def _with(window: Window, runs: list[Run]) -> Window:
+def _add_runs(window: Window, runs: list[Run]) -> Window:
     return window._replace(runs=tuple(sorted([*window.runs, *runs])))

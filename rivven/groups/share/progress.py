@@ -73,7 +73,7 @@ class ShareProgress(Struct, frozen=True):
 def progress_of(unfinished: OpenRecords, waiting_max: int) -> ShareProgress:
     """Returns a partition's progress, cut off so that it has at most `waiting_max` waiting jobs."""
     # A delivery that the move interrupts is not the job's fault, and so does not count.
-    runs = tuple(delivery.uncounted(run) if run.holder else run for run in unfinished.window.runs)
+    runs = tuple(delivery.undo_delivery(run) if run.holder else run for run in unfinished.window.runs)
     pages = {} if unfinished.waiting is None else unfinished.waiting.pages
     progress = ShareProgress(unfinished.window.end, runs, b"".join(pages[number] for number in sorted(pages)))
     if progress.waiting_count <= waiting_max:

@@ -160,14 +160,16 @@ class WaitingJobs:
         """Counts the jobs whose records the log still has. The others stay stored until a member fetches."""
         if self.oldest >= log_start:
             return WaitingCounts(self.count, self.retrying, self.due_ms)
-        kept = [self._kept_in(number, log_start) for number, at in self._newest.items() if at >= log_start]
+        kept = [
+            self._count_page_from(number, log_start) for number, at in self._newest.items() if at >= log_start
+        ]
         return WaitingCounts(
             sum(each.jobs for each in kept),
             sum(each.retrying for each in kept),
             min((each.due_ms for each in kept if each.due_ms is not None), default=None),
         )
 
-    def _kept_in(self, number: int, log_start: int) -> WaitingCounts:
+    def _count_page_from(self, number: int, log_start: int) -> WaitingCounts:
         """Counts a page's jobs from `log_start` on. Only a page that also has earlier ones is unpacked."""
         page = self.pages[number]
         if self._offsets.by_page[number] >= log_start:

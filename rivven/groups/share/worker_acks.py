@@ -84,7 +84,7 @@ EXPIRED = FailureCause("LockExpired")
 
 def is_about(ack: WorkerAck, run: Run, holder: str) -> bool:
     """Whether a worker's acknowledgement refers to the record's current delivery. Otherwise it is stale."""
-    of_a_member = bool(run.holder) and not delivery.taken_over(run)
+    of_a_member = bool(run.holder) and not delivery.is_held_by_worker(run)
     of_this_worker = run.holder.removeprefix(delivery.INSURED) == holder
     return run.deliveries == ack.delivery and (of_this_worker or (of_a_member and not ack.taken))
 
@@ -100,7 +100,7 @@ def apply(
     applied = []
     waiting = []
     spans = [Span(offset, offset + 1) for offset in by_offset]
-    for run, span in delivery.split_runs(delivery.current(window, terms).runs, spans):
+    for run, span in delivery.split_runs(delivery.release_expired_locks(window, terms).runs, spans):
         if span is None or not is_about(ack := by_offset[span.first], run, sent.holder):
             runs.append(run)
             continue
@@ -108,21 +108,23 @@ def apply(
         if ack.verdict == "renew":
             holder = sent.holder
             if ack.text == INSURE:
-                holder = delivery.insured(holder, run.deliveries, terms)
+                holder = delivery.insured_holder(holder, run.deliveries, terms)
             runs.append(run._replace(holder=holder, until_ms=terms.steady_ms + terms.taken_ms))
         elif ack.verdict == "release" and ack.pause_ms and run.deliveries < terms.deliveries_max:
             waiting.append(WaitingJob(ack.offset, date_ms + ack.pause_ms, run.deliveries))
         elif ack.verdict == "release" and ack.error == STOPPED:
-            runs.append(delivery.interrupted(run, terms))
-        elif ack.verdict == "release":  # It is available again at once, or `current` gives it up.
+            runs.append(delivery.interrupt_lock(run, terms))
+        elif (
+            ack.verdict == "release"
+        ):  # It is available again at once, or `release_expired_locks` gives it up.
             runs.append(Run(run.first, run.end, run.deliveries))
         elif ack.verdict == "reject":
             runs.append(Run(run.first, run.end, run.deliveries, until_ms=REJECTED))
         # An accepted record is finished, and so is in no run.
-    return delivery.current(window._replace(runs=tuple(runs)), terms), applied, waiting
+    return delivery.release_expired_locks(window._replace(runs=tuple(runs)), terms), applied, waiting
 
 
-def expired(before: Window, after: Window, steady_ms: int) -> Iterator[int]:
+def expired_offsets(before: Window, after: Window, steady_ms: int) -> Iterator[int]:
     """Yields the offsets of the records that have failed for good between two delivery states, because the
     lock of their last allowed delivery has expired.
     """
@@ -137,5 +139,5 @@ def expired(before: Window, after: Window, steady_ms: int) -> Iterator[int]:
 def awaited(window: Window, causes: Mapping[int, FailureCause]) -> dict[int, FailureCause]:
     """Returns the failure causes of the records that still wait to be written to the dead-letter topic."""
     spans = [Span(offset, offset + 1) for offset in sorted(causes)]
-    parts = delivery.split_runs(filter(delivery.archiving, window.runs), spans)
+    parts = delivery.split_runs(filter(delivery.is_archiving, window.runs), spans)
     return {span.first: causes[span.first] for _, span in parts if span}

@@ -89,7 +89,11 @@ class _Placement:
         tasks = sorted(self._holders, key=lambda task: task[1])
         # Three passes, from the cheapest start to the dearest: the member that ran the task, one that had it
         # as a standby, and any member whose process has its state.
-        for preferred in (self._was_active.__getitem__, self._was_standby.__getitem__, self._with_state):
+        for preferred in (
+            self._was_active.__getitem__,
+            self._was_standby.__getitem__,
+            self._members_with_state,
+        ):
             for task in tasks:
                 if not self._holders[task]:
                     for member in preferred(task):
@@ -97,12 +101,12 @@ class _Placement:
                         if load < (each + 1 if extra else each):
                             if load == each:
                                 extra -= 1
-                            self._give(task, member)
+                            self._assign_task(task, member)
                             break
                 yield
         for task, holders in self._holders.items():
             if not holders:
-                self._give(task, self._idlest(holders))
+                self._assign_task(task, self._least_loaded_member(holders))
             yield
 
     def place_standbys(self, stateful: Container[str], standbys: int) -> Steps[None]:
@@ -111,8 +115,10 @@ class _Placement:
         for task, holders in self._holders.items():
             while task[0] in stateful and len(holders) < copies:
                 taken = {self._members[member].process_id for member in holders}
-                fitting = (m for m in self._with_state(task) if self._members[m].process_id not in taken)
-                self._give(task, next(fitting, self._idlest(holders)))
+                fitting = (
+                    m for m in self._members_with_state(task) if self._members[m].process_id not in taken
+                )
+                self._assign_task(task, next(fitting, self._least_loaded_member(holders)))
             yield
 
     def balance_standbys(self) -> Steps[bool]:
@@ -120,11 +126,11 @@ class _Placement:
         moved = False
         for task, holders in self._holders.items():
             for giver in holders[1:]:
-                taker = self._idlest([member for member in holders if member != giver])
+                taker = self._least_loaded_member([member for member in holders if member != giver])
                 if self._task_count(giver) - self._task_count(taker) > 1:
                     holders.remove(giver)
-                    self._count(giver, -1)
-                    self._give(task, taker)
+                    self._count_task(giver, -1)
+                    self._assign_task(task, taker)
                     moved = True
             yield
         return moved
@@ -142,7 +148,7 @@ class _Placement:
             yield
         return targets
 
-    def _with_state(self, task: Task) -> Iterator[int]:
+    def _members_with_state(self, task: Task) -> Iterator[int]:
         """Yields members whose process has state of the task, best first: its former holders, then the least
         loaded thread of their processes, then that of each process with state on disk, newest first.
         """
@@ -153,7 +159,7 @@ class _Placement:
         for process_id in processes + sorted(on_disk, key=on_disk.__getitem__, reverse=True):
             yield min(self._threads[process_id], key=self._loads.__getitem__)
 
-    def _idlest(self, holders: list[int]) -> int:
+    def _least_loaded_member(self, holders: list[int]) -> int:
         """The member with the fewest tasks outside the processes of these holders."""
         taken = {self._members[member].process_id for member in holders}
         return next(member for _, _, member in self._by_load if self._members[member].process_id not in taken)
@@ -162,11 +168,11 @@ class _Placement:
         count, _rank, _member = self._loads[member]
         return count
 
-    def _give(self, task: Task, member: int) -> None:
+    def _assign_task(self, task: Task, member: int) -> None:
         self._holders[task].append(member)
-        self._count(member, 1)
+        self._count_task(member, 1)
 
-    def _count(self, member: int, step: int) -> None:
+    def _count_task(self, member: int, step: int) -> None:
         """Adds `step` to a member's task count, and keeps `_by_load` sorted."""
         load, rank, _ = self._by_load.pop(bisect_left(self._by_load, self._loads[member]))
         self._loads[member] = load + step, rank, member

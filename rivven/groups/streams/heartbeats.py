@@ -21,7 +21,7 @@ from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.groups.commands import MemberRequest, Subscription, Unassigned
 from rivven.groups.consumer import heartbeats
 from rivven.groups.consumer.heartbeats import AWAY, JOIN
-from rivven.groups.consumer.reconciliation import Available, free
+from rivven.groups.consumer.reconciliation import Available, free_partitions
 from rivven.groups.consumer.transition import ConsumerTransition
 from rivven.groups.events import Key
 from rivven.groups.streams.commands import StreamsHeartbeat, StreamsReply, TaskOffsets, TaskRole
@@ -36,7 +36,7 @@ def heartbeat(
     command = request.command
     group = transition.group
     assert isinstance(group, StreamsGroup)
-    known = heartbeats.caller(transition, command)
+    known = heartbeats.requesting_member(transition, command)
     if request.resolved and request.resolved.topics != request.resolved.subscription.names:
         raise RivvenError(
             "the user is not authorised for one of the topology's topics",
@@ -64,7 +64,7 @@ def heartbeat(
         transition.store(Key.RUN, run)
         heartbeats.leave(transition, command, known)
         return StreamsReply(command.epoch)
-    member = _updated(group, command, known.instance_id)
+    member = _updated_member(group, command, known.instance_id)
     # A heartbeat leaves out the task offsets that have not changed.
     reported = zip(group.reports.get(command.member_id, TaskOffsets()), command.offsets, strict=True)
     transition.report = TaskOffsets(*(old if new is None else new for old, new in reported))
@@ -74,7 +74,9 @@ def heartbeat(
         transition.store(Key.RUN, run)
         if delay_ends_ms != group.delay_ends_ms:
             transition.volatile.append(DelayTimed(group.group_id, delay_ends_ms))
-    return pending_work or _answer(transition, group, request, run, delayed=now.steady_ms < delay_ends_ms)
+    return pending_work or _build_reply(
+        transition, group, request, run, delayed=now.steady_ms < delay_ends_ms
+    )
 
 
 def _delay_end(transition: ConsumerTransition, group: StreamsGroup) -> int:
@@ -86,7 +88,7 @@ def _delay_end(transition: ConsumerTransition, group: StreamsGroup) -> int:
     return transition.now.steady_ms + transition.setting("initial.rebalance.delay.ms")
 
 
-def _updated(group: StreamsGroup, command: StreamsHeartbeat, instance_id: str | None) -> StreamsMember:
+def _updated_member(group: StreamsGroup, command: StreamsHeartbeat, instance_id: str | None) -> StreamsMember:
     """Returns the member with the heartbeat's fields. Raises RivvenError if its topology does not fit."""
     member = known = group.members.get(command.member_id)
     if topology := command.topology:
@@ -113,7 +115,7 @@ def _updated(group: StreamsGroup, command: StreamsHeartbeat, instance_id: str | 
     return member
 
 
-def _answer(
+def _build_reply(
     transition: ConsumerTransition,
     group: StreamsGroup,
     request: MemberRequest,
@@ -142,15 +144,15 @@ def _answer(
             f"member {run.shutdown_by} has asked all members to stop"
         )
     # A member with a stale topology gets no new task, and nobody does during the initial delay.
-    available = (lambda _role, _indexes: []) if stale or delayed else _available(group, member_id)
-    assignment, must_send = heartbeats.advance(transition, request, member, available)
+    available = (lambda _role, _indexes: []) if stale or delayed else _available_task_filter(group, member_id)
+    assignment, must_send = heartbeats.reconcile_member(transition, request, member, available)
     must_send |= request.command.owned is not None  # A client resends only `owned` after a lost response.
     interval_ms = transition.setting("heartbeat.interval.ms")
     assigned = assignment.assigned if must_send else None
     return StreamsReply(assignment.epoch, interval_ms, assigned, statuses, missing, group.target.epoch, hosts)
 
 
-def _available(group: StreamsGroup, member_id: str) -> Available:
+def _available_task_filter(group: StreamsGroup, member_id: str) -> Available:
     """Returns a filter for the tasks that the member may take now.
 
     A task is active on one member only. A process holds a task only once, because it locks its directory.
@@ -173,6 +175,6 @@ def _available(group: StreamsGroup, member_id: str) -> Available:
         # A task keeps its role within an epoch, even if the next target is known.
         if own.epoch == group.target.epoch:
             indexes = indexes.difference(own.assigned.get(TaskRole(role.subtopology, not role.active), ()))
-        return free(group, own, role, indexes) if role.active else sorted(indexes)
+        return free_partitions(group, own, role, indexes) if role.active else sorted(indexes)
 
     return available

@@ -53,7 +53,7 @@ class TaskPlan(Plan):
         layout = yield from lay_out(self._topology, self._view.topics)
         # If neither this hash nor the members have changed, the targets stay as they are.
         sizes_hash = hash((self._standbys, *layout.sizes.values(), *layout.problem.values(), layout.missing))
-        if unchanged := self._unchanged(sizes_hash):
+        if unchanged := self._unchanged_command(sizes_hash):
             return unchanged
         # Members with an older topology get no tasks.
         candidates = {

@@ -93,7 +93,7 @@ class TaskLayout(Struct, frozen=True):
     """The internal topics that have yet to be created."""
 
 
-def invalid(reason: str) -> RivvenError:
+def invalid_topology(reason: str) -> RivvenError:
     return RivvenError(f"the topology is not valid: {reason}", ErrorCode.STREAMS_INVALID_TOPOLOGY)
 
 
@@ -102,29 +102,29 @@ def check(topology: StreamsTopology) -> Steps[None]:
     parts = topology.parts.values()
     readers = topology.readers()
     if not parts or not all(part.inputs for part in parts):
-        raise invalid("the topology is empty, or a subtopology reads nothing")
+        raise invalid_topology("the topology is empty, or a subtopology reads nothing")
     # `readers` has each topic once, so it is shorter than all inputs if one is repeated.
     if len(readers) < sum(len(part.inputs) for part in parts):
-        raise invalid("a topic is read twice, but may be the input of only one subtopology")
+        raise invalid_topology("a topic is read twice, but may be the input of only one subtopology")
     for part in parts:
         for name in part.names:
             if problem := name_problem(name):
-                raise invalid(problem)
+                raise invalid_topology(problem)
             if local(name) in RESERVED_TOPICS:  # `local` strips the prefix of the tenant's namespace.
-                raise invalid(f"{local(name)} belongs to the broker")
+                raise invalid_topology(f"{local(name)} belongs to the broker")
             yield
         # A changelog needs one partition for each task, so only the broker can size it.
         if any(topic.partitions for topic in part.changelogs):
-            raise invalid(
+            raise invalid_topology(
                 "a changelog topic states its number of partitions, which only the broker may choose"
             )
         if any(topic.partitions < 0 for topic in part.repartition_sources):
-            raise invalid("a repartition topic's number of partitions is negative")
+            raise invalid_topology("a repartition topic's number of partitions is negative")
     # Sizes spread from the sources along the repartition topics, so an input without one has no writer.
     sizes = yield from _input_sizes(topology, {name: 1 for part in parts for name in part.sources})
     if unwritten := [name for name in readers if name not in sizes]:
-        raise invalid(
-            f"no records can reach these repartition topics from a source topic: {_some(unwritten)}"
+        raise invalid_topology(
+            f"no records can reach these repartition topics from a source topic: {_abbreviate_names(unwritten)}"
         )
 
 
@@ -133,7 +133,9 @@ def lay_out(topology: StreamsTopology, topics: Mapping[str, Topic]) -> Steps[Tas
     names = [name for part in topology.parts.values() for name in part.sources]
     if absent := [name for name in names if name not in topics]:
         return TaskLayout(
-            problem={StreamsStatus.MISSING_SOURCE_TOPICS: f"source topics are missing: {_some(absent)}"}
+            problem={
+                StreamsStatus.MISSING_SOURCE_TOPICS: f"source topics are missing: {_abbreviate_names(absent)}"
+            }
         )
     sources = {name: topics[name].partitions for name in names}
     sizes = yield from _input_sizes(topology, sources)
@@ -141,7 +143,9 @@ def lay_out(topology: StreamsTopology, topics: Mapping[str, Topic]) -> Steps[Tas
     internal = {}
     for key, part in topology.parts.items():
         if unequal := _copartition(part, sizes):
-            return _mismatch(f"these topics need the same number of partitions: {_some(unequal)}")
+            return _partition_mismatch(
+                f"these topics need the same number of partitions: {_abbreviate_names(unequal)}"
+            )
         tasks[key] = max(sizes[name] for name in part.inputs)
         internal.update({topic.name: topic for topic in part.repartition_sources})
         yield
@@ -152,18 +156,18 @@ def lay_out(topology: StreamsTopology, topics: Mapping[str, Topic]) -> Steps[Tas
                 internal[topic.name] = topic
                 sizes[topic.name] = max(tasks[key], sizes.get(topic.name, 0))
     if sum(tasks.values()) > TASKS_MAX:
-        return _mismatch(f"the partitions make more than {TASKS_MAX} tasks")
+        return _partition_mismatch(f"the partitions make more than {TASKS_MAX} tasks")
     missing = []
     for name, topic in internal.items():
         if name not in topics:
             missing.append(topic._replace(partitions=sizes[name]))
         elif topics[name].partitions != sizes[name]:
-            return _mismatch(
+            return _partition_mismatch(
                 f"{local(name)} has {topics[name].partitions} partitions, but needs {sizes[name]}"
             )
         yield
     if missing:
-        text = f"internal topics are missing: {_some([topic.name for topic in missing])}"
+        text = f"internal topics are missing: {_abbreviate_names([topic.name for topic in missing])}"
         return TaskLayout(sizes, {}, {StreamsStatus.MISSING_INTERNAL_TOPICS: text}, tuple(missing))
     return TaskLayout(sizes, tasks)
 
@@ -199,10 +203,10 @@ def _copartition(part: Subtopology, sizes: dict[str, int]) -> list[str]:
     return next((list(names) for names in part.copartitioned if len(set(map(sizes.get, names))) > 1), [])
 
 
-def _mismatch(text: str) -> TaskLayout:
+def _partition_mismatch(text: str) -> TaskLayout:
     return TaskLayout(problem={StreamsStatus.INCORRECTLY_PARTITIONED_TOPICS: text})
 
 
-def _some(names: list[str]) -> str:
+def _abbreviate_names(names: list[str]) -> str:
     more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
     return ", ".join(map(local, names[:NAMES_SHOWN])) + more

@@ -23,7 +23,7 @@ from rivven.cluster.metadata.roles import Roles
 from rivven.cluster.metadata.tenants.idp_issuers import IdpIssuers
 from rivven.cluster.metadata.token_records import Token
 from rivven.cluster.metadata.tokens import Tokens
-from rivven.cluster.metadata.transforms import Transforms, needs_of
+from rivven.cluster.metadata.transforms import Transforms, required_permissions
 from rivven.core.actions import Grant, Pattern, Permit, grants_of
 from rivven.http.admin.services import AdminServices
 from rivven.protocol.namespaces import local, prefix_of
@@ -260,7 +260,7 @@ class NeedSurvey:
                 token = self._tokens.find(deployed.token_id)
                 if token is None or not self._is_active(token):
                     continue
-                rights = list(needs_of(deployed.deployment))
+                rights = list(required_permissions(deployed.deployment))
                 # Without the right to lift a mask, the transform would go on with other input.
                 for rule in self._image.rules_covering(surveyed.prefix + deployed.deployment.input):
                     if isinstance(rule.config, MaskField):

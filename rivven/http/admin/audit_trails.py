@@ -9,7 +9,7 @@ from pydantic import BaseModel, Field
 
 from rivven.api.audit_trails import listed_trails
 from rivven.api.permissions import Permission, Reach
-from rivven.cluster.metadata.audit_trail_heads import NoteTrailCopy, TrailCopy, unsaved
+from rivven.cluster.metadata.audit_trail_heads import NoteTrailCopy, TrailCopy, unsaved_warning
 from rivven.cluster.metadata.service import MetadataService
 from rivven.errors import InvalidRequest
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
@@ -53,7 +53,7 @@ def routes(metadata: MetadataService) -> list[AnyRoute]:
 
     async def trails(_call: AdminRequest) -> KnownTrails:
         listed = listed_trails(metadata)
-        items = [KnownTrail(**asdict(trail), unsaved=unsaved(kept)) for trail, kept in listed.items()]
+        items = [KnownTrail(**asdict(trail), unsaved=unsaved_warning(kept)) for trail, kept in listed.items()]
         return KnownTrails(cluster_id=metadata.image.cluster_id, index=metadata.index, items=items)
 
     async def note_copy(call: AdminRequest[SavedTrail]) -> None:

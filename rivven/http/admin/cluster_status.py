@@ -14,15 +14,15 @@ from pydantic import BaseModel, Field
 from rivven.api.permissions import Permission, Reach
 from rivven.cluster.metadata.assignment import DEFAULT_REPLICAS, Assigner
 from rivven.cluster.metadata.balance import is_stalled
-from rivven.cluster.metadata.drains import drain_target, taken_by_drain
+from rivven.cluster.metadata.drains import drain_target, replicas_moved_by_drain
 from rivven.cluster.metadata.image import MetadataImage, coordinator_leads
 from rivven.cluster.metadata.internal_replicas import (
     RackSpread,
-    copies_of,
-    fitted_minimum,
     follows_voters,
     internal_copies,
+    min_insync_events,
     voter_count,
+    wanted_replica_count,
 )
 from rivven.cluster.metadata.nodes import MOVE_ORIGINS_LEVEL, Node
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, without
@@ -353,8 +353,8 @@ class _Survey:
         """Whether the controller is about to change an internal topic's replicas or its minimum."""
         copies = self._internal_copies
         return len(self._machines) >= DEFAULT_REPLICAS and (
-            any(len(row.target) != copies_of(row, copies, follows=follows) for row in topic.rows)
-            or bool(fitted_minimum(self._image, topic))
+            any(len(row.target) != wanted_replica_count(row, copies, follows=follows) for row in topic.rows)
+            or bool(min_insync_events(self._image, topic))
             or any(map(self._spread.target, topic.rows))
         )
 
@@ -369,7 +369,7 @@ class _Survey:
             self._add_affected(info.moving, topic, name)
             self._leaving.update(row.removing)
             if self._undo_reverts:
-                self._leaving_by_drain.update(taken_by_drain(row, self._draining))
+                self._leaving_by_drain.update(replicas_moved_by_drain(row, self._draining))
             if is_stalled(row, self._down):
                 self._add_affected(info.stalled, topic, name)
         if self._draining and (leaving := self._draining.intersection(row.replicas)):

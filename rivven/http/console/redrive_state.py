@@ -7,7 +7,7 @@ RivvenError.
 
 from __future__ import annotations
 
-from rivven.cluster.metadata.erasure_lookup import RecordFate, fate_of
+from rivven.cluster.metadata.erasure_lookup import RecordFate, erasure_state_of
 from rivven.cluster.metadata.group_configs import HELD_LETTERS_LEVEL
 from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.topic_state import Topic
@@ -37,7 +37,7 @@ class RedriveFacts:
             await self._news.wait(CATCH_UP_SECONDS)
         except TimeoutError:
             raise Problem(503, "the controller does not say which records erasure orders list") from None
-        return fate_of(self._kafka.metadata.image, topic_id, partition, offset)
+        return erasure_state_of(self._kafka.metadata.image, topic_id, partition, offset)
 
     async def held(self, call: AdminRequest, group: str, topic: str) -> dict[int, RedrivePosition]:
         """Returns the positions of those partitions of a dead-letter topic that have held letters."""

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Iterable
 from contextlib import suppress
 
-from rivven.cluster.metadata.key_operations import ClaimKeys, KeyOrders, MemberKeys, claim_of
+from rivven.cluster.metadata.key_operations import ClaimKeys, KeyOrders, MemberKeys, kek_claim_id
 from rivven.cluster.metadata.replica_history import KEY_SETTING
 from rivven.cluster.metadata.service import MetadataService
 from rivven.keys.metered_provider import ObservedProvider
@@ -74,7 +74,7 @@ class KeyClaims:
 
     async def claim(self, keks: Iterable[str]) -> None:
         """Claims these KEKs of the present provider, beside those in use."""
-        await self._claim({claim_of(self._provider.name, kek) for kek in keks})
+        await self._claim({kek_claim_id(self._provider.name, kek) for kek in keks})
 
     async def _claim(self, claims: set[str]) -> None:
         async with self._alone:
@@ -102,8 +102,8 @@ class KeyClaims:
             keks = {self._provider.rotate(name)}
         with suppress(KeyRefused):
             keks.update(kek.key_id for kek in self._provider.describe(name))
-        return {claim_of(self._provider.name, kek) for kek in keks}
+        return {kek_claim_id(self._provider.name, kek) for kek in keks}
 
 
 def claims_of(keys: Iterable[WrappedKey]) -> set[str]:
-    return {claim_of(key.provider, key.key_id) for key in keys}
+    return {kek_claim_id(key.provider, key.key_id) for key in keys}

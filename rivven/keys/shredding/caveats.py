@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from rivven.cluster.metadata.dead_letter_topics import DEAD_LETTER_TOPICS_NAMED, DeadLetterTopics, Sees
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.key_operations import Caveats
-from rivven.cluster.metadata.remote_keys import before_restore
+from rivven.cluster.metadata.remote_keys import storage_before_restore
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.keys.operations import PlaintextHistory
 from rivven.protocol.namespaces import local, prefix_of
@@ -19,7 +19,7 @@ def check_history(image: MetadataImage, topic: Topic) -> None:
     """Raises PlaintextHistory if the topic was, or may have been, stored unencrypted before it was restored
     from the bucket.
     """
-    history = before_restore(image, topic.topic_id)
+    history = storage_before_restore(image, topic.topic_id)
     if history in ("plain", "unknown"):
         raise PlaintextHistory(
             f"{topic.name} {'was once' if history == 'plain' else 'may have been'} stored unencrypted before"
@@ -33,5 +33,7 @@ def caveats_of(image: MetadataImage, topic: Topic, sees: Sees, shredded_with: Se
     found = DeadLetterTopics(image, prefix_of(topic.name), sees).of(names.__contains__)
     others = [name for name in found if name != local(topic.known_as)]
     return Caveats(
-        before_restore(image, topic.topic_id), tuple(others[:DEAD_LETTER_TOPICS_NAMED]), tuple(shredded_with)
+        storage_before_restore(image, topic.topic_id),
+        tuple(others[:DEAD_LETTER_TOPICS_NAMED]),
+        tuple(shredded_with),
     )

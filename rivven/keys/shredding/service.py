@@ -33,7 +33,7 @@ from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
 from rivven.cluster.metadata.dead_letter_topics import Sees
 from rivven.cluster.metadata.key_operations import Caveats, TenantOrder
-from rivven.cluster.metadata.remote_keys import RemoteKeys, RemoteKeyState, before_restore
+from rivven.cluster.metadata.remote_keys import RemoteKeys, RemoteKeyState, storage_before_restore
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.core.tasks import Tasks
@@ -359,7 +359,7 @@ class TopicShredding:
             )
         if not accept_plaintext:
             check_history(self._metadata.image, topic)
-        if before_restore(self._metadata.image, topic.topic_id) in ("plain", "unknown"):
+        if storage_before_restore(self._metadata.image, topic.topic_id) in ("plain", "unknown"):
             partitions = maybe_plain(partitions)
         segment_keys = {segment.topic_key_id for part in partitions for segment in part.segments}
         key_ids = {key_id.hex() for key_id in stored.key_ids} | {

@@ -12,7 +12,11 @@ from tests.seeds import seeds
 from tests.simulation.balance.world import World
 
 SEEDS = seeds(6)
-_under_way, _others, _count = AutoBalance._under_way, balance._Planner._others, DiskRoom.count
+_count_running_moves, _other_replica_domains, _count = (
+    AutoBalance._count_running_moves,
+    balance._Planner._other_replica_domains,
+    DiskRoom.count,
+)
 
 
 @pytest.mark.slow
@@ -28,7 +32,7 @@ def test_auto_balance_keeps_every_invariant_and_settles_under_random_faults():
 
 def counting(own, foreign):
     def under_way(*arguments):
-        counts = yield from _under_way(*arguments)
+        counts = yield from _count_running_moves(*arguments)
         return own * counts[0], foreign * counts[1], counts[2]
 
     return under_way
@@ -47,8 +51,8 @@ def ending_at_once(row, _rules):
 def restless(self, movable):
     """Numbers are evened whatever that does to the bytes, so the plans undo each other."""
     self._unevenness = lambda *_: 0
-    for step in (self._relieve, self._even_numbers, self._even_bytes):
-        if (yield from balance._each(step, movable)):
+    for step in (self._relieve_full_disks, self._balance_counts, self._balance_bytes):
+        if (yield from balance._for_each_partition(step, movable)):
             return
 
 
@@ -57,23 +61,27 @@ def nothing(*_):
 
 
 WITHOUT_A_RULE = {
-    "half of the machines": (auto_balance, "_half_missing", nothing),
-    "during an upgrade": (auto_balance, "_upgrade", nothing),
-    "during a drain": (auto_balance, "_drain", nothing),
-    "during a manual move": (AutoBalance, "_under_way", counting(1, 0)),
-    "too many at once": (AutoBalance, "_under_way", counting(0, 1)),
-    "only be restarting": (AutoBalance, "_age", lambda *_: math.inf),
+    "half of the machines": (auto_balance, "_outage_pause_reason", nothing),
+    "during an upgrade": (auto_balance, "_upgrade_pause_reason", nothing),
+    "during a drain": (auto_balance, "_drain_pause_reason", nothing),
+    "during a manual move": (AutoBalance, "_count_running_moves", counting(1, 0)),
+    "too many at once": (AutoBalance, "_count_running_moves", counting(0, 1)),
+    "only be restarting": (AutoBalance, "_seconds_in_state", lambda *_: math.inf),
     "target is filled": (DiskRoom, "fits", lambda *_: True),
     "the target is filled": (DiskRoom, "take", nothing),
     "is filled": (DiskRoom, "count", forgetting_moves),
-    "a rack": (balance, "_in_rack", lambda *_: 0),
-    "on one machine": (balance._Planner, "_others", lambda *given: ([], _others(*given)[1])),
-    "before its replacement|min.insync": (partition_state, "_ended_if_complete", ending_at_once),
+    "a rack": (balance, "_count_in_rack", lambda *_: 0),
+    "on one machine": (
+        balance._Planner,
+        "_other_replica_domains",
+        lambda *given: ([], _other_replica_domains(*given)[1]),
+    ),
+    "before its replacement|min.insync": (partition_state, "_finish_move_if_done", ending_at_once),
     "stays on a dead node": (balance._Planner, "_repair", nothing),
     "stays paused|too many": (auto_balance, "is_stalled", nothing),
-    "disk stays full": (balance._Planner, "_relieve", lambda *_: False),
-    "node stays empty|rack stays": (balance._Planner, "_even_numbers", lambda *_: False),
-    "come to rest": (balance._Planner, "_improve", restless),
+    "disk stays full": (balance._Planner, "_relieve_full_disks", lambda *_: False),
+    "node stays empty|rack stays": (balance._Planner, "_balance_counts", lambda *_: False),
+    "come to rest": (balance._Planner, "_improve_balance", restless),
 }
 
 

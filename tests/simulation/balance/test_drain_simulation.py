@@ -150,12 +150,12 @@ def dropping_new_replicas(row, target, rules):
 
 
 WITHOUT_A_RULE = {
-    "an undo leaves": (placement, "_undrained", lambda _draft, _ended, row, _rules: row),
+    "an undo leaves": (placement, "_revert_drains", lambda _draft, _ended, row, _rules: row),
     "another target": (drains, "undrained_target", cancelling_all),
     "another throttle": (
         placement._Draft,
         "throttled_by_drain",
-        lambda _, *of: partition_state.throttled(*of),
+        lambda _, *of: partition_state.with_throttle(*of),
     ),
     "still filled": (draining, "drain_target", skipping_moves),
     "does not end": (draining, "drain_target", waiting_for_the_dead),

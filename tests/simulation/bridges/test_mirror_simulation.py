@@ -664,7 +664,7 @@ async def _agrees(*_):
     return True
 
 
-def _resume_accepts(bridges, bridge, patterns, image, resumed=Bridges._resumed):
+def _resume_accepts(bridges, bridge, patterns, image, resumed=Bridges._resumed_mirrors):
     stopped = any(mirror.stopped for mirror in bridges.mirrors.values())
     return resumed(bridges, bridge, ("*",) if stopped else patterns, image)
 
@@ -704,7 +704,7 @@ SWITCHED_OFF = {
     "asking for a gap": (
         "retention",
         "a gap was recorded that nobody has accepted",
-        [(Bridges, "_resumed", _resume_accepts)],
+        [(Bridges, "_resumed_mirrors", _resume_accepts)],
     ),
     "the age of tombstones": (
         "tombstones",

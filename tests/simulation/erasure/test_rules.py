@@ -85,7 +85,7 @@ async def a_node_that_is_away_is_awaited(world):
     await world.stop(3)
     await world.stays_open(key := await world.order(1))
     family = world.image.of(ErasureOrders)
-    assert erasure_rules.awaited(family.orders[key], world.image, family.reports[key], 1, 1) == [3]
+    assert erasure_rules.unreported_nodes(family.orders[key], world.image, family.reports[key], 1, 1) == [3]
     assert not world.places_of(1, nodes=(1, 2))
     await world.start(3)
     await completes(world, key)
@@ -102,7 +102,7 @@ async def a_former_replica_is_awaited(world):
     await completes(world, key)
 
 
-@rule(patched(erasure_rules, "layout_of", lambda *_: "always"), backup=True)
+@rule(patched(erasure_rules, "epochs_digest", lambda *_: "always"), backup=True)
 async def a_report_ends_with_its_layout(world):
     """Node 2 has reported, and comes back with its old disk while the slow leader works in the bucket."""
     await filled(world, min_insync_replicas=3)
@@ -289,7 +289,7 @@ async def a_compacted_backup_is_uploaded_again(world):
     await completes(world, await world.order(1, "c"))
 
 
-@rule(patched(erasure_rules, "_compacted", lambda *_: False), fails=AssertionError)
+@rule(patched(erasure_rules, "_is_compacted", lambda *_: False), fails=AssertionError)
 async def no_older_value_comes_back(world):
     await world.topic(name="c", **COMPACTED)
     for pair in ((b"device", b"older"), OTHER, (b"device", canary(1)), (canary(1), b"by key")):
@@ -366,7 +366,7 @@ async def the_wait_follows_the_agreed_time(world):
 
 def never_held(monkeypatch):
     for module in ("cluster.metadata.erasure_rules", "features.erasure.schedule"):
-        monkeypatch.setattr(f"rivven.{module}.held_by", lambda *_: [])
+        monkeypatch.setattr(f"rivven.{module}.blocking_topics", lambda *_: [])
 
 
 @rule(never_held, fails=AssertionError)

@@ -21,7 +21,7 @@ from rivven.errors import ErrorCode as E
 from rivven.errors import RivvenError
 from rivven.groups import commands as c
 from rivven.groups.consumer import embedded_protocol
-from rivven.groups.consumer.assignors import finish
+from rivven.groups.consumer.assignors import run_to_completion
 from rivven.groups.consumer.target_assignment import PlanTargets
 from rivven.groups.groups import GroupMachine
 from rivven.groups.settings import GroupSettings
@@ -139,11 +139,11 @@ class World:
             if isinstance(reply, c.Subscription):
                 resolved = c.Resolved(rights, reply, PUBLIC if reply.pattern else reply.names & PUBLIC)
             elif isinstance(reply, c.Unprepared):
-                prepared = finish(reply.steps)
+                prepared = run_to_completion(reply.steps)
                 yield
             elif isinstance(reply, c.Unassigned):
                 if plan := (yield from self.submit(PlanTargets("g"))):
-                    for part in finish(plan.steps()):
+                    for part in run_to_completion(plan.steps()):
                         yield from self.submit(part)
                 command, assigned = reply.command, True
             else:

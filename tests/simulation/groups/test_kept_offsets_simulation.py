@@ -80,7 +80,7 @@ class World:
                 self.move()
 
     def check(self):
-        shown = topic_renames.as_clients_see(self.image, self.groups.offsets_of("g"), ())
+        shown = topic_renames.under_current_names(self.image, self.groups.offsets_of("g"), ())
         ids = {name: topic.topic_id for name, topic in self.image.topics.items()}
         expected = {name: self.committed[key] for name, key in ids.items() if key in self.committed}
         assert {name: offsets[0].offset for name, offsets in shown.items()} == expected, (
@@ -96,7 +96,7 @@ def run(seeds):
             world.check()
         world.end()
         assert world.move()
-        assert not topic_renames.unsettled(world.image, world.groups.offsets_of("g"), ())
+        assert not topic_renames.pending_renames(world.image, world.groups.offsets_of("g"), ())
         world.check()
 
 
@@ -107,7 +107,7 @@ def test_offsets_stay_with_their_topic_through_deletion_restore_and_purge():
 @pytest.mark.parametrize(
     ("rule", "without"),
     [
-        ("unsettled", lambda *_: set()),
+        ("pending_renames", lambda *_: set()),
         ("_misplaced_pending", lambda *_: iter(())),
         ("owner_of", lambda image, name, _topic_id: image.find_topic(name)),
     ],
@@ -119,6 +119,6 @@ def test_deleted_topic_offsets_simulation_detects_each_disabled_safety_rule(monk
 
 
 def test_group_offsets_simulation_fails_if_offsets_of_a_purged_topic_are_kept(monkeypatch):
-    monkeypatch.setattr(GroupMachine, "_matched", lambda *_: ())
+    monkeypatch.setattr(GroupMachine, "_topic_id_events", lambda *_: ())
     with pytest.raises(AssertionError, match="wrong offsets"):
         run(range(25))

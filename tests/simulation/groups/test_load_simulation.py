@@ -190,7 +190,7 @@ WITHOUT = {
     "open records are listed": ("index", index_without_open_records),
     "open records stay open": ("index", index_with_open_records_as_settled),
     "the tail begins where the index ends": ("index", index_with_later_end),
-    "the later write counts": ("_settle", settle_without_overtaking),
+    "the later write counts": ("_commit_record", settle_without_overtaking),
     "a write overtakes open records": ("remove", LiveRecords._drop_settled),
 }
 

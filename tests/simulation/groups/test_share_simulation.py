@@ -420,16 +420,16 @@ def test_insured_lock_spares_its_job_a_bounded_number_of_times_in_random_histori
         InsuredWorld(seed).run()
 
 
-def even_if_uninsured(run, terms, interrupted=delivery.interrupted):
+def even_if_uninsured(run, terms, interrupted=delivery.interrupt_lock):
     return interrupted(run._replace(holder=delivery.INSURED), terms)
 
 
 @pytest.mark.parametrize(
     ("rule", "broken", "harm"),
     [
-        ("insured", lambda holder, deliveries, terms: holder, "lost|needless"),
-        ("interrupted", lambda run, terms: delivery.Run(*run[:3]), "lost|needless"),
-        ("interrupted", even_if_uninsured, "wrong count"),
+        ("insured_holder", lambda holder, deliveries, terms: holder, "lost|needless"),
+        ("interrupt_lock", lambda run, terms: delivery.Run(*run[:3]), "lost|needless"),
+        ("interrupt_lock", even_if_uninsured, "wrong count"),
         ("SPARE_DELIVERIES_MAX", 1000, "wrong count"),
     ],
 )
@@ -544,7 +544,7 @@ def test_no_delayed_job_starts_early_or_vanishes_in_random_histories(small_pages
         WaitingWorld(seed).run()
 
 
-def without_pages(window, _pages, end, truncated=jobs.truncated):
+def without_pages(window, _pages, end, truncated=jobs.drop_truncated_jobs):
     return truncated(window, waiting_jobs.PageChanges(None), end)
 
 
@@ -553,9 +553,9 @@ def without_pages(window, _pages, end, truncated=jobs.truncated):
     [
         ("is_due", lambda due_ms, now_ms: due_ms <= now_ms + LOCK_MS, "started early"),
         ("is_scanned", lambda offer, first: True, "started early"),
-        ("truncated", without_pages, "held twice|started early|wrong|not a record|needless"),
-        ("without_gone", lambda window, pages, offer, terms: window, "vanished|held twice|needless"),
-        ("with_due", lambda window, *_: window, "lost|vanished"),
+        ("drop_truncated_jobs", without_pages, "held twice|started early|wrong|not a record|needless"),
+        ("fail_removed_jobs", lambda window, pages, offer, terms: window, "vanished|held twice|needless"),
+        ("activate_due_jobs", lambda window, *_: window, "lost|vanished"),
     ],
 )
 def test_share_simulation_detects_each_disabled_rule_of_waiting_jobs(
@@ -592,7 +592,7 @@ def even_if_free(note, run, holder, is_about=worker_acks.is_about):
         (worker_acks, "is_about", of_any_holder, "wrong|held twice|locked again"),
         (worker_acks, "is_about", even_if_free, "wrong|held twice|locked again"),
         (worker_acks, "awaited", lambda window, causes: dict(causes), "wrong text"),
-        (delivery, "taken_over", lambda run: False, "wrong|held twice|needless"),
+        (delivery, "is_held_by_worker", lambda run: False, "wrong|held twice|needless"),
         (delivery, "TAKEN_LOCKS", 1, "wrong|held twice|needless"),
     ],
 )
@@ -630,14 +630,18 @@ def all_at_once(window, epoch, _spans, archive=delivery.archive):
 @pytest.mark.parametrize(
     ("rule", "broken", "harm"),
     [
-        ("available", lambda run: True, "held twice|wrong answer"),
-        ("holds", lambda run, terms: True, "wrong answer|held twice"),
+        ("is_available", lambda run: True, "held twice|wrong answer"),
+        ("holds_lock", lambda run, terms: True, "wrong answer|held twice"),
         ("acknowledge", forgetful, "after its acknowledgement"),
-        ("exhausted", lambda run, terms: False, "wrong count"),
+        ("is_exhausted", lambda run, terms: False, "wrong count"),
         ("archive", in_any_epoch, "a letter was lost"),
         ("archive", all_at_once, "a letter was lost"),
         ("continues", lambda offer, end: True, "lost"),
-        ("_surviving", lambda window, offer: (window.runs, max(window.end, offer.log_start)), "lost|wrong"),
+        (
+            "_surviving_runs",
+            lambda window, offer: (window.runs, max(window.end, offer.log_start)),
+            "lost|wrong",
+        ),
     ],
 )
 def test_share_simulation_detects_each_disabled_delivery_rule(monkeypatch, rule, broken, harm):

@@ -13,7 +13,7 @@ from tests.seeds import seeds
 from tests.simulation.keys.remote_world import World
 
 SEEDS = seeds(4)
-_resealed = remote_keys._resealed
+_with_resealed_partition = remote_keys._with_resealed_partition
 
 
 @pytest.fixture(autouse=True)
@@ -43,7 +43,7 @@ def held_by_most(self, topic, partition, nodes):
 
 
 def retired_at_once(old, command, topic):
-    return _resealed(old, command, replace(topic, partitions=1))
+    return _with_resealed_partition(old, command, replace(topic, partitions=1))
 
 
 async def reported_first(self, topic, key_id):
@@ -59,7 +59,7 @@ WITHOUT_A_RULE = {
     ),
     "dropping": ((RemoteKeyState, "is_everywhere", lambda *_: False), "no use for"),
     "storing first": ((key_manager.RemoteKeyManager, "_fetch", reported_first), "lacks a key|only copy"),
-    "all partitions": ((remote_keys, "_resealed", retired_at_once), "lacks a key"),
+    "all partitions": ((remote_keys, "_with_resealed_partition", retired_at_once), "lacks a key"),
 }
 
 

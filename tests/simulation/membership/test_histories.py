@@ -221,7 +221,7 @@ def own_time(clock):
 
 SAVE = MemberFile.save
 BROKEN = {
-    "a backup serves": ("membership.service.NodeMembership._count", nothing, 4),
+    "a backup serves": ("membership.service.NodeMembership._advance_counter", nothing, 4),
     "sound node . ended.*outdated": ("membership.member_file.MemberFile.save", never_written, 0),
     "an old image": ("membership.service.NodeMembership.catch_up", nothing, 0),
     "fenced and has a lease": ("membership.heartbeats.LEASE_SECONDS", 10, 0),

@@ -241,7 +241,7 @@ def promises_do_not_wait_for_the_disk(patch: Patch) -> None:
     wrap(
         patch,
         driver.RaftMember,
-        "_take",
+        "_handle_ready",
         lambda take, self, ready: (self._send_all(ready.promises), take(self, ready)),
     )
 
@@ -273,7 +273,7 @@ def a_snapshot_is_applied_before_it_is_durable(patch: Patch) -> None:
         if ready.snapshot:
             self._node.applied(ready.snapshot[0])
 
-    wrap(patch, driver.RaftMember, "_take", take)
+    wrap(patch, driver.RaftMember, "_handle_ready", take)
 
 
 def a_rewrite_collects_its_records_early(patch: Patch) -> None:
@@ -311,7 +311,7 @@ def unsent_messages_are_not_reported(patch: Patch) -> None:
 
 
 def learners_are_promoted_at_once(patch: Patch) -> None:
-    patch.setattr(driver.RaftMember, "_caught_up", lambda self: set(self._node.matched()))
+    patch.setattr(driver.RaftMember, "_caught_up_members", lambda self: set(self._node.matched()))
 
 
 def a_write_that_found_no_room_is_forgotten(patch: Patch) -> None:
@@ -326,7 +326,7 @@ def unfinished_writes_are_not_skipped(patch: Patch) -> None:
     def pieces(pieces: Any, records: Any) -> list[Any]:
         return [piece._replace(key=bytes([piece.key[0] & quorum_journal.LAST])) for piece in pieces(records)]
 
-    wrap(patch, quorum_journal, "pieces", pieces)
+    wrap(patch, quorum_journal, "split_write", pieces)
 
 
 def the_term_of_an_applied_entry_is_ignored(patch: Patch) -> None:

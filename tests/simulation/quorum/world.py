@@ -143,7 +143,7 @@ class World:
     async def add(self, member_id: int, founding: Iterable[JournalRecord] | None = None) -> Host:
         host = self.hosts[member_id] = Host(self, member_id)
         if founding is not None:
-            await host.finish(driver.found(host.journal(), member_id, founding))
+            await host.finish(driver.create_quorum(host.journal(), member_id, founding))
         await host.start()
         return host
 

@@ -113,17 +113,17 @@ def test_outages_with_unnoticed_damage_lose_no_committed_record(first):
     simulate(range(first, first + SEEDS_PER_TEST))
 
 
-def _trusting(row, node, rules, *, clean, doubts, restarted=partition_state.restarted):
+def _trusting(row, node, rules, *, clean, doubts, restarted=partition_state.after_restart):
     return restarted(row, node, rules, clean=clean, doubts=False)
 
 
-def _first_leads(row, ends, may_join, rules, compared=partition_state.compared):
+def _first_leads(row, ends, may_join, rules, compared=partition_state.after_log_comparison):
     return compared(row, [replace(each, last_epoch=0, end=0) for each in ends], may_join, rules)
 
 
 RULES = {
-    "a crashed node is in doubt": (partition_state, "restarted", _trusting),
-    "the longest log leads": (partition_state, "compared", _first_leads),
+    "a crashed node is in doubt": (partition_state, "after_restart", _trusting),
+    "the longest log leads": (partition_state, "after_log_comparison", _first_leads),
     "late replicas are waited for": (crash_elections, "ABSENT_SECONDS", 0),
     "replicas outside the ISR count": (PartitionRow, "comparable", property(lambda row: row.synced)),
 }

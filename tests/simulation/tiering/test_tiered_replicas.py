@@ -272,7 +272,7 @@ RULES = [
     Rule(
         a_new_replica_skips_the_remote_part_with_its_producers_and_epochs,
         replica_bootstrap,
-        "producers_at",
+        "producer_snapshot_at",
         _no_producers,
         "the transaction across the boundary is unknown",
     ),

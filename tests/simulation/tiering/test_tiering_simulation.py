@@ -139,7 +139,12 @@ WITHOUT_A_RULE = {
         "diverged|the log lacks",
     ),
     "a log must continue the bucket's": (RemoteLog, "fits", lambda _: True, "the log lacks|differ"),
-    "a new replica gets the producers": (replica_bootstrap, "producers_at", _no_producers, "stored twice"),
+    "a new replica gets the producers": (
+        replica_bootstrap,
+        "producer_snapshot_at",
+        _no_producers,
+        "stored twice",
+    ),
     "retention counts each byte once": (remote_log, "bytes_from", _counted_twice, "too early"),
     "DeleteRecords saves its start": (RemoteLog, "advance_start", _nothing, "no tier|are back"),
     "objects outlive their entries": (

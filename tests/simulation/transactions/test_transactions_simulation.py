@@ -51,7 +51,7 @@ WITHOUT = {
     "guard": (Leader, "guard_holds", lambda *_: True, 0),
     "resuming": (TransactionCoordinator, "_resume", resume_nothing, 0),
     "waiting for markers": (machine, "_check_ended", lambda _: None, 0),
-    "raised epochs": (machine, "_raised", lambda producer: producer, 0),
+    "raised epochs": (machine, "_bump_epoch", lambda producer: producer, 0),
     "the monotonic clock": (runner, "steady_ms", lambda clock: clock.now_ms(), 0),
     "fenced markers": (Producers, "check_marker", lambda *_: None, 55),
 }

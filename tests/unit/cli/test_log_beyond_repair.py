@@ -65,7 +65,7 @@ async def test_log_verify_and_repair_report_a_damaged_journal(data, capsys, key,
     if name == "quorum.journal":
         become_member(files, str(data), read_identity(files, identity))
     content = await journal_bytes(key)
-    journal_end.note(files, str(data / name), len(content))
+    journal_end.record_end(files, str(data / name), len(content))
     (data / name).write_bytes(damaged(content))
 
     [(path, found)] = verified(data, capsys, Exit.STORAGE)

@@ -18,7 +18,7 @@ from rivven.records.record import Record
 from rivven.shards import index_writer
 from rivven.shards.journal import PartitionJournal
 from rivven.shards.live_records import INDEX_HEADER, LiveRecords
-from rivven.shards.memory_pools import charged, principal_of, topic_id_of
+from rivven.shards.memory_pools import principal_of, topic_id_of, with_principal
 from rivven.shards.transactional_records import ProducerEpoch, TransactionalRecord, TransactionEnded
 from rivven.transactions import stored_records as transaction_records
 from rivven.transactions.state import IdExpired
@@ -57,7 +57,7 @@ def indexes(store):
 async def test_loading_group_offsets_after_many_commits_reads_only_live_records_and_a_short_log_tail():
     store = MemoryStore()
     journal = (await opened(store)).journal
-    await journal.append([charged(JournalRecord(b"old", b"value"), "User:ann", bytes(16))])
+    await journal.append([with_principal(JournalRecord(b"old", b"value"), "User:ann", bytes(16))])
     await commit(journal, range(10), 100)
     load = await opened(store)
     assert load.records == [(b"old", b"value"), *((b"%d" % key, b"99") for key in range(10))]

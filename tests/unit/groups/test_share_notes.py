@@ -21,7 +21,7 @@ from rivven.groups.groups import GroupMachine
 from rivven.groups.memory_charges import Pool
 from rivven.groups.settings import GroupSettings
 from rivven.groups.share.commands import Acquire, ApplyWorkerAcks, Beat, FindArchiving, FindCauses
-from rivven.groups.share.delivery import Offer, Span, insured, size
+from rivven.groups.share.delivery import Offer, Span, insured_holder, size
 from rivven.groups.share.group import terms_of
 from rivven.groups.share.worker_acks import WorkerAck, WorkerAcks
 from tests.simulation.groups.consumer_world import new_image
@@ -58,7 +58,7 @@ def test_lock_is_insured_only_in_a_group_of_jobs_at_the_level_that_knows_it(leve
     cluster.do(UpgradeCluster())
     cluster.do(AlterGroupConfigs("g", (ConfigChange(name=JOBS, operation=ConfigOperation.SET, value=jobs),)))
     terms = terms_of(cluster.image, "g", "member", 0)
-    assert insured("member", terms.deliveries_max, terms) == holder
+    assert insured_holder("member", terms.deliveries_max, terms) == holder
 
 
 def test_job_failure_causes_stay_in_memory_only_and_are_dropped_first_when_it_is_full():

@@ -2,7 +2,7 @@
 
 import pytest
 
-from rivven.groups.share.delivery import REJECTED, Run, Terms, Window, current, next_offset
+from rivven.groups.share.delivery import REJECTED, Run, Terms, Window, next_offset, release_expired_locks
 from rivven.groups.share.progress import ShareProgress, progress_of
 from rivven.groups.share.waiting_jobs import OpenRecords, WaitingJob, WaitingJobs, jobs_of, page_of
 
@@ -25,7 +25,7 @@ def test_job_in_a_spare_delivery_is_delivered_again_after_the_move():
 
     progress = progress_of(OpenRecords(Window(9, 4, (Run(1, 2, 3, "member", 500),)), None), 10)
 
-    assert next_offset(current(progress.window, terms), terms) == 1
+    assert next_offset(release_expired_locks(progress.window, terms), terms) == 1
     assert progress.is_valid()
 
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from rivven.cluster.metadata.topics import PartitionsAdded, TopicCreated
 from rivven.errors import ErrorCode as E
 from rivven.groups import commands as c
-from rivven.groups.consumer.assignors import finish
+from rivven.groups.consumer.assignors import run_to_completion
 from rivven.groups.consumer.target_assignment import PlanTargets
 from rivven.groups.groups import GroupMachine
 from rivven.groups.memory_charges import Pool
@@ -81,7 +81,7 @@ class Node:
                 resolved = c.Resolved(0, reply, reply.names)
             elif isinstance(reply, c.Unassigned):
                 plan = self.submit(group, PlanTargets(group))
-                for part in finish(plan.steps()) if plan else ():
+                for part in run_to_completion(plan.steps()) if plan else ():
                     self.submit(group, part)
                 command, assigned = reply.command, True
             else:

@@ -9,7 +9,7 @@ import pytest
 from google.auth.exceptions import DefaultCredentialsError
 from google.oauth2.credentials import Credentials
 
-from rivven.cluster.metadata.key_operations import claim_of
+from rivven.cluster.metadata.key_operations import kek_claim_id
 from rivven.config.storage import KmsConfig
 from rivven_client.payloads import PayloadDamaged, Payloads
 from rivven_keys.gcp_kms import GcpKmsProvider
@@ -207,7 +207,7 @@ def test_gcp_kms_key_name_cannot_address_another_url_path(kms, connect):
 
 
 def test_all_versions_of_a_gcp_kms_key_count_as_one_key_when_nodes_register_their_keks():
-    assert claim_of("kms", FIRST) == claim_of("kms", SECOND) == KEY
+    assert kek_claim_id("kms", FIRST) == kek_claim_id("kms", SECOND) == KEY
 
 
 def test_gcp_kms_payloads_decrypt_after_rotation_but_not_with_a_foreign_key(kms, connect):

@@ -5,7 +5,7 @@ from uuid import UUID
 import pytest
 
 from rivven.protocol import messages as m
-from rivven.protocol.entity_names import all_names, entities_of, own_names, topic_key, unmarked
+from rivven.protocol.entity_names import all_names, entities_of, own_names, topic_key, unmarked_strings
 from rivven.protocol.schema import NO_NAME, NULL_UUID, ByType
 
 MESSAGES = [*m.REQUESTS.values(), *m.RESPONSES.values()]
@@ -14,7 +14,7 @@ ID = UUID(int=7)
 
 def test_every_protocol_string_field_is_declared_as_a_resource_name_or_plain_text():
     """Declare a name with `s.string(entity=...)`, and any other string with `s.text()`."""
-    assert [field for message in MESSAGES for field in unmarked(message)] == []
+    assert [field for message in MESSAGES for field in unmarked_strings(message)] == []
 
 
 def test_protocol_fields_use_only_known_kinds_of_resource_name():

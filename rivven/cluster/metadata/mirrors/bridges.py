@@ -374,7 +374,7 @@ class Bridges:
 
     def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
         if isinstance(command, CreateBridge):
-            made = self._new(command.bridge, image, now_ms)
+            made = self._new_bridge(command.bridge, image, now_ms)
             return (() if command.validate_only else (made,)), made
         if isinstance(command, StopMirror):
             mirror = self.mirrors.get(command.topic_id)
@@ -383,15 +383,15 @@ class Bridges:
                 return (), None
             return (command,), None
         if isinstance(command, MirrorGap | MirrorCheckpoint | AdoptSourceId):
-            return self._noted(command, image), None
+            return self._mirror_report_events(command, image), None
         bridge = self.bridge(command.name, command.bridge_id)
         if isinstance(command, MoveBridge):
-            return self._move(bridge, command, image, now_ms)
+            return self._change_state(bridge, command, image, now_ms)
         if isinstance(command, DeleteBridge):
             if not self.mirrors_of(bridge.name):
                 return (BridgeDropped(bridge.name),), None
             # Leaders may still be copying, so the bridge is dropped only once they have closed the mirrors.
-            return (replace(_moved(bridge, "closing", now_ms), forced=True, deleted=True),), None
+            return (replace(_with_state(bridge, "closing", now_ms), forced=True, deleted=True),), None
         # What remains is `ChangeBridge`.
         _check_running(bridge)
         fields = ("topics", "groups", "address", "sealed", "key_id", "author")
@@ -400,7 +400,9 @@ class Bridges:
         _check_patterns(changed)
         return (() if changed == bridge or command.validate_only else (changed,)), changed
 
-    def _noted(self, command: MirrorGap | MirrorCheckpoint | AdoptSourceId, image: Image) -> tuple[Any, ...]:
+    def _mirror_report_events(
+        self, command: MirrorGap | MirrorCheckpoint | AdoptSourceId, image: Image
+    ) -> tuple[Any, ...]:
         """Returns the events that record a mirror's gap, checkpoint or source id; none if it is no mirror
         now."""
         image.of(Nodes).require_level(GAPS_LEVEL, "gaps and checkpoints of mirrors")
@@ -430,7 +432,7 @@ class Bridges:
             if not mirror.has_ended(partition)
         }
 
-    def _resumed(self, bridge: Bridge, patterns: tuple[str, ...], image: Image) -> Iterator[Mirror]:
+    def _resumed_mirrors(self, bridge: Bridge, patterns: tuple[str, ...], image: Image) -> Iterator[Mirror]:
         """Yields a bridge's mirrors as they are after `resume`: no partition is stopped, and offset gaps are
         accepted in the topics that match.
         """
@@ -451,7 +453,7 @@ class Bridges:
                 ended = {key: text for key, text in mirror.stopped.items() if accepted.get(key) == "ended"}
                 yield replace(mirror, stopped=ended, accepted=accepted)
 
-    def _new(self, asked: Bridge, image: Image, now_ms: int) -> Bridge:
+    def _new_bridge(self, asked: Bridge, image: Image, now_ms: int) -> Bridge:
         image.of(Nodes).require_level(BRIDGES_LEVEL, "bridges")
         if not _NAME.fullmatch(asked.name):
             raise InvalidRequest("the name of a bridge must have 1 to 63 letters, digits, '.', '_' and '-'")
@@ -466,7 +468,7 @@ class Bridges:
             image.of(Realms).check_open(asked.realm)
         return replace(asked, prefix=prefix, since_ms=now_ms)
 
-    def _move(self, bridge: Bridge, command: MoveBridge, image: Image, now_ms: int) -> Decided:
+    def _change_state(self, bridge: Bridge, command: MoveBridge, image: Image, now_ms: int) -> Decided:
         if command.step not in (None, bridge.step):
             raise RivvenError(
                 "the bridge's state has changed meanwhile, so this request to change it is outdated;"
@@ -481,12 +483,12 @@ class Bridges:
             raise RivvenError(
                 f"the bridge is {bridge.state}, and cannot become {state}", ErrorCode.POLICY_VIOLATION
             )
-        moved = replace(_moved(bridge, state, now_ms), note=command.note)
+        moved = replace(_with_state(bridge, state, now_ms), note=command.note)
         events: list[Any] = []
         if state == "closing":
             moved = replace(moved, forced=command.forced)
         elif state == "following" and command.step is None:
-            events += self._resumed(bridge, command.accept_gaps, image)
+            events += self._resumed_mirrors(bridge, command.accept_gaps, image)
         elif state == "promoted":
             events += [MirrorDropped(mirror.topic_id) for mirror in mirrors]
             # The source's credentials are no longer needed.
@@ -507,12 +509,12 @@ class Bridges:
             if isinstance(asked, ForMirror):
                 if mirror is None or (mirror.bridge, mirror.source_id) != (asked.name, asked.source_id):
                     raise RivvenError("the topic is not a mirror of this bridge", ErrorCode.POLICY_VIOLATION)
-            elif mirror is not None and (what := _followed_in(command, events, topic.configs)):
+            elif mirror is not None and (what := _mirrored_changes(command, events, topic.configs)):
                 reason = f"the topic is a mirror, and has the {what} of its source"
                 raise RivvenError(reason, ErrorCode.POLICY_VIOLATION)
-        return (*events, *self._ended_by(events)) if self.by_name else events
+        return (*events, *self._drop_ended_mirrors(events)) if self.by_name else events
 
-    def _ended_by(self, events: tuple[Any, ...]) -> Iterator[Any]:
+    def _drop_ended_mirrors(self, events: tuple[Any, ...]) -> Iterator[Any]:
         """Yields the events that drop the mirror of a deleted topic, and the bridges of a deleted
         namespace.
         """
@@ -532,19 +534,21 @@ class Bridges:
             case Mirror():
                 self.mirrors[event.topic_id] = event
             case StopMirror(topic_id, partition, reason):
-                self._change(event, stopped={**self.mirrors[topic_id].stopped, partition: reason})
+                self._update_mirror(event, stopped={**self.mirrors[topic_id].stopped, partition: reason})
             case MirrorGap(topic_id, partition):
                 gaps = self.mirrors[topic_id].gaps
                 others = (
                     e for e in gaps.get(partition, ()) if (e.cause, e.first) != (event.cause, event.first)
                 )
-                self._change(event, gaps={**gaps, partition: (*others, event)[-GAPS_MAX:]})
+                self._update_mirror(event, gaps={**gaps, partition: (*others, event)[-GAPS_MAX:]})
             case MirrorCheckpoint(topic_id, partition):
-                self._change(event, checkpoints={**self.mirrors[topic_id].checkpoints, partition: event})
+                self._update_mirror(
+                    event, checkpoints={**self.mirrors[topic_id].checkpoints, partition: event}
+                )
             case MirrorDropped(topic_id):
                 del self.mirrors[topic_id]
 
-    def _change(self, event: StopMirror | MirrorGap | MirrorCheckpoint, **fields: Any) -> None:
+    def _update_mirror(self, event: StopMirror | MirrorGap | MirrorCheckpoint, **fields: Any) -> None:
         """Updates a mirror's state, and clears the operator's permission to skip an offset gap in the
         partition, which the leader's retry has used up.
         """
@@ -568,11 +572,11 @@ def _matcher(patterns: tuple[str, ...]) -> re.Pattern[str]:
     return re.compile("|".join(translate(re.sub(r"[?[]", r"[\g<0>]", each)) for each in patterns))
 
 
-def _moved(bridge: Bridge, state: BridgeState, now_ms: int) -> Bridge:
+def _with_state(bridge: Bridge, state: BridgeState, now_ms: int) -> Bridge:
     return replace(bridge, state=state, since_ms=max(now_ms, bridge.since_ms + 1), step=bridge.step + 1)
 
 
-def _followed_in(command: Any, events: tuple[Any, ...], before: Mapping[str, str]) -> str:
+def _mirrored_changes(command: Any, events: tuple[Any, ...], before: Mapping[str, str]) -> str:
     """Describes what a user's command would change among the topic properties that a mirror copies from its
     source.
     """

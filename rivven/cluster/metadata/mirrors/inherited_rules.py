@@ -71,18 +71,18 @@ class Inheritances:
             )
         check_size(command.rules)
         checked_regions(command.regions, image, "its source")
-        growth = self._growth(command)
+        growth = self._added_bytes(command)
         if growth > 0 and self._bytes[tenant_of(command.realm)] + growth > INHERITED_BYTES_MAX:
             reason = f"the mirrors of a tenant or the root inherit at most {INHERITED_BYTES_MAX >> 20} MiB"
             raise RivvenError(reason, ErrorCode.POLICY_VIOLATION)
         return (() if command == self.of(command.topic_id) else (command,)), None
 
-    def _growth(self, entry: Inherited) -> int:
+    def _added_bytes(self, entry: Inherited) -> int:
         return _size(entry) - _size(self.of(entry.topic_id))
 
     def apply(self, event: Inherited, version: int) -> None:
         self.version = version
-        self._bytes[tenant_of(event.realm or self.of(event.topic_id).realm)] += self._growth(event)
+        self._bytes[tenant_of(event.realm or self.of(event.topic_id).realm)] += self._added_bytes(event)
         if event.stamp or event.rules or event.regions:
             self.by_topic[event.topic_id] = event
         else:
@@ -96,13 +96,13 @@ def _size(entry: Inherited) -> int:
     return len(json.encode((entry.rules, entry.subjects))) if entry.rules else 0
 
 
-def joined(own: tuple[DataRule, ...], inherited: Iterable[DataRule]) -> tuple[DataRule, ...]:
+def merge_rules(own: tuple[DataRule, ...], inherited: Iterable[DataRule]) -> tuple[DataRule, ...]:
     """Merges a topic's own and inherited data rules. A duplicate mask would tokenise values twice."""
     same = [(rule.name, rule.config) for rule in own]
     return (*own, *(rule for rule in inherited if (rule.name, rule.config) not in same))
 
 
-def adoption(own: DataRules, entries: Iterable[Inherited], now_ms: int) -> RulesRevision | None:
+def adopt_rules(own: DataRules, entries: Iterable[Inherited], now_ms: int) -> RulesRevision | None:
     """Returns a new revision of a namespace's data rules (`own`) that adds those which a mirror had
     inherited, or None if nothing changes.
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from rivven.cluster.metadata.data_rules import DataRules
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.mirrors.bridges import MirrorDropped
-from rivven.cluster.metadata.mirrors.inherited_rules import Inherited, adoption
+from rivven.cluster.metadata.mirrors.inherited_rules import Inherited, adopt_rules
 from rivven.cluster.metadata.tenants.realms import RealmEvent
 from rivven.cluster.metadata.topics import TopicDeleted, TopicRenamed
 from rivven.errors import InvalidRequest
@@ -33,7 +33,9 @@ def ended_inheritances(events: Sequence[Any], image: MetadataImage, now_ms: int)
             by_realm.setdefault(entry.realm, []).append(replace(entry, rules=rules))
     for realm, freed in by_realm.items():
         try:
-            revision = adoption((image.realms.images[realm] if realm else image).of(DataRules), freed, now_ms)
+            revision = adopt_rules(
+                (image.realms.images[realm] if realm else image).of(DataRules), freed, now_ms
+            )
         except InvalidRequest:
             continue  # The data rules exceed the realm's limits, so they stay inherited.
         if revision is not None:

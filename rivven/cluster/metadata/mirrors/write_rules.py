@@ -27,7 +27,7 @@ def changes_records(rule: DataRule) -> bool:
     return isinstance(config, MaskField) and config.when == "write"
 
 
-def can_hold_up(rule: DataRule) -> bool:
+def can_block_mirror(rule: DataRule) -> bool:
     """Whether a data rule can block a mirror. Masks on read and data rules that only warn cannot."""
     config = rule.config
     if isinstance(config, DetectPii):
@@ -66,7 +66,7 @@ def mirror_warnings(image: MetadataImage, realm: str, rules: Sequence[DataRule])
     """Yields (topic, warning) for each mirror topic of a namespace, or of the root, that the new data rules
     could block or miss.
     """
-    bridges, strict = image.of(Bridges), [rule for rule in rules if can_hold_up(rule)]
+    bridges, strict = image.of(Bridges), [rule for rule in rules if can_block_mirror(rule)]
     cover, named = TopicCover(strict), {name for rule in strict for name in rule.topics if "*" not in name}
     for bridge in list(bridges.by_name.values()):
         if not strict or bridge.realm != realm or bridge.state == "promoted":

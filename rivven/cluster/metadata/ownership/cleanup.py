@@ -57,7 +57,10 @@ def dropped_labels(events: tuple[Any, ...], image: MetadataImage) -> Iterator[An
         ):
             by_realm.setdefault("", []).append(event)
     for realm, own in by_realm.items():
-        names = [f"{kind}:{realm}:{name}" for kind, name in _removed(own, realms.images.get(realm, image))]
+        names = [
+            f"{kind}:{realm}:{name}"
+            for kind, name in _removed_resources(own, realms.images.get(realm, image))
+        ]
         if not names:
             continue
         # A tenant's resource may be labelled in the root, in the tenant, or in any of its namespaces.
@@ -72,7 +75,7 @@ def dropped_labels(events: tuple[Any, ...], image: MetadataImage) -> Iterator[An
                         yield RealmEvent(label_realm, ended) if label_realm else ended
 
 
-def _removed(events: list[Any], image: Image) -> Iterator[tuple[str, str]]:
+def _removed_resources(events: list[Any], image: Image) -> Iterator[tuple[str, str]]:
     """Yields the kind and the name of each resource that these events delete in one tenant or namespace, or
     in the root.
     """

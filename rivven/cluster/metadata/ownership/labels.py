@@ -83,19 +83,19 @@ class Marks:
         image.of(Nodes).require_level(MARKS_LEVEL, "named sets")
         own, revision = command.set, self.revisions.get(command.set, command.after)
         if revision != command.after:
-            raise _overtaken(
+            raise _conflict_error(
                 f"another `rivven apply` has changed the resource set {own} since this run read it;"
                 " wait until it has ended, and apply again"
             )
         if any(self.by_name.get(name) != (own, "made") for name in command.held):
-            raise _overtaken(
+            raise _conflict_error(
                 "a resource that `rivven apply` was to prune has been deleted meanwhile; apply again"
             )
         changed: dict[str, MarkState] = {}
         for name, state in command.marks.items():
             holder, before = self.by_name.get(name, ("", "dropped"))
             if state == "claimed" and holder not in ("", own) and before == "made":
-                raise _overtaken(
+                raise _conflict_error(
                     f"a `rivven apply` of the set {holder} has created the same resource meanwhile"
                 )
             if state == "claimed" or holder == own:
@@ -133,5 +133,5 @@ class Marks:
         return (SetMarked(own, revisions[own], {name: state}) for name, (own, state) in marks.items())
 
 
-def _overtaken(reason: str) -> RivvenError:
+def _conflict_error(reason: str) -> RivvenError:
     return RivvenError(reason, ErrorCode.CONCURRENT_TRANSACTIONS)

@@ -54,7 +54,7 @@ def check_no_rule_needs(
         reason = f"A mask of the deleted topic {kept} rests on subject '{subject}' until its purge"
     elif covering:
         reason = f"The rule {covering[0].name} covers subject '{subject}'"
-    elif name := _mask_resting_on(registry, subject, set(going), rules):
+    elif name := _dependent_mask(registry, subject, set(going), rules):
         reason = f"The mask {name} may rest on a tag or a former name of a field in subject '{subject}'"
     else:
         return
@@ -72,7 +72,7 @@ def _soft_deleted_topic_using(subject: str, image: Any) -> str:
     return ""
 
 
-def _mask_resting_on(
+def _dependent_mask(
     registry: SubjectIndex, subject: str, going: set[SubjectVersion], rules: Sequence[DataRule]
 ) -> str:
     """Returns the name of a mask that may depend on the versions in `going`, or an empty string.
@@ -92,7 +92,7 @@ def _mask_resting_on(
     if sum(map(len, texts.values())) > SEARCHED_CHARACTERS_MAX:
         return next((name for name, config in masks if config.fields or config.tags), "")
     going_words = {word for each in going for word in _WORD.findall(texts[each.id])}
-    declared = {key: _declared(schema) for key, schema in schemas.items()}
+    declared = {key: _declared_fields(schema) for key, schema in schemas.items()}
     # A field that some remaining schema lacks may have been renamed, and a mask may use its old name.
     kept = set.intersection(*(declared[key] for key in staying))
     former_names = {name for fields in declared.values() for name, _ in fields - kept}
@@ -103,7 +103,7 @@ def _mask_resting_on(
     return ""
 
 
-def _declared(schema: StoredSchema) -> set[tuple[str, str]]:
+def _declared_fields(schema: StoredSchema) -> set[tuple[str, str]]:
     """Returns the declared field names with their Protobuf numbers, ignoring comments, `doc`, `reserved`."""
     if schema.type == "PROTOBUF":
         return {(name, number) for name, number in _PROTOBUF_FIELD.findall(schema.text) if name}

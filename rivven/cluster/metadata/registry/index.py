@@ -69,15 +69,15 @@ class SubjectIndex:
         return next(iter(self.with_guid(guid)), None)
 
     def with_guid(self, guid: bytes) -> list[StoredSchema]:
-        return self._linked("guid", guid)
+        return self._schemas_by_link("guid", guid)
 
     def with_digest(self, context: str, digest: str) -> list[StoredSchema]:
-        return self._linked("digest", context, digest)
+        return self._schemas_by_link("digest", context, digest)
 
     def referrers(self, version: SubjectVersion) -> list[StoredSchema]:
-        return self._linked("referrers", version.subject, version.version)
+        return self._schemas_by_link("referrers", version.subject, version.version)
 
-    def _linked(self, *link: Any) -> list[StoredSchema]:
+    def _schemas_by_link(self, *link: Any) -> list[StoredSchema]:
         return [self._schemas[key] for key in sorted(self._links.get(link, ()))]
 
     def uses(self, schema: StoredSchema) -> list[SubjectVersion]:
@@ -138,7 +138,7 @@ class SubjectIndex:
     def own(self, scope: str) -> SubjectSettings:
         return self.settings.get(scope) or SubjectSettings(scope)
 
-    def _inherited(self, scope: str) -> list[SubjectSettings]:
+    def _inherited_settings(self, scope: str) -> list[SubjectSettings]:
         """Returns the settings that apply to a registry subject or context: the global ones, the context's
         and the subject's own.
 
@@ -152,19 +152,19 @@ class SubjectIndex:
         inherits.
         """
         config = {"compatibilityLevel": "BACKWARD"}
-        for settings in self._inherited(scope):
+        for settings in self._inherited_settings(scope):
             config.pop("alias", None)
             config |= json.loads(settings.config or "{}")
         return config
 
     def mode(self, scope: str) -> str:
-        modes = [settings.mode for settings in self._inherited(scope) if settings.mode]
+        modes = [settings.mode for settings in self._inherited_settings(scope) if settings.mode]
         return READONLY_OVERRIDE if READONLY_OVERRIDE in modes else modes[-1] if modes else READWRITE
 
     def revision(self, subject: str, references: Iterable[SchemaReference]) -> str:
         """Returns a digest of all state that affects a new version of the subject. All nodes get the same."""
         targets = [self.referenced(split_subject(subject)[0], reference) for reference in references]
-        state = self.versions(subject), self._inherited(subject), targets
+        state = self.versions(subject), self._inherited_settings(subject), targets
         return sha256(ascii(state).encode()).hexdigest()
 
     def growth(self, event: Any) -> int:
@@ -193,18 +193,18 @@ class SubjectIndex:
                 self.last_ids[context] = max(self.last_ids.get(context, 0), schema_id)
                 if isinstance(event, StoredSchema):
                     self._schemas[context, schema_id] = event
-                    self._link(_links_of(event), (context, schema_id), True)
+                    self._update_links(_links_of(event), (context, schema_id), True)
             case SubjectVersion(subject, number, schema_id):
                 self.subjects.setdefault(subject, {})[number] = event
-                self._link([("uses", split_subject(subject)[0], schema_id)], (subject, number), True)
+                self._update_links([("uses", split_subject(subject)[0], schema_id)], (subject, number), True)
             case VersionRemoved(subject, number):
                 gone = self.subjects[subject].pop(number)
-                self._link([("uses", split_subject(subject)[0], gone.id)], (subject, number), False)
+                self._update_links([("uses", split_subject(subject)[0], gone.id)], (subject, number), False)
                 if not self.subjects[subject]:
                     del self.subjects[subject]
             case SchemaRetired(context, schema_id):
                 if schema := self._schemas.pop((context, schema_id), None):
-                    self._link(_links_of(schema), (context, schema_id), False)
+                    self._update_links(_links_of(schema), (context, schema_id), False)
                 self.retired[context, schema_id] = event
                 if len(self.retired) > RETIRED_IDS_MAX:
                     del self.retired[next(iter(self.retired))]
@@ -213,7 +213,7 @@ class SubjectIndex:
             case SubjectSettings(scope):
                 self.settings.pop(scope, None)
 
-    def _link(self, links: Iterable[tuple[Any, ...]], key: SchemaKey, present: bool) -> None:
+    def _update_links(self, links: Iterable[tuple[Any, ...]], key: SchemaKey, present: bool) -> None:
         for link in set(links):
             if present:
                 self._links.setdefault(link, {})[key] = None

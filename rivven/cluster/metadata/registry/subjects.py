@@ -122,7 +122,7 @@ class Subjects(SubjectIndex):
         if command.revision != self.revision(subject, command.schema.references):
             raise RegistryRefusal(REVISION_MOVED, f"Subject {subject} is being changed by others; try again")
         self.check_mode(subject, with_id=importing)
-        schema, versions = self._numbered(command.schema), self.versions(subject)
+        schema, versions = self._assign_id(command.schema), self.versions(subject)
         following = versions[-1].version + 1 if versions else 1
         number = command.version or following
         if number != following and not importing:
@@ -143,7 +143,7 @@ class Subjects(SubjectIndex):
         made = SubjectVersion(subject, number, schema.id, created_ms=now_ms)
         return (*new, made, *removed), made
 
-    def _numbered(self, schema: StoredSchema) -> StoredSchema:
+    def _assign_id(self, schema: StoredSchema) -> StoredSchema:
         """Returns the schema with its id: the imported one, that of an identical schema, or the next free."""
         context = schema.context
         if schema.id >= 0:
@@ -169,15 +169,15 @@ class Subjects(SubjectIndex):
         events: list[Any] = []
         for version, schema in command.versions:
             self._check_copy(version, schema)
-            self._holds(schema.context, schema.id, schema.digest)
+            self._has_same_schema(schema.context, schema.id, schema.digest)
             there = self.subjects.get(version.subject, {}).get(version.version)
             if there is not None and there.id != schema.id:
-                raise _taken(f"version {version.version} of {version.subject}")
+                raise _schema_conflict(f"version {version.version} of {version.subject}")
             if any(other.digest != schema.digest for other in self.with_guid(schema.guid.bytes)):
-                raise _taken(f"the GUID {schema.guid}")
+                raise _schema_conflict(f"the GUID {schema.guid}")
             if there is None:
                 events += [version] if self.by_id(schema.id, schema.context) else [schema, version]
-        events += [SchemaRetired("", *each) for each in command.ids if not self._holds("", *each)]
+        events += [SchemaRetired("", *each) for each in command.ids if not self._has_same_schema("", *each)]
         if (highest := max(dict(command.ids), default=0)) > self.last_ids.get("", 0):
             events.append(ContextCounted("", highest))
         return tuple(events)
@@ -197,12 +197,12 @@ class Subjects(SubjectIndex):
                 f"the bridge's source has sent an invalid version of the subject {version.subject[:200]}"
             )
 
-    def _holds(self, context: str, schema_id: int, digest: str) -> bool:
+    def _has_same_schema(self, context: str, schema_id: int, digest: str) -> bool:
         if not 0 <= schema_id <= NUMBER_MAX or len(digest) != _DIGEST_LENGTH:
             raise InvalidRequest("the bridge's source has sent an invalid schema id or digest")
         holder = self.by_id(schema_id, context) or self.retired.get((context, schema_id))
         if holder is not None and holder.digest != digest:
-            raise _taken(f"the schema id {schema_id}")
+            raise _schema_conflict(f"the schema id {schema_id}")
         return holder is not None
 
     def check_unused(
@@ -221,9 +221,9 @@ class Subjects(SubjectIndex):
     def _delete(self, command: DeleteVersions, image: Any) -> Decided:
         subject, permanent = command.subject, command.permanent
         self.check_writable(subject)
-        chosen = self._to_delete(command)
+        chosen = self._versions_to_delete(command)
         self.check_unused(subject, chosen, image, permanent=permanent)
-        events = self._removals(chosen) if permanent else [replace(v, deleted=True) for v in chosen]
+        events = self._removal_events(chosen) if permanent else [replace(v, deleted=True) for v in chosen]
         left = self.versions(subject) if permanent else self.live(subject)
         if subject in self.settings and set(chosen).issuperset(left):
             # Keep the IMPORT mode: an import copies soft-deleted versions too, and then continues.
@@ -231,7 +231,7 @@ class Subjects(SubjectIndex):
             events.append(SubjectSettings(subject, mode=IMPORT if importing else ""))
         return tuple(events), [version.version for version in chosen]
 
-    def _to_delete(self, command: DeleteVersions) -> list[SubjectVersion]:
+    def _versions_to_delete(self, command: DeleteVersions) -> list[SubjectVersion]:
         subject, live = command.subject, self.live(command.subject)
         if command.version is None:
             self.find(subject, -1, deleted=True)
@@ -250,7 +250,7 @@ class Subjects(SubjectIndex):
             raise RegistryRefusal(40406, f"{named} was soft deleted.Set permanent=true to delete permanently")
         return [found]
 
-    def _removals(self, versions: Sequence[SubjectVersion]) -> list[Any]:
+    def _removal_events(self, versions: Sequence[SubjectVersion]) -> list[Any]:
         events: list[Any] = [VersionRemoved(each.subject, each.version) for each in versions]
         going = set(versions)
         for schema in {each.id: self.schema_of(each) for each in versions}.values():
@@ -279,6 +279,6 @@ class Subjects(SubjectIndex):
         return (() if command.mode == own.mode else (replace(own, mode=command.mode),)), own.mode
 
 
-def _taken(what: str) -> RivvenError:
+def _schema_conflict(what: str) -> RivvenError:
     reason = f"{what} is another schema here than at the source; bridge into a namespace without schemas"
     return RivvenError(reason, ErrorCode.POLICY_VIOLATION)

@@ -152,7 +152,7 @@ class Endings:
 
     def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
         if isinstance(command, BeginEnding):
-            return self._begin(command, image, now_ms)
+            return self._begin_deletion(command, image, now_ms)
         number = command.cleared.number if isinstance(command, ReportShards) else command.number
         deletion = self.by_number.get(number)
         if deletion is None:
@@ -167,17 +167,17 @@ class Endings:
             return events, None
         # What remains is `FinishEnding`.
         if events or any(self.shards_left(number, topic, image) for topic in COORDINATOR_TOPICS):
-            raise _refused(f"{deletion.realm} still has topics, groups or transactional ids")
+            raise _refusal(f"{deletion.realm} still has topics, groups or transactional ids")
         realms = image.of(Realms)
         if (found := realms.find(deletion.realm)) is not None and found.number == number:
             events = realms.decide(DropRealm(deletion.realm, number), image, now_ms)[0]
         return (*events, EndingDone(number)), None  # A namespace may have been dropped with its tenant.
 
-    def _begin(self, command: BeginEnding, image: Image, now_ms: int) -> Decided:
+    def _begin_deletion(self, command: BeginEnding, image: Image, now_ms: int) -> Decided:
         realms, name, number = image.of(Realms), command.realm, command.number
         if (begun := self.by_number.get(number)) is not None:
             if bool(command.certificate_id) != (begun.order is not None):
-                raise _refused(f"{name} is being {'erased' if begun.order else 'deleted'} already")
+                raise _refusal(f"{name} is being {'erased' if begun.order else 'deleted'} already")
             return (), begun
         if "/" in name:
             closed, namespace = realms.decide(ChangeNamespace(name, (), True, number), image, now_ms)
@@ -186,7 +186,7 @@ class Endings:
             closed, tenant = realms.decide(ChangeTenant(name, "erasing", number=number), image, now_ms)
             deletion = Ending(name, number, tuple(each.prefix for each in realms.namespaces_of(name)))
             if command.certificate_id:
-                deletion = replace(deletion, order=_order(tenant, deletion, command, image, now_ms))
+                deletion = replace(deletion, order=_shred_order(tenant, deletion, command, image, now_ms))
         return (*closed, deletion), deletion
 
     def apply(self, event: Ending | ShardsCleared | EndingDone, version: int) -> None:
@@ -221,10 +221,12 @@ def _topics_of(prefixes: tuple[str, ...], image: Image) -> Iterator[Topic]:
         yield from image.of(Topics).soft_deleted_in(prefix).values()
 
 
-def _order(tenant: Tenant, deletion: Ending, command: BeginEnding, image: Image, now_ms: int) -> TenantOrder:
+def _shred_order(
+    tenant: Tenant, deletion: Ending, command: BeginEnding, image: Image, now_ms: int
+) -> TenantOrder:
     """Returns the order to destroy a tenant's keys. It lists the topics now, before they are deleted."""
     if tenant.key is None:
-        raise _refused(
+        raise _refusal(
             f"{tenant.name} was made without encryption, so it has no key to destroy:"
             " delete it with rivven tenant delete"
         )
@@ -251,5 +253,5 @@ def _order(tenant: Tenant, deletion: Ending, command: BeginEnding, image: Image,
     return order
 
 
-def _refused(reason: str) -> RivvenError:
+def _refusal(reason: str) -> RivvenError:
     return RivvenError(reason, ErrorCode.POLICY_VIOLATION)

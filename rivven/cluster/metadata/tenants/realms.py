@@ -49,7 +49,7 @@ from rivven.cluster.metadata.registry.subjects import REGISTRY_BYTES_MAX, Subjec
 from rivven.cluster.metadata.revocations import Revocations
 from rivven.cluster.metadata.roles import MEMBERS_PER_COMMAND_MAX, RoleDeleted, RoleRevoked, Roles
 from rivven.cluster.metadata.tenants.idp_issuers import IdpIssuers
-from rivven.cluster.metadata.tenants.resource_counts import BOUNDS, CODE_BYTES, SCHEMA_BYTES, added_by
+from rivven.cluster.metadata.tenants.resource_counts import BOUNDS, CODE_BYTES, SCHEMA_BYTES, count_changes
 from rivven.cluster.metadata.tenants.rule_versions import rules_version
 from rivven.cluster.metadata.tenants.sharing import Sharing
 from rivven.cluster.metadata.tokens import Tokens
@@ -406,17 +406,17 @@ NESTED_CODECS = {codec.event: codec for family in NESTED for codec in family.cod
 _BUILDERS = {codec.kind: codec.build for codec in NESTED_CODECS.values()}
 
 
-def _wrapped_key(outer: RealmEvent) -> str:
+def _realm_event_key(outer: RealmEvent) -> str:
     codec = NESTED_CODECS[type(outer.event)]
     return f"{outer.realm}/{codec.kind}/{codec.key(outer.event)}"
 
 
-def _wrapped_members(outer: RealmEvent) -> dict[str, Any]:
+def _encode_realm_event(outer: RealmEvent) -> dict[str, Any]:
     codec = NESTED_CODECS[type(outer.event)]
     return {"realm": outer.realm, "event": {"kind": codec.kind, **codec.members(outer.event)}}
 
 
-def _wrapped(document: dict[str, Any]) -> RealmEvent:
+def _decode_realm_event(document: dict[str, Any]) -> RealmEvent:
     return RealmEvent(document["realm"], _BUILDERS[document["event"]["kind"]](document["event"]))
 
 
@@ -430,7 +430,7 @@ class Realms:
         struct_codec(Namespace, "namespace", "name"),
         struct_codec(RealmDropped, "realm-dropped", "realm"),
         struct_codec(RealmsCounted, "realms-counted", "number"),
-        EventCodec(RealmEvent, "in-realm", _wrapped_key, _wrapped_members, _wrapped),
+        EventCodec(RealmEvent, "in-realm", _realm_event_key, _encode_realm_event, _decode_realm_event),
     )
     commands: ClassVar[tuple[type, ...]] = (
         *(CreateTenant, SetUpTenant, ChangeTenant),
@@ -555,12 +555,12 @@ class Realms:
         if not (realm := realm_of(topic.name)):
             return
         if topic.internal:
-            self._add(realm, _INTERNAL, step)
+            self._add_count(realm, _INTERNAL, step)
         elif topic.kept is not None:
-            self._add(realm, SOFT_DELETED_PARTITIONS, step * topic.partitions)
+            self._add_count(realm, SOFT_DELETED_PARTITIONS, step * topic.partitions)
         else:
-            self._add(realm, "topics", step)
-            self._add(realm, "partitions", step * topic.partitions)
+            self._add_count(realm, "topics", step)
+            self._add_count(realm, "partitions", step * topic.partitions)
 
     def keep_versions(self, old: Realms) -> None:
         """Carries over the version numbers of the tenants' unchanged credentials after a snapshot has
@@ -577,14 +577,14 @@ class Realms:
     def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
         match command:
             case InRealm():
-                return self._in_realms((command,), now_ms)
+                return self._decide_in_realms((command,), now_ms)
             case ChangeRules(realm, version, changes):
                 if version != self.rules_version(realm):
                     raise RivvenError(
                         "the roles or ACLs have changed meanwhile; try again",
                         ErrorCode.CONCURRENT_TRANSACTIONS,
                     )
-                return self._in_realms(changes, now_ms)[0], None
+                return self._decide_in_realms(changes, now_ms)[0], None
             case CreateTenant():
                 return self._create_tenant(command, image, now_ms)
             case SetUpTenant():
@@ -597,29 +597,29 @@ class Realms:
                 return self._change_namespace(command)
         return self._drop(command)
 
-    def _numbered(self, realm: str, number: int) -> Tenant | Namespace:
+    def _realm_by_number(self, realm: str, number: int) -> Tenant | Namespace:
         return self.namespace(realm, number) if "/" in realm else self.tenant(realm, number)
 
-    def _in_realms(self, commands: Iterable[InRealm], now_ms: int) -> Decided:
+    def _decide_in_realms(self, commands: Iterable[InRealm], now_ms: int) -> Decided:
         """Decides commands that are each for a different tenant or namespace, and checks quotas on their sum.
         Returns all events and the last reply.
         """
         decided: list[RealmEvent] = []
         added, reply = Counter[tuple[str, str]](), None
         for command in commands:
-            realm = self._numbered(command.realm, command.number).name
+            realm = self._realm_by_number(command.realm, command.number).name
             self.check_open(realm)
             events, reply = _decide_nested(self.images[realm], command.command, now_ms)
             decided += [RealmEvent(realm, event) for event in events]
             # Members of a role may be stored in other realms of the tenant than the role or the user. They go
             # with it, or a later role or user of that name would inherit them.
             for deleted in (event for event in events if isinstance(event, RoleDeleted)):
-                decided += self._members_left(realm, deleted.name)
+                decided += self._revoke_deleted_role(realm, deleted.name)
             if users := deleted_users(self.images[realm], events):
                 for name in self._names_in.get(realm, ()):
                     ended = self.images[name].of(Roles).revoked_with(users)
                     decided += [RealmEvent(name, event) for event in ended]
-            for count, step in added_by(events, self.images[realm]).items():
+            for count, step in count_changes(events, self.images[realm]).items():
                 added.update({(name, count): step for name in (realm, tenant_of(realm))})
         # Only counts that grow are checked, so a realm above a lowered quota can still delete.
         for (name, count), step in (+added).items():
@@ -635,7 +635,7 @@ class Realms:
                 )
         return tuple(decided), reply
 
-    def _members_left(self, deleted_in: str, role: str) -> Iterator[RealmEvent]:
+    def _revoke_deleted_role(self, deleted_in: str, role: str) -> Iterator[RealmEvent]:
         """Yields the events that revoke a deleted role from its members elsewhere in the same tenant.
 
         Members keep the role where it still has a meaning, because a tenant or namespace that applies to them
@@ -681,7 +681,7 @@ class Realms:
         _check_quota(tenant, "namespaces", 1)
         self._check_namespaces()
         default = Namespace(f"{tenant.name}/{DEFAULT_NAMESPACE}", tenant.number + 1)
-        first = self._together(tenant, RealmImage(image), command.first, now_ms)
+        first = self._decide_together(tenant, RealmImage(image), command.first, now_ms)
         return (tenant, default, *first), tenant
 
     def _set_up(self, command: SetUpTenant, image: Image, now_ms: int) -> Decided:
@@ -693,11 +693,11 @@ class Realms:
         scratch = RealmImage(image)
         for event in self.images[tenant.name].events():
             scratch.apply(event)
-        events = self._together(tenant, scratch, command.commands, now_ms)
+        events = self._decide_together(tenant, scratch, command.commands, now_ms)
         changed = replace(tenant, invitation=None, display_name=command.display_name or tenant.display_name)
         return (*events, *([] if changed == tenant else [changed])), changed
 
-    def _together(
+    def _decide_together(
         self, tenant: Tenant, scratch: RealmImage, commands: Iterable[Any], now_ms: int
     ) -> list[RealmEvent]:
         """Decides several commands on one tenant's metadata as one change, and returns their events.
@@ -782,7 +782,7 @@ class Realms:
         return (changed,), changed
 
     def _drop(self, command: DropRealm) -> Decided:
-        found = self._numbered(command.realm, command.number)
+        found = self._realm_by_number(command.realm, command.number)
         if isinstance(found, Namespace):
             _check_not_default(found)
         if any(self._held[found.name, count] for count in ("topics", _INTERNAL, SOFT_DELETED_PARTITIONS)):
@@ -796,13 +796,13 @@ class Realms:
         if isinstance(event, RealmEvent):
             inner = self.images[event.realm]
             # Count first: `added_by` compares the event with the state before it.
-            for count, step in added_by((event.event,), inner).items():
-                self._add(event.realm, count, step)
+            for count, step in count_changes((event.event,), inner).items():
+                self._add_count(event.realm, count, step)
             inner.apply_at(event.event, version)
             return
         self.layout_version = version
         if isinstance(event, RealmDropped):
-            self._forget(event.realm)
+            self._remove_realm(event.realm)
             return
         self.last_number = max(self.last_number, event.number)
         if isinstance(event, RealmsCounted):
@@ -816,16 +816,16 @@ class Realms:
             self.images[event.name] = RealmImage(self.root())
             self.images[event.name].version = version
 
-    def _forget(self, realm: str) -> None:
+    def _remove_realm(self, realm: str) -> None:
         for quota in BOUNDS:
-            self._add(realm, quota, -self._held[realm, quota])
+            self._add_count(realm, quota, -self._held[realm, quota])
         del self.images[realm]
         if realm in self.tenants:
             del self.tenants[realm], self._names_in[realm]
         else:
             del self.namespaces[realm], self._names_in[tenant_of(realm)][realm]
 
-    def _add(self, realm: str, quota: str, step: int) -> None:
+    def _add_count(self, realm: str, quota: str, step: int) -> None:
         """Changes one resource count of a namespace and its tenant, or of a tenant, by `step`, and updates
         the total.
         """

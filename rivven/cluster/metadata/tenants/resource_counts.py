@@ -81,7 +81,7 @@ tenant because a tenant could otherwise exhaust memory by adding namespaces.
 """
 
 
-def added_by(events: Iterable[Any], image: Image) -> Counter[str]:
+def count_changes(events: Iterable[Any], image: Image) -> Counter[str]:
     """Returns how the events of one command change a tenant's number of each resource in `BOUNDS`.
 
     `image` is the metadata before those events.

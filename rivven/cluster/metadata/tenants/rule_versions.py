@@ -31,11 +31,14 @@ def rules_version(images: Iterable[tuple[int, Image]]) -> str:
 def _digest(family: Roles | Acls) -> bytes:
     known = _digests.get(family)
     if known is None or known[0] != family.version:
-        known = _digests[family] = family.version, sha256("\n".join(sorted(_lines(family))).encode()).digest()
+        known = _digests[family] = (
+            family.version,
+            sha256("\n".join(sorted(_canonical_lines(family))).encode()).digest(),
+        )
     return known[1]
 
 
-def _lines(family: Roles | Acls) -> list[str]:
+def _canonical_lines(family: Roles | Acls) -> list[str]:
     if isinstance(family, Acls):
         return [
             f"{rule.resource_type} {rule.pattern_type} {rule.operation} {rule.permission} "

@@ -31,15 +31,15 @@ def check_stored_names(command: Any, events: tuple[Any, ...], reply: Any, image:
             added = reply.partitions - (before.partitions if before else 0)
             image.realms.check_room(realm, "partitions", added)
             if not isinstance(command, RestoreTopic):  # Soft-deleted partitions are already counted.
-                _check_share_of_partitions(tenant_of(realm), added, image)
+                _check_partition_allowance(tenant_of(realm), added, image)
     # Before the first tenant, every group id belongs to the root, even one that looks prefixed.
     if image.realms.last_number:
         for event in events:
             if isinstance(event, GroupConfigsChanged) and event.settings and prefix_of(event.group_id):
-                _check_share_of_settings(_open_namespace(event.group_id, image), event.group_id, image)
+                _check_settings_allowance(_open_namespace(event.group_id, image), event.group_id, image)
 
 
-def _check_share_of_partitions(tenant: str, added: int, image: MetadataImage) -> None:
+def _check_partition_allowance(tenant: str, added: int, image: MetadataImage) -> None:
     """Raises if a tenant would exceed its fair share of all partitions, which holds even without a quota."""
     nodes, topics = len(image.nodes.hosts), image.of(Topics)
     bound = min(CLUSTER_PARTITIONS_MAX, PARTITIONS_TOTAL_MAX * (nodes or 1))
@@ -57,7 +57,7 @@ def _check_share_of_partitions(tenant: str, added: int, image: MetadataImage) ->
         )
 
 
-def _check_share_of_settings(realm: str, group: str, image: MetadataImage) -> None:
+def _check_settings_allowance(realm: str, group: str, image: MetadataImage) -> None:
     groups = image.of(GroupConfigs).by_group
     # Only a nearly reached limit can cause a refusal, so the tenant's groups are rarely counted.
     if group not in groups and not room(len(groups), len(groups), GROUPS_MAX):

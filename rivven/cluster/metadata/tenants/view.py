@@ -76,7 +76,7 @@ class RealmMetadata(MetadataService):
             if self.root.realm_views is None:
                 views: dict[str, list[RealmMetadata]] = {}
                 root, self.root.realm_views = self.root, views
-                root.on_commit(lambda events: _tell(root, views, events))
+                root.on_commit(lambda events: _notify_listeners(root, views, events))
             self.root.realm_views.setdefault(self.realm, []).append(self)
         self._listeners.append(listener)
 
@@ -90,22 +90,24 @@ class RealmMetadata(MetadataService):
         return await self.root.next_producer_id()
 
     async def dry_run(self, command: Command[Reply], now_ms: int) -> Reply:
-        return await self.root.dry_run(self._for_the_root(command), now_ms)
+        return await self.root.dry_run(self._wrap_for_root(command), now_ms)
 
     def _submitted(self, command: Any) -> asyncio.Future[Any]:
-        return self.root._submitted(self._for_the_root(command))
+        return self.root._submitted(self._wrap_for_root(command))
 
     async def _timed(self, commit: asyncio.Future[Any]) -> Any:
         return await self.root._timed(commit)
 
-    def _for_the_root(self, command: Any) -> Any:
+    def _wrap_for_root(self, command: Any) -> Any:
         # `InitialiseCluster` changes nothing. Handlers send it to bring this node up to date.
         if isinstance(command, (*_WITH_STORED_NAMES, InitialiseCluster)):
             return command
         return InRealm(self.realm, self.number, command)
 
 
-def _tell(root: MetadataService, views: dict[str, list[RealmMetadata]], events: tuple[Any, ...]) -> None:
+def _notify_listeners(
+    root: MetadataService, views: dict[str, list[RealmMetadata]], events: tuple[Any, ...]
+) -> None:
     """Dispatches a commit's events to the listeners of tenants and namespaces. Only the affected ones cost
     any work.
     """

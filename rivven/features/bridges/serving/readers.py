@@ -18,7 +18,7 @@ from rivven.api.topic_handle import TopicHandles
 from rivven.audit.events import LIST_ITEMS_MAX, RESIDENCY, AuditEvent, Fact, in_realm, principal_text
 from rivven.audit.trail import PERIOD_SECONDS, AuditTrail
 from rivven.cluster.metadata.read_barrier import CatchUp
-from rivven.cluster.metadata.regions import outside
+from rivven.cluster.metadata.regions import region_violation
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.partition import Partition
@@ -124,7 +124,7 @@ class BridgeReaders:
             raise self._refuse(reader, "a bridge copies neither internal nor imported topics")
         limits = [permitted for _, permitted in self._guard.limits(reader.realm)]
         if (inherited := image.inherited.get(topic.topic_id)) and inherited.regions:
-            if why := outside(reader.region, inherited.regions, f"the source of {local(stored)}"):
+            if why := region_violation(reader.region, inherited.regions, f"the source of {local(stored)}"):
                 raise self._refuse(reader, f"the target {why}")
             limits.append(inherited.regions)
         regions = tuple(sorted(set(limits[0]).intersection(*limits))) if limits else ()

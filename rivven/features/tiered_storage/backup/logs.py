@@ -13,7 +13,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from rivven.cluster.tiering.replica_bootstrap import prepared
+from rivven.cluster.tiering.replica_bootstrap import snapshot_saver
 from rivven.groups import stored_records
 from rivven.groups.events import OffsetStored, ShareStored
 from rivven.groups.share.delivery import Window
@@ -39,7 +39,7 @@ from rivven.records.record import Record
 from rivven.remote.manifest import Piece
 from rivven.remote.manifest_reader import Archive
 from rivven.remote.piece import ENDED
-from rivven.shards.memory_pools import charged, read_headers
+from rivven.shards.memory_pools import read_headers, with_principal
 
 Ends = Callable[[str | UUID, int], int | None]
 """Returns a partition's restored end offset, by topic name or id, or None if there is no such partition."""
@@ -61,7 +61,7 @@ class GroupOffsets:
         assert record.key is not None
         # Only a key's newest record counts.
         self.capped.pop(record.key, None)
-        stored = charged(JournalRecord(record.key, record.value), *read_headers(record))
+        stored = with_principal(JournalRecord(record.key, record.value), *read_headers(record))
         match event := stored_records.decode(stored):
             case OffsetStored(_, topic, partition, committed):
                 # A consumer group's committed offset.
@@ -155,7 +155,7 @@ async def start_log_at_remote_end(
     markers: list[bytearray],
 ) -> None:
     """Starts an empty local log at the remote end offset. Earlier records are read from the bucket."""
-    prepare = prepared(RemoteStart(archive.start, era), archive.end, None)
+    prepare = snapshot_saver(RemoteStart(archive.start, era), archive.end, None)
     epochs = LeaderEpochs([*archive.head.epochs, (epoch, archive.end)])
     log = await directory.renew(log, archive.end, epochs, prepare if archive.start < archive.end else None)
     await _append_new(log, markers, epoch, archive.store.clock.now_ms())

@@ -18,7 +18,7 @@ from rivven.app.password_reset import with_audit_file
 from rivven.audit.events import Fact, timestamp
 from rivven.clock import SystemClock
 from rivven.cluster.metadata.effective_broker_configs import BrokerValues
-from rivven.cluster.metadata.regions import misplaced
+from rivven.cluster.metadata.regions import location_violation
 from rivven.config.models import Config
 from rivven.config.processes import PROCESSES_NAME
 from rivven.core.extensions import UnknownExtension
@@ -186,7 +186,7 @@ async def _check_backup(
 ) -> Restoration:
     image = backup.image
     for whose, permitted in image.region_limits():
-        if why := misplaced(location_of(config), config.node.id, permitted, whose):
+        if why := location_violation(location_of(config), config.node.id, permitted, whose):
             raise StartFailed(
                 why, "restore in a permitted region, and name it in cluster.region", ExitCode.CONFIG
             )

@@ -25,7 +25,7 @@ from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, wit
 from rivven.cluster.metadata.placement import RECOVERY_LEAP
 from rivven.cluster.metadata.regions import Location
 from rivven.cluster.metadata.remote_folders import FolderReleased
-from rivven.cluster.metadata.remote_keys import History, RemoteKeyState, before_restore
+from rivven.cluster.metadata.remote_keys import History, RemoteKeyState, storage_before_restore
 from rivven.cluster.metadata.replica_history import Holders, TopicHolders
 from rivven.cluster.metadata.tenants.deletions import ShardsCleared
 from rivven.cluster.metadata.topic_settings import ALWAYS
@@ -81,7 +81,7 @@ def topics_once_unencrypted(image: MetadataImage) -> dict[UUID, History]:
     """
     found: dict[UUID, History] = {}
     for topic_id in image.topics_by_id:
-        holders, earlier = image.of(Holders).by_topic.get(topic_id), before_restore(image, topic_id)
+        holders, earlier = image.of(Holders).by_topic.get(topic_id), storage_before_restore(image, topic_id)
         if earlier == "plain" or (holders is not None and holders.plain):
             found[topic_id] = "plain"
         elif earlier == "unknown" or holders is None:

@@ -7,7 +7,7 @@ from dataclasses import fields, replace
 import pytest
 
 from rivven.cluster.metadata import acls
-from rivven.cluster.metadata.acls import doubt_about, matches, matching, named
+from rivven.cluster.metadata.acls import find_exact_acl, matches, matching_acls, why_never_matches
 from rivven.cluster.metadata.commands import CreateAcls, DeleteAcls
 from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.errors import ErrorCode, RivvenError
@@ -137,10 +137,10 @@ def test_exact_acl_filter_finds_its_rule_without_a_scan(machine: MetadataMachine
     do(machine, CreateAcls((RULE, PREFIXED, WILDCARD)))
     for rule in (RULE, PREFIXED, WILDCARD, OTHER):
         whole = AclFilter(*(getattr(rule, field.name) for field in fields(AclBinding)))
-        assert named(machine.image, whole) == matching(machine.image.acls[1], whole)
+        assert find_exact_acl(machine.image, whole) == matching_acls(machine.image.acls[1], whole)
         for field in fields(AclFilter):
-            assert named(machine.image, replace(whole, **{field.name: field.default})) is None
-        assert named(machine.image, replace(whole, pattern_type=PatternType.MATCH)) is None
+            assert find_exact_acl(machine.image, replace(whole, **{field.name: field.default})) is None
+        assert find_exact_acl(machine.image, replace(whole, pattern_type=PatternType.MATCH)) is None
 
 
 def test_acl_deletion_reports_each_filters_matches_and_removes_a_rule_once(machine: MetadataMachine) -> None:
@@ -182,6 +182,6 @@ def test_acl_rules_that_fit_no_operation_are_stored_with_a_warning(
 ) -> None:
     replies, _ = do(machine, CreateAcls((replace(RULE, **change),)))  # type: ignore[arg-type]
     assert replies == [None], "stored all the same, as Kafka does"
-    found = doubt_about(replace(RULE, **change))  # type: ignore[arg-type]
+    found = why_never_matches(replace(RULE, **change))  # type: ignore[arg-type]
     assert doubt in found
     assert bool(doubt) == bool(found)

@@ -7,7 +7,7 @@ from rivven.cluster.metadata.auto_balance import AutoBalance
 from rivven.cluster.metadata.disks import DiskReport, Disks
 from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
 from rivven.cluster.metadata.placement import Reassign
-from rivven.cluster.metadata.topics import Placed, Topics, _placed_members, _placed_of
+from rivven.cluster.metadata.topics import Placed, Topics, _decode_placed, _encode_placed
 from rivven.config.cluster import ClusterConfig
 from tests.unit.cluster.metadata.controller import Controller, finished
 
@@ -85,7 +85,7 @@ def test_any_controller_cancels_an_automatic_move_whose_target_is_lost_or_full()
     partition = cluster.partition(1, 2, 3)
     cluster.do(Reassign(((partition, (1, 2, 4)),), automatic=True))
     placed = Placed(partition[0], ((0, cluster.row(partition)),))
-    assert _placed_of(_placed_members(placed)) == placed
+    assert _decode_placed(_encode_placed(placed)) == placed
     assert cluster.at(0) == "moving: "
     assert cluster.at(1, exhausted=[4]) == [(1, 2, 3)]
     cluster.fence(4)

@@ -5,7 +5,7 @@ from uuid import uuid4
 import pytest
 
 from rivven.cluster.metadata.commands import CreateTopic
-from rivven.cluster.metadata.drains import taken_by_drain
+from rivven.cluster.metadata.drains import replicas_moved_by_drain
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.internal_replicas import RackSpread
 from rivven.cluster.metadata.nodes import LEVELS, REJECTIONS_KEPT, AdmitNode
@@ -55,7 +55,9 @@ def test_undo_keeps_a_partial_copy_while_its_partition_has_no_leader():
     partition = cluster.partition(2)
     cluster.drain(2)
     cluster.fence(2)
-    assert not taken_by_drain(cluster.row(partition), cluster.image.nodes.draining), "as the dry run says"
+    assert not replicas_moved_by_drain(cluster.row(partition), cluster.image.nodes.draining), (
+        "as the dry run says"
+    )
     cluster.drain(2, draining=False)
     assert cluster.row(partition).replicas == (1, 2), "if node 2 is lost, node 1 has all that is left"
 

@@ -102,7 +102,7 @@ def test_new_deployment_of_a_transform_notes_the_former_one(machine):
     place_orders(machine, 1, [erasable_topic(machine, 0)])
     former = add_transform(machine, "job", "t0", "out")
     moved = replace(former.current, deployment=replace(former.current.deployment, input="other"))
-    [order] = erasure_copy_tracking.noted_before([replace(former, current=moved)], machine.image)
+    [order] = erasure_copy_tracking.note_ending_copiers([replace(former, current=moved)], machine.image)
     assert "the transforms that read t0" in order.copies[0]
 
 

@@ -49,7 +49,7 @@ class OrderDesk:
         self.do(OrderErasure(ErasureOrder(key, prefix, "user:a", holder, topics(records), 0, str(records))))
 
     def report(self, key, clean=BUCKET):
-        layout = erasure_rules.layout_of(self.family.orders[key], self.image)
+        layout = erasure_rules.epochs_digest(self.family.orders[key], self.image)
         self.do(ReportErasure((ErasureReport(key, 1, layout, clean),)))
 
 
@@ -126,7 +126,7 @@ def test_recorded_erasure_tombstones_are_bounded_reset_progress_reports_and_surv
     with pytest.raises(RivvenError, match="more than two tombstones"):
         desk.do(NoteTombstones("0-a", topics(1, 7)))
     order = desk.family.orders["0-a"]
-    assert erasure_rules.awaited(order, desk.image, desk.family.reports["0-a"], DISKS, 1) == [1]
+    assert erasure_rules.unreported_nodes(order, desk.image, desk.family.reports["0-a"], DISKS, 1) == [1]
     copy = OrderDesk().family
     for event in desk.family.events():
         copy.apply(event, 0)

@@ -14,7 +14,7 @@ from rivven.cluster.metadata.commands import (
     CreateTopic,
 )
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.internal_replicas import follows_voters, internal_copies, resized
+from rivven.cluster.metadata.internal_replicas import follows_voters, internal_copies, next_replica_list
 from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
 from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.metadata.placement import ChooseReplicas, DrainNode, FitMinimums, Reassign
@@ -145,7 +145,7 @@ def test_internal_topic_replicas_are_added_and_removed_by_rack_and_machine():
 
     def planned(replicas, wanted, synced=None):
         row = PartitionRow(replicas, synced or replicas, replicas[0])
-        return resized(nodes, Assigner(nodes, {5: 9, 7: 9}, {}), row, wanted, 0, Counter())
+        return next_replica_list(nodes, Assigner(nodes, {5: 9, 7: 9}, {}), row, wanted, 0, Counter())
 
     five = planned((1, 4, 6), 5)
     assert len(nodes.machines(five)) == 5

@@ -3,7 +3,7 @@
 import pytest
 
 from rivven.cluster.metadata.data_rules import DataRules, RulesRevision
-from rivven.cluster.metadata.mirrors.inherited_rules import Inherited, adoption, joined
+from rivven.cluster.metadata.mirrors.inherited_rules import Inherited, adopt_rules, merge_rules
 from rivven.cluster.metadata.regions import Location, check_same_region
 from rivven.config.load import ConfigError, validate
 from rivven.errors import RivvenError
@@ -63,8 +63,8 @@ def test_data_rules_inherited_by_a_mirror_merge_with_equal_local_ones_and_are_re
     own = DataRules()
     own.apply(RulesRevision(4, (rule("cards", "card", "a*"), rule("names", "name", "z")), "user:ann", 0), 1)
     entries = [Inherited(NULL_UUID, rules=(rule("cards", "card", t), rule("names", "nick", t))) for t in "ab"]
-    assert joined(own.covering("a"), entries[0].rules) == (own.rules[0], rule("names", "nick", "a"))
-    adopted = adoption(own, entries, 0)
+    assert merge_rules(own.covering("a"), entries[0].rules) == (own.rules[0], rule("names", "nick", "a"))
+    adopted = adopt_rules(own, entries, 0)
     assert adopted.number == 5
     assert adopted.rules == (
         rule("cards", "card", "a*", "b"),

@@ -7,7 +7,7 @@ import pytest
 from rivven.cluster.metadata import soft_delete
 from rivven.cluster.metadata.commands import CreateTopic, DeleteTopic, PurgeTopic, RestoreTopic
 from rivven.cluster.metadata.data_rules import REVISIONS_MAX, DataRules, PutDataRules
-from rivven.cluster.metadata.forwarding import reply_of_repeat
+from rivven.cluster.metadata.forwarding import reply_for_retry
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
 from rivven.cluster.metadata.remote_folders import RemoteFolders, UseFolder
@@ -44,7 +44,7 @@ def with_tenant(machine, **quotas):
 
 
 def crowded_out(machine):
-    return soft_delete.crowded_out(
+    return soft_delete.next_early_purge(
         machine.image, [each for each, _ in soft_delete.oldest_first(machine.image)]
     )
 
@@ -71,7 +71,7 @@ def test_delayed_purge_or_delete_command_does_not_remove_a_topic_restored_meanwh
     again = DeleteTopic(topic.topic_id, grace_ms=1000)
     with pytest.raises(RivvenError) as refusal:
         do(machine, again)
-    assert reply_of_repeat(again, 1, refusal.value, topic, machine.image) is topic
+    assert reply_for_retry(again, 1, refusal.value, topic, machine.image) is topic
     restore(machine, topic)
     for _ in range(2):
         with pytest.raises(RivvenError, match="not kept any more"):

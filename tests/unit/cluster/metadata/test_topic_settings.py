@@ -4,7 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from rivven.cluster.metadata.topic_settings import FIXED, KNOWN, canonical, newer_than_first, running_config
+from rivven.cluster.metadata.topic_settings import (
+    FIXED,
+    KNOWN,
+    canonical,
+    needs_newer_record_version,
+    running_config,
+)
 from rivven.config.settings import SettingError
 from rivven.config.topic_settings import topic_config
 
@@ -27,13 +33,13 @@ def test_topic_without_a_cleanup_policy_keeps_all_records(text: str, policy: set
     config = running_config(own, {})
     assert (config.cleanup_policy, config.retention_ms) == (policy, 5)
     assert config is running_config(dict(own), {})
-    assert newer_than_first(own) is (not policy)
+    assert needs_newer_record_version(own) is (not policy)
 
 
 def test_fixed_topic_settings_do_not_change_the_running_configuration() -> None:
     own = {name: setting.format(setting.default) or "" for name, setting in FIXED.items()}
     assert running_config({**own, "retention.ms": "5"}, {}) == topic_config({"retention.ms": "5"})
-    assert newer_than_first(own)
-    assert not newer_than_first({"retention.ms": "5", "cleanup.policy": "delete"})
+    assert needs_newer_record_version(own)
+    assert not needs_newer_record_version({"retention.ms": "5", "cleanup.policy": "delete"})
     with pytest.raises(SettingError):
         running_config({"no.such": "5"}, {})

@@ -7,7 +7,7 @@ from rivven.cluster.metadata.partition_state import (
     LogEnd,
     PartitionRow,
     PartitionRules,
-    best_left,
+    best_unclean_leader,
     elected_uncleanly,
     longest,
 )
@@ -57,17 +57,17 @@ def test_records_before_the_winners_log_start_do_not_count_as_lost():
 @pytest.mark.parametrize(("end", "winner"), [(0, 2), (5, 1)])
 def test_refilling_replica_wins_only_with_more_than_the_others(end, winner):
     row = PartitionRow((1, 2), (), NO_LEADER, refilling=(1,))
-    assert best_left(row, [log(1, end, (0, 0)), log(2, 0, (0, 0))], (1, 2), RULES) == winner
+    assert best_unclean_leader(row, [log(1, end, (0, 0)), log(2, 0, (0, 0))], (1, 2), RULES) == winner
 
 
 def test_among_equal_logs_one_that_can_read_the_bucket_wins():
     ends = [log(node, 5, (0, 0)) for node in (1, 2, 3)]
-    assert best_left(PartitionRow((1, 2, 3), (), NO_LEADER), ends, (2, 3), RULES) == 2
+    assert best_unclean_leader(PartitionRow((1, 2, 3), (), NO_LEADER), ends, (2, 3), RULES) == 2
 
 
 def test_winner_on_the_machine_of_the_replica_that_it_succeeds_takes_its_place():
     rules = PartitionRules(frozenset({1, 2}), frozenset(), 2, False, True, beside=((11, 1),))
     row = PartitionRow((1, 2, 11), (11,), NO_LEADER, adding=(1,), removing=(11,))
-    winner = best_left(row, [log(1, 5, (0, 0)), log(2, 0, (0, 0))], (1, 2), rules)
+    winner = best_unclean_leader(row, [log(1, 5, (0, 0)), log(2, 0, (0, 0))], (1, 2), rules)
     row = elected_uncleanly(row, winner, rules)
     assert (row.leader, row.replicas, row.unclean_epoch) == (1, (1, 2), row.leader_epoch)

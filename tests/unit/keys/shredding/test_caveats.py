@@ -13,7 +13,7 @@ from rivven.cluster.metadata.group_configs import DEAD_LETTER_TOPIC, GroupConfig
 from rivven.cluster.metadata.identifiers import ClusterInitialised
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.key_operations import Caveats, KeyOrder
-from rivven.cluster.metadata.remote_keys import FormerKeks, before_restore
+from rivven.cluster.metadata.remote_keys import FormerKeks, storage_before_restore
 from rivven.cluster.metadata.replica_history import TopicHolders
 from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
 from rivven.cluster.metadata.topics import TopicCreated
@@ -49,12 +49,12 @@ def fields_of(**changes):
 def test_record_of_earlier_plaintext_storage_survives_a_restore_or_is_unknown_if_not_backed_up():
     image = MetadataImage()
     ids = [topic(image, name).topic_id for name in ("plain", "encrypted", "unknown")]
-    assert before_restore(image, ids[0]) == ""
+    assert storage_before_restore(image, ids[0]) == ""
     image.apply(TopicHolders(ids[0], plain=(0,)))
     image.apply(TopicHolders(ids[1]))
     for generation in 1, 2:
         image = restored(image, generation)
-        assert [before_restore(image, each) for each in ids] == ["plain", "encrypted", "unknown"]
+        assert [storage_before_restore(image, each) for each in ids] == ["plain", "encrypted", "unknown"]
         for each in ids:  # The new disks have had no plaintext.
             image.apply(TopicHolders(each))
     check_history(image, image.topics["encrypted"])
