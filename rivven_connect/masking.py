@@ -12,11 +12,11 @@ from typing import Any
 
 import orjson
 
-from rivven.rules.document import RuleFault, parse_rules, unused_mask_patterns
-from rivven.rules.inspection import Inspector, Watches
+from rivven.rules.field_selection import Selection, Selector, Spot
 from rivven.rules.masks import PLAIN_MASK, TOKEN_MASK, Growth, Tokenizer
+from rivven.rules.pattern_search import Inspector, Watches
 from rivven.rules.rule import DataRule, MaskField
-from rivven.rules.selection import Selection, Selector, Spot
+from rivven.rules.rule_parser import RuleFault, parse_rules, unused_mask_patterns
 from rivven.rules.walk_json import JsonTexts, JsonWalker
 from rivven.rules.walker import NotUnderstood
 from rivven_connect.postgres.values import Convert, ValueForm, array

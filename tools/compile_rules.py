@@ -28,12 +28,12 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[1]
 LOCK = "requirements/compiler.lock"
 MODULES = (
-    "catalog",
-    "envelopes",
+    "connect_envelopes",
+    "field_selection",
     "masks",
+    "outcome_collector",
     "payloads",
-    "selection",
-    "tally",
+    "schema_catalog",
     "walk_avro",
     "walk_json",
     "walk_protobuf",

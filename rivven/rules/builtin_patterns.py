@@ -11,7 +11,7 @@ from typing import Final
 
 from rivven.rules.pii_accounts import CREDIT_CARD, IBAN, SSN
 from rivven.rules.pii_addresses import EMAIL, IP_ADDRESS
-from rivven.rules.pii_forms import Spelling
+from rivven.rules.pii_common import Spelling
 from rivven.rules.pii_phones import PHONE
 
 BUILTIN_PATTERNS: Final[dict[str, tuple[Spelling, ...]]] = {

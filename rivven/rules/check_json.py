@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from rivven.rules.masks import Growth, Mask
 from rivven.rules.rule import MaskField
-from rivven.rules.versions import VersionedMask, selection_of
+from rivven.rules.schema_versions import VersionedMask, selection_of
 from rivven.rules.walker import NotUnderstood
 from rivven.schemas.json.documents import SchemaDocuments
 from rivven.schemas.json.tags import ANY_NAME, pointer, subschema_paths

@@ -33,9 +33,9 @@ from rivven.records.batch import (
 from rivven.records.compression import INFLATE_BYTES_MAX, compress
 from rivven.records.decode_errors import InflateLimitExceeded, RecordsUnreadable
 from rivven.rules import walk_records
-from rivven.rules.catalog import STRANGE_IDS_MAX, SchemaCatalog
 from rivven.rules.outcomes import Masked, NeedsWorker, OutOfTime, Scanned, SchemasLacking, Written
 from rivven.rules.rule import DetectPii, MaskField, Relatives, RulePlan
+from rivven.rules.schema_catalog import STRANGE_IDS_MAX, SchemaCatalog
 from rivven.rules.walk_records import READING, SCANNING, WRITING, RecordWalker
 from rivven.schemas.shape import Shape
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-from rivven.rules.selection import Spot
+from rivven.rules.field_selection import Spot
 from rivven.rules.walker import NESTING_MAX, display_name
 from rivven.schemas.protobuf.table import FieldRow, MessageRow, ProtobufTable
 from rivven.schemas.schema import AVRO, JSON, PROTOBUF, SchemaSource

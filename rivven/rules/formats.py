@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from rivven.rules.selection import Spot
+from rivven.rules.field_selection import Spot
 from rivven.rules.walk_avro import AvroWalker
 from rivven.rules.walk_json import JsonTexts, JsonWalker
 from rivven.rules.walk_protobuf import ProtobufWalker

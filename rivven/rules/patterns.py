@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 import re2
 
 from rivven.rules.builtin_patterns import BUILTIN_PATTERNS
-from rivven.rules.pii_forms import Check
+from rivven.rules.pii_common import Check
 
 MATCHES_MAX: Final = 1_000
 """The most matches of one pattern in one string. The last match is extended to the end of the string.

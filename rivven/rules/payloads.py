@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from rivven.rules.catalog import KnownSchema, MessageIndexes, SchemaCatalog, id_size, read_schema_id
-from rivven.rules.envelopes import EnvelopeWalker, may_be_envelope, token_envelope
+from rivven.rules.connect_envelopes import EnvelopeWalker, may_be_envelope, token_envelope
+from rivven.rules.field_selection import STEPS_KEPT_MAX, Selection, Selector
 from rivven.rules.formats import checker_of, walker_of
-from rivven.rules.inspection import Inspector, Watches
 from rivven.rules.masks import TOKEN_WORK, Growth, Tokenizer
+from rivven.rules.outcome_collector import RecordRefused, Tally
 from rivven.rules.outcomes import NeedsWorker
+from rivven.rules.pattern_search import Inspector, Watches
 from rivven.rules.rule import RELATIVES_MAX, DataRule, MaskField, Relatives, RulePlan, Validate
-from rivven.rules.selection import STEPS_KEPT_MAX, Selection, Selector
-from rivven.rules.tally import RecordRefused, Tally
-from rivven.rules.versions import VersionedMask, selection_of
+from rivven.rules.schema_catalog import KnownSchema, MessageIndexes, SchemaCatalog, id_size, read_schema_id
+from rivven.rules.schema_versions import VersionedMask, selection_of
 from rivven.rules.walk_json import JsonTexts, JsonWalker
 from rivven.rules.walker import NotUnderstood, Walker
 

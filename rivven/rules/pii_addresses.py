@@ -6,7 +6,7 @@ import ipaddress
 import re
 from typing import Final
 
-from rivven.rules.pii_forms import Spelling, is_within_number, text_before
+from rivven.rules.pii_common import Spelling, is_within_number, text_before
 
 # Endings of files and of systemd's units. None of them is a top-level domain.
 _FILE_ENDINGS: Final = re.compile(

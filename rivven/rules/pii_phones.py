@@ -7,7 +7,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from rivven.rules.pii_forms import (
+from rivven.rules.pii_common import (
     AFTER_LABEL,
     DASHES,
     RUN,

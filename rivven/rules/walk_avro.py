@@ -5,9 +5,9 @@ from __future__ import annotations
 from base64 import b32decode
 from typing import TYPE_CHECKING, Final
 
-from rivven.rules.hook import TextHook
+from rivven.rules.field_selection import Spot
 from rivven.rules.masks import SHUFFLED_BYTES_MAX, TOKEN_MASK, Growth, Mask
-from rivven.rules.selection import Spot
+from rivven.rules.text_hook import TextHook
 from rivven.rules.walk_json import JsonTexts
 from rivven.rules.walker import LOOSE_PARTS, NESTING_MAX, NotUnderstood, Walker, is_utf8, join_fragments
 from rivven.schemas.shape import Shape

@@ -7,9 +7,9 @@ from base64 import b64decode, b64encode
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from rivven.rules.hook import TextHook
+from rivven.rules.field_selection import Spot
 from rivven.rules.masks import PLAIN_MASK, Growth, Mask
-from rivven.rules.selection import Spot
+from rivven.rules.text_hook import TextHook
 from rivven.rules.walker import (
     LOOSE_PARTS,
     NESTING_MAX,

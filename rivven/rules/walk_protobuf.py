@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from rivven.rules.hook import TextHook
+from rivven.rules.field_selection import Spot
 from rivven.rules.masks import Growth, Mask
-from rivven.rules.selection import Spot
+from rivven.rules.text_hook import TextHook
 from rivven.rules.walk_json import JsonTexts
 from rivven.rules.walker import NESTING_MAX, NotUnderstood, Walker, is_utf8
 from rivven.schemas.protobuf.table import FieldRow, MessageRow, ProtobufTable

@@ -11,13 +11,13 @@ from rivven.records.dead_letter_signature import SEAL_HEADER, seal_of
 from rivven.records.decode_errors import InflateLimitExceeded, RecordsUnreadable
 from rivven.records.job_delays import NOT_BEFORE_HEADER, not_before_ms
 from rivven.records.limits import RECORD_ERRORS_MAX
-from rivven.rules.catalog import SchemaCatalog, id_size
-from rivven.rules.inspection import Watches
 from rivven.rules.masks import Growth
+from rivven.rules.outcome_collector import RecordRefused, Tally
 from rivven.rules.outcomes import WITHHELD_HEADER, NeedsWorker, RuleCounts
+from rivven.rules.pattern_search import Watches
 from rivven.rules.payloads import PayloadRules
 from rivven.rules.rule import DataRule, DetectPii, MaskField, RulePlan
-from rivven.rules.tally import RecordRefused, Tally
+from rivven.rules.schema_catalog import SchemaCatalog, id_size
 from rivven.rules.walk_json import TEXT_LEVELS_MAX, unescaped
 from rivven.rules.walker import LOOSE_PARTS, NotUnderstood, display_name, join_fragments
 

@@ -9,7 +9,7 @@ import re
 from abc import abstractmethod
 from typing import TYPE_CHECKING, Final
 
-from rivven.rules.hook import TextHook
+from rivven.rules.text_hook import TextHook
 
 if TYPE_CHECKING:
     from mypy_extensions import i64

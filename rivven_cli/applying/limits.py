@@ -11,8 +11,8 @@ from typing import Annotated, Any
 from msgspec import Meta, msgpack, structs
 
 from rivven.cluster.metadata.quotas import QuotaAlteration, QuotaFamily
-from rivven.rules.document import RuleFault, document_of, parse_rules, patterns_of
-from rivven.rules.lifting import lifted_masks
+from rivven.rules.rule_parser import RuleFault, document_of, parse_rules, patterns_of
+from rivven.rules.weakened_masks import lifted_masks
 from rivven_cli.applying.things import (
     Amount,
     ApplySite,

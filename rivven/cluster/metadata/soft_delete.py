@@ -44,8 +44,8 @@ from rivven.cluster.metadata.topics import (
 )
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol.namespaces import local, prefix_of, realm_of, tenant_of
-from rivven.rules.lifting import lifted_masks
 from rivven.rules.rule import DataRule, MaskField
+from rivven.rules.weakened_masks import lifted_masks
 
 FORMER_NAMES_MAX = 8
 """How many former names a topic remembers. Each soft delete adds one."""

@@ -37,8 +37,8 @@ from rivven.features.bridges.serving.policy import (
 from rivven.features.data_rules.plans import subjects_of
 from rivven.protocol import messages as m
 from rivven.rights.data_residency import RegionGuard
-from rivven.rules.document import RuleFault, document_of, parse_rules
-from rivven.rules.lifting import lifted_masks
+from rivven.rules.rule_parser import RuleFault, document_of, parse_rules
+from rivven.rules.weakened_masks import lifted_masks
 
 _Asked = m.DescribeConfigsRequest.DescribeConfigsResource
 _Answer = m.DescribeConfigsResponse.DescribeConfigsResult

@@ -24,7 +24,7 @@ from rivven.http.console.responses import answer
 from rivven.http.relay.kafka import stored_topic
 from rivven.rights.authorizer import Action
 from rivven.rights.explain import Explainer
-from rivven.rules.document import document_of
+from rivven.rules.rule_parser import document_of
 from rivven.types import Operation, ResourceType
 
 

@@ -6,7 +6,7 @@ A misspelt field masks nothing, and nothing else would show that. The review onl
 
 1. `_topics` finds the topics that the masks cover.
 2. `_build_comparison` gathers a topic's schemas and sampled records, and a worker process compares them with
-   the masks (`rules.unmatched`). A *miss* is a field, tag or `except` entry that matched nothing.
+   the masks (`rules.unmatched_fields`). A *miss* is a field, tag or `except` entry that matched nothing.
 3. `_compare` samples stored records only if the schemas leave a miss, or a mask might withhold records.
 4. `_MaskFindings` merges the results of a mask's topics into warnings.
 """
@@ -33,9 +33,9 @@ from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.kafka import Kafka, stored_topic
 from rivven.records.batch import build_batch
 from rivven.records.record import Record
-from rivven.rules.catalog import id_size, read_schema_id
-from rivven.rules.comparison import Comparison, MaskVerdict, Miss
+from rivven.rules.mask_comparison import Comparison, MaskVerdict, Miss
 from rivven.rules.rule import DataRule, MaskField
+from rivven.rules.schema_catalog import id_size, read_schema_id
 from rivven.types import WILDCARD, Operation, ResourceType
 from rivven.workers.pool import WorkerPool
 

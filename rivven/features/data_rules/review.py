@@ -23,8 +23,8 @@ from rivven.http.admin.problem_details import FieldProblem, Problem
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.kafka import Kafka, stored_topic
 from rivven.protocol.namespaces import local
-from rivven.rules.document import RuleFault, parse_rules, patterns_of, unused_mask_patterns
 from rivven.rules.rule import RULE_PATTERNS_MAX, DataRule, MaskField, TextPattern
+from rivven.rules.rule_parser import RuleFault, parse_rules, patterns_of, unused_mask_patterns
 from rivven.types import WILDCARD, Operation, ResourceType
 from rivven.workers.pool import WorkerPool
 

@@ -8,7 +8,7 @@ from typing import Any
 from rivven.clock import SystemClock
 from rivven.errors import InvalidRequest
 from rivven.records.search import WHOLE_BYTES_MAX, search_batches
-from rivven.rules.catalog import id_size, read_schema_id
+from rivven.rules.schema_catalog import id_size, read_schema_id
 from rivven.schemas.schema import JSON, InvalidSchema, InvalidValue, MissingExtra, SchemaSource, format_of
 from rivven.schemas.written import payload_of
 

@@ -5,8 +5,8 @@ import json
 
 import fastavro
 
+from rivven.rules.field_selection import Selection, Selector
 from rivven.rules.rule import MaskField
-from rivven.rules.selection import Selection, Selector
 from rivven.rules.walk_avro import AvroWalker
 from rivven.schemas.avro.format import shape
 from rivven.schemas.schema import AVRO, SchemaSource

@@ -8,8 +8,8 @@ import pytest
 
 from rivven.records.batch import Record, build_batch
 from rivven.rules.engine import RuleEngine
-from rivven.rules.hook import TextHook
 from rivven.rules.rule import DataRule, MaskField, RulePlan
+from rivven.rules.text_hook import TextHook
 from rivven.rules.walk_avro import EMPTY_ITEMS_MAX
 from rivven.rules.walker import NotUnderstood
 from tests.unit.rules.avro_values import read, shape_of, walk, walker, written

@@ -6,9 +6,9 @@ from functools import cache
 import pytest
 from google.protobuf.message import DecodeError
 
-from rivven.rules.hook import TextHook
+from rivven.rules.field_selection import Selection, Selector
 from rivven.rules.rule import MaskField
-from rivven.rules.selection import Selection, Selector
+from rivven.rules.text_hook import TextHook
 from rivven.rules.walk_protobuf import ProtobufWalker
 from rivven.rules.walker import NotUnderstood
 from rivven.schemas.protobuf.format import shape

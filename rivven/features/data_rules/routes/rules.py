@@ -157,7 +157,7 @@ class _Handlers:
         return self._metadata(call).image.of(DataRules)
 
     async def show(self, call: AdminRequest[object, RevisionQuery]) -> RulesInForce:
-        from rivven.rules.document import document_of
+        from rivven.rules.rule_parser import document_of
 
         family, number = self._data_rules(call), call.query.revision
         rules = family.rules if number is None else _find_revision(family, number).rules
@@ -186,7 +186,7 @@ class _Handlers:
         return await self._change(call, before, PutDataRules(rules, _author(call), after), call.body.revision)
 
     async def patch(self, call: AdminRequest[RulesPatch]) -> RulesChanged:
-        from rivven.rules.document import document_of
+        from rivven.rules.rule_parser import document_of
 
         after, before = await self._current_revision(call, call.body.revision)
         given = await self._review().compiled([each.model_dump() for each in call.body.rules])
@@ -232,7 +232,7 @@ class _Handlers:
         expected: int | None,
         removed: Collection[str] = (),
     ) -> RulesChanged:
-        from rivven.rules.lifting import lifted_masks
+        from rivven.rules.weakened_masks import lifted_masks
 
         # A controller of an older version could not say why it refuses.
         self._root.image.nodes.require_level(DATA_RULES_LEVEL, "rules on data")

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from rivven.rules.masks import Growth
 from rivven.rules.rule import MaskField
-from rivven.rules.selection import Selection, Selector, dotted_names
+from rivven.rules.field_selection import Selection, Selector, dotted_names
 from rivven.schemas.shape import Shape
 from rivven.schemas.tag_paths import TagPath
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from rivven.rules.document import parse_rules
-from rivven.rules.lifting import lifted_masks
+from rivven.rules.rule_parser import parse_rules
+from rivven.rules.weakened_masks import lifted_masks
 
 
 def mask(name="cards", topics=("orders",), **config):

@@ -7,10 +7,10 @@ import json
 import pytest
 from msgspec import msgpack
 
-from rivven.rules.comparison import Comparison, MaskVerdict
-from rivven.rules.document import unused_mask_patterns
+from rivven.rules.mask_comparison import Comparison, MaskVerdict
+from rivven.rules.rule_parser import unused_mask_patterns
 from rivven.rules.rule import MaskField
-from rivven.rules.unmatched import unmatched_in_topic
+from rivven.rules.unmatched_fields import unmatched_in_topic
 from tests.shipped.registry import record
 
 TEXT = {"type": "string"}

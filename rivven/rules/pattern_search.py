@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from rivven.rules.hook import TextHook
+from rivven.rules.text_hook import TextHook
 from rivven.rules.masks import PLAIN_MASK, Growth, Mask, Tokenizer
 from rivven.rules.outcomes import Finding
 from rivven.rules.patterns import Matcher

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rivven.rules.document import RuleFault, document_of, parse_rules
+from rivven.rules.rule_parser import RuleFault, document_of, parse_rules
 
 HIGH = {"type": "warn", "severity": "high"}
 

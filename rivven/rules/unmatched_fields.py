@@ -15,14 +15,14 @@ from typing import Any, Final
 from msgspec import msgpack
 
 from rivven.errors import InvalidRequest
-from rivven.rules.catalog import MessageIndexes
-from rivven.rules.comparison import Comparison, MaskVerdict, Miss
+from rivven.rules.schema_catalog import MessageIndexes
+from rivven.rules.mask_comparison import Comparison, MaskVerdict, Miss
 from rivven.rules.field_paths import PATHS_MAX, Path, SchemaGraph, paths_in_json
 from rivven.rules.formats import walker_of
 from rivven.rules.masks import Growth
 from rivven.rules.rule import MaskField
-from rivven.rules.selection import Selection, dotted_names
-from rivven.rules.versions import VersionedMask, selection_of
+from rivven.rules.field_selection import Selection, dotted_names
+from rivven.rules.schema_versions import VersionedMask, selection_of
 from rivven.rules.walk_json import JsonTexts
 from rivven.rules.walker import NotUnderstood
 from rivven.schemas.schema import JSON, PROTOBUF, InvalidSchema, MissingExtra, SchemaSource
