@@ -235,7 +235,7 @@ def _batches(total: int) -> Iterator[bytearray]:
 async def _read_all(log: PartitionLog) -> int:
     offset, end, got = 0, log.log_end_offset, 0
     while offset < end:
-        result = await log.reader.read_cold(offset, READ_BYTES, end, at_least_one=True)
+        result = await log.reader.read_from_disk(offset, READ_BYTES, end, at_least_one=True)
         got += result.size
         offset = result.next_offset
     return got

@@ -41,7 +41,7 @@ from rivven.errors import (
 )
 from rivven.log.aborted_transactions import Aborted
 from rivven.log.batch_search import ReadRequest
-from rivven.log.bulk_append import NOT_APPENDED, AppendPass, may_pass
+from rivven.log.bulk_append import NOT_APPENDED, AppendPass, can_bulk_append
 from rivven.log.file_spans import FileSpan
 from rivven.log.producers import SentBatch, SequenceRefused
 from rivven.log.reader import TimestampAndOffset
@@ -421,7 +421,7 @@ class TopicHandle:
         assert config is not None
         context, strict = partitions[0].log.context, config.flush_messages == 1
         if (
-            not may_pass(context, config)
+            not can_bulk_append(context, config)
             or (self._meter is not None and self._meter.full is not None)
             or len(set(partitions)) < len(partitions)
             # A pass stays in memory until its round ends. With acks=0 nothing would bound their number.
@@ -801,7 +801,7 @@ async def _read_local(
             break
         result = partition.log.reader.read(offset, chunk, bound, at_least_one=first, spans=spans)
         if result is None:
-            result = await partition.log.reader.read_cold(offset, chunk, bound, at_least_one=first)
+            result = await partition.log.reader.read_from_disk(offset, chunk, bound, at_least_one=first)
         if result.size == 0:
             break
         buffers += result.buffers
@@ -833,7 +833,7 @@ async def _is_gap(partition: Partition, start: int, bound: int) -> bool:
     An empty read does not prove that, because it also leaves out a batch that reaches across the bound.
     """
     log = partition.log
-    following = await log.reader.read_cold(start, 1, log.written_end, at_least_one=True)
+    following = await log.reader.read_from_disk(start, 1, log.written_end, at_least_one=True)
     if log.truncating or bound > min(partition.high_watermark, log.written_end):
         return False  # The log was truncated during the read, so other records may get these offsets.
     return not following.size or following.first_offset >= bound

@@ -37,7 +37,7 @@ from rivven.keys.shredding.files import ErasureFiles
 from rivven.keys.shredding.signing import ErasureSigning
 from rivven.keys.topic_keys import KeySettings, TopicKeys
 from rivven.log.directory import PARTITIONS_NAME
-from rivven.log.encryption.sealed_topic_scan import traces_of
+from rivven.log.encryption.sealed_topic_scan import scan_topics
 from rivven.log.files import Files, OsFiles
 from rivven.machine.journal_sealing import JournalKey
 from rivven.telemetry import Metrics
@@ -210,7 +210,7 @@ async def open_encryption(
             clock,
         )
         secrets = Secrets(files, data_dir, os.urandom, opened.store, opened.metadata_key.secrets_key())
-        traces = partial(traces_of, OsFiles(), f"{data_dir}/{PARTITIONS_NAME}")
+        traces = partial(scan_topics, OsFiles(), f"{data_dir}/{PARTITIONS_NAME}")
         topic_keys = _topic_keys(settings, opened, cluster_id, traces, clock, tasks)
         await topic_keys.open()
         marked = await asyncio.to_thread(encrypt_plain_secrets, opened.store, secrets)

@@ -39,7 +39,7 @@ from rivven.keys.shredding.files import ErasureFiles
 from rivven.keys.shredding.record import MalformedErasure
 from rivven.keys.topic_keyring import decode_ring
 from rivven.log.directory import PARTITIONS_NAME
-from rivven.log.encryption.sealed_topic_scan import traces_of
+from rivven.log.encryption.sealed_topic_scan import scan_topics
 from rivven.log.files import Lock, OsFiles, WrappedFiles
 from rivven.log.offline.overlay_files import DryRun
 from rivven_keys.files import check_directory_of
@@ -257,7 +257,7 @@ def _read_topics(
     stored, unreadable = store.topics()
     result.failed |= {topic_id: why for topic_id, why in unreadable.items() if topic_id in order.key_ids}
     without = order.key_ids.keys() - stored.keys() - unreadable.keys()
-    sealed = traces_of(OsFiles(), partitions_path, without).sealed if without else set()
+    sealed = scan_topics(OsFiles(), partitions_path, without).sealed if without else set()
     for topic_id, key_ids in order.key_ids.items():
         if topic_id in without and (key_ids or topic_id in sealed):
             result.failed[topic_id] = f"{store.topic_path(topic_id)} is missing"

@@ -84,7 +84,7 @@ class MetadataJournal(LocalJournal):
         if not super().compaction_due:
             return False
         if self.deleted_ids:
-            self.deleted_ids &= {topic_id for topic_id, _ in self._logs.with_directory()}
+            self.deleted_ids &= {topic_id for topic_id, _ in self._logs.partitions_on_disk()}
         return not self.deleted_ids
 
     def check_partitions(self, topics: Mapping[UUID, Topic]) -> None:
@@ -101,7 +101,7 @@ class MetadataJournal(LocalJournal):
         A start would put new partitions below the mount point, where the volume would later hide them.
         """
         logs = self._logs
-        if logs.with_directory() or not any(topic_id in topics for topic_id, _ in logs.stored()):
+        if logs.partitions_on_disk() or not any(topic_id in topics for topic_id, _ in logs.stored()):
             return
         raise unmounted_volume_failure(logs.context.partitions_path)
 
@@ -111,7 +111,7 @@ class MetadataJournal(LocalJournal):
         """
         unknown = sorted(
             f"{topic_id}-{index}"
-            for topic_id, index in self._logs.with_directory()
+            for topic_id, index in self._logs.partitions_on_disk()
             if topic_id not in self.deleted_ids
             and (topic_id not in topics or index >= topics[topic_id].partitions)
         )

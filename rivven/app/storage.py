@@ -31,9 +31,9 @@ from rivven.log.identity import (
     DirectoryIdentity,
     DirectoryNotPermitted,
     DirectoryRefused,
-    become_member,
     hint_for,
     lock_directory,
+    mark_as_cluster_member,
     read_identity,
 )
 from rivven.log.timestamp_lookup import WorkerBatchOpener
@@ -259,7 +259,7 @@ class Storage:
         """Permanently marks the data directory as that of a cluster member. Raises OSError."""
         if not self.is_member:
             directory = self._open_directory()
-            directory.identity = become_member(self.files, directory.path, directory.identity)
+            directory.identity = mark_as_cluster_member(self.files, directory.path, directory.identity)
             directory.become_replicated()
 
     @property

@@ -34,7 +34,7 @@ def data_directory_checks(s: Services, config: Config) -> Iterator[StartCheck]:
     """Yields the checks for the next start. Call it on the loop, and them on a thread."""
     directory = s.replicas.directory
     yield partial(_check_data_directory, s, config, directory.identity)
-    if s.cluster is None and directory.with_directory():
+    if s.cluster is None and directory.partitions_on_disk():
         yield partial(_check_partitions, s, config.data_dir / PARTITIONS_NAME)
     if config.audit.enabled and (trail := config.audit.file_path(config.data_dir)):
         is_required = any(output.type == "file" and output.is_required for output in config.audit.outputs)

@@ -456,4 +456,4 @@ class Partition:
 
     async def read_from(self, offset: int, max_bytes: int) -> ReadResult:
         """Returns committed batches from `offset` on, reading them from the disk on a thread if needed."""
-        return await self.log.reader.read_cold(offset, max_bytes, self.high_watermark, at_least_one=True)
+        return await self.log.reader.read_from_disk(offset, max_bytes, self.high_watermark, at_least_one=True)

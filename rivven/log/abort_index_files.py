@@ -50,7 +50,7 @@ def encode_index(directory: str, index: AbortedIndex) -> tuple[str, bytes]:
     return aborted_path(directory, index.base_offset), content
 
 
-def note_saved(producers: Producers, indexes: Sequence[AbortedIndex]) -> None:
+def mark_indexes_saved(producers: Producers, indexes: Sequence[AbortedIndex]) -> None:
     """Notes that these indexes of aborted transactions are in their files, so that their entries may leave
     memory.
     """

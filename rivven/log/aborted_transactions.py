@@ -138,7 +138,7 @@ class AbortedBatches:
         return own[at] if at < len(own) and own[at].first_offset <= offset else None
 
 
-def emptied(aborted: Iterable[Aborted], batches: bytes) -> bytes:
+def empty_aborted_batches(aborted: Iterable[Aborted], batches: bytes) -> bytes:
     """Replace the batches of these aborted transactions by empty batches without a producer id, at the same
     offsets.
     """

@@ -60,7 +60,7 @@ def offset_fault(
     """
     found = header.base_offset
     follows_gap = found > expected
-    if found < expected or (follows_gap and not notes.may_skip(segment_base, expected, found)):
+    if found < expected or (follows_gap and not notes.allows_gap(segment_base, expected, found)):
         return f"offset {found} after {expected - 1}"
     # Where gaps are permitted, a base offset that damage has raised looks like one more gap. It still shows
     # if the batch should lie below `limit`, but reaches it.

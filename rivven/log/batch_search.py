@@ -120,7 +120,7 @@ def read_batches(
             if length < _LENGTH_MIN:
                 raise BatchDamaged(position + at, f"the stored batch length {length} is impossible")
             if base + delta >= offset:
-                return _take(read, chunk, at, position, request, limit)
+                return _collect_batches(read, chunk, at, position, request, limit)
             at += length + _LENGTH_AFTER
         position += at
     return SegmentRead(None, end)
@@ -187,7 +187,7 @@ def _check_indexed(chunk: Buffer, last_offset: int) -> None:
         raise IndexWrong
 
 
-def _take(
+def _collect_batches(
     read: ReadChunk, chunk: Buffer, at: int, chunk_position: int, request: ReadRequest, limit: int
 ) -> SegmentRead | None:
     """Collects as many batches as fit a fetch, from position `at` in the bytes that were read. Returns None

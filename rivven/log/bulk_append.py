@@ -14,8 +14,8 @@ A batch is usual if
 A pass has three steps. The first two alternate, batch by batch:
 
 1. `_write` stamps and writes a usual batch, and notes it in its log.
-2. `_cover` arranges for its sync, if the topic is *strict* (flush.messages is 1). For a *relaxed* topic,
-   `_acknowledge` tells the log's listener at once.
+2. `_schedule_sync` arranges for its sync, if the topic is *strict* (flush.messages is 1). For a *relaxed*
+   topic, `_acknowledge` tells the log's listener at once.
 3. For a strict topic, the pass is a member of the next commit round. When that has succeeded, `synced`
    raises the durable ends, and tells the listeners.
 
@@ -81,7 +81,7 @@ class LogOwner(Protocol):
     def epoch_start(self) -> int: ...
 
 
-def may_pass(context: LogContext, config: TopicConfig) -> bool:
+def can_bulk_append(context: LogContext, config: TopicConfig) -> bool:
     """Whether any batch of a topic can be usual now."""
     if config.message_timestamp_type != "CreateTime":
         return False
@@ -89,7 +89,9 @@ def may_pass(context: LogContext, config: TopicConfig) -> bool:
 
 
 class AppendPass:
-    """One pass over a request's batches for one topic. `may_pass` must hold. It belongs to the event loop."""
+    """One pass over a request's batches for one topic. `can_bulk_append` must hold. It belongs to the event
+    loop.
+    """
 
     __slots__ = ("_config", "_context", "_ended", "_ends", "_now_ms", "_topic_key_id", "bases", "refusals")
 
@@ -125,7 +127,7 @@ class AppendPass:
         self._ends: dict[PartitionLog, int] = {}
         self._ended = ended
         try:
-            self._cover(written)
+            self._schedule_sync(written)
         finally:  # Even after an unexpected error, the batches before it are in their logs.
             if self._ends:
                 self._context.committer.mark_dirty(self)
@@ -166,9 +168,9 @@ class AppendPass:
                     continue
             _stamp(batch, 0, base, length, log.leader_epoch)
             plain = batch.tobytes()  # One copy serves the file, the cache and the write-ahead log.
-            stored = plain if nonces is None else _sealed(segment, plain, nonces.pop())
+            stored = plain if nonces is None else _seal_batch(segment, plain, nonces.pop())
             if started > context.watched_until:
-                context.watch_writes(started)
+                context.start_stall_check(started)
             file, position = None, segment.end_position
             try:
                 file = loaded.dirty.get(segment) or context.cache.get(segment.data)
@@ -268,7 +270,7 @@ class AppendPass:
                 log.writer.cover(loaded, segment, file, stored, position, end)
                 log.writer.wrote(loaded, end, end - base)
 
-    def _cover(self, written: Iterator[_Written]) -> None:
+    def _schedule_sync(self, written: Iterator[_Written]) -> None:
         """For a strict topic, has the next round make the batches durable, and fills `_ends`."""
         for log, loaded, segment, file, stored, position, _, end in written:
             # A writer whose bytes are copied into the write-ahead log has nothing to add to the round.
@@ -311,7 +313,7 @@ class AppendPass:
             self._ended(False)
 
 
-def _sealed(segment: Segment, plain: bytes, nonce: bytes) -> bytes:
+def _seal_batch(segment: Segment, plain: bytes, nonce: bytes) -> bytes:
     """Encrypts a batch for the end of a segment that has its header already."""
     assert segment.seal is not None
     segment.seals += 1

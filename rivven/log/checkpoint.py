@@ -130,7 +130,7 @@ class CheckpointTable:
         version, flags = (CHECKPOINT_VERSION, REPLICATED_FLAG) if self.replicated else (1, 0)
         return encode(CHECKPOINT_MAGIC, version, self._image, flags=flags | (CLEAN_FLAG if clean else 0))
 
-    def for_member(self) -> CheckpointTable:
+    def upgrade_for_cluster(self) -> CheckpointTable:
         """Converts a single node's checkpoint to version 2, which cluster members use. Every record that the
         single node has synced counts as committed.
         """
@@ -218,7 +218,7 @@ class CheckpointManager:
             return
         self.moved[log] = None
         if self._timer is None and not self._closed:
-            self._timer = self._threads.later(CHECKPOINT_SECONDS, self._due)
+            self._timer = self._threads.later(CHECKPOINT_SECONDS, self._on_timer)
 
     def forget(self, log: CheckpointedLog) -> None:
         """Remove the entry of a deleted partition."""
@@ -239,7 +239,7 @@ class CheckpointManager:
         if log is not None and not log.deleted:
             self.moved[log] = None
         self._waiting.append(partial(settle, future))
-        self._mark()
+        self._request_round()
         await future
 
     def close(self) -> None:
@@ -275,13 +275,13 @@ class CheckpointManager:
             return
         for log, entry in self._saving:
             log.checkpoint_saved(entry)
-        self._end()
+        self._wake_waiters()
 
     def sync_failed(self, error: OSError) -> None:
         """Wake all waiters without an error. They find their logs offline, as the directory has failed."""
         self._served += self._waiting
         self._waiting = []
-        self._end()
+        self._wake_waiters()
 
     def _write(self, image: bytes) -> None:
         """Write the checkpoint on the commit thread.
@@ -300,21 +300,21 @@ class CheckpointManager:
         _log.error("%s is not written and will be tried again: %s", self._path, error)
         self._changed = True
         again = [log for log, _ in self._saving]
-        self._end(StorageFailed("the broker's disk is full"))
+        self._wake_waiters(StorageFailed("the broker's disk is full"))
         for log in again:
             self.note(log)
 
-    def _end(self, failure: StorageFailed | None = None) -> None:
+    def _wake_waiters(self, failure: StorageFailed | None = None) -> None:
         self._saving.clear()
         served, self._served = self._served, []
         for wake in served:
             wake(failure)
 
-    def _due(self) -> None:
+    def _on_timer(self) -> None:
         self._timer = None
-        self._mark()
+        self._request_round()
 
-    def _mark(self) -> None:
+    def _request_round(self) -> None:
         if self._committer is not None:
             self._committer.mark_dirty(self)
 
@@ -415,17 +415,17 @@ class DurableEnds:
 
         Returns a job for the commit thread that syncs the change or raises OSError.
         """
-        self._image[: _head.size] = _head_of(log)
+        self._image[: _head.size] = _encode_header(log)
         return self._saving([0])
 
     def note_frames(self, log: MarkedLog) -> None:
         """Let the next commit round record the write-ahead log's newest frame numbers in the file's
         header.
         """
-        self._image[: _head.size] = _head_of(log)
-        self._touch(0, 0)
+        self._image[: _head.size] = _encode_header(log)
+        self._mark_slots_dirty(0, 0)
 
-    def raise_to(self, ends: dict[bytes, int]) -> Job:
+    def raise_offsets(self, ends: dict[bytes, int]) -> Job:
         """Raise the offsets up to which these partitions are recorded as synced. An end that is higher or
         unknown stays.
 
@@ -451,19 +451,19 @@ class DurableEnds:
             self._free_slot(name)
 
     def get(self, key: PartitionById) -> Noted | None:
-        slot = self._slots.get(name_of(key))
+        slot = self._slots.get(entry_prefix(key))
         return None if slot is None else Noted(*_end_entry.unpack_from(self._image, slot)[2:])
 
     def put(self, key: PartitionById, noted: Noted) -> None:
         """Set a partition's entry, which the next commit round writes."""
-        name = name_of(key)
+        name = entry_prefix(key)
         slot = self._slots.get(name) or self._add(name)
         _end_entry.pack_into(self._image, slot, key[0].bytes, key[1], *noted)
         self.move({name: noted.durable_end})
 
     def move(self, ends: dict[bytes, int]) -> None:
         """Set the durable end offsets that the next commit round writes. The keys of `ends` come from
-        `name_of`.
+        `entry_prefix`.
         """
         image, slots = self._image, self._slots
         first, last = len(image), 0
@@ -475,16 +475,16 @@ class DurableEnds:
                 first = slot
             if slot > last:
                 last = slot
-        self._touch(first, last)
+        self._mark_slots_dirty(first, last)
 
     def lower(self, key: PartitionById, durable_end: int) -> Job:
         """Lowers the offset up to which a partition is recorded as synced, before a truncation. Returns a job
         for the commit thread that syncs the change or raises OSError.
         """
-        self.move({name_of(key): durable_end})
-        return self._saving([self._slots[name_of(key)]])
+        self.move({entry_prefix(key): durable_end})
+        return self._saving([self._slots[entry_prefix(key)]])
 
-    def removals(self) -> Job:
+    def removal_job(self) -> Job:
         """A job for the commit thread that makes the removal of deleted partitions' entries durable, or
         raises OSError.
         """
@@ -492,7 +492,7 @@ class DurableEnds:
 
     def removals_saved(self) -> None:
         """Notes that the removal of all deleted partitions' entries from `durable-ends` is durable. Call it
-        after the job of `removals` has succeeded, if nothing was removed meanwhile.
+        after the job of `removal_job` has succeeded, if nothing was removed meanwhile.
         """
         self._freed.clear()
 
@@ -512,7 +512,7 @@ class DurableEnds:
 
     def remove(self, key: PartitionById) -> None:
         """Remove the entry of a deleted partition."""
-        self._free_slot(name_of(key))
+        self._free_slot(entry_prefix(key))
 
     def _free_slot(self, name: bytes) -> None:
         slot = self._slots.pop(name, None)
@@ -520,7 +520,7 @@ class DurableEnds:
             self._image[slot : slot + END_ENTRY_BYTES] = _FREE_END
             self._free.append(slot)
             self._freed.add(slot)
-            self._touch(slot, slot)
+            self._mark_slots_dirty(slot, slot)
 
     def take(self) -> Job | None:
         """Returns a job that writes the changed entries of `durable-ends`. The commit thread runs it once the
@@ -577,7 +577,7 @@ class DurableEnds:
         except OSError as error:
             _log.warning("%s: not synced: %s", self._path, error)
 
-    def _touch(self, first: int, last: int) -> None:
+    def _mark_slots_dirty(self, first: int, last: int) -> None:
         """Let the next commit round write the entries from position `first` to position `last`."""
         end, changed = last + END_ENTRY_BYTES, self._changed
         self._changed = (first, end) if changed is None else (min(changed[0], first), max(changed[1], end))
@@ -589,19 +589,19 @@ class DurableEnds:
         return slot
 
 
-def _head_of(log: MarkedLog | None) -> bytes:
+def _encode_header(log: MarkedLog | None) -> bytes:
     if log is None:
         return _head.pack(ENDS_MAGIC, 1, b"", 0)  # Every release reads version 1.
     marked = _marked.pack(*log)
     return _head.pack(ENDS_MAGIC, ENDS_VERSION, marked, crc32c(marked))
 
 
-def marked_log(files: Files, path: str) -> MarkedLog | None:
+def wal_to_replay(files: Files, path: str) -> MarkedLog | None:
     """The write-ahead log that `durable-ends` asks a start to replay, or None.
 
     Blocking. Raises FormatTooNew, FramedFileDamaged and OSError.
     """
-    _, version, marked, crc = _head.unpack(_checked(path, files.open(path, "read").read(_head.size, 0)))
+    _, version, marked, crc = _head.unpack(_check_header(path, files.open(path, "read").read(_head.size, 0)))
     if version != ENDS_VERSION:
         return None
     if crc != crc32c(marked):  # Release 0.5.0 has written zeros, or a bit has flipped.
@@ -609,7 +609,7 @@ def marked_log(files: Files, path: str) -> MarkedLog | None:
     return MarkedLog(*_marked.unpack(marked))
 
 
-def load_or_begin(
+def load_or_create_ends(
     files: Files, path: str, present: Iterable[PartitionById], *, logged: bool = False
 ) -> DurableEnds:
     """Load the file `durable-ends`, which has each partition's synced end offset. Blocking. Raises
@@ -619,13 +619,13 @@ def load_or_begin(
     asks for the replay of whichever write-ahead log is there.
     """
     if not files.exists(path):
-        image = bytearray(_head_of(MarkedLog(UNNAMED_LOG) if logged else None))
+        image = bytearray(_encode_header(MarkedLog(UNNAMED_LOG) if logged else None))
         for topic_id, partition in present:
             entry = _end_entry.pack(topic_id.bytes, partition, UNKNOWN_END, 0)
             image += entry + _crc.pack(crc32c(entry))
         replace(files, path, bytes(image))
     file = files.open(path, "write")
-    return DurableEnds(file, path, _checked(path, file.read(file.size(), 0)))
+    return DurableEnds(file, path, _check_header(path, file.read(file.size(), 0)))
 
 
 def read_ends(files: Files, path: str) -> DurableEnds | None:
@@ -637,10 +637,10 @@ def read_ends(files: Files, path: str) -> DurableEnds | None:
     if not files.exists(path):
         return None
     file = files.open(path, "read")
-    return DurableEnds(file, path, _checked(path, file.read(file.size(), 0)))
+    return DurableEnds(file, path, _check_header(path, file.read(file.size(), 0)))
 
 
-def _checked(path: str, content: bytes) -> bytearray:
+def _check_header(path: str, content: bytes) -> bytearray:
     """Checks the header of the file `durable-ends`, and returns its content without a partial last entry,
     which a crash may have left.
     """
@@ -655,6 +655,6 @@ def _checked(path: str, content: bytes) -> bytearray:
     return bytearray(content[: _head.size + whole])
 
 
-def name_of(key: PartitionById) -> bytes:
+def entry_prefix(key: PartitionById) -> bytes:
     """The bytes with which a partition's entry in `durable-ends` begins."""
     return key[0].bytes + key[1].to_bytes(4)

@@ -21,8 +21,8 @@ from contextlib import suppress
 from functools import partial
 
 from rivven.errors import DiskFull, RivvenError
-from rivven.log.aborted_transactions import AbortedIndex
 from rivven.log.abort_index_files import encode_index, unsaved_indexes
+from rivven.log.aborted_transactions import AbortedIndex
 from rivven.log.checkpoint import CHECKPOINT_NAME, CheckpointManager
 from rivven.log.committer import SYNCFS_FROM
 from rivven.log.context import LogContext
@@ -67,7 +67,7 @@ async def close_cleanly(
     contents: Saved = []
     for log in logs:
         if log.online and log.loaded is not None:
-            contents += _unsaved(log)
+            contents += _unsaved_files(log)
             checkpoints.note(log)
     checkpoints.close()
     checkpoints.take_entries()
@@ -85,7 +85,7 @@ async def close_cleanly(
         _log.error("shutdown is not clean, the next start verifies the logs: %s", error)
 
 
-def _unsaved(log: PartitionLog) -> Saved:
+def _unsaved_files(log: PartitionLog) -> Saved:
     """Returns (path, content) of each index and snapshot file that the log must write at shutdown."""
     loaded = log.loaded
     assert loaded is not None

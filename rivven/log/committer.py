@@ -59,7 +59,7 @@ class SyncPlan:
         self.directories: list[str] = []
         self.jobs: list[Job] = []
         self.ends: dict[bytes, int] = {}
-        """By partition (`checkpoint.name_of`): the offset up to which this commit round makes its log
+        """By partition (`checkpoint.entry_prefix`): the offset up to which this commit round makes its log
         durable.
         """
 
@@ -187,7 +187,7 @@ class Committer:
         self.failure = error
         dirty, self._dirty = self._dirty, {}
         self._on_failed(error)
-        self._tell_all(list(dirty), error)
+        self._notify_members(list(dirty), error)
 
     def sync_failed(self, _path: str, error: OSError) -> None:
         """Takes the directory offline because a sync has failed anywhere. Any thread may call."""
@@ -195,7 +195,7 @@ class Committer:
             self._lost = error
             self._threads.post(partial(self.fail, error))
 
-    def sync_beside(self, file: Syncing) -> None:
+    def sync_concurrently(self, file: Syncing) -> None:
         """Syncs a file from another thread while a commit round may be syncing it too. Raises OSError.
 
         Only one thread besides the commit thread may call. The kernel reports a lost write to only one of the
@@ -211,7 +211,7 @@ class Committer:
         if self.running:
             return
         if not self._dirty:
-            self._release_held()
+            self._run_deferred_callbacks()
             return
         members, self._dirty, plan = list(self._dirty), {}, SyncPlan()
         for member in members:
@@ -243,7 +243,7 @@ class Committer:
                 for directory in plan.directories:
                     with_retries(partial(self._files.sync_directory, directory))
             if files:
-                # Wait for a running `sync_beside`, which may get the error of a write that we cover.
+                # Wait for a running `sync_concurrently`, which may get the error of a write that we cover.
                 with self._beside:
                     pass
             # After another caller has got the kernel's error, this round's syncs prove nothing.
@@ -269,13 +269,13 @@ class Committer:
             error = self.failure  # The directory went offline meanwhile, so the round fails too.
         if error is not None:
             self.fail(error)
-        self._tell_all(members, error)
-        self._release_held()
+        self._notify_members(members, error)
+        self._run_deferred_callbacks()
         if self._dirty:
             self._start_round()
 
     @staticmethod
-    def _tell_all(members: Sequence[Syncable], error: OSError | None) -> None:
+    def _notify_members(members: Sequence[Syncable], error: OSError | None) -> None:
         for member in members:
             try:
                 if error is None:
@@ -285,7 +285,7 @@ class Committer:
             except Exception:  # noqa: BLE001 - one listener's bug must not leave the others waiting for ever
                 _log.exception("%r failed to take the end of a commit round", member)
 
-    def _release_held(self) -> None:
+    def _run_deferred_callbacks(self) -> None:
         held, self._held = self._held, {}
         for callback in held:
             callback()

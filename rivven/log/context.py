@@ -243,7 +243,7 @@ class LogContext:
         """Whether the writer thread does all writing for a while, as writes have stalled the event loop."""
         self.watched_until = float("-inf")
         """The monotonic time until which the last reading of the thread's sleeps is recent enough to tell
-        whether a slow write has blocked. A later write on the event loop must call `watch_writes` first.
+        whether a slow write has blocked. A later write on the event loop must call `start_stall_check` first.
         """
         self._blocked: int | None = None
         self._stalled = self._stalls_since = 0.0
@@ -255,7 +255,7 @@ class LogContext:
         """Whether the directory belongs to a member of a cluster."""
         return self.checkpoints.table.replicated
 
-    def watch_writes(self, now: float) -> None:
+    def start_stall_check(self, now: float) -> None:
         """Reads how often this thread has slept so far, so that `note_slow_write` can tell whether a slow
         write has waited for the disk or was only preempted.
         """
@@ -274,9 +274,9 @@ class LogContext:
         self._stalled += self.clock.monotonic() - started
         if self._stalled >= STALLS_SECONDS_MAX and not self.slow:
             self.slow = True
-            self.threads.later(SLOW_DISK_SECONDS, self._try_again)
+            self.threads.later(SLOW_DISK_SECONDS, self._resume_inline_writes)
 
-    def _try_again(self) -> None:
+    def _resume_inline_writes(self) -> None:
         self.slow = False
 
     def write_on_thread(self, write: Callable[[], Job], *, large: bool) -> None:
@@ -288,10 +288,10 @@ class LogContext:
             self.writer.submit(partial(self._write, [write]))
             return
         if not self._gathered:
-            self.threads.soon(self._submit_gathered)
+            self.threads.soon(self._submit_queued_writes)
         self._gathered.append(write)
 
-    def _submit_gathered(self) -> None:
+    def _submit_queued_writes(self) -> None:
         writes, self._gathered = self._gathered, []
         if not self._closed:
             self.writer.submit(partial(self._write, writes))
@@ -346,7 +346,7 @@ class LogContext:
         if not self._closed:
             self.janitor.submit(job)
 
-    async def to_its_end(self, change: Coroutine[Any, Any, T]) -> T:
+    async def run_to_completion(self, change: Coroutine[Any, Any, T]) -> T:
         """Run a change of a log's files to completion, even if the caller is cancelled. Closing the directory
         waits for it.
         """
@@ -364,7 +364,7 @@ class LogContext:
         return result
 
     async def settled(self) -> None:
-        """Waits until all file changes that were started with `to_its_end` have finished."""
+        """Waits until all file changes that were started with `run_to_completion` have finished."""
         await self._unstoppable.wait_all()
 
     def close(self) -> None:

@@ -69,7 +69,7 @@ def apply(files: Files, segment: Segment, index: SegmentIndex) -> None:
         return  # the file is only a hint, so fall back to the headers
     if known is None or times.size_bytes != segment.written_position:
         return
-    index.take_times(known)
+    index.copy_time_entries(known)
     segment.max_timestamp, segment.max_timestamp_offset = times.largest, times.largest_offset
     segment.first_timestamp = times.first
     segment.wrong_timestamps = True

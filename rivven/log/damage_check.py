@@ -13,7 +13,7 @@ Terms
   epoch, so it is carried from part to part and from segment to segment.
 
 Appends, retention, compaction and truncation go on during a pass. A file that one of them changes can look
-damaged, so a fault counts only if its segment is still unchanged afterwards (`_changed`).
+damaged, so a fault counts only if its segment is still unchanged afterwards (`_is_changing`).
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ from rivven.log import partition_notes
 from rivven.log.batch_order import BatchFault, SuspectEpoch
 from rivven.log.compaction.compactor import Workers
 from rivven.log.damage_check_jobs import CheckProgress, SegmentCheck, check_batches
-from rivven.log.encryption_header import learn
+from rivven.log.encryption_header import load_header
 from rivven.log.epoch_file import read_epochs
 from rivven.log.epochs import LeaderEpochs
 from rivven.log.files import Files
-from rivven.log.partition_files import OpenPlan, notes_of
+from rivven.log.partition_files import OpenPlan, load_notes
 from rivven.log.partition_log import PartitionLog
 from rivven.log.partition_notes import PartitionNotes
 from rivven.log.segment import UNREAD, Segment, base_offset_of, segment_path
@@ -144,11 +144,11 @@ class LogChecker:
             try:
                 checked = await self._check_segment(log, state, segment, suspect)
             except FileNotFoundError:
-                if not _changed(log, segment):
+                if not _is_changing(log, segment):
                     raise
                 suspect = None
                 continue
-            if _changed(log, segment):
+            if _is_changing(log, segment):
                 suspect = None
             elif checked.fault is not None:
                 return checked.fault
@@ -164,18 +164,18 @@ class LogChecker:
         context = log.context
         base = segment.base_offset
         progress = CheckProgress(position=0, expected_offset=base, suspect=suspect)
-        if not segment.written_position or _changed(log, segment):
+        if not segment.written_position or _is_changing(log, segment):
             return progress
         # The segment is described before the first await, so that its size, offsets and epochs agree.
         check = _describe(log, state, segment, part_bytes=max(PART_BYTES_MIN, min(PART_BYTES, self._rate)))
         if segment.sealed is UNREAD:  # Only the file's first bytes show whether it is encrypted.
             try:
-                await on_worker(context.threads, context.readers, lambda: learn(context.cache, segment))
+                await on_worker(context.threads, context.readers, lambda: load_header(context.cache, segment))
             except BatchDamaged as damage:
                 return progress._replace(fault=BatchFault(base, damage.position, damage.reason))
             check = check._replace(sealed=segment.sealed is not None)
         progress = progress._replace(position=segment.start)
-        while progress.position < check.end_position and not _changed(log, segment):
+        while progress.position < check.end_position and not _is_changing(log, segment):
             started = self._clock.monotonic()
             position_before = progress.position
             progress = await self._check_part(log, check, progress)
@@ -200,7 +200,7 @@ class LogChecker:
         return CheckProgress.from_builtins(result)
 
 
-def _changed(log: PartitionLog, segment: Segment) -> bool:
+def _is_changing(log: PartitionLog, segment: Segment) -> bool:
     """Whether a segment's file cannot be checked for damage now, because the segment is being replaced or
     truncated or is gone, or its log is offline.
     """
@@ -242,12 +242,12 @@ def _read_unloaded(files: Files, plan: OpenPlan) -> _Unloaded | None:
     if epochs is None and plan.saved.leader_epoch > 0:
         return None
     names = sorted(files.list(directory))
-    notes, _ = notes_of(files, plan, names)
+    notes, _ = load_notes(files, plan, names)
     segments = []
     for name in names:
         base = base_offset_of(name)
         if base is not None:
             segment = Segment(directory, base, files.size(f"{directory}/{name}"))
-            segment.pass_over(notes.holes_in(base, files.open(segment.data.path, "read")))
+            segment.skip_ranges(notes.holes_in(base, files.open(segment.data.path, "read")))
             segments.append(segment)
     return _Unloaded(segments, notes, epochs or LeaderEpochs())

@@ -62,7 +62,7 @@ class CheckProgress(NamedTuple):
     """The first damage that was found. It ends the check."""
 
     def as_builtins(self) -> Builtins:
-        return _without_names(self)
+        return _as_plain_tuples(self)
 
     @classmethod
     def from_builtins(cls, fields: Builtins) -> CheckProgress:
@@ -73,8 +73,8 @@ class CheckProgress(NamedTuple):
         return cls(position, expected_offset, suspect, _fault_of(fault))
 
 
-def _without_names(value: tuple[Any, ...]) -> Builtins:
-    return tuple(_without_names(field) if isinstance(field, tuple) else field for field in value)
+def _as_plain_tuples(value: tuple[Any, ...]) -> Builtins:
+    return tuple(_as_plain_tuples(field) if isinstance(field, tuple) else field for field in value)
 
 
 def _fault_of(fields: Builtins | None) -> BatchFault | None:

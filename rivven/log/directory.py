@@ -12,7 +12,7 @@ Life of a directory
    log. Afterwards everything belongs to the event loop.
 2. `open_partitions` creates a log, recovers it after a crash, or after a clean shutdown only notes its
    numbers. A log that cannot be recovered goes offline alone.
-3. A failed sync takes the directory and all its logs offline until a restart (`_failed`).
+3. A failed sync takes the directory and all its logs offline until a restart (`_take_offline`).
 4. `close` writes the clean mark, but only if no partition still waits for its recovery.
 
 Why a crash is safe
@@ -57,7 +57,7 @@ from rivven.log.checkpoint import (
     CheckpointManager,
     CheckpointTable,
     DurableEnds,
-    load_or_begin,
+    load_or_create_ends,
     load_table,
     read_ends,
 )
@@ -135,7 +135,9 @@ class LogDirectory:
         """Partitions whose deletion an earlier process began."""
         aside = {name for name in self._present if name.endswith(partition_removal.DAMAGED_SUFFIX)}
         self._present -= aside
-        self.damaged = set(_keys_of(name.removesuffix(partition_removal.DAMAGED_SUFFIX) for name in aside))
+        self.damaged = set(
+            _partitions_of_names(name.removesuffix(partition_removal.DAMAGED_SUFFIX) for name in aside)
+        )
         """The partitions that have a damaged replica kept in a `.damaged` directory."""
         self._deleted: dict[PartitionById, PartitionLog | None] = {}
         """The deleted replicas whose saved offsets may still be on the disk, or whose files a thread may
@@ -190,7 +192,7 @@ class LogDirectory:
         checkpoints = CheckpointManager(files, f"{path}/{CHECKPOINT_NAME}", threads, state.table)
 
         def failed(error: OSError) -> None:
-            directory._failed(error)
+            directory._take_offline(error)
 
         committer = Committer(files, path, threads, failed, events.commit_round, state.ends, clock.monotonic)
         checkpoints.attach(committer)
@@ -229,7 +231,7 @@ class LogDirectory:
     def become_replicated(self) -> None:
         """Join a cluster: the controller assigns the epochs, and the checkpoint keeps high watermarks."""
         if not self._context.replicated:
-            self._checkpoints.table = self._checkpoints.table.for_member()
+            self._checkpoints.table = self._checkpoints.table.upgrade_for_cluster()
             for log in self:
                 log.saved_high_watermark = log.durable_end
 
@@ -263,7 +265,7 @@ class LogDirectory:
     def stored(self) -> set[PartitionById]:
         """The partitions that have any state in this directory, whether they are open or not."""
         entries = (*self._checkpoints.table.keys(), *self._context.durable_ends.keys())
-        return {*_keys_of(self._present), *entries, *self.damaged}
+        return {*_partitions_of_names(self._present), *entries, *self.damaged}
 
     def get(self, topic_id: UUID, partition: int) -> PartitionLog | None:
         """Returns the partition's log, or None if the partition is not open."""
@@ -312,7 +314,7 @@ class LogDirectory:
 
         Raises KAFKA_STORAGE_ERROR.
         """
-        await self._take_away(topic_id, partition, partition_removal.DELETED_SUFFIX)
+        await self._remove_partition(topic_id, partition, partition_removal.DELETED_SUFFIX)
         await self.delete_damaged((topic_id, partition))
 
     async def delete_damaged(self, key: PartitionById) -> None:
@@ -347,7 +349,7 @@ class LogDirectory:
         await self._checkpoints.save()
         self._check_online()
         try:
-            await on_worker(context.threads, self.committer.worker, context.durable_ends.removals())
+            await on_worker(context.threads, self.committer.worker, context.durable_ends.removal_job())
         except OSError as error:
             raise context.refused(error) from error
         for key in deleted:
@@ -371,7 +373,7 @@ class LogDirectory:
         was_plain = old.plaintext_history
         keep = not old.online and old.key not in self.damaged
         await self._context.wal.forget(old.wal_lap, hurry=True)  # A replica that is kept must be whole.
-        await self._take_away(
+        await self._remove_partition(
             *old.key, partition_removal.DAMAGED_SUFFIX if keep else partition_removal.DELETED_SUFFIX
         )
         if keep:
@@ -380,7 +382,7 @@ class LogDirectory:
 
         def begin(files: Files, path: str) -> None:
             if was_plain:
-                plain_history.take_away(files, path)
+                plain_history.remove_marker(files, path)
             if prepare is not None:
                 prepare(files, path)
             save_epochs(files, path, epochs)
@@ -391,7 +393,7 @@ class LogDirectory:
         log.check_usable()
         return log
 
-    async def _take_away(self, topic_id: UUID, partition: int, suffix: str) -> None:
+    async def _remove_partition(self, topic_id: UUID, partition: int, suffix: str) -> None:
         """Close a partition's log, drop its saved offsets, and durably rename its directory with `suffix`."""
         log = self._logs.pop((topic_id, partition), None)
         if self._context.replicated:
@@ -413,9 +415,9 @@ class LogDirectory:
         except StorageFailed:
             self._present.add(name)  # it must not be taken for a new, empty directory
             raise
-        self._context.wal.when_forgotten(lap, partial(self._forgotten, (topic_id, partition), lap))
+        self._context.wal.when_purged(lap, partial(self._on_wal_purged, (topic_id, partition), lap))
 
-    def _forgotten(self, key: PartitionById, lap: int, failure: StorageFailed | None) -> None:
+    def _on_wal_purged(self, key: PartitionById, lap: int, failure: StorageFailed | None) -> None:
         """Called when the write-ahead log no longer holds any record of a deleted partition, or has
         failed."""
         if failure is None and self._logged.get(key) == lap:
@@ -426,9 +428,9 @@ class LogDirectory:
         """Whether the folder of partitions should hold any. Any thread may ask."""
         return bool(self._present)
 
-    def with_directory(self) -> set[PartitionById]:
+    def partitions_on_disk(self) -> set[PartitionById]:
         """The partitions that have a directory which is not being removed."""
-        return {*_keys_of(self._present), *self.damaged}
+        return {*_partitions_of_names(self._present), *self.damaged}
 
     async def retain_only(self, known_ids: Iterable[UUID]) -> list[str]:
         """Delete the partitions of topics not in `known_ids`, completing deletions that a crash interrupted.
@@ -465,13 +467,13 @@ class LogDirectory:
         for log, opened in zip(logs, await on_worker(context.threads, context.readers, job), strict=True):
             self._logs[log.key] = log
             if isinstance(opened, OpenedPartition):
-                self._adopt(log, opened)
+                self._adopt_recovered(log, opened)
             else:
                 log.take_offline(str(opened))
             if self.failure is not None:
                 log.take_offline(self.failure)
 
-    def _adopt(self, log: PartitionLog, opened: OpenedPartition) -> None:
+    def _adopt_recovered(self, log: PartitionLog, opened: OpenedPartition) -> None:
         log.adopt(opened)
         self._checkpoints.note(log)
         if opened.truncated_bytes:
@@ -501,7 +503,7 @@ class LogDirectory:
             self.files.make_directory(path)
             partition_notes.begin(self.files, path)
             if config.encryption_enabled:
-                plain_history.make_mark(self.files, path)
+                plain_history.create_marker(self.files, path)
             self._names.new.add(path)
         except OSError as error:
             self._context.log_error(f"cannot create partition {name}: {error}")
@@ -524,7 +526,7 @@ class LogDirectory:
         if self.failure is not None:
             raise StorageFailed("the broker's log directory is offline")
 
-    def _failed(self, error: OSError) -> None:
+    def _take_offline(self, error: OSError) -> None:
         """Take the directory and all its logs offline, after a failed sync or write."""
         self.failure = str(error)
         self._context.durable_ends.close()
@@ -550,7 +552,7 @@ class LogDirectory:
         try:
             if clean and self.online:
                 # A partition that is only in the checkpoint may be on a volume that is not mounted.
-                expected = (*_keys_of(self._present), *self._checkpoints.table.keys())
+                expected = (*_partitions_of_names(self._present), *self._checkpoints.table.keys())
                 recovered = self.was_clean or all(key in self._logs for key in expected)
                 await clean_shutdown.close_cleanly(
                     self._context, self._checkpoints, self._logs.values(), self.path, recovered=recovered
@@ -615,7 +617,7 @@ def _load_checkpoint(files: Files, path: str, present: Iterable[str]) -> tuple[C
         found = framed_file.read(files, name, CHECKPOINT_MAGIC, CHECKPOINT_VERSION)
         if found is None:
             table = CheckpointTable()
-            for key in _keys_of(present):
+            for key in _partitions_of_names(present):
                 table.put(key, UNKNOWN)
             framed_file.replace(files, name, table.image(clean=False))
             return table, False
@@ -637,18 +639,18 @@ def _load_checkpoint(files: Files, path: str, present: Iterable[str]) -> tuple[C
 
 def _load_ends(files: Files, path: str, present: Iterable[str], *, logged: bool) -> DurableEnds:
     """Loads the file `durable-ends`, which has the offset up to which each partition was synced."""
-    with _refusing_ends():
-        return load_or_begin(files, f"{path}/{ENDS_NAME}", _keys_of(present), logged=logged)
+    with _refuse_damaged_ends():
+        return load_or_create_ends(files, f"{path}/{ENDS_NAME}", _partitions_of_names(present), logged=logged)
 
 
 def check_ends(files: Files, path: str) -> None:
     """Raises DirectoryRefused if a start would refuse the file `durable-ends`. It only reads."""
-    with _refusing_ends():
+    with _refuse_damaged_ends():
         read_ends(files, f"{path}/{ENDS_NAME}")
 
 
 @contextlib.contextmanager
-def _refusing_ends() -> Iterator[None]:
+def _refuse_damaged_ends() -> Iterator[None]:
     removal_hint = (
         "remove the file: whatever is whole on the disk then counts as durable, and nothing is lost"
     )
@@ -668,7 +670,7 @@ def _refusing_ends() -> Iterator[None]:
 def _survey_wal(files: Files, path: str) -> wal_inspection.WalSurvey | None:
     """The write-ahead log that this start must replay or remove, if any. Raises DirectoryRefused."""
     try:
-        wal = wal_inspection.survey(files, path)
+        wal = wal_inspection.inspect_wal(files, path)
     except FormatTooNew as error:
         raise DirectoryTooNew(error.message, "start the version of the broker that wrote that file") from None
     if wal is not None:
@@ -676,7 +678,7 @@ def _survey_wal(files: Files, path: str) -> wal_inspection.WalSurvey | None:
     return wal
 
 
-def _keys_of(names: Iterable[str]) -> list[PartitionById]:
+def _partitions_of_names(names: Iterable[str]) -> list[PartitionById]:
     """The partitions whose directories have these names."""
     keys = []
     for name in names:

@@ -77,9 +77,9 @@ class DiskReserve:
         """
 
     @property
-    def is_whole(self) -> bool:
+    def has_full_size(self) -> bool:
         """Whether the reserve has its required size. This takes two system calls."""
-        return self._size(self._path) >= self._wanted()
+        return self._size(self._path) >= self._target_size()
 
     def lend(self, path: str, needed: int) -> bool:
         """Frees `needed` bytes of the disk reserve, so that a write to `path` can succeed. Returns False if
@@ -88,7 +88,7 @@ class DiskReserve:
         if self._files.disk_of(path) != self._files.disk_of(self._root):
             return False
         with self._lock:
-            self._notice()
+            self._mark_full()
             size = self._size(self._path)
             if not size or size < needed:
                 return False
@@ -102,12 +102,12 @@ class DiskReserve:
     def notice(self) -> None:
         """Note that the disk is full, after a write that may not use the reserve has failed."""
         with self._lock:
-            self._notice()
+            self._mark_full()
 
     def refill(self) -> None:
         """Grow the reserve to its size, as far as there is room. Blocks for a few milliseconds."""
         try:
-            if not self.is_whole:
+            if not self.has_full_size:
                 with self._lock:
                     file = self._fill()
                 file.sync()  # some file systems allocate blocks, and so fail, only on sync
@@ -118,13 +118,13 @@ class DiskReserve:
             self.notice()
             return
         with self._lock:
-            if self.full and room >= BYTES_MIN and self.is_whole:
+            if self.full and room >= BYTES_MIN and self.has_full_size:
                 self.full = False
                 _log.warning("the disk of %s has room again", self._root)
 
     def _fill(self) -> File:
         file = self._files.open(self._path, "create")
-        size, wanted = file.size(), self._wanted()
+        size, wanted = file.size(), self._target_size()
         while size < wanted:
             # The bytes are random, because a file system that compresses keeps no blocks for zeros.
             written = file.write((self._entropy(min(PIECE_BYTES, wanted - size)),), size)
@@ -133,13 +133,13 @@ class DiskReserve:
             size += written
         return file
 
-    def _notice(self) -> None:
+    def _mark_full(self) -> None:
         if not self.full:
             self.full = True
             _log.error("the disk of %s is full: no records are taken until there is room", self._root)
             self.became_full()
 
-    def _wanted(self) -> int:
+    def _target_size(self) -> int:
         """Returns the size that the disk reserve should have. It is rounded up, so that it seldom changes."""
         return BYTES_MIN + (1 + CHECKPOINTS * self._size(self._checkpoint) // PIECE_BYTES) * PIECE_BYTES
 
@@ -149,7 +149,7 @@ class DiskReserve:
         except OSError:
             return 0
 
-    def room_for(self, path: str, needed: int, step: Callable[[], T]) -> T:
+    def retry_with_reserve(self, path: str, needed: int, step: Callable[[], T]) -> T:
         """Runs `step`, a file operation on `path`. While it fails for lack of space, `needed` bytes of the
         reserve are freed and it is tried again, unless the file can be rebuilt. A failed step must have
         changed nothing. Raises OSError.
@@ -197,7 +197,7 @@ class ReservedFiles(WrappedFiles):
         self._contents = contents
 
     def open(self, path: str, mode: OpenMode) -> File:
-        file = self._reserve.room_for(path, 0, partial(self._files.open, path, mode))
+        file = self._reserve.retry_with_reserve(path, 0, partial(self._files.open, path, mode))
         if mode == "read" or not (
             self._contents or posixpath.dirname(path) in self._reserve.allowed_partitions
         ):
@@ -205,20 +205,20 @@ class ReservedFiles(WrappedFiles):
         return _ReservedFile(file, path, self._reserve)
 
     def make_directory(self, path: str) -> None:
-        self._reserve.room_for(path, 0, partial(self._files.make_directory, path))
+        self._reserve.retry_with_reserve(path, 0, partial(self._files.make_directory, path))
 
     def rename(self, source: str, target: str) -> None:
-        self._reserve.room_for(target, 0, partial(self._files.rename, source, target))
+        self._reserve.retry_with_reserve(target, 0, partial(self._files.rename, source, target))
 
     def remove(self, path: str) -> None:
         # File systems that copy on write need room to remove something.
-        self._reserve.room_for(path, 0, partial(self._files.remove, path))
+        self._reserve.retry_with_reserve(path, 0, partial(self._files.remove, path))
 
     def remove_directory(self, path: str) -> None:
-        self._reserve.room_for(path, 0, partial(self._files.remove_directory, path))
+        self._reserve.retry_with_reserve(path, 0, partial(self._files.remove_directory, path))
 
     def lock(self, path: str) -> Lock | None:
-        return self._reserve.room_for(path, 0, partial(self._files.lock, path))
+        return self._reserve.retry_with_reserve(path, 0, partial(self._files.lock, path))
 
 
 class _ReservedFile(WrappedFile):
@@ -230,7 +230,9 @@ class _ReservedFile(WrappedFile):
 
     def write(self, buffers: Sequence[Buffer], position: int) -> int:
         size = sum(map(len, buffers))
-        return self._reserve.room_for(self._path, size, partial(self._file.write, buffers, position))
+        return self._reserve.retry_with_reserve(
+            self._path, size, partial(self._file.write, buffers, position)
+        )
 
     def truncate(self, size: int) -> None:
-        self._reserve.room_for(self._path, 0, partial(self._file.truncate, size))
+        self._reserve.retry_with_reserve(self._path, 0, partial(self._file.truncate, size))

@@ -1,8 +1,8 @@
 """Finds out from a segment's first bytes whether it is sealed or plain.
 
 A sealed segment begins with a header, which names its partition. A plain one begins with its first batch.
-Whatever reads a segment first calls `learn`, which remembers the answer in `Segment.sealed`. Until then that
-attribute is `UNREAD`. No keys are needed.
+Whatever reads a segment first calls `load_header`, which remembers the answer in `Segment.sealed`. Until then
+that attribute is `UNREAD`. No keys are needed.
 
 A segment that does not belong in its directory is refused before any of it is used: one that was encrypted
 for another partition, or a plain one in a topic that the key store marks as having only sealed segments.
@@ -20,8 +20,8 @@ from rivven.log.encryption.sealing import (
     parse_segment_header,
 )
 from rivven.log.files import Buffer, FileCache
-from rivven.log.segment_scan import BatchDamaged, scan_headers
 from rivven.log.segment import Segment, Unread
+from rivven.log.segment_scan import BatchDamaged, scan_headers
 from rivven.records.batch import BatchHeader, CorruptBatch
 
 
@@ -39,7 +39,7 @@ class PlainRefused(SegmentRefused):
         super().__init__(0, f"{name} is not sealed, and by the key store its topic has sealed segments only")
 
 
-def learn(cache: FileCache, segment: Segment) -> SegmentHeader | None:
+def load_header(cache: FileCache, segment: Segment) -> SegmentHeader | None:
     """Reads a segment's encryption header and remembers it in `segment.sealed`. Returns None for an
     unencrypted segment. It blocks.
 
@@ -48,22 +48,22 @@ def learn(cache: FileCache, segment: Segment) -> SegmentHeader | None:
     sealed = segment.sealed
     if isinstance(sealed, Unread):
         content = segment.open(cache).read_at(0, SEGMENT_HEADER_BYTES)
-        sealed = segment.sealed = _kind(segment, content)
+        sealed = segment.sealed = _parse_and_check(segment, content)
     return sealed
 
 
-def learn_cached(segment: Segment, content: Buffer | None) -> bool:
+def load_header_if_cached(segment: Segment, content: Buffer | None) -> bool:
     """Reads the segment's encryption header, if it has one, from cached bytes into `segment.sealed`. Returns
     False if too little of the file's start is cached.
     """
     if isinstance(segment.sealed, Unread):
         if content is None or len(content) < min(SEGMENT_HEADER_BYTES, segment.written_position):
             return False
-        segment.sealed = _kind(segment, content)
+        segment.sealed = _parse_and_check(segment, content)
     return True
 
 
-def _kind(segment: Segment, content: Buffer) -> SegmentHeader | None:
+def _parse_and_check(segment: Segment, content: Buffer) -> SegmentHeader | None:
     sealed = header_in(content, segment.data.path)
     if sealed is None and segment.only_sealed:
         raise PlainRefused(segment.data.path)
@@ -96,7 +96,7 @@ def headers_from(cache: FileCache, segment: Segment, position: int = 0) -> Itera
     """
     if segment.written_position == 0:
         return
-    sealed = learn(cache, segment) is not None
+    sealed = load_header(cache, segment) is not None
     source = segment.open(cache)
     start = max(position, segment.start)
     yield from scan_headers(source, start, segment.written_position, sealed=sealed, holes=segment.holes)

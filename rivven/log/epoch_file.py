@@ -69,10 +69,10 @@ def load_epochs(
         return epochs
     if not (seen or saved.leader_epoch > 0 or EPOCHS_NAME in names):
         return LeaderEpochs()
-    epochs = rebuild_epochs(_headers(cache, segments), saved, names)
+    epochs = rebuild_epochs(_batch_headers(cache, segments), saved, names)
     # The checkpoint's epoch has no batch yet, so it begins at the log's end.
     if epochs.current < saved.leader_epoch:
-        epochs.assign(saved.leader_epoch, _end_of(cache, segments))
+        epochs.assign(saved.leader_epoch, _log_end_offset(cache, segments))
     if epochs.current or EPOCHS_NAME in names:
         _log.error("%s/%s is missing or damaged: rebuilt from the batches", directory, EPOCHS_NAME)
         save_epochs(files, directory, epochs)
@@ -81,10 +81,10 @@ def load_epochs(
 
 def save_epochs(files: Files, directory: str, epochs: LeaderEpochs) -> None:
     """Durably replaces a partition's file `leader-epochs`. Raises OSError."""
-    framed_file.replace(files, f"{directory}/{EPOCHS_NAME}", epochs_file(epochs))
+    framed_file.replace(files, f"{directory}/{EPOCHS_NAME}", encode_epochs_file(epochs))
 
 
-def epochs_file(epochs: LeaderEpochs) -> bytes:
+def encode_epochs_file(epochs: LeaderEpochs) -> bytes:
     return framed_file.encode(EPOCHS_MAGIC, EPOCHS_VERSION, epochs.encode())
 
 
@@ -126,7 +126,7 @@ def rebuild_epochs(headers: Iterable[BatchHeader], saved: CheckpointEntry, names
     return LeaderEpochs([(0, first_offset or 0), *entries[1:]])
 
 
-def _headers(cache: FileCache, segments: list[Segment]) -> Iterator[BatchHeader]:
+def _batch_headers(cache: FileCache, segments: list[Segment]) -> Iterator[BatchHeader]:
     for segment in segments:
         try:
             for _, header in headers_from(cache, segment):
@@ -135,7 +135,7 @@ def _headers(cache: FileCache, segments: list[Segment]) -> Iterator[BatchHeader]
             _log.error("%s: cannot read epochs after %s", segment.data.path, damage)
 
 
-def _end_of(cache: FileCache, segments: list[Segment]) -> int:
+def _log_end_offset(cache: FileCache, segments: list[Segment]) -> int:
     end = segments[-1].base_offset if segments else 0
     if segments:
         try:

@@ -22,7 +22,7 @@ from typing import Protocol
 
 from rivven.errors import DiskFull
 from rivven.log.committer import SYNCFS_FROM, Committer
-from rivven.log.epoch_file import EPOCHS_NAME, epochs_file
+from rivven.log.epoch_file import EPOCHS_NAME, encode_epochs_file
 from rivven.log.epochs import LeaderEpochs
 from rivven.log.files import NO_SPACE, Files, SyncGuardedFiles
 from rivven.log.framed_file import write_whole
@@ -69,7 +69,7 @@ class EpochSaver:
         """Save this log's epochs soon."""
         self._due[log] = None
         if self._timer is None:
-            self._timer = self._threads.later(GATHER_SECONDS, self._time_is_up)
+            self._timer = self._threads.later(GATHER_SECONDS, self._on_timer)
 
     async def flush(self) -> None:
         """Wait until all epochs are saved or the directory has failed. Raises DiskFull."""
@@ -82,7 +82,7 @@ class EpochSaver:
     def close(self) -> None:
         self._closed = True
 
-    def _time_is_up(self) -> None:
+    def _on_timer(self) -> None:
         self._timer = None
         self._start()
 
@@ -94,7 +94,7 @@ class EpochSaver:
             del self._due[log]
             if (epochs := log.epochs_to_save()) is not None:
                 saving[log] = epochs
-        contents = {log.path: epochs_file(epochs) for log, epochs in saving.items()}
+        contents = {log.path: encode_epochs_file(epochs) for log, epochs in saving.items()}
         running = self._running = asyncio.Event()
 
         def job() -> None:
@@ -103,7 +103,7 @@ class EpochSaver:
                 self._replace_all(contents)
             except OSError as raised:
                 error = raised
-            self._threads.post(partial(self._ended, running, saving, error))
+            self._threads.post(partial(self._on_save_done, running, saving, error))
 
         self._committer.run(job)
 
@@ -124,7 +124,7 @@ class EpochSaver:
             for directory in contents:
                 files.sync_directory(directory)
 
-    def _ended(
+    def _on_save_done(
         self, running: asyncio.Event, saving: Mapping[EpochLog, LeaderEpochs], error: OSError | None
     ) -> None:
         """Take a job's result. A full disk is tried again later, and any other error fails the directory."""

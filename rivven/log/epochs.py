@@ -69,7 +69,7 @@ class LeaderEpochs:
             self._starts.pop()
             self._epochs.pop()
 
-    def continued(self, epoch: int, log_end_offset: int) -> LeaderEpochs:
+    def with_new_epoch(self, epoch: int, log_end_offset: int) -> LeaderEpochs:
         """Returns a copy in which `epoch` starts at the log end. Raises ValueError if the epoch is lower."""
         if epoch < 0:
             raise ValueError(f"leader epoch {epoch} is negative")

@@ -315,7 +315,7 @@ class OsFile:
         if len(buffers) == 1 and len(buffers[0]) <= _CALL_BYTES:
             return os.pwrite(self._fd, buffers[0], position)
         written = 0
-        for group in _calls(buffers):
+        for group in _split_into_syscalls(buffers):
             try:
                 count = os.pwritev(self._fd, group, position + written)
             except OSError:
@@ -365,7 +365,7 @@ def start_write_back(files: Iterable[object]) -> None:
                     raise
 
 
-def _calls(buffers: Sequence[Buffer]) -> Iterator[list[Buffer]]:
+def _split_into_syscalls(buffers: Sequence[Buffer]) -> Iterator[list[Buffer]]:
     """Groups the buffers of a write into system calls of at most `_CALL_BYTES`, splitting large buffers."""
     group: list[Buffer] = []
     room = _CALL_BYTES
@@ -543,7 +543,7 @@ class FileCache:
             return self._open[ref]
         except KeyError:
             pass
-        return self._keep(ref, self.retrying(lambda: self._files.open(ref.path, mode)))
+        return self._cache_file(ref, self.retrying(lambda: self._files.open(ref.path, mode)))
 
     def lend(self, file: OsFile) -> Loan | None:
         """Keep a file open for a response, even if it is deleted or replaced. None if too many are lent."""
@@ -578,7 +578,7 @@ class FileCache:
         with self._lock:
             self._open.clear()
 
-    def _keep(self, ref: FileRef, file: File) -> File:
+    def _cache_file(self, ref: FileRef, file: File) -> File:
         with self._lock:
             if ref.dropped:  # Another thread has dropped it meanwhile.
                 return file

@@ -50,7 +50,7 @@ class FreeSpaceWatch:
         """Polls the disk's free space now, and then periodically."""
         reserve = self._context.reserve
         if reserve is not None:
-            reserve.became_full = self._refuse
+            reserve.became_full = self._stop_accepting
             reserve.was_used = partial(self._context.threads.post, self._refill_reserve)
         if reserve is not None or self._context.limits.reserve_bytes > 0:
             self._poll()
@@ -60,7 +60,7 @@ class FreeSpaceWatch:
             self._timer.cancel()
             self._timer = None
 
-    def _refuse(self) -> None:
+    def _stop_accepting(self) -> None:
         """Stop accepting clients' records.
 
         Any thread may call it, before the reserve frees its first block.
@@ -70,14 +70,14 @@ class FreeSpaceWatch:
     def _poll(self) -> None:
         context = self._context
         try:
-            self._compare(context.files.free_bytes(self._path))
+            self._check_threshold(context.files.free_bytes(self._path))
         except OSError as error:
             context.log_error(f"free space of {self._path} is unknown: {error}")
         self._refill_reserve()
         self._update_accepting()
         self._timer = context.threads.later(CHECK_SECONDS, self._poll)
 
-    def _compare(self, free: int) -> None:
+    def _check_threshold(self, free: int) -> None:
         if free < FULL_BYTES and self._context.reserve is not None:
             self._context.reserve.notice()  # This marks the disk as full.
         threshold = self._context.limits.reserve_bytes
@@ -93,17 +93,17 @@ class FreeSpaceWatch:
         used.
         """
         context, reserve = self._context, self._context.reserve
-        if reserve is None or self._refilling or (reserve.is_whole and not reserve.full):
+        if reserve is None or self._refilling or (reserve.has_full_size and not reserve.full):
             return
         self._refilling = True
 
         def refill() -> None:
             reserve.refill()
-            context.threads.post(self._refilled)
+            context.threads.post(self._on_refilled)
 
         context.in_background(refill)
 
-    def _refilled(self) -> None:
+    def _on_refilled(self) -> None:
         self._refilling = False
         self._update_accepting()
 

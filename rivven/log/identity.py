@@ -122,7 +122,7 @@ def check_owner(path: str, found: DirectoryIdentity, node_id: int, cluster_id: s
         )
 
 
-def become_member(files: Files, path: str, identity: DirectoryIdentity) -> DirectoryIdentity:
+def mark_as_cluster_member(files: Files, path: str, identity: DirectoryIdentity) -> DirectoryIdentity:
     """Note durably that the directory belongs to a cluster from now on. Raises OSError."""
     identity = replace(identity, member=True)
     _write(files, f"{path}/{IDENTITY_NAME}", identity)

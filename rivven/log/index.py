@@ -94,7 +94,7 @@ class SegmentIndex:
             return None
         return self._times[at], self._time_offsets[at]
 
-    def take_times(self, other: SegmentIndex) -> None:
+    def copy_time_entries(self, other: SegmentIndex) -> None:
         """Take over the time entries of another index of the same segment."""
         self._times, self._time_offsets = other._times, other._time_offsets
 
@@ -151,8 +151,8 @@ class SegmentIndex:
         if index._positions and index._positions[-1] >= segment_bytes:
             return None
         columns = (index._offsets, index._positions, index._times, index._time_offsets)
-        return index if all(map(_ascends, columns)) else None
+        return index if all(map(_is_ascending, columns)) else None
 
 
-def _ascends(column: array[int]) -> bool:
+def _is_ascending(column: array[int]) -> bool:
     return all(map(lt, column, column[1:]))

@@ -2,8 +2,8 @@
 
 `recovery` calls them in this order, with an `OpenPlan`, and returns an `OpenedPartition`:
 
-1. `finish_pending` completes the file operations that a crash has interrupted.
-2. `notes_of` loads the notes.
+1. `finish_interrupted_operations` completes the file operations that a crash has interrupted.
+2. `load_notes` loads the notes.
 3. `refuse_replaced` refuses segments of an earlier moment, and `find_segments` lists the segments.
 4. `add_active_segment` and `load_active` prepare the segment that takes the appends.
 
@@ -116,10 +116,10 @@ class OpenedPartition:
     """True if the file `partition-notes` exists and is intact."""
 
 
-def finish_pending(files: Files, directory: str) -> list[str]:
+def finish_interrupted_operations(files: Files, directory: str) -> list[str]:
     """Complete interrupted file operations and return the names in the directory."""
     names = files.list(directory)
-    if swap.pending(names):
+    if swap.has_pending_swap(names):
         remove_outdated_swaps(files, directory, names)
         swap.recover(files, directory)
         names = files.list(directory)
@@ -135,7 +135,7 @@ def may_have_gaps(names: Collection[str]) -> bool:
     return swap.CHECKPOINT_NAME in names or ERASED_NAME in names
 
 
-def notes_of(files: Files, plan: OpenPlan, names: list[str]) -> tuple[PartitionNotes, bool]:
+def load_notes(files: Files, plan: OpenPlan, names: list[str]) -> tuple[PartitionNotes, bool]:
     """Returns the partition's notes (log start, permitted gaps, lost ranges), and whether their file is on
     the disk. Missing notes are derived from the checkpoint, and earlier gaps from compaction or erasure are
     accepted. Raises PartitionDamaged if neither the notes nor the checkpoint have the log start.
@@ -189,7 +189,7 @@ def find_segments(
         segment.max_timestamp = UNKNOWN_TIMESTAMP
         segment.only_sealed = plan.only_sealed
         if any(part.segment == base for part in notes.lost_ranges):
-            segment.pass_over(notes.holes_in(base, files.open(segment.data.path, "read")))
+            segment.skip_ranges(notes.holes_in(base, files.open(segment.data.path, "read")))
         segments.append(segment)
     return segments
 

@@ -115,7 +115,7 @@ class PartitionLog(LogStore):
         segments = [segment for segment in self.closed_segments() if segment.end_offset <= bound]
         if not segments or loaded.replacing:
             return None
-        if self._needs_times() and self._learn_times(loaded, len(segments)):
+        if self._needs_timestamps() and self._load_timestamps(loaded, len(segments)):
             return None  # The compaction lags cannot be judged until the timestamps are loaded.
         # Compaction keeps each producer's last batch, and the log's, if only as empty ones.
         last_offsets = {
@@ -138,10 +138,10 @@ class PartitionLog(LogStore):
     async def aborted_entries(self, start: int, end: int) -> bytes:
         return await self.reader.aborted_entries(start, end)
 
-    def _needs_times(self) -> bool:
+    def _needs_timestamps(self) -> bool:
         return self.config.min_compaction_lag_ms > 0 or self.config.max_compaction_lag_ms < LONG_MAX
 
-    def _learn_times(self, loaded: LoadedLog, count: int) -> bool:
+    def _load_timestamps(self, loaded: LoadedLog, count: int) -> bool:
         """Start loading unknown timestamps of the first `count` segments. Returns whether any is unknown."""
         unknown = [
             segment for segment in loaded.segments[:count] if segment.max_timestamp == UNKNOWN_TIMESTAMP

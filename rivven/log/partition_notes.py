@@ -85,7 +85,9 @@ class PartitionNotes:
     begins. It is lower than the entry in `reaches` while a further rewrite may still fail.
     """
 
-    def with_reach(self, base_offset: int, end_offset: int, present: Container[int] = ()) -> PartitionNotes:
+    def with_compacted_range(
+        self, base_offset: int, end_offset: int, present: Container[int] = ()
+    ) -> PartitionNotes:
         """Returns a copy which records that one compacted segment covers these offsets, in place of the
         segments that were there.
 
@@ -164,7 +166,7 @@ class PartitionNotes:
         """Whether the log ends with a range of offsets that a repair has declared lost."""
         return any(part.next_offset == log_end for part in self.lost_ranges)
 
-    def may_skip(self, base_offset: int, expected: int, found: int) -> bool:
+    def allows_gap(self, base_offset: int, expected: int, found: int) -> bool:
         """Whether a gap inside a segment is permitted: a batch begins at offset `found` where `expected`
         would be next.
         """
@@ -172,7 +174,7 @@ class PartitionNotes:
             return True
         return found <= self.skip_lost(expected)
 
-    def explains(self, base_offset: int, end_offset: int, following: int) -> bool:
+    def allows_gap_between(self, base_offset: int, end_offset: int, following: int) -> bool:
         """Whether offsets may be missing between the end of a segment's batches and the next segment."""
         reach = max(end_offset, self.reaches.get(base_offset, end_offset))
         return following <= max(self.skip_lost(reach), self.gaps_noted_from)
@@ -185,12 +187,12 @@ class PartitionNotes:
             sorted(
                 (part.start, part.end)
                 for part in self.lost_ranges
-                if part.segment == base_offset and check_of(file, part.start) == part.check
+                if part.segment == base_offset and range_checksum(file, part.start) == part.check
             )
         )
 
 
-def check_of(file: File, position: int) -> int:
+def range_checksum(file: File, position: int) -> int:
     """Computes the checksum that identifies a lost range of a segment's file, from its first bytes at this
     position.
     """

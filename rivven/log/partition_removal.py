@@ -74,7 +74,7 @@ async def remove_partition(
     path = f"{context.partitions_path}/{name}"
 
     def job() -> None:
-        reason = _rename_away(context.files, context.partitions_path, path, suffix)
+        reason = _rename_for_removal(context.files, context.partitions_path, path, suffix)
         context.threads.post(partial(_finish, future, reason))
 
     context.committer.run(job)
@@ -87,7 +87,7 @@ async def remove_partition(
         if failure is None and suffix == DELETED_SUFFIX:
             context.in_background(partial(remove_tree, context.files, path + suffix))
 
-    context.wal.when_forgotten(lap, forgotten)
+    context.wal.when_purged(lap, forgotten)
 
 
 def leftovers(names: Iterable[str]) -> list[str]:
@@ -107,7 +107,7 @@ def remove_tree(files: Files, path: str) -> None:
         _log.warning("%s: not removed, the next start tries again: %s", path, error)
 
 
-def _rename_away(files: Files, parent: str, path: str, suffix: str) -> str | None:
+def _rename_for_removal(files: Files, parent: str, path: str, suffix: str) -> str | None:
     """Durably appends `suffix` to a directory's name. Returns why that has failed, or None."""
     try:
         if files.exists(path):

@@ -58,21 +58,23 @@ class ProducerReplay:
                     if header.base_offset >= end:
                         break
                     if header.base_offset >= self._start:
-                        self._batch(segment, position, header, high_watermark)
+                        self._replay_batch(segment, position, header, high_watermark)
             except BatchDamaged as damage:
                 raise StorageFailed(f"{segment.data.path}: {damage}") from None
             if following > self._expected:
-                self._gap(segment, following)
+                self._handle_gap(segment, following)
 
-    def _batch(self, segment: Segment, position: int, header: BatchHeader, high_watermark: int) -> None:
+    def _replay_batch(
+        self, segment: Segment, position: int, header: BatchHeader, high_watermark: int
+    ) -> None:
         producers, base = self._producers, header.base_offset
         if base > self._expected:
-            self._gap(segment, base)
+            self._handle_gap(segment, base)
         self._expected = base + header.last_offset_delta + 1
         if header.producer_id < 0:
             return
         if header.is_control:
-            marker = self._marker(segment, position, header)
+            marker = self._replay_marker(segment, position, header)
             producers.record_marker(header, marker, base, segment.base_offset, self._now_ms)
             # This call drops the ended transactions below the high watermark, which would otherwise pile up.
             producers.with_transactions().stable_end(high_watermark)
@@ -81,14 +83,14 @@ class ProducerReplay:
                 header, base, header.max_timestamp if header.log_append_time else -1, self._now_ms
             )
 
-    def _marker(self, segment: Segment, position: int, header: BatchHeader) -> Marker:
+    def _replay_marker(self, segment: Segment, position: int, header: BatchHeader) -> Marker:
         """Read a marker and check its CRC, because one wrong bit would turn an abort into a commit."""
         end = position + header.size_bytes + segment.overhead
         sealed = segment.sealed is not None
         _, checked_header, stored = next(scan(segment.open(self._cache), position, end, sealed=sealed))
         return marker_in(position, checked_header, stored, sealed)
 
-    def _gap(self, segment: Segment, end: int) -> None:
+    def _handle_gap(self, segment: Segment, end: int) -> None:
         """Deals with the transactions that are open where the offsets up to `end` have no batches."""
         start, self._expected = self._expected, end
         transactions = self._producers.transactions

@@ -193,4 +193,4 @@ def _save_indexes(files: Files, directory: str, producers: Producers, below: int
     with suppress(OSError):  # Unsaved indexes stay in memory until the next roll.
         for index in abort_index_files.unsaved_indexes(producers, below):
             framed_file.write_whole(files, *abort_index_files.encode_index(directory, index)).sync()
-            abort_index_files.note_saved(producers, [index])
+            abort_index_files.mark_indexes_saved(producers, [index])

@@ -131,7 +131,7 @@ class Producers:
                     if sent.first_sequence == first and sent.last_sequence == header.last_sequence:
                         return sent
         elif header.producer_epoch < entry.epoch:
-            raise _fenced(header.producer_id, header.producer_epoch, entry)
+            raise _fenced_error(header.producer_id, header.producer_epoch, entry)
         else:
             # A new epoch, or one without a batch so far, begins at sequence 0.
             expected = 0
@@ -158,7 +158,7 @@ class Producers:
             return
         late = transaction_version > 1 and entry.in_transaction and epoch == entry.epoch < EPOCH_MAX
         if epoch < entry.epoch or late:
-            raise _fenced(producer_id, epoch, entry)
+            raise _fenced_error(producer_id, epoch, entry)
         if marker.coordinator_epoch < (known := entry.transaction.coordinator_epoch):
             raise SequenceRefused(
                 f"transaction coordinator epoch {marker.coordinator_epoch} is fenced by epoch {known}",
@@ -355,7 +355,7 @@ class Producers:
             position = end + state_bytes
 
 
-def _fenced(producer_id: int, epoch: int, entry: ProducerEntry) -> SequenceRefused:
+def _fenced_error(producer_id: int, epoch: int, entry: ProducerEntry) -> SequenceRefused:
     return SequenceRefused(
         f"epoch {epoch} of producer {producer_id} is fenced by epoch {entry.epoch}",
         ErrorCode.INVALID_PRODUCER_EPOCH,

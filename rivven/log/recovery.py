@@ -33,7 +33,7 @@ from rivven.log.batch_order import last_segment_limit, offset_fault
 from rivven.log.byte_source import FileSource
 from rivven.log.encryption import plain_history
 from rivven.log.encryption.sealing import SEGMENT_HEADER_BYTES
-from rivven.log.encryption_header import PlainRefused, SegmentRefused, learn
+from rivven.log.encryption_header import PlainRefused, SegmentRefused, load_header
 from rivven.log.epoch_file import load_epochs, save_epochs
 from rivven.log.epochs import LeaderEpochs
 from rivven.log.files import NO_SPACE, File, FileCache, FileRef, Files
@@ -44,9 +44,9 @@ from rivven.log.partition_files import (
     PartitionDamaged,
     add_active_segment,
     find_segments,
-    finish_pending,
+    finish_interrupted_operations,
     load_active,
-    notes_of,
+    load_notes,
     refuse_replaced,
 )
 from rivven.log.partition_notes import NOTES_NAME
@@ -54,14 +54,14 @@ from rivven.log.producer_snapshots import restore_producers
 from rivven.log.replaced_segments import find_replaced, remove_stray_empty, replaced_by_notes
 from rivven.log.segment import Segment, base_offset_of
 from rivven.log.segment_index import end_in_file, index_paths, save_index
-from rivven.log.segment_scan import BatchDamaged, next_whole, scan
+from rivven.log.segment_scan import BatchDamaged, next_intact_batch, scan
 from rivven.log.truncated_data import (
     cut_file_names,
-    keep_segment,
-    keep_tail,
-    keeping_time,
     kept_bytes,
+    preserve_mtime,
     remove_oldest,
+    save_truncated_tail,
+    set_segment_aside,
 )
 from rivven.records.batch import BatchHeader
 
@@ -73,8 +73,8 @@ def open_clean(files: Files, cache: FileCache, plan: OpenPlan) -> OpenedPartitio
     use. Raises PartitionDamaged and OSError.
     """
     saved, directory = plan.saved, plan.directory
-    names = finish_pending(files, directory)
-    notes, noted = notes_of(files, plan, names)
+    names = finish_interrupted_operations(files, directory)
+    notes, noted = load_notes(files, plan, names)
     size = sum(files.size(f"{directory}/{name}") for name in names if base_offset_of(name) is not None)
     refuse_replaced(directory, replaced_by_notes(names, notes))
     if size != saved.size_bytes:  # Only then is it worth reading segments on the event loop.
@@ -128,12 +128,12 @@ class _Recovery:
         self._cache = cache
         self._plan = plan
         self._directory = plan.directory
-        self._names = finish_pending(files, plan.directory)
+        self._names = finish_interrupted_operations(files, plan.directory)
         if plan.sealing and self._is_new():
-            plain_history.make_mark(files, plan.directory)
+            plain_history.create_marker(files, plan.directory)
             files.sync_directory(plan.directory)
             self._names.append(plain_history.MARK_NAME)
-        self._notes, self._noted = notes_of(files, plan, self._names)
+        self._notes, self._noted = load_notes(files, plan, self._names)
         self._start = max(plan.saved.log_start_offset, self._notes.log_start_offset)
         self._point = plan.saved.recovery_point
         """The recovery point: the offset below which batches and indexes were synced, so that segments wholly
@@ -213,13 +213,13 @@ class _Recovery:
             partition_notes.save_if_possible(self._files, self._directory, self._notes)
         epochs = self._load_epochs(kept) if self._risen is None else self._risen
         if self._plan.replicated:
-            epochs = self._as_in_batches(epochs, log_end)
+            epochs = self._correct_epochs(epochs, log_end)
         if epochs.entries[-1][1] > log_end:
-            epochs = epochs.continued(epochs.current, log_end)
+            epochs = epochs.with_new_epoch(epochs.current, log_end)
             save_epochs(self._files, self._directory, epochs)
         return epochs
 
-    def _as_in_batches(self, epochs: LeaderEpochs, log_end: int) -> LeaderEpochs:
+    def _correct_epochs(self, epochs: LeaderEpochs, log_end: int) -> LeaderEpochs:
         """Correct the leader epochs to match the batch headers.
 
         A replicated log's epoch file may be behind or ahead of its batches (`epoch_saver`).
@@ -228,7 +228,7 @@ class _Recovery:
         for run in self._epoch_runs:
             if not epochs.epoch_for(run.first_offset) == epochs.epoch_for(run.last_offset) == run.epoch:
                 try:
-                    epochs = epochs.continued(run.epoch, run.start)
+                    epochs = epochs.with_new_epoch(run.epoch, run.start)
                 except ValueError as error:
                     reason = f"at offset {run.first_offset}: {error}"
                     raise PartitionDamaged(self._directory, 0, reason) from None
@@ -272,7 +272,10 @@ class _Recovery:
         for segment in following:
             file = self._cache.get(segment.data)
             for sealed in (False, True):
-                if next_whole(FileSource(file), position, file.size(), offset, sealed=sealed) is not None:
+                if (
+                    next_intact_batch(FileSource(file), position, file.size(), offset, sealed=sealed)
+                    is not None
+                ):
                     return True
             position = 0
         return False
@@ -289,40 +292,40 @@ class _Recovery:
             if segment.base_offset < expected and not segment.written_position and not segment.holes:
                 self._remove([segment])  # The segment was created for an append that failed.
                 continue
-            if not self._follows(kept, expected, segment.base_offset):
+            if not self._may_begin_at(kept, expected, segment.base_offset):
                 if self._was_durable(min(expected, segment.base_offset), segments[number:]):
                     reason = f"begins at offset {segment.base_offset}, where {expected} is next"
                     raise PartitionDamaged(segment.data.path, 0, reason)
-                self._put_aside(kept, segments[number:], expected)
+                self._set_segments_aside(kept, segments[number:], expected)
                 break
             kept.append(segment)
             following = segments[number + 1].base_offset if number + 1 < len(segments) else None
             if following is not None and following <= self._point:
                 # A segment is synced before the next one is used.
-                expected = self._end_of(segment, following)
+                expected = self._segment_end_offset(segment, following)
                 continue
             expected, truncated = self._verify(kept, segments[number + 1 :])
             if truncated:
-                self._put_aside(kept, segments[number + 1 :], expected)
+                self._set_segments_aside(kept, segments[number + 1 :], expected)
                 break
         self._write_indexes(kept)
         return kept, expected
 
-    def _follows(self, kept: list[Segment], expected: int, found: int) -> bool:
+    def _may_begin_at(self, kept: list[Segment], expected: int, found: int) -> bool:
         """Whether a segment may begin at offset `found` when the batches before it end at offset
         `expected`."""
         if found <= expected:
             return found == expected
         if not kept:
             return found <= self._notes.skip_lost(expected)
-        return self._notes.explains(kept[-1].base_offset, expected, found)
+        return self._notes.allows_gap_between(kept[-1].base_offset, expected, found)
 
-    def _end_of(self, segment: Segment, following: int) -> int:
+    def _segment_end_offset(self, segment: Segment, following: int) -> int:
         """The offset at which a closed segment ends.
 
         It is the next segment's base if the file `partition-notes` explains the gap.
         """
-        if self._notes.explains(segment.base_offset, segment.base_offset, following):
+        if self._notes.allows_gap_between(segment.base_offset, segment.base_offset, following):
             return following
         try:
             return end_in_file(self._files, self._cache, segment)
@@ -339,7 +342,7 @@ class _Recovery:
         # After a crash of the process alone, the page cache may have bytes that the disk lacks.
         if not self._plan.synced:
             file.sync()
-        damage = self._learn_kind(segment, size)
+        damage = self._load_encryption_header(segment, size)
         # The scan adds the batches to the segment again, one by one, as appends would.
         segment.end_position = segment.written_position = 0
         segment.index = SegmentIndex()
@@ -362,14 +365,14 @@ class _Recovery:
             self._truncate_segment(kept, file, expected)
         return expected, damage is not None
 
-    def _learn_kind(self, segment: Segment, size: int) -> BatchDamaged | None:
+    def _load_encryption_header(self, segment: Segment, size: int) -> BatchDamaged | None:
         """Find out whether the segment is encrypted. A damaged header is treated like a damaged batch. Raises
         PartitionDamaged for a header that is whole but wrong, which no crash can cause.
         """
         try:
-            sealed = learn(self._cache, segment) if size else None
+            sealed = load_header(self._cache, segment) if size else None
         except PlainRefused as refused:
-            return self._not_sealed(segment, size, refused)
+            return self._handle_missing_header(segment, size, refused)
         except SegmentRefused as refused:
             raise PartitionDamaged(segment.data.path, refused.position, refused.reason) from None
         except BatchDamaged as damage:
@@ -377,12 +380,12 @@ class _Recovery:
             return damage
         # The file `never-plain` claims that nothing here was ever unencrypted, which this segment disproves.
         if size and sealed is None and plain_history.MARK_NAME in self._names:
-            plain_history.take_away(self._files, self._directory)
+            plain_history.remove_marker(self._files, self._directory)
             self._files.sync_directory(self._directory)
             self._names.remove(plain_history.MARK_NAME)
         return None
 
-    def _not_sealed(self, segment: Segment, size: int, refused: PlainRefused) -> BatchDamaged:
+    def _handle_missing_header(self, segment: Segment, size: int, refused: PlainRefused) -> BatchDamaged:
         """Treat an encrypted segment whose first page never reached the disk as damage to truncate.
 
         Raises PartitionDamaged if a plain batch is there, because no crash leaves one.
@@ -434,29 +437,31 @@ class _Recovery:
         if position == 0:
             segment.sealed = None
         # After an offset gap, only the name of the empty segment file records the log end offset.
-        behind_gap = len(kept) > 1 and self._notes.explains(kept[-2].base_offset, log_end - 1, log_end)
+        behind_gap = len(kept) > 1 and self._notes.allows_gap_between(
+            kept[-2].base_offset, log_end - 1, log_end
+        )
         if position == 0 and not behind_gap:
-            self._put_aside(kept[:-1], [segment], log_end)
+            self._set_segments_aside(kept[:-1], [segment], log_end)
             segment.data = FileRef(segment.data.path)
             return
         header = 0 if segment.sealed is None else SEGMENT_HEADER_BYTES
         base = segment.base_offset
-        self._truncated_bytes += keep_tail(
+        self._truncated_bytes += save_truncated_tail(
             self._files, self._directory, self._names, file, base, position, header
         )
         self._raise_epoch(kept, log_end)
-        with keeping_time(self._files, segment.data.path):
+        with preserve_mtime(self._files, segment.data.path):
             file.truncate(position)
         file.sync()
 
-    def _put_aside(self, kept: list[Segment], segments: list[Segment], log_end: int) -> None:
+    def _set_segments_aside(self, kept: list[Segment], segments: list[Segment], log_end: int) -> None:
         """Takes the segments at and after a truncation point out of the log. They are renamed to `cut-*.bin`,
         so that their bytes are kept.
         """
         for segment in segments:
             if self._files.size(segment.data.path):
                 self._raise_epoch(kept, log_end)
-                self._truncated_bytes += keep_segment(
+                self._truncated_bytes += set_segment_aside(
                     self._files, self._directory, self._names, segment.data.path, segment.base_offset
                 )
         self._remove(segments)
@@ -474,7 +479,7 @@ class _Recovery:
     def _write_indexes(self, kept: list[Segment]) -> None:
         """Save the rebuilt indexes of closed segments, and remove the stale files of all others."""
         for segment in kept:
-            if segment.index is None or (segment is not kept[-1] and self._index_saved(segment)):
+            if segment.index is None or (segment is not kept[-1] and self._try_save_index(segment)):
                 continue
             stale = [path for path in index_paths(segment) if self._files.exists(path)]
             for path in stale:
@@ -482,7 +487,7 @@ class _Recovery:
             if stale:
                 self._files.sync_directory(self._directory)
 
-    def _index_saved(self, segment: Segment) -> bool:
+    def _try_save_index(self, segment: Segment) -> bool:
         """Save a segment's rebuilt index. Returns False on a full disk, which does no harm, because a reader
         rebuilds a missing index.
         """

@@ -37,7 +37,7 @@ def replaced_by_notes(names: list[str], notes: PartitionNotes) -> dict[int, str]
     bases = segment_bases(names)
     replaced: dict[int, str] = {}
     for base, end in sorted(notes.confirmed.items()):
-        replaced |= _within(bases, base, end)
+        replaced |= _replaced_within(bases, base, end)
     return replaced
 
 
@@ -48,13 +48,13 @@ def find_replaced(
     replaced = replaced_by_notes(names, notes)
     bases = [base for base in segment_bases(names) if base not in replaced]
     for base, following in pairwise(bases):
-        may_cover_next = base not in replaced and notes.explains(base, base, following + 1)
-        if may_cover_next and (end := _end_of(files, cache, directory, base, notes)) > following:
-            replaced |= _within(bases, base, notes.reaches.get(base, end))
+        may_cover_next = base not in replaced and notes.allows_gap_between(base, base, following + 1)
+        if may_cover_next and (end := _segment_end_offset(files, cache, directory, base, notes)) > following:
+            replaced |= _replaced_within(bases, base, notes.reaches.get(base, end))
     return dict(sorted(replaced.items()))
 
 
-def _within(bases: list[int], base: int, end: int) -> dict[int, str]:
+def _replaced_within(bases: list[int], base: int, end: int) -> dict[int, str]:
     reason = (
         f"compaction has replaced this segment by {base:020d}.log, so the directory mixes copies of"
         " different moments"
@@ -62,10 +62,12 @@ def _within(bases: list[int], base: int, end: int) -> dict[int, str]:
     return dict.fromkeys(bases[bisect_right(bases, base) : bisect_left(bases, end)], reason)
 
 
-def _end_of(files: Files, cache: FileCache, directory: str, base: int, notes: PartitionNotes) -> int:
+def _segment_end_offset(
+    files: Files, cache: FileCache, directory: str, base: int, notes: PartitionNotes
+) -> int:
     """The offset after a segment's last batch, or its base offset if it is too damaged to tell."""
     segment = Segment(directory, base, files.size(segment_path(directory, base)))
-    segment.pass_over(notes.holes_in(base, files.open(segment.data.path, "read")))
+    segment.skip_ranges(notes.holes_in(base, files.open(segment.data.path, "read")))
     try:
         return end_in_file(files, cache, segment)
     except BatchDamaged:
@@ -92,7 +94,9 @@ def remove_stray_empty(
         path = segment_path(directory, base)
         if base not in noted and not files.size(path):
             beyond = log_end is not None and base > log_end
-            if beyond or (before is not None and _end_of(files, cache, directory, before, notes) > base):
+            if beyond or (
+                before is not None and _segment_end_offset(files, cache, directory, before, notes) > base
+            ):
                 files.remove(path)
                 files.sync_directory(directory)
                 names.remove(path.rpartition("/")[2])

@@ -113,7 +113,7 @@ class ReplicaWriter:
                     queue.release()
                     await self._allow_gap(header, end, now_ms)
                 # Check the end for each batch: a write that failed meanwhile may have lowered it.
-                loaded, batch = self._ending_at(end), batches[position:following]
+                loaded, batch = self._require_log_end(end), batches[position:following]
                 if epochs or epoch != store.leader_epoch:
                     new_epochs = True
                     self._follow_epochs(batch, header, end, epochs)
@@ -130,7 +130,7 @@ class ReplicaWriter:
                 self._writer.drop_epochs_behind_end()
         return end
 
-    def _ending_at(self, offset: int) -> LoadedLog:
+    def _require_log_end(self, offset: int) -> LoadedLog:
         """Raise OFFSET_OUT_OF_RANGE unless the log ends at `offset`.
 
         A failed write lowers the log end offset, which must not be mistaken for a gap left by compaction.
@@ -169,15 +169,15 @@ class ReplicaWriter:
         """
         store = self._store
         while True:  # the active segment may change while the note is written
-            loaded = self._ending_at(end)
+            loaded = self._require_log_end(end)
             size = header.size_bytes + (FRAME_OVERHEAD_BYTES if store.config.encryption_enabled else 0)
             continues = (
-                segment_roll.room_in(store, loaded.active, size, header.last_offset, now_ms) is not None
+                segment_roll.append_limits(store, loaded.active, size, header.last_offset, now_ms) is not None
             )
             base = loaded.active.base_offset if continues else end
             if loaded.notes_saved and base in loaded.notes.reaches:
                 return
-            await store.change_notes(loaded, loaded.notes.with_reach(base, base))
+            await store.change_notes(loaded, loaded.notes.with_compacted_range(base, base))
 
     # -- truncating ------------------------------------------------------------------------------------------
 
@@ -187,8 +187,10 @@ class ReplicaWriter:
         Raises KAFKA_STORAGE_ERROR.
         """
         context, loaded = self._context, self._store.usable()
-        segment = loaded.segments[loaded.number_of(offset)]
-        if not (segment.written_position and loaded.notes.may_skip(segment.base_offset, offset - 1, offset)):
+        segment = loaded.segments[loaded.segment_number(offset)]
+        if not (
+            segment.written_position and loaded.notes.allows_gap(segment.base_offset, offset - 1, offset)
+        ):
             return offset
         search = partial(find_truncation_point, context.cache, segment, offset)
         try:
@@ -205,7 +207,7 @@ class ReplicaWriter:
         below the high watermark is refused and takes the log offline, because replicas then disagree on
         committed records.
         """
-        return await self._context.to_its_end(self._truncate(offset))
+        return await self._context.run_to_completion(self._truncate(offset))
 
     async def _truncate(self, offset: int) -> int:
         store, context = self._store, self._context
@@ -219,7 +221,7 @@ class ReplicaWriter:
         try:
             await self._writer.flush()
             if offset < store.log_end_offset:  # a failed write may have shortened the log
-                tail = loaded.segments[loaded.number_of(offset) :]
+                tail = loaded.segments[loaded.segment_number(offset) :]
                 search = partial(find_truncation_point, context.cache, tail[0], offset)
                 try:
                     if offset < store.shared_end:

@@ -89,7 +89,7 @@ def forget_producers(log: PartitionLog, expiry_ms: int, idle_ms: int) -> None:
     """Forget the producers of an open log that have certainly been idle for longer than `idle_ms`."""
     if (loaded := log.loaded) is None or not loaded.producers:
         return
-    ages = _ages_of(log, loaded).of(loaded.producers.dates(), expiry_ms)
+    ages = _producer_ages(log, loaded).of(loaded.producers.dates(), expiry_ms)
     if max(ages.values()) <= idle_ms:
         return
     idle = [
@@ -106,7 +106,7 @@ def forget_oldest_producers(log: PartitionLog, expiry_ms: int, idle_ms: int) -> 
     it has forgotten. Producers are in the order of their last writes, so it costs little beyond those."""
     if (loaded := log.loaded) is None or not loaded.producers:
         return 0
-    age_of = _ages_of(log, loaded).reader(expiry_ms)
+    age_of = _producer_ages(log, loaded).reader(expiry_ms)
     idle = []
     for producer_id, entry in loaded.producers:
         if age_of(entry.active_ms) <= idle_ms:
@@ -119,7 +119,7 @@ def forget_oldest_producers(log: PartitionLog, expiry_ms: int, idle_ms: int) -> 
     return forgotten
 
 
-def _ages_of(log: PartitionLog, loaded: LoadedLog) -> Ages:
+def _producer_ages(log: PartitionLog, loaded: LoadedLog) -> Ages:
     if loaded.producer_ages is None:
         loaded.producer_ages = Ages(log.context.clock)
     return loaded.producer_ages
@@ -137,7 +137,7 @@ async def retained_start(log: PartitionLog, expiry_ms: int, remote_end: int | No
     """Returns the local log start offset after expired segments are deleted. Raises KAFKA_STORAGE_ERROR."""
     loaded = log.usable()
     if log.config.deletes_locally and not loaded.replacing:
-        await _learn_timestamps(log, loaded)
+        await _ensure_timestamps(log, loaded)
         # The log may have changed during the wait. Unsaved epochs are only in batches that would be deleted.
         if not log.deleted and log.online and log.usable() is loaded and not loaded.unsaved_epochs:
             if remote_end is None:
@@ -165,7 +165,7 @@ def _is_future(log: PartitionLog, time_ms: int) -> bool:
     return time_ms > log.context.clock.now_ms()
 
 
-async def _learn_timestamps(log: PartitionLog, loaded: LoadedLog) -> None:
+async def _ensure_timestamps(log: PartitionLog, loaded: LoadedLog) -> None:
     """Load the largest timestamps of the oldest segments that lack them, `SEGMENTS_PER_PASS` at most."""
     age_max, _ = log.config.local_retention
     if age_max < 0:
@@ -232,7 +232,7 @@ def _committed_bytes(log: PartitionLog, loaded: LoadedLog) -> int:
     """Estimates the committed bytes by index. Only they count for retention, as the rest may be truncated."""
     if log.committed_end >= log.log_end_offset:
         return log.size_bytes
-    tail = loaded.segments[loaded.number_of(log.committed_end) :]
+    tail = loaded.segments[loaded.segment_number(log.committed_end) :]
     index, relative = tail[0].index, log.committed_end - tail[0].base_offset
     position = 0 if index is None else index.entry_before(relative)[0]
     return log.size_bytes - sum(segment.end_position for segment in tail) + position

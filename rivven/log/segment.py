@@ -160,7 +160,7 @@ class Segment:
         source = self.source
         return FileSource(cache.get(self.data)) if source is None else source
 
-    def pass_over(self, holes: tuple[Hole, ...]) -> None:
+    def skip_ranges(self, holes: tuple[Hole, ...]) -> None:
         """Make readers skip these damaged byte ranges of the file. The segment is closed, or about to be."""
         self.holes = holes
         if holes:
@@ -171,7 +171,7 @@ class Segment:
             self.sealed = None
 
     @property
-    def index_room(self) -> int:
+    def index_bytes_left(self) -> int:
         """The bytes by which the segment's index may still grow. An append of fewer bytes always fits,
         because a batch is larger than its index entries.
         """

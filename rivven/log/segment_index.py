@@ -20,7 +20,7 @@ from collections import OrderedDict
 from struct import Struct
 
 from rivven.log import corrected_timestamps
-from rivven.log.encryption_header import headers_from, learn
+from rivven.log.encryption_header import headers_from, load_header
 from rivven.log.files import FileCache, Files
 from rivven.log.framed_file import write_whole
 from rivven.log.index import SegmentIndex
@@ -41,7 +41,7 @@ def index_paths(segment: Segment) -> tuple[str, str]:
     return f"{stem}.index", f"{stem}.timeindex"
 
 
-def companions(segment: Segment) -> tuple[str, ...]:
+def companion_files(segment: Segment) -> tuple[str, ...]:
     """The paths of the files that are removed together with the segment."""
     return (*index_paths(segment), corrected_timestamps.times_path(segment.data.path))
 
@@ -52,9 +52,9 @@ def load_index(files: Files, cache: FileCache, segment: Segment, interval: int) 
     Raises BatchDamaged and OSError.
     """
     if segment.written_position:
-        learn(cache, segment)
+        load_header(cache, segment)
     index = None if segment.rebuild_index else _read(files, segment)
-    if index is None or not _adopt(cache, segment, index):
+    if index is None or not _attach_index(cache, segment, index):
         index = rebuild(cache, segment, interval)
     corrected_timestamps.apply(files, segment, index)
     return index
@@ -111,7 +111,7 @@ def _read(files: Files, segment: Segment) -> SegmentIndex | None:
     return index
 
 
-def _adopt(cache: FileCache, segment: Segment, index: SegmentIndex) -> bool:
+def _attach_index(cache: FileCache, segment: Segment, index: SegmentIndex) -> bool:
     """Attach an index to the segment and find its largest timestamp. False if it does not fit the batches.
 
     Only the last offset entry and time entry are checked here; the others are checked when used. The batches

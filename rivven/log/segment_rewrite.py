@@ -32,7 +32,7 @@ from rivven.log.encryption.sealing import (
     parse_segment_header,
 )
 from rivven.log.files import Buffer, File
-from rivven.log.segment_scan import Hole, past_holes
+from rivven.log.segment_scan import Hole, skip_holes
 from rivven.records.batch import HEADER_BYTES, BatchHeader, CorruptBatch, crc_matches, parse_header
 
 READ_BYTES = 4 * 1024 * 1024
@@ -86,14 +86,14 @@ def read_batches(file: File, source: SourceSegment, position: int = 0) -> Iterat
 
     Raises CorruptMessage with file and position, KeyUnavailable and OSError.
     """
-    seal = _seal_of(file, source)
+    seal = _source_cipher(file, source)
     if seal is not None:
         position = max(position, SEGMENT_HEADER_BYTES)
     header_bytes = HEADER_BYTES if seal is None else FRAME_CLEAR_BYTES
     # The window is the part of the file that is in memory. It is read anew if it lacks a header or a batch.
     window = memoryview(b"")
     start = 0  # the window's position in the file
-    while (position := past_holes(position, source.holes)) < source.size_bytes:
+    while (position := skip_holes(position, source.holes)) < source.size_bytes:
         left = source.size_bytes - position
         if start + len(window) - position < min(header_bytes, left):
             window, start = memoryview(file.read(min(READ_BYTES, left), position)), position
@@ -105,7 +105,7 @@ def read_batches(file: File, source: SourceSegment, position: int = 0) -> Iterat
                 window = memoryview(file.read(min(max(READ_BYTES, size), left), position))
                 start = position
             stored = window[position - start : position - start + size]
-            batch, header = _checked(stored, position, seal)
+            batch, header = _check_and_decrypt(stored, position, seal)
         except (CorruptBatch, FrameRefused) as error:
             raise CorruptMessage(f"{source.path} at position {position}: {error.message}") from None
         position += size
@@ -122,14 +122,14 @@ def batches_in(
     while at < len(data):
         try:
             size = _stored_size(data, at, seal)
-            found = _checked(data[at : at + size], position + at, seal)
+            found = _check_and_decrypt(data[at : at + size], position + at, seal)
         except (CorruptBatch, FrameRefused) as error:
             raise CorruptMessage(f"position {position + at}: {error.message}") from None
         at += size
         yield found
 
 
-def _seal_of(file: File, source: SourceSegment) -> Seal | None:
+def _source_cipher(file: File, source: SourceSegment) -> Seal | None:
     """Returns the header and cipher that decrypt the source's frames, or None if the source is plain."""
     if source.size_bytes == 0:
         return None
@@ -150,7 +150,9 @@ def _stored_size(window: memoryview, at: int, seal: Seal | None) -> int:
     return parse_header(window, at).size_bytes if seal is None else parse_frame(window, at)[1]
 
 
-def _checked(stored: memoryview, position: int, seal: Seal | None) -> tuple[memoryview, BatchHeader]:
+def _check_and_decrypt(
+    stored: memoryview, position: int, seal: Seal | None
+) -> tuple[memoryview, BatchHeader]:
     if seal is None:
         batch = stored
     else:
@@ -163,7 +165,7 @@ def _checked(stored: memoryview, position: int, seal: Seal | None) -> tuple[memo
     return batch, header
 
 
-def seal_for(target: Target) -> Seal | None:
+def target_cipher(target: Target) -> Seal | None:
     """Returns the header and cipher that encrypt the target's frames, or None if the target stays plain."""
     if target.header is None or target.key is None:
         return None
@@ -215,12 +217,12 @@ class SegmentWriter:
         while waiting:
             written = self._file.write(waiting, self._position)
             self._position += written
-            waiting = _after(waiting, written)
+            waiting = _unwritten_rest(waiting, written)
         # Sync in small steps, because one sync of a gigabyte would hold up the broker's commits.
         self._file.sync()
 
 
-def _after(buffers: list[Buffer], written: int) -> list[Buffer]:
+def _unwritten_rest(buffers: list[Buffer], written: int) -> list[Buffer]:
     """What is left to write after a write that may have been short."""
     for index, buffer in enumerate(buffers):
         if written < len(buffer):

@@ -30,18 +30,18 @@ from rivven.log.encryption.sealing import (
     SegmentHeader,
     parse_segment_header,
 )
+from rivven.log.encryption_header import PlainRefused
 from rivven.log.files import Files
 from rivven.log.segment_scan import Hole
-from rivven.log.encryption_header import PlainRefused
 from rivven.records.batch import CorruptBatch
 
 SourceFields = tuple[int, int, str, int, bytes | None, tuple[Hole, ...]]
-"""A segment for a worker process to read (`segment_rewrite.SourceSegment`): base offset, end offset, path, size in
-bytes, data key or None, and the damaged byte ranges to skip.
+"""A segment for a worker process to read (`segment_rewrite.SourceSegment`): base offset, end offset, path,
+size in bytes, data key or None, and the damaged byte ranges to skip.
 """
 TargetFields = tuple[str, bytes | None, bytes | None]
-"""A segment for a worker process to write (`segment_rewrite.Target`): its path, its encoded encryption header and
-its data key. The last two are None if it is not encrypted.
+"""A segment for a worker process to write (`segment_rewrite.Target`): its path, its encoded encryption header
+and its data key. The last two are None if it is not encrypted.
 """
 
 
@@ -97,24 +97,24 @@ def source_fields(
     for segment in segments:
         header = read_segment_header(files, segment, topic_id, partition)
         if header is None and only_sealed and segment.size_bytes:
-            raise forged(segment)
-        found.append(fields_of(segment, header, keys))
+            raise forged_segment_error(segment)
+        found.append(source_arguments(segment, header, keys))
     return tuple(found)
 
 
-def forged(segment: ClosedSegment) -> CorruptMessage:
+def forged_segment_error(segment: ClosedSegment) -> CorruptMessage:
     """The error for an unencrypted segment in a topic that may have only encrypted ones. A rewrite must not
     make such a forgery look genuine.
     """
     return CorruptMessage(f"{segment.path} at {PlainRefused(segment.path)}")
 
 
-def fields_of(
+def source_arguments(
     segment: ClosedSegment, header: SegmentHeader | None, keys: RewritingKeys | None
 ) -> SourceFields:
     """Returns a worker's arguments for reading a segment. Raises CorruptMessage, KeyUnavailable."""
     try:
-        key = None if header is None else _required(keys, segment.path).export(header)
+        key = None if header is None else _require_keys(keys, segment.path).export(header)
     except FrameRefused:
         reason = "the data key in the header does not open"
         raise CorruptMessage(f"{segment.path} at position 0: {reason}") from None
@@ -129,7 +129,7 @@ def has_key(source: SourceFields) -> bool:
 
 def sealed_target(keys: RewritingKeys | None, topic_id: UUID, partition: int, path: str) -> TargetFields:
     """The job arguments for a new encrypted segment file with its own data key. Raises KeyUnavailable."""
-    keys = _required(keys, path)
+    keys = _require_keys(keys, path)
     header, _ = keys.create(topic_id, partition)
     return path, header.encode(), keys.export(header)
 
@@ -139,7 +139,7 @@ def plain_target(path: str) -> TargetFields:
     return path, None, None
 
 
-def _required(keys: RewritingKeys | None, path: str) -> RewritingKeys:
+def _require_keys(keys: RewritingKeys | None, path: str) -> RewritingKeys:
     if keys is None:
         raise KeyUnavailable(
             f"the segment {path} needs an encryption key, but storage.encryption is not configured"

@@ -49,7 +49,8 @@ _log = logging.getLogger("rivven.log")
 
 class SegmentRoom(Struct, frozen=True):
     """The bounds within which appends to a segment need no roll. A writer keeps them, so that most appends
-    need not call `room_in`. They say nothing about an encrypted segment's key, which may change at any time.
+    need not call `append_limits`. They say nothing about an encrypted segment's key, which may change at any
+    time.
     """
 
     segment: Segment | None = None
@@ -66,7 +67,7 @@ NO_ROOM = SegmentRoom()
 """Holds for no append."""
 
 
-def room_in(
+def append_limits(
     store: LogStore, segment: Segment, size: int, last_offset: int, now_ms: int
 ) -> SegmentRoom | None:
     """Returns the active segment's bounds if a batch can be appended to it without a roll, or else None.
@@ -79,7 +80,7 @@ def room_in(
     position, offset_max = segment.end_position, segment.base_offset + RELATIVE_OFFSET_MAX
     if not position or position + size > config.segment_bytes or last_offset > offset_max:
         return None
-    if segment.unindexed_bytes > config.index_interval_bytes and segment.index_room <= 0:
+    if segment.unindexed_bytes > config.index_interval_bytes and segment.index_bytes_left <= 0:
         return None
     age_max = config.segment_ms
     if config.max_compaction_lag_ms < age_max and "compact" in config.cleanup_policy:
@@ -87,7 +88,7 @@ def room_in(
     began_ms = segment.began_ms(now_ms)
     if now_ms - began_ms >= age_max:
         return None
-    position_max = min(config.segment_bytes, position + segment.index_room)
+    position_max = min(config.segment_bytes, position + segment.index_bytes_left)
     room = SegmentRoom(segment, config, position_max, offset_max, began_ms, began_ms + age_max)
     header = segment.sealed
     if header is None or not isinstance(header, SegmentHeader):
@@ -123,7 +124,7 @@ def empty_segment(store: LogStore, loaded: LoadedLog, last_offset: int, now_ms: 
         else:
             _create_file(store, loaded, segment, now_ms)
         if seal is None and loaded.never_plain:
-            plain_history.take_away(store.context.files, store.path)
+            plain_history.remove_marker(store.context.files, store.path)
             loaded.never_plain, loaded.directory_dirty = False, True
     except OSError as error:
         raise store.refused(error, "create a segment") from error
@@ -161,7 +162,7 @@ def _create_file(store: LogStore, loaded: LoadedLog, segment: Segment, now_ms: i
     if segment in loaded.dirty:
         return
     # An empty file may be left from before a restart, so the mode is not "new".
-    note_dirty(store, loaded, segment, store.context.cache.get(segment.data, "create"))
+    mark_dirty(store, loaded, segment, store.context.cache.get(segment.data, "create"))
     loaded.directory_dirty = True
 
 
@@ -178,21 +179,21 @@ def roll(store: LogStore, loaded: LoadedLog, now_ms: int) -> Segment:
         loaded.finishing.append(FullSegment(old, new.base_offset, loaded.producers.for_snapshot()))
         for full in loaded.finishing:
             full.failed = False
-        finish_written(store, loaded)
+        finish_rolled_segments(store, loaded)
     return new
 
 
-def finish_written(store: LogStore, loaded: LoadedLog) -> None:
+def finish_rolled_segments(store: LogStore, loaded: LoadedLog) -> None:
     """Save the index and the producer snapshot of each rolled segment whose batches are all written."""
     for full in loaded.finishing:
         segment = full.segment
         if segment.written_position < segment.end_position:
             break
         if not full.submitted and not full.failed:
-            _submit(store, loaded, full)
+            _save_in_background(store, loaded, full)
 
 
-def _submit(store: LogStore, loaded: LoadedLog, full: FullSegment) -> None:
+def _save_in_background(store: LogStore, loaded: LoadedLog, full: FullSegment) -> None:
     """Have a background thread save a full segment's indexes and producer snapshot."""
     index = full.segment.index
     assert index is not None
@@ -215,12 +216,12 @@ def _submit(store: LogStore, loaded: LoadedLog, full: FullSegment) -> None:
             save_snapshot(store.context.files, directory, full.end_offset, snapshot, keep_from)
         except OSError as raised:
             error = raised
-        store.context.threads.post(partial(_finished, store, loaded, full, aborted, error))
+        store.context.threads.post(partial(_on_segment_saved, store, loaded, full, aborted, error))
 
     store.context.janitor.submit(job)
 
 
-def _finished(
+def _on_segment_saved(
     store: LogStore, loaded: LoadedLog, full: FullSegment, aborted: list[AbortedIndex], error: OSError | None
 ) -> None:
     """Handles the result of saving a full segment's indexes and producer snapshot. After a success, the
@@ -233,14 +234,14 @@ def _finished(
         full.submitted = False
         full.failed = True
         return
-    abort_index_files.note_saved(loaded.producers, aborted)
+    abort_index_files.mark_indexes_saved(loaded.producers, aborted)
     if full in loaded.finishing:
         loaded.finishing.remove(full)
     store.context.checkpoints.note(store)
     store.context.index_memory.touch(full.segment)
 
 
-def note_dirty(store: LogStore, loaded: LoadedLog, segment: Segment, file: File | None) -> None:
+def mark_dirty(store: LogStore, loaded: LoadedLog, segment: Segment, file: File | None) -> None:
     """Note that the segment's file has unsynced bytes, and keep it open if the budget allows."""
     if segment in loaded.dirty:
         return

@@ -66,7 +66,7 @@ def scan(
     corrupt, after everything before it was yielded.
     """
     window = _Window(source, end, CHUNK_BYTES, sealed)
-    while (position := past_holes(position, holes)) < end:
+    while (position := skip_holes(position, holes)) < end:
         header, stored = window.batch(position, check_crc)
         yield position, header, stored
         position += len(stored)
@@ -77,7 +77,7 @@ def scan_headers(
 ) -> Iterator[tuple[int, BatchHeader]]:
     """Like `scan`, but checks no CRCs and reads only the headers of large batches."""
     window = _Window(source, end, HOP_BYTES, sealed)
-    while (position := past_holes(position, holes)) < end:
+    while (position := skip_holes(position, holes)) < end:
         header = window.header(position)
         yield position, header
         position += header.size_bytes + window.overhead
@@ -91,7 +91,7 @@ def marker_in(position: int, header: BatchHeader, stored: memoryview, sealed: bo
         raise BatchDamaged(position, error.message) from None
 
 
-def past_holes(position: int, holes: Sequence[Hole]) -> int:
+def skip_holes(position: int, holes: Sequence[Hole]) -> int:
     """The first file position from this one on that is in none of the damaged ranges `holes`, which must
     ascend.
     """
@@ -113,7 +113,7 @@ def parts_between(position: int, end: int, holes: Sequence[Hole]) -> Iterator[tu
         yield position, end
 
 
-def next_whole(
+def next_intact_batch(
     source: ByteSource, position: int, end: int, expected: int, *, sealed: bool
 ) -> tuple[int, BatchHeader] | None:
     """Searches byte by byte for the next intact batch after damage, where lengths cannot be trusted.

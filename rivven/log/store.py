@@ -58,7 +58,7 @@ from rivven.log.compaction.swap import PreparedSegment
 from rivven.log.context import LogContext
 from rivven.log.descriptor_shortage import is_shortage
 from rivven.log.encryption import plain_history
-from rivven.log.encryption_header import PlainRefused, learn
+from rivven.log.encryption_header import PlainRefused, load_header
 from rivven.log.epochs import LeaderEpochs
 from rivven.log.files import NO_SPACE, Buffer, File, Files, PatientFiles
 from rivven.log.partition_files import OpenedPartition, OpenPlan
@@ -66,7 +66,7 @@ from rivven.log.partition_notes import PartitionNotes, save_if_possible
 from rivven.log.producers import ProducerEntry, Producers
 from rivven.log.recovery import open_clean
 from rivven.log.segment import UNKNOWN_TIMESTAMP, Segment
-from rivven.log.segment_index import companions
+from rivven.log.segment_index import companion_files
 from rivven.log.segment_scan import BatchDamaged
 from rivven.log.tail_cache import HotTail
 from rivven.log.transactions import PartitionTransactions
@@ -177,7 +177,7 @@ class LoadedLog:
     def active(self) -> Segment:
         return self.segments[-1]
 
-    def number_of(self, offset: int) -> int:
+    def segment_number(self, offset: int) -> int:
         """Index of the segment whose range holds the offset (the first for offsets before it)."""
         at = bisect_right(self.segments, offset, key=_base) - 1
         return max(at, 0)
@@ -193,7 +193,7 @@ class LoadedLog:
         Returns None when the segment's index is not in memory.
         """
         known = self.positions.get(offset)
-        number = self.number_of(offset)
+        number = self.segment_number(offset)
         if known is not None:
             segment, position = known
             if segment is self.segments[number]:
@@ -220,7 +220,7 @@ class LoadedLog:
     def approximate_position(self, offset: int) -> tuple[int, int]:
         """Like `locate`, but falls back to the beginning of the segment if nothing better is in memory."""
         found = self.locate(offset)
-        return (self.number_of(offset), 0) if found is None else found[:2]
+        return (self.segment_number(offset), 0) if found is None else found[:2]
 
 
 def _base(segment: Segment) -> int:
@@ -322,7 +322,7 @@ class LogStore:
         """
         self.loaded: LoadedLog | None = None
         """The open log, or None before its first use."""
-        self.high_watermark: Callable[[], int] = _nothing_committed
+        self.high_watermark: Callable[[], int] = _no_high_watermark
         """Returns the high watermark. The log's owner sets it, because only the owner knows the replicas."""
 
     def __repr__(self) -> str:
@@ -400,7 +400,7 @@ class LogStore:
         # Until the log's owner has set `high_watermark`, the saved value must be carried over.
         committed = -1
         if self.context.replicated:
-            owned = self.high_watermark is not _nothing_committed
+            owned = self.high_watermark is not _no_high_watermark
             committed = self.high_watermark() if owned else max(0, self.saved_high_watermark)
         return CheckpointEntry(
             self.leader_epoch if unsaved is None else unsaved[1],
@@ -433,7 +433,7 @@ class LogStore:
         found = []
         for number, segment in enumerate(loaded.segments):
             try:
-                sealed = learn(self.context.cache, segment) if segment.end_position else None
+                sealed = load_header(self.context.cache, segment) if segment.end_position else None
             except PlainRefused as forged:
                 self.take_offline(f"{segment.data.path}, {forged}")
                 raise StorageFailed("the log of this partition is offline") from forged
@@ -451,7 +451,7 @@ class LogStore:
     def plaintext_history(self) -> bool:
         """Whether anything of this partition may ever have been stored unencrypted. It reads the disk."""
         try:
-            return plain_history.had_plain(self.context.files.list(self.path), self.log_end_offset)
+            return plain_history.had_plaintext(self.context.files.list(self.path), self.log_end_offset)
         except OSError:
             return True
 
@@ -572,7 +572,7 @@ class LogStore:
             self.offline_reason = reason
             _log.error("partition %s-%d is offline: %s", self.topic_id, self.partition, with_cure(reason)[0])
             self.drop_decrypted()
-            self.tell_progress()
+            self.notify_progress()
 
     def delete(self) -> None:
         """Mark the log as deleted, so that it refuses requests, and close its files to free their space."""
@@ -581,7 +581,7 @@ class LogStore:
         loaded = self.loaded
         if loaded is not None:
             self.forget(loaded, loaded.segments)
-        self.tell_progress()
+        self.notify_progress()
 
     def drop_decrypted(self) -> None:
         """Drop the decrypted data and the keys of encrypted segments."""
@@ -609,7 +609,7 @@ class LogStore:
             self.tail_cache.clear()
             self.tail_cache = None
 
-    def tell_progress(self) -> None:
+    def notify_progress(self) -> None:
         """Call `progress_listener`, because one of the log's offsets has moved, or it went offline or was
         deleted.
         """
@@ -650,7 +650,7 @@ class LogStore:
     def begin_epoch(self, epoch: int, offset: int) -> None:
         """Start leader epoch `epoch` at `offset` in a replicated log. Raises ValueError for a lower epoch."""
         loaded = self.loaded or self.usable()
-        loaded.epochs = loaded.epochs.continued(epoch, offset)
+        loaded.epochs = loaded.epochs.with_new_epoch(epoch, offset)
         since, saved = loaded.unsaved_epochs or (offset, self.leader_epoch)
         loaded.unsaved_epochs = min(since, self.log_end_offset), saved
         self.leader_epoch = epoch
@@ -679,7 +679,7 @@ class LogStore:
                 epochs.truncate_from_start(offset)
             self.log_start_offset = offset
             self.drop_tail()
-            self.tell_progress()
+            self.notify_progress()
 
     async def save_start(self) -> None:
         """Wait until the checkpoint and the file `partition-notes` have the log start. Raises
@@ -731,9 +731,9 @@ class LogStore:
         except OSError as error:
             _log.warning("%s: cut files are not removed: %s", self.path, error)
         else:
-            self.context.threads.post(partial(self.note_kept, size))
+            self.context.threads.post(partial(self.set_cut_files_size, size))
 
-    def note_kept(self, size: int) -> None:
+    def set_cut_files_size(self, size: int) -> None:
         """Note the total size of the cut files, in which recovery and truncation keep what they remove."""
         if not self.deleted and (noted := self.context.durable_ends.get(self.key)) is not None:
             self.context.durable_ends.put(self.key, noted._replace(kept_bytes=size))
@@ -756,8 +756,8 @@ class LogStore:
         """
         context = self.context
         self.forget(loaded, segments)
-        paths = [path for segment in segments for path in (segment.data.path, *companions(segment))]
-        context.janitor.submit(partial(_rename_away, context.files, paths))
+        paths = [path for segment in segments for path in (segment.data.path, *companion_files(segment))]
+        context.janitor.submit(partial(_rename_to_deleted, context.files, paths))
         remove = partial(_remove_all, context.files, [f"{path}.deleted" for path in paths])
         delay_ms = self.config.file_delete_delay_ms if context.accepting else 0
 
@@ -765,7 +765,7 @@ class LogStore:
             if failure is None:
                 context.threads.later(delay_ms / 1000, partial(context.in_background, remove))
 
-        context.wal.when_forgotten(max(segment.lap for segment in segments), forgotten)
+        context.wal.when_purged(max(segment.lap for segment in segments), forgotten)
 
     # -- replacing segments ----------------------------------------------------------------------------------
 
@@ -817,12 +817,12 @@ class LogStore:
         if not self.context.files.exists(prepared.path):
             return False  # a truncation has reopened the log, which removes unfinished copies
         if self.context.replicated and prepared.tombstones_end:
-            mark = swap.raised_mark(self.tombstones_end, prepared.tombstones_end)
+            mark = swap.new_tombstones_end(self.tombstones_end, prepared.tombstones_end)
             if mark > self.high_watermark():
                 return False  # In-sync followers must not end below `tombstones_end`.
             self.tombstones_end = mark
         loaded.replacing = True
-        return await self.context.to_its_end(self._replace(loaded, replaced, prepared))
+        return await self.context.run_to_completion(self._replace(loaded, replaced, prepared))
 
     async def _replace(
         self, loaded: LoadedLog, replaced: Sequence[Segment], prepared: PreparedSegment
@@ -841,11 +841,11 @@ class LogStore:
                 await context.checkpoints.save(self)
                 self.check_usable()
             # Save this first, so that a gap at the segment's end does not look like a loss after a crash.
-            await self.change_notes(loaded, loaded.notes.with_reach(base, end, bases))
+            await self.change_notes(loaded, loaded.notes.with_compacted_range(base, end, bases))
             file = await on_worker(
                 context.threads, context.janitor, partial(_commit, files, self.path, prepared)
             )
-            new = self._switch(loaded, replaced, prepared)
+            new = self._swap_in_memory(loaded, replaced, prepared)
             # Until the swap is finished, the segment's and its indexes' paths still name the old files.
             new.data.pinned = file
             # The swap's file shows what is replaced only until it is finished, so the notes take over first.
@@ -872,7 +872,9 @@ class LogStore:
             loaded.replacing = False
         return True
 
-    def _switch(self, loaded: LoadedLog, replaced: Sequence[Segment], prepared: PreparedSegment) -> Segment:
+    def _swap_in_memory(
+        self, loaded: LoadedLog, replaced: Sequence[Segment], prepared: PreparedSegment
+    ) -> Segment:
         """Put the new segment in place of the old ones in memory, after the swap is committed on disk."""
         new = Segment(self.path, prepared.base_offset, prepared.size_bytes)
         new.only_sealed = self.context.only_sealed(self.topic_id)
@@ -891,7 +893,7 @@ class LogStore:
         return new
 
 
-def _nothing_committed() -> int:
+def _no_high_watermark() -> int:
     """The high watermark of a log that has no owner yet."""
     return 0
 
@@ -925,7 +927,7 @@ def _is_uncommitted(files: Files, prepared: PreparedSegment) -> bool:
         return False
 
 
-def _rename_away(files: Files, paths: Sequence[str]) -> None:
+def _rename_to_deleted(files: Files, paths: Sequence[str]) -> None:
     """Rename files to `.deleted`, as a new segment may need their names. A start removes leftovers."""
     for path in paths:
         try:

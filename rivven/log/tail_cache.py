@@ -81,7 +81,7 @@ class HotMemory:
         if allowance is None:
             allowance = self._allowances[topic] = _TopicAllowance(topic)
             if self._timer is None:
-                self._timer = self._threads.later(SWEEP_SECONDS, self._sweep)
+                self._timer = self._threads.later(SWEEP_SECONDS, self._evict_old)
         allowance.tails[tail] = None
         return allowance
 
@@ -121,12 +121,12 @@ class HotMemory:
         if self.budget is not None:
             self.budget.cached_bytes = self._ledger.used
 
-    def _sweep(self) -> None:
+    def _evict_old(self) -> None:
         for allowance in list(self._allowances.values()):
             for tail in list(allowance.tails):
                 tail.age()
             self._charge(allowance, -allowance.credit)
-        self._timer = self._threads.later(SWEEP_SECONDS, self._sweep) if self._allowances else None
+        self._timer = self._threads.later(SWEEP_SECONDS, self._evict_old) if self._allowances else None
 
 
 class HotTail:
@@ -172,7 +172,7 @@ class HotTail:
         """Cache a copy of a written plain batch. A large one is left to the file, which sends it as it is."""
         size = len(batch)
         if self.wanted and size < SPAN_BYTES_PER_BATCH:
-            self._keep(bytes(batch), _base_offset(batch)[0], next_offset, size)
+            self._store_batch(bytes(batch), _base_offset(batch)[0], next_offset, size)
         elif self._allowance is not None:
             self.clear()
 
@@ -198,9 +198,11 @@ class HotTail:
         """Cache the plaintext of a batch that was written encrypted. The buffers must not change."""
         size, self._sealed = sum(map(len, buffers)), True
         batch = b"".join(buffers) if size < JOINED_BYTES_MAX else buffers
-        self._keep(batch, _base_offset(buffers[0])[0], next_offset, size)
+        self._store_batch(batch, _base_offset(buffers[0])[0], next_offset, size)
 
-    def _keep(self, batch: Buffer | list[Buffer], base_offset: int, next_offset: int, size: int) -> None:
+    def _store_batch(
+        self, batch: Buffer | list[Buffer], base_offset: int, next_offset: int, size: int
+    ) -> None:
         offsets, allowance = self._offsets, self._allowance
         if allowance is None or offsets[-1] != base_offset:
             self.clear()

@@ -30,7 +30,7 @@ _NAME = re.compile(r"cut-(\d{6,})-(\d{20})-(\d+)\.bin", re.ASCII)
 
 def cut_file_names(names: list[str]) -> list[str]:
     """Returns the names of the files with truncated bytes (`cut-*.bin`), oldest first."""
-    return sorted((name for name in names if _NAME.fullmatch(name)), key=_number)
+    return sorted((name for name in names if _NAME.fullmatch(name)), key=_file_number)
 
 
 def kept_bytes(files: Files, directory: str, names: list[str]) -> int:
@@ -57,7 +57,7 @@ def remove_below(files: Files, directory: str, first_segment: int) -> int:
     return kept_bytes(files, directory, files.list(directory))
 
 
-def keep_segment(files: Files, directory: str, names: list[str], path: str, base: int) -> int:
+def set_segment_aside(files: Files, directory: str, names: list[str], path: str, base: int) -> int:
     """Takes a whole segment out of the log by renaming it to `cut-*.bin`, and returns its size. Durable after
     a directory sync. Raises OSError.
     """
@@ -69,7 +69,7 @@ def keep_segment(files: Files, directory: str, names: list[str], path: str, base
 
 
 @contextmanager
-def keeping_time(files: Files, path: str) -> Iterator[None]:
+def preserve_mtime(files: Files, path: str) -> Iterator[None]:
     """Keep a file's modification time across a truncation, because retention may judge the segment by it."""
     written_ms = files.modified_ms(path)
     yield
@@ -77,7 +77,7 @@ def keeping_time(files: Files, path: str) -> Iterator[None]:
         files.set_modified_ms(path, written_ms)
 
 
-def keep_tail(
+def save_truncated_tail(
     files: Files, directory: str, names: list[str], source: File, base: int, position: int, header_bytes: int
 ) -> int:
     """Durably copies a segment's encryption header (`header_bytes`, if any) and its tail from `position` to a
@@ -103,7 +103,7 @@ def keep_tail(
     return end - position
 
 
-def replace_by_head(files: Files, directory: str, path: str, source: File, size: int) -> None:
+def truncate_by_copy(files: Files, directory: str, path: str, source: File, size: int) -> None:
     """Durably replace a file by a copy of its first `size` bytes. Raises OSError."""
     temporary = f"{path}.tmp"  # Opening the partition removes it after a crash.
     target = files.open(temporary, "new")
@@ -118,13 +118,13 @@ def replace_by_head(files: Files, directory: str, path: str, source: File, size:
     files.sync_directory(directory)
 
 
-def _number(name: str) -> int:
+def _file_number(name: str) -> int:
     return int(name.split("-")[1])
 
 
 def _next_name(names: list[str], base: int, position: int) -> str:
     kept = cut_file_names(names)
-    number = _number(kept[-1]) + 1 if kept else 0
+    number = _file_number(kept[-1]) + 1 if kept else 0
     return f"cut-{number:06d}-{base:020d}-{position}.bin"
 
 

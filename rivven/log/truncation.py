@@ -22,8 +22,14 @@ from rivven.log.files import FileCache, Files
 from rivven.log.partition_files import OpenedPartition, OpenPlan
 from rivven.log.recovery import recover
 from rivven.log.segment import Segment
-from rivven.log.segment_index import companions
-from rivven.log.truncated_data import keep_segment, keep_tail, keeping_time, remove_oldest, replace_by_head
+from rivven.log.segment_index import companion_files
+from rivven.log.truncated_data import (
+    preserve_mtime,
+    remove_oldest,
+    save_truncated_tail,
+    set_segment_aside,
+    truncate_by_copy,
+)
 
 
 class TruncationPoint(NamedTuple):
@@ -72,21 +78,21 @@ def truncate_and_reopen(
     remove_oldest(files, directory, names)
     for segment in reversed(tail):
         # The index files go first, or after a crash they could describe batches that are gone.
-        for path in filter(files.exists, companions(segment)):
+        for path in filter(files.exists, companion_files(segment)):
             files.remove(path)
         if segment is not first and files.exists(segment.data.path):
             if segment.written_position:
-                keep_segment(files, directory, names, segment.data.path, segment.base_offset)
+                set_segment_aside(files, directory, names, segment.data.path, segment.base_offset)
             else:
                 files.remove(segment.data.path)
         files.sync_directory(directory)
     # The file stays even when it becomes empty, because its name then says where the log ends.
     file = files.open(first.data.path, "write")
     header_bytes = first.start if point.position else 0
-    keep_tail(files, directory, names, file, first.base_offset, point.position, header_bytes)
-    with keeping_time(files, first.data.path):
+    save_truncated_tail(files, directory, names, file, first.base_offset, point.position, header_bytes)
+    with preserve_mtime(files, first.data.path):
         if shared:
-            replace_by_head(files, directory, first.data.path, file, point.position)
+            truncate_by_copy(files, directory, first.data.path, file, point.position)
         else:
             file.truncate(point.position)
             file.sync()

@@ -40,11 +40,13 @@ unreadable batches, and the first of those.
 
 
 def examine_segment(source: SourceFields, interval: int, keep: bool) -> Examined:
-    """The worker job that searches a segment for wrong timestamps and unreadable batches, with `examine`."""
-    return examine(OsFiles(), SourceSegment(*source), interval, keep=keep)
+    """The worker job that searches a segment for wrong timestamps and unreadable batches, with
+    `check_batches_decode`.
+    """
+    return check_batches_decode(OsFiles(), SourceSegment(*source), interval, keep=keep)
 
 
-def examine(files: Files, source: SourceSegment, interval: int, *, keep: bool) -> Examined:
+def check_batches_decode(files: Files, source: SourceSegment, interval: int, *, keep: bool) -> Examined:
     """Decodes every batch of a segment, and compares its real largest timestamp with its header's.
 
     With `keep`, the correct timestamps are saved beside the segment if any header is wrong. `interval` is

@@ -180,4 +180,4 @@ def sync_group(committer: Committer, group: Sequence[LoggedFile]) -> None:
     start_write_back([each.pinned for each in group])
     for each in group:
         if (file := each.open()) is not None:
-            committer.sync_beside(file)
+            committer.sync_concurrently(file)

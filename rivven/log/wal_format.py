@@ -74,7 +74,7 @@ ENTRY_HEAD: Final = Struct(">20sqqqI")
 
 class WalEntry(NamedTuple):
     """Bytes of one segment that were copied into the write-ahead log. `name` identifies the partition
-    (`checkpoint.name_of`).
+    (`checkpoint.entry_prefix`).
     """
 
     name: bytes
@@ -157,7 +157,7 @@ def finish_frame(frame: bytearray, salt: bytes, number: int) -> None:
     frame += bytes(padded(size) - size)
 
 
-def is_whole(frame: bytes) -> bool:
+def is_frame_intact(frame: bytes) -> bool:
     """Whether a frame of the write-ahead log, without its padding, matches its checksum."""
     _, _, _, stored_crc = FRAME_HEAD.unpack_from(frame)
     return bool(stored_crc == _crc(frame))

@@ -55,7 +55,7 @@ from itertools import pairwise
 from typing import Final, NamedTuple
 
 from rivven.log import framed_file
-from rivven.log.checkpoint import ENDS_NAME, UNNAMED_LOG, MarkedLog, marked_log
+from rivven.log.checkpoint import ENDS_NAME, UNNAMED_LOG, MarkedLog, wal_to_replay
 from rivven.log.files import File, Files
 from rivven.log.framed_file import FormatTooNew, FramedFileDamaged
 from rivven.log.identity import IDENTITY_NAME, DirectoryRefused, read_identity
@@ -70,10 +70,10 @@ from rivven.log.wal_format import (
     Witness,
     decode_header,
     decode_witness,
-    is_whole,
+    is_frame_intact,
     padded,
 )
-from rivven.log.wal_segment_check import Fit, WalFrame, check_targets, fit_of
+from rivven.log.wal_segment_check import Fit, WalFrame, check_targets, compare_with_segments
 
 SEARCH_BYTES: Final = 1 << 20
 
@@ -170,50 +170,50 @@ class _ScannedFile:
     torn: TornFrame | None = None
 
 
-def survey(files: Files, root: str) -> WalSurvey | None:
+def inspect_wal(files: Files, root: str) -> WalSurvey | None:
     """Examines the write-ahead log of a data directory, and returns its frames and its damage. Returns None
     if the directory has no such log and needs none.
 
     Raises FormatTooNew and OSError.
     """
-    if not is_there_or_asked_for(files, root):
+    if not exists_or_is_required(files, root):
         return None
-    asked = _asked_for(files, root)
+    asked = _required_wal(files, root)
     pair = [_scan(files, f"{root}/{name}") for name in WAL_NAMES]
     witness = _read_witness(files, root)
     if witness is not None and witness.live:
-        found = _with_witness(files, root, pair, witness, asked)
-    elif witness is not None and all(each.header is None or _is_of(each, witness) for each in pair):
+        found = _check_with_witness(files, root, pair, witness, asked)
+    elif witness is not None and all(each.header is None or _matches_witness(each, witness) for each in pair):
         return WalSurvey()  # The log had not begun, or all its segments were synced.
     else:
-        found = _without_witness(files, root, pair, asked)
+        found = _check_without_witness(files, root, pair, asked)
     _check_segments(files, root, found)
     if found.damage:
         found.torn = None  # It may be the very frame that is reported as lost.
     return found
 
 
-def is_there_or_asked_for(files: Files, root: str) -> bool:
+def exists_or_is_required(files: Files, root: str) -> bool:
     """Whether a write-ahead log exists in the directory, or `durable-ends` requires one. Raises OSError."""
-    return _is_there(files, root) or _asked_for(files, root) is not None
+    return _wal_exists(files, root) or _required_wal(files, root) is not None
 
 
-def _is_there(files: Files, root: str) -> bool:
+def _wal_exists(files: Files, root: str) -> bool:
     return any(files.exists(f"{root}/{name}") for name in (*WAL_NAMES, WITNESS_NAME))
 
 
 # -- who vouches for the log ---------------------------------------------------------------------------------
 
 
-def _asked_for(files: Files, root: str) -> MarkedLog | None:
+def _required_wal(files: Files, root: str) -> MarkedLog | None:
     """The write-ahead log that `durable-ends` requires a start to replay. If that file is lost, any log that
     is there counts.
     """
     path = f"{root}/{ENDS_NAME}"
     if files.exists(path):
         with suppress(FramedFileDamaged, FormatTooNew):  # Whoever loads the file reports these.
-            return marked_log(files, path)
-    return MarkedLog(UNNAMED_LOG) if _is_there(files, root) else None
+            return wal_to_replay(files, path)
+    return MarkedLog(UNNAMED_LOG) if _wal_exists(files, root) else None
 
 
 def _read_witness(files: Files, root: str) -> Witness | None:
@@ -224,59 +224,63 @@ def _read_witness(files: Files, root: str) -> Witness | None:
     return None if found is None else decode_witness(*found)
 
 
-def _is_of(scanned: _ScannedFile, witness: Witness) -> bool:
+def _matches_witness(scanned: _ScannedFile, witness: Witness) -> bool:
     return scanned.header is not None and scanned.header.log_id == witness.log_id
 
 
-def _with_witness(
+def _check_with_witness(
     files: Files, root: str, pair: list[_ScannedFile], witness: Witness, asked: MarkedLog | None
 ) -> WalSurvey:
     """Checks the write-ahead log's files against `log-witness`, which says that the log was in use and which
     frames it must have.
     """
-    if foreign := _of_another_directory(files, root, pair):
+    if foreign := _foreign_file_damage(files, root, pair):
         return WalSurvey(_frames_of_this_log(pair, witness, foreign), foreign, witness=witness)
-    mismatched = [each for each in pair if each.header is not None and not _is_of(each, witness)]
+    mismatched = [each for each in pair if each.header is not None and not _matches_witness(each, witness)]
     if mismatched:
         reason = f"the file is not of the write-ahead log that {WITNESS_NAME} names"
         foreign = [WalDamage(WalProblem.FOREIGN, each.path, 0, reason) for each in mismatched]
         frames = _frames_of_this_log(pair, witness, foreign)
         if len(mismatched) == len(pair):  # It may be the witness that comes from another moment.
-            frames = _if_fitting(files, root, _joined(pair).frames)
+            frames = _frames_unless_conflicting(files, root, _merge_frames(pair).frames)
         return WalSurvey(frames, foreign, witness=witness)
-    found = _joined(pair)
+    found = _merge_frames(pair)
     found.witness = witness
     if asked is not None and asked.log_id == witness.log_id:
-        _check_reach(pair, witness._replace(synced=max(witness.synced, asked.synced)), found, asked.needless)
+        _check_no_frame_missing(
+            pair, witness._replace(synced=max(witness.synced, asked.synced)), found, asked.needless
+        )
         # If the files are an earlier copy, these frames could undo a truncation. Otherwise they only cost
         # time.
         found.frames = [frame for frame in found.frames if frame.number > asked.needless]
         return found
-    _check_reach(pair, witness, found)
+    _check_no_frame_missing(pair, witness, found)
     # Either `durable-ends` is from another moment, or the log and its witness are.
-    if fit_of(files, root, found.frames) is Fit.CONFLICTS:
+    if compare_with_segments(files, root, found.frames) is Fit.CONFLICTS:
         reason = "its frames do not fit the segments, so they are from another moment"
         return WalSurvey([], [WalDamage(WalProblem.FOREIGN, pair[0].path, 0, reason)], witness=witness)
     if asked is None or asked.log_id != UNNAMED_LOG:
-        found.damage.insert(0, _not_named(root, asked))
+        found.damage.insert(0, _unreferenced_wal_damage(root, asked))
     return found
 
 
-def _without_witness(files: Files, root: str, pair: list[_ScannedFile], asked: MarkedLog | None) -> WalSurvey:
+def _check_without_witness(
+    files: Files, root: str, pair: list[_ScannedFile], asked: MarkedLog | None
+) -> WalSurvey:
     """Examines a write-ahead log without a usable `log-witness` file: one of release 0.5.0, a half-created
     one, or one that has lost the file.
     """
-    found = _joined(pair)
+    found = _merge_frames(pair)
     if asked is None and not found.frames:
         return WalSurvey()  # A crash has interrupted the making of the files.
-    if foreign := _of_another_directory(files, root, pair):
+    if foreign := _foreign_file_damage(files, root, pair):
         return WalSurvey([], foreign)
     of_0_5_0 = not any(each.header.log_id for each in pair if each.header is not None)
     if of_0_5_0 and asked is not None and asked.log_id == UNNAMED_LOG:
         return found
     if not found.frames:
         return found  # Nothing can be replayed, but a file that is lost may have had frames.
-    fit = fit_of(files, root, found.frames)
+    fit = compare_with_segments(files, root, found.frames)
     if fit is Fit.CONFLICTS:
         reason = "its frames do not fit the segments, so they are from another moment or directory"
         return WalSurvey([], [WalDamage(WalProblem.FOREIGN, found.frames[0].path, 0, reason)])
@@ -288,17 +292,17 @@ def _without_witness(files: Files, root: str, pair: list[_ScannedFile], asked: M
         # replayed all the same, in case only the page cache has their bytes.
         return WalSurvey(found.frames)
     else:
-        found.damage.insert(0, _not_named(root, asked))
+        found.damage.insert(0, _unreferenced_wal_damage(root, asked))
     return found
 
 
-def _not_named(root: str, asked: MarkedLog | None) -> WalDamage:
+def _unreferenced_wal_damage(root: str, asked: MarkedLog | None) -> WalDamage:
     problem = WalProblem.NOT_ASKED_FOR if asked is None else WalProblem.OTHER_LOG
     reason = "the file does not name the write-ahead log beside it, so one of them is from another moment"
     return WalDamage(problem, f"{root}/{ENDS_NAME}", 0, reason)
 
 
-def _of_another_directory(files: Files, root: str, pair: list[_ScannedFile]) -> list[WalDamage]:
+def _foreign_file_damage(files: Files, root: str, pair: list[_ScannedFile]) -> list[WalDamage]:
     """Returns a problem for each write-ahead log file whose header names another data directory. Comparing
     bytes would not find these, because the nodes of a cluster have equal segments.
     """
@@ -322,12 +326,12 @@ def _frames_of_this_log(
     from elsewhere.
     """
     refused = [each.path for each in foreign]
-    own = [each for each in pair if _is_of(each, witness) and each.path not in refused]
+    own = [each for each in pair if _matches_witness(each, witness) and each.path not in refused]
     return [frame for each in own for frame in each.frames if frame.number > witness.retired]
 
 
-def _if_fitting(files: Files, root: str, frames: list[WalFrame]) -> list[WalFrame]:
-    return [] if fit_of(files, root, frames) is Fit.CONFLICTS else frames
+def _frames_unless_conflicting(files: Files, root: str, frames: list[WalFrame]) -> list[WalFrame]:
+    return [] if compare_with_segments(files, root, frames) is Fit.CONFLICTS else frames
 
 
 # -- whether the log is whole --------------------------------------------------------------------------------
@@ -350,7 +354,7 @@ def _scan(files: Files, path: str) -> _ScannedFile:
     for position in _salted_pages(file, scanned.header.salt):
         _, number, length, _ = FRAME_HEAD.unpack(file.read(FRAME_HEAD.size, position))
         size = FRAME_HEAD.size + length
-        if position + size > scanned.size or not is_whole(file.read(size, position)):
+        if position + size > scanned.size or not is_frame_intact(file.read(size, position)):
             scanned.torn = TornFrame(path, position)
             continue
         if position != expected:  # Only one frame is written at a time, so no crash leaves a gap.
@@ -369,7 +373,7 @@ def _salted_pages(file: File, salt: bytes) -> Iterator[int]:
                 yield start + at
 
 
-def _joined(pair: Sequence[_ScannedFile]) -> WalSurvey:
+def _merge_frames(pair: Sequence[_ScannedFile]) -> WalSurvey:
     """The frames of both files in order, with the damage that the files show by themselves."""
     found = WalSurvey()
     for each in pair:
@@ -385,11 +389,15 @@ def _joined(pair: Sequence[_ScannedFile]) -> WalSurvey:
     for before, after in pairwise(found.frames):
         if after.number != before.number + 1 and not found.damage:
             reason = f"frame {before.number + 1} is missing or damaged"
-            found.damage.append(WalDamage(WalProblem.LOST_FRAMES, before.path, _after(before), reason))
+            found.damage.append(
+                WalDamage(WalProblem.LOST_FRAMES, before.path, _position_after(before), reason)
+            )
     return found
 
 
-def _check_reach(pair: list[_ScannedFile], witness: Witness, found: WalSurvey, needless: int = 0) -> None:
+def _check_no_frame_missing(
+    pair: list[_ScannedFile], witness: Witness, found: WalSurvey, needless: int = 0
+) -> None:
     """Checks that no frame is missing: they must begin right after those that need no replay, and reach the
     last one that `log-witness` lists as synced.
 
@@ -415,19 +423,19 @@ def _check_reach(pair: list[_ScannedFile], witness: Witness, found: WalSurvey, n
     last = found.frames[-1].number if found.frames else needless
     if last < witness.synced:
         reason = f"the frames end with number {last}, but {witness.synced} was synced and may be acknowledged"
-        found.damage.append(WalDamage(WalProblem.LOST_END, *_end_of(pair, found), reason))
+        found.damage.append(WalDamage(WalProblem.LOST_END, *_next_frame_location(pair, found), reason))
 
 
-def _end_of(pair: list[_ScannedFile], found: WalSurvey) -> tuple[str, int]:
+def _next_frame_location(pair: list[_ScannedFile], found: WalSurvey) -> tuple[str, int]:
     """The file and position at which the frame after the last good one is, as far as that can be told."""
     if found.torn is not None:
         return found.torn
     if found.frames:
-        return found.frames[-1].path, _after(found.frames[-1])
+        return found.frames[-1].path, _position_after(found.frames[-1])
     return pair[0].path, PAGE_BYTES
 
 
-def _after(frame: WalFrame) -> int:
+def _position_after(frame: WalFrame) -> int:
     return frame.position + padded(frame.size)
 
 

@@ -116,7 +116,7 @@ def replay(files: Files, root: str, ends: DurableEnds, found: WalSurvey) -> None
     kept = {
         name: end for name, end in logged.items() if not is_deleted(files, directory_of(partitions, name))
     }
-    save_ends = ends.raise_to(kept)
+    save_ends = ends.raise_offsets(kept)
     save_ends()
     if found.witness is not None:
         witness = WitnessFile(files.open(f"{root}/{WITNESS_NAME}", "write"), found.witness)

@@ -14,8 +14,9 @@ These conclusions rest on three rules of the running broker. It removes a `.dele
 the WAL has dropped its entries. It waits for the same before it rewrites a segment. And it copies bytes into
 the WAL only if all earlier bytes of the segment are synced, or are in the WAL too.
 
-`wal_inspection` calls `check_targets` and `fit_of`. An entry's `name` identifies its partition. A partition's
-notes (`partition-notes`) have its log start, and the reach of each rewritten segment.
+`wal_inspection` calls `check_targets` and `compare_with_segments`. An entry's `name` identifies its
+partition. A partition's notes (`partition-notes`) have its log start, and the reach of each rewritten
+segment.
 """
 
 from __future__ import annotations
@@ -127,7 +128,7 @@ def _check_partition(files: Files, directory: str, segments: dict[int, _Logged],
             targets.too_short.append(path)
 
 
-def fit_of(files: Files, root: str, frames: Sequence[WalFrame]) -> Fit:
+def compare_with_segments(files: Files, root: str, frames: Sequence[WalFrame]) -> Fit:
     """Compare the entries with the bytes of those segments that are there. Raises OSError.
 
     This judges a WAL whose origin nothing else proves. It would be too strict for every WAL, because some

@@ -156,14 +156,14 @@ def write_all(context: LogContext, batches: list[Queued]) -> WriteFailed | None:
                 for batch in group:
                     batch.written(context)
             if first.segment.max_timestamp < 0:
-                date_file(context, first.segment)
+                set_segment_mtime(context, first.segment)
             done += len(group)
     except WriteFailed as failure:
         return failure
     return None
 
 
-def date_file(context: LogContext, segment: Segment) -> None:
+def set_segment_mtime(context: LogContext, segment: Segment) -> None:
     """Sets a segment file's modification time from the broker's clock. Retention judges a segment without
     timestamps by that time, and the machine's own clock, which a write uses, may be wrong.
     """
@@ -289,27 +289,27 @@ class WriteQueue:
             ahead = self._seal_ahead()
             batches = self.take()
             self._in_flight = self.busy = True
-            context.write_on_thread(partial(self._write_there, batches, ahead), large=large)
+            context.write_on_thread(partial(self._write_on_thread, batches, ahead), large=large)
         elif syncing:
             context.committer.after_round(self.advance)
         else:
             batches, self._waiting, self._waiting_bytes, self.busy = self._waiting, [], 0, False
             if (started := context.clock.monotonic()) > context.watched_until:
-                context.watch_writes(started)
+                context.start_stall_check(started)
             failure = write_all(context, batches)
             if context.clock.monotonic() - started > SLOW_WRITE_SECONDS:
                 context.note_slow_write(started)
             if failure is None:
                 self._owner.batches_written(batches)
             else:
-                self._failed(batches, failure)
+                self._on_write_failed(batches, failure)
 
     def take(self) -> list[Queued]:
         batches, self._waiting = self._waiting, []
         self._waiting_bytes, self.busy = 0, self._in_flight
         return batches
 
-    def _write_there(self, batches: list[Queued], ahead: int) -> Job:
+    def _write_on_thread(self, batches: list[Queued], ahead: int) -> Job:
         """Write on the writer thread, and return the callback for the event loop."""
         return partial(self._job_ended, batches, write_all(self._context, batches), ahead)
 
@@ -334,10 +334,10 @@ class WriteQueue:
         if failure is None:
             self._owner.batches_written(batches)
         else:
-            self._failed(batches, failure)
+            self._on_write_failed(batches, failure)
         self.advance()
 
-    def _failed(self, batches: list[Queued], failure: WriteFailed) -> None:
+    def _on_write_failed(self, batches: list[Queued], failure: WriteFailed) -> None:
         if failure.whole:
             self._owner.batches_written(batches[: failure.whole])
         self._owner.batches_failed(batches[failure.whole :] + self.take(), failure)

@@ -201,7 +201,7 @@ class RemoteLog(HeadWriter):
             return start < log.stable_end(log.high_watermark())
         if start >= bound:
             return False
-        number = loaded.number_of(start)
+        number = loaded.segment_number(start)
         # The rest of a closed segment cannot grow into a full piece, so it does not wait.
         if number + 1 < len(loaded.segments) and loaded.segments[number + 1].base_offset <= bound:
             return True

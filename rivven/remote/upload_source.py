@@ -17,7 +17,7 @@ from rivven.errors import StorageFailed
 from rivven.log.aborted_transactions import decode_entries
 from rivven.log.context import LogContext
 from rivven.log.encryption.sealing import SegmentHeader
-from rivven.log.encryption_header import learn
+from rivven.log.encryption_header import load_header
 from rivven.log.files import Buffer
 from rivven.log.partition_log import PartitionLog
 from rivven.log.reader import first_header_from
@@ -106,7 +106,7 @@ async def bytes_from(log: PartitionLog, offset: int) -> int:
         return 0
     context = log.context
     loaded = log.usable()
-    segment, *later = loaded.segments[loaded.number_of(offset) :]
+    segment, *later = loaded.segments[loaded.segment_number(offset) :]
     find = partial(first_header_from, context, segment, offset, log.config.index_interval_bytes)
     try:
         first = await on_worker(context.threads, context.readers, find) if segment.written_position else None
@@ -151,7 +151,7 @@ async def batch_mark(log: PartitionLog, offset: int) -> tuple[int, int, int] | N
 
 def _segment_at(log: PartitionLog, offset: int) -> tuple[Segment, int]:
     loaded = log.usable()
-    number = loaded.number_of(offset)
+    number = loaded.segment_number(offset)
     return loaded.segments[number], loaded.end_of(number, log.log_end_offset)
 
 
@@ -169,7 +169,7 @@ def _read(
     A first batch that is larger is read all the same. `interval` is the topic's index.interval.bytes.
     """
     written = segment.written_position
-    sealed = learn(context.cache, segment) if written else None
+    sealed = load_header(context.cache, segment) if written else None
     first = first_header_from(context, segment, start, interval) if written else None
     if first is None or first[0] >= written:
         return _BatchesRead(sealed, position=0, data=b"", blocks=(), ends_segment=True)

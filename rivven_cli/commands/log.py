@@ -56,14 +56,14 @@ def verify(path: Path, output: str) -> int:
     from rivven.app.metadata_check import metadata_damage
     from rivven.log.files import OsFiles
     from rivven.log.identity import DirectoryLocked, DirectoryRefused
-    from rivven.log.offline.verify import further_directories
+    from rivven.log.offline.verify import process_directories
     from rivven.log.offline.verify import verify as verify_log
 
     try:
         with Progress("segments", wanted=output == "table") as progress:
             report = verify_log(_counting(path, progress), str(_with_data_directory(path)))
         if path.is_dir():
-            for directory in (str(path), *further_directories(OsFiles(), str(path))):
+            for directory in (str(path), *process_directories(OsFiles(), str(path))):
                 if damage := metadata_damage(OsFiles(), directory):
                     report.findings.append(damage)
     except DirectoryLocked as error:
@@ -159,7 +159,7 @@ def repair(
     try:
         with Repair(OsFiles(), str(path.absolute())) as found:
             if log_start is not None:
-                found.name_start(log_start)
+                found.set_log_start(log_start)
             facts = _losses(found, found.losses(position))
             facts |= {"removed_bytes": found.truncated_bytes if remove_cut else 0, "log_start": log_start}
             risky = _risky_steps(facts)
@@ -207,11 +207,11 @@ def _show_losses(output: str, found: Repair, facts: dict[str, Any], remaining: l
 
 def _name_further(path: Path) -> None:
     from rivven.log.files import OsFiles
-    from rivven.log.offline.verify import further_directories
+    from rivven.log.offline.verify import process_directories
 
     if not path.is_dir():
         return
-    for directory in further_directories(OsFiles(), str(path)):
+    for directory in process_directories(OsFiles(), str(path)):
         click.echo(
             f"{directory} belongs to another process, and is not looked at: name it to repair it.", err=True
         )
@@ -370,7 +370,7 @@ def dump(paths: tuple[Path, ...], records: bool, output: str) -> int:
                 views[partitions] = _replayed(segment)
             if (view := views[partitions]) is not None and view.wal is not None:
                 damaged = damaged or bool(view.wal.damage)
-                if lacking := view.lacking_bytes(str(segment)):
+                if lacking := view.wal_only_bytes(str(segment)):
                     warn(f"{path}: {lacking} bytes are only in the write-ahead log, and are shown from there")
             for batch in dump_segment(view or OsFiles(), str(segment if view else path), records=records):
                 damaged = damaged or not batch.crc_matches
@@ -387,10 +387,10 @@ def _replayed(segment: Path) -> ReplayedFiles | None:
     """Returns the segment's data directory as it would be after replaying its write-ahead log, or None."""
     from rivven.log.files import OsFiles
     from rivven.log.framed_file import FormatTooNew
-    from rivven.log.offline.wal_overlay import replayed_around
+    from rivven.log.offline.wal_overlay import replayed_view
 
     try:
-        view = replayed_around(OsFiles(), str(segment.parent))
+        view = replayed_view(OsFiles(), str(segment.parent))
     except (FormatTooNew, OSError) as error:
         warn(f"records that only a write-ahead log has are not shown: {error}")
         return None

@@ -26,7 +26,7 @@ READ_THE_MACHINE = {
     "date a figure": "http.metrics_exposition telemetry.stalls",
     "use only the monotonic clock": "api.topology features.registry.record_codec",
     "notices that a file has changed": "core.watched_files",
-    "keep or judge a segment's time, which `date_file` has taken from the broker's clock": """
+    "keep or judge a segment's time, which `set_segment_mtime` has taken from the broker's clock": """
         log.compaction.swap log.truncated_data log.files log.retention log.wal_replay""",
     "judge the bucket server's times against `expiry_ms`": "remote.probe remote.remote_log",
 }

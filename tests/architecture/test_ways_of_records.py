@@ -31,7 +31,7 @@ OF_A_LOG = {
     "tail_cache",
     "open_tail",
     "read_from",
-    "read_cold",
+    "read_from_disk",
     "append_internal",
     "append_replica",
 }

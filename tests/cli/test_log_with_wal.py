@@ -6,7 +6,7 @@ import os
 import pytest
 
 from rivven.log.files import OsFiles
-from rivven.log.identity import become_member, read_identity
+from rivven.log.identity import mark_as_cluster_member, read_identity
 from rivven.protocol.api import ApiKey
 from tests.conformance.client import Client, batch, produce_request
 from tests.golden.released.logged import PROTOCOL, TOPIC, VALUES, is_logged, lose_unsynced, restored
@@ -121,7 +121,7 @@ def test_log_commands_find_the_write_ahead_log_through_relative_paths(tmp_path):
 
 def test_log_repair_on_a_cluster_member_says_that_its_replicas_are_copied_again(tmp_path):
     data = restored(FIFTH_RELEASE, "plain", tmp_path).data
-    become_member(OsFiles(), str(data), read_identity(OsFiles(), f"{data}/identity.json"))
+    mark_as_cluster_member(OsFiles(), str(data), read_identity(OsFiles(), f"{data}/identity.json"))
     (data / "wal-0").unlink()
     replicas = len(list(data.glob("partitions/*")))
     assert f"have {replicas} replicas copied anew" in log("repair", data, "--dry-run").stdout

@@ -50,7 +50,7 @@ def test_transaction_checker_catches_a_broker_that_forgets_aborts_in_a_crash(tmp
         f"#!{sys.executable}\n"
         "from rivven.log.producer_replay import Marker, ProducerReplay\n"
         "from rivven_cli.entry import main\n"
-        "ProducerReplay._marker = lambda *_: Marker(True, 0)\n"
+        "ProducerReplay._replay_marker = lambda *_: Marker(True, 0)\n"
         "raise SystemExit(main())"
     )
     broker.program.chmod(0o700)

@@ -10,7 +10,7 @@ from rivven.cluster.replication.messages import Diverged, Part, Position, Restar
 from rivven.cluster.replication.replica import Replica
 from rivven.cluster.replication.throttle import ByteRate
 from rivven.errors import StorageFailed
-from rivven.log.aborted_transactions import Aborted, decode_entries, emptied
+from rivven.log.aborted_transactions import Aborted, decode_entries, empty_aborted_batches
 from rivven.log.batch_search import ReadResult
 from rivven.log.corrected_timestamps import times_path
 from rivven.log.files import Buffer
@@ -32,7 +32,7 @@ def _has_wrong_times(log: PartitionLog, loaded: LoadedLog, result: ReadResult) -
     """Whether the batches' segment has corrected timestamps in a times file, which is not replicated."""
     if not result.size or result.first_offset >= loaded.segments[-1].base_offset:
         return False
-    segment = loaded.segments[loaded.number_of(result.first_offset)]
+    segment = loaded.segments[loaded.segment_number(result.first_offset)]
     if segment.index is None:  # The times file is loaded only together with the index.
         try:
             return log.context.files.exists(times_path(segment.data.path))
@@ -250,7 +250,7 @@ class FollowerCursor:
         skipped = Skipped(start, remote.era, await producer_snapshot_at(log, boundary))
         self._skip = Restart(boundary, epochs, log.tombstones_end, skipped)
 
-    async def read_cold(self) -> None:
+    async def read_from_disk(self) -> None:
         """Does the disk read that `take` needs, on a thread, and keeps the result. Raises RivvenError."""
         if (boundary := self._new_log_start()) is not None:
             await self._prepare_skip(boundary)
@@ -261,12 +261,12 @@ class FollowerCursor:
         wanted = offset, log.tombstones_end
         aborted = await _aborted_without_marker(log) if _may_lack_markers(log, offset) else []
         end = log.written_end
-        result = await log.reader.read_cold(offset, self.allowance or READ_BYTES, end, at_least_one=True)
+        result = await log.reader.read_from_disk(offset, self.allowance or READ_BYTES, end, at_least_one=True)
         if _has_wrong_times(log, log.usable(), result):
             job = partial(with_true_timestamps, b"".join(result.buffers))
             result = result._replace(buffers=[await on_worker(log.context.threads, log.context.readers, job)])
         if aborted:
-            empty = partial(emptied, aborted, b"".join(result.buffers))
+            empty = partial(empty_aborted_batches, aborted, b"".join(result.buffers))
             batches = await on_worker(log.context.threads, log.context.readers, empty)
             result = result._replace(buffers=[batches], size=len(batches))
         self._cold = wanted, result if result.size else ReadResult([], 0, end, end)
@@ -274,7 +274,7 @@ class FollowerCursor:
     def take(self, reads: SharedReads, max_bytes: int, now: float) -> tuple[Part, list[Buffer]] | None:
         """Returns this partition's part of the next response to the follower, with its batches.
 
-        Returns None if `read_cold` must first read them from the disk. Raises RivvenError.
+        Returns None if `read_from_disk` must first read them from the disk. Raises RivvenError.
         """
         if self.diverged is not None:
             return self.news(), []

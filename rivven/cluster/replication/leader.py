@@ -526,7 +526,7 @@ class Leader:
     async def _read_cold(self, session: _Session, cursor: FollowerCursor) -> None:
         """Reads from the disk in its own task, so that one lagging partition does not delay the others."""
         try:
-            await cursor.read_cold()
+            await cursor.read_from_disk()
         except RivvenError as error:
             session.reading.discard(cursor)
             self._retry_read_later(session, cursor, error)

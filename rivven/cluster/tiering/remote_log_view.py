@@ -189,7 +189,7 @@ class RemotePart:
         if not self.two_tiers:
             return None
         loaded = log.usable()
-        base = loaded.segments[loaded.number_of(min(self.trusted_end, log.committed_end))].base_offset
+        base = loaded.segments[loaded.segment_number(min(self.trusted_end, log.committed_end))].base_offset
         return base if base >= log.log_start_offset and base > self.start else None
 
     async def delete_records(self, offset: int) -> None:
@@ -246,4 +246,4 @@ class RemotePart:
         await log.save_file(partial(remote_start.save, start=start), "save the start of the remote part")
         if log is self._partition.log:
             self._saved = offset
-            log.tell_progress()
+            log.notify_progress()

@@ -17,7 +17,10 @@ from rivven.workers.threads import on_worker
 async def producer_snapshot_at(log: PartitionLog, boundary: int) -> bytes:
     """The snapshot of producers and open transactions at a segment's base. Raises KAFKA_STORAGE_ERROR."""
     context, loaded = log.context, log.usable()
-    segments, plan = loaded.segments[: loaded.number_of(boundary) + 1], log.open_plan(log.checkpoint_entry)
+    segments, plan = (
+        loaded.segments[: loaded.segment_number(boundary) + 1],
+        log.open_plan(log.checkpoint_entry),
+    )
     job = partial(snapshot_at, context.files, context.cache, plan, segments, loaded.notes, boundary)
     try:
         return await on_worker(context.threads, context.readers, job)

@@ -32,7 +32,7 @@ async def batch_at(partition: Partition, offset: int) -> bytes:
     log = partition.log
     if offset < log.log_start_offset:
         return b""
-    read = await log.reader.read_cold(offset, 1, log.log_end_offset, at_least_one=True)
+    read = await log.reader.read_from_disk(offset, 1, log.log_end_offset, at_least_one=True)
     return b"".join(read.buffers)
 
 
@@ -112,7 +112,7 @@ class KeyComparison:
     async def _compare_keys(self) -> None:
         own: list[KeyEvent] = []
         offset, reader = self._first, self._partition.log.reader
-        while (read := await reader.read_cold(offset, _READ_BYTES, self._end, at_least_one=True)).size:
+        while (read := await reader.read_from_disk(offset, _READ_BYTES, self._end, at_least_one=True)).size:
             own += await self._read_key_events([b"".join(read.buffers)])
             offset = read.next_offset
         own_keys, their_keys = ({at: key for at, _, key, _ in side} for side in (own, self._theirs))

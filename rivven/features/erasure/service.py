@@ -315,7 +315,7 @@ def _requested_topics(call: AdminRequest[SearchedTopics]) -> tuple[ErasedTopic, 
     """
 
     def pack_range(each: SearchedPartition) -> ErasedRange:
-        records = record_list.packed(zip(each.offsets, each.timestamps, strict=True))
+        records = record_list.encode_pairs(zip(each.offsets, each.timestamps, strict=True))
         return ErasedRange(each.partition, each.start, each.end, records)
 
     return tuple(

@@ -251,7 +251,7 @@ class Tiering:
         """Schedules the next attempt, and reports an error that has lasted too long to be a passing one."""
         if not self._is_current(led):
             return
-        led.remote.log.tell_progress()  # The followers may have to stop deleting local segments.
+        led.remote.log.notify_progress()  # The followers may have to stop deleting local segments.
         led.unwritable = isinstance(error, NotWritable)
         led.failures = 0 if led.unwritable else led.failures + 1
         pause = min(RETRY_SECONDS * led.failures, RETRY_SECONDS_MAX)
@@ -307,7 +307,7 @@ class Tiering:
             self._check_current(led)
             led.compacted_end = compacted_end if compacted_end > remote.end else 0
         part.log, part.checked_epoch = remote, remote.epoch
-        partition.log.tell_progress()
+        partition.log.notify_progress()
         if self._replicas.review is not None:
             self._replicas.review(partition)
 
@@ -359,7 +359,7 @@ class Tiering:
         uploaded = await remote.upload(flush)
         self.uploaded_bytes += max(0, remote.size_bytes - size)
         if uploaded or remote.end != end:  # A manifest write that timed out may have succeeded.
-            remote.log.tell_progress()  # The followers are told the new end.
+            remote.log.notify_progress()  # The followers are told the new end.
         return uploaded
 
     async def _advance_log_start(self, led: LedPart) -> None:

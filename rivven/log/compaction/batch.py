@@ -112,7 +112,7 @@ def clean_batch(batch: memoryview, header: BatchHeader, rules: CleaningRules, ne
         return _UNCHANGED if stays else Cleaned(Kept.DROPPED)
     try:
         body = batch_body(batch, 0, header, rules.inflate_limit)
-        chosen = _choose(header, body, rules)
+        chosen = _select_records(header, body, rules)
     except RecordsUnreadable:
         return Cleaned(Kept.UNREADABLE)
     fully_mapped = header.last_offset < rules.end_offset
@@ -121,7 +121,7 @@ def clean_batch(batch: memoryview, header: BatchHeader, rules: CleaningRules, ne
     if not removed and not starts_horizon:
         return _with_correct_header(batch, header)
     if not chosen.kept:
-        empty = emptied(header) if needed else None
+        empty = without_records(header) if needed else None
         return Cleaned(Kept.EMPTIED if empty else Kept.DROPPED, empty, removed, chosen.expired)
     horizon = rules.new_horizon if starts_horizon else None
     return Cleaned(Kept.REWRITTEN, _rewrite(batch, header, body, chosen, horizon), removed, chosen.expired)
@@ -133,7 +133,11 @@ def clean_aborted(header: BatchHeader, needed: bool) -> Cleaned:
     """
     if not needed:
         return Cleaned(Kept.DROPPED, None, header.record_count)
-    return Cleaned(Kept.EMPTIED, emptied(header), header.record_count) if header.record_count else _UNCHANGED
+    return (
+        Cleaned(Kept.EMPTIED, without_records(header), header.record_count)
+        if header.record_count
+        else _UNCHANGED
+    )
 
 
 def clean_marker(batch: memoryview, header: BatchHeader, rules: CleaningRules, needed: bool) -> Cleaned:
@@ -171,7 +175,7 @@ class _Chosen(NamedTuple):
     """The number of tombstones that are removed because their delete horizon has passed."""
 
 
-def _choose(header: BatchHeader, body: bytes, rules: CleaningRules) -> _Chosen:
+def _select_records(header: BatchHeader, body: bytes, rules: CleaningRules) -> _Chosen:
     expired = rules.horizon_passed(header)
     flags = bytearray(min(header.record_count, len(body)))  # A larger count cannot be right.
     kept = tombstones_expired = 0
@@ -194,7 +198,7 @@ def _choose(header: BatchHeader, body: bytes, rules: CleaningRules) -> _Chosen:
     return _Chosen(flags, kept, timestamp_delta_max, has_tombstones, tombstones_expired)
 
 
-def with_only(
+def filter_records(
     batch: memoryview, header: BatchHeader, body: bytes, stays: Callable[[RecordSpan], bool]
 ) -> bytearray:
     """Returns the batch with only the records for which `stays` is true. There must be at least one.
@@ -209,7 +213,7 @@ def with_only(
     return _rewrite(batch, header, body, _Chosen(flags, sum(flags), timestamp_delta_max), horizon=None)
 
 
-def emptied(header: BatchHeader) -> bytearray:
+def without_records(header: BatchHeader) -> bytearray:
     """The batch without records, which keeps the producer's epoch and sequence and the offset range."""
     return seal_batch(header._replace(attributes=header.attributes & ~CODEC_MASK, record_count=0), b"")
 

@@ -17,7 +17,7 @@ from rivven.log.aborted_transactions import AbortedBatches, decode_entries
 from rivven.log.compaction.batch import Cleaned, CleaningRules, Kept, clean_aborted, clean_batch, clean_marker
 from rivven.log.compaction.key_map import KeyMap
 from rivven.log.files import Files
-from rivven.log.segment_rewrite import SegmentWriter, SourceSegment, Target, read_batches, seal_for
+from rivven.log.segment_rewrite import SegmentWriter, SourceSegment, Target, read_batches, target_cipher
 from rivven.records.batch import (
     NO_PRODUCER_ID,
     BatchHeader,
@@ -113,8 +113,8 @@ class CompactionPass:
                     unreadable += 1
                     continue
                 if full_at is not None:
-                    return self._mapped(full_at, unreadable)
-        return self._mapped(end_offset, unreadable)
+                    return self._finish_key_map(full_at, unreadable)
+        return self._finish_key_map(end_offset, unreadable)
 
     def rewrite(self, group: Sequence[SourceSegment], target: Target) -> Rewritten:
         """Write the cleaned records of neighbouring segments to the new file of `target` and sync it.
@@ -122,7 +122,7 @@ class CompactionPass:
         Raises CorruptMessage, StorageFailed and OSError; the file is removed then, as it is when nothing
         changed.
         """
-        seal = seal_for(target)
+        seal = target_cipher(target)
         writer = SegmentWriter(self._files.open(target.path, "new"), seal)
         try:
             result = self._rewrite(group, writer)
@@ -148,7 +148,7 @@ class CompactionPass:
             current=settings.current,
         )
 
-    def _mapped(self, end_offset: int, unreadable: int) -> MappedKeys:
+    def _finish_key_map(self, end_offset: int, unreadable: int) -> MappedKeys:
         self._rules = self._rules_until(end_offset)
         return MappedKeys(end_offset, self._key_map.size, unreadable)
 
@@ -160,7 +160,7 @@ class CompactionPass:
         if header.record_count == 0:
             return None
         body = batch_body(batch, 0, header, self._settings.inflate_limit)
-        spans = self._parsed(header, body)
+        spans = self._parse_records(header, body)
         put = self._key_map.put
         base_offset = header.base_offset
         for span in spans:
@@ -172,7 +172,7 @@ class CompactionPass:
         return None
 
     @staticmethod
-    def _parsed(header: BatchHeader, body: bytes) -> Iterable[RecordSpan]:
+    def _parse_records(header: BatchHeader, body: bytes) -> Iterable[RecordSpan]:
         """The record spans, after checking that all of them parse. A batch is mapped only if they all do."""
         if header.record_count <= SPANS_HELD_MAX:
             return list(batch_spans(header, body))

@@ -240,13 +240,13 @@ class Compactor:
         The caller must have reserved the partition in `claims`. Returns whether a pass ran to its end.
         """
         first_dirty = await self.compacted_end(log)
-        view = None if log in self._uncleanable else self._view(log)
+        view = None if log in self._uncleanable else self._cleanable_view(log)
         if view is None:
             return False
         plan = plan_cleaning(view, first_dirty, self._clock.expiry_ms(), forced=True)
         if plan is None or not (again or plan.end_offset > first_dirty):
             return False
-        finished = await self._pass(self._long, log, view, plan)
+        finished = await self._try_pass(self._long, log, view, plan)
         self.totals.passes += finished
         return finished
 
@@ -254,20 +254,20 @@ class Compactor:
         for lane in filter(None, (self._quick, self._long)):
             lane.wake.set()
 
-    def _lane_of(self, topic_id: UUID) -> _Lane:
+    def _worker_for_topic(self, topic_id: UUID) -> _Lane:
         return self._long if self._quick is None or topic_id in self._slow_topics else self._quick
 
     async def _clean_next(self, lane: _Lane) -> bool:
         """Compacts the next partition that is due in this compaction worker. Returns whether a pass ran to
         its end.
         """
-        chosen = await self._choose(lane)
+        chosen = await self._choose_partition(lane)
         if chosen is None:
             return False
         log, view, plan = chosen
         began = self._clock.monotonic()
         try:
-            finished = await self._pass(lane, log, view, plan)
+            finished = await self._try_pass(lane, log, view, plan)
         finally:
             self._claims.discard((log.topic_id, log.partition))
         now = self._clock.monotonic()
@@ -275,11 +275,13 @@ class Compactor:
         self.totals.passes += finished
         if finished and lane is self._long and now - began < QUICK_SECONDS_MAX / 2:
             self._slow_topics.discard(log.topic_id)
-        if self._lane_of(log.topic_id) is not lane:
+        if self._worker_for_topic(log.topic_id) is not lane:
             self._wake()
         return finished
 
-    async def _pass(self, lane: _Lane, log: CleanableLog, view: CleanableView, plan: CleaningPlan) -> bool:
+    async def _try_pass(
+        self, lane: _Lane, log: CleanableLog, view: CleanableView, plan: CleaningPlan
+    ) -> bool:
         """Run one pass, and deal with its failure. Returns whether it ran to its end."""
         try:
             async with lane.lock:
@@ -299,7 +301,7 @@ class Compactor:
             _log.error("compaction of %s failed and will be tried again: %s", view.directory, error)
         return False
 
-    async def _choose(self, lane: _Lane) -> tuple[CleanableLog, CleanableView, CleaningPlan] | None:
+    async def _choose_partition(self, lane: _Lane) -> tuple[CleanableLog, CleanableView, CleaningPlan] | None:
         """Chooses the next partition for this compaction worker and reserves it, or returns None if no
         partition needs compaction.
         """
@@ -318,7 +320,7 @@ class Compactor:
             await log.wait_to_open()
             if log in self._uncleanable or key in self._claims or self._paused_until.get(log, now) > now:
                 continue
-            view = self._view(log) if self._lane_of(log.topic_id) is lane else None
+            view = self._cleanable_view(log) if self._worker_for_topic(log.topic_id) is lane else None
             if view is None or not view.segments:
                 continue
             plan = plan_cleaning(view, await self._first_dirty_offset(log, view.directory), expiry_ms)
@@ -329,24 +331,24 @@ class Compactor:
                     best, best_rank = log, rank
             if len(view.producer_last_offsets) >= PRODUCERS_TO_PAUSE:
                 await asyncio.sleep(0)
-        self._forget_all_but(present)
-        return None if best is None else self._claimed(best, expiry_ms)
+        self._retain_partitions(present)
+        return None if best is None else self._claim_partition(best, expiry_ms)
 
-    def _claimed(
+    def _claim_partition(
         self, log: CleanableLog, expiry_ms: int
     ) -> tuple[CleanableLog, CleanableView, CleaningPlan] | None:
         """Reserves the partition against other rewrites, and plans its compaction again, because its segments
         may have been replaced meanwhile.
         """
         key = (log.topic_id, log.partition)
-        view = None if key in self._claims else self._view(log)
+        view = None if key in self._claims else self._cleanable_view(log)
         plan = None if view is None else plan_cleaning(view, self._first_dirty.get(log, 0), expiry_ms)
         if view is None or plan is None:
             return None
         self._claims.add(key)
         return log, view, plan
 
-    def _view(self, log: CleanableLog) -> CleanableView | None:
+    def _cleanable_view(self, log: CleanableLog) -> CleanableView | None:
         try:
             return log.cleanable(self._clock.now_ms())
         # The log has already reported why it could not be opened or rolled.
@@ -358,7 +360,7 @@ class Compactor:
     def _pause(self, log: CleanableLog) -> None:
         self._paused_until[log] = self._clock.monotonic() + FAILURE_PAUSE_MS / 1000
 
-    def _forget_all_but(self, present: set[CleanableLog]) -> None:
+    def _retain_partitions(self, present: set[CleanableLog]) -> None:
         for state in (self._first_dirty, self._paused_until):
             for log in state.keys() - present:
                 del state[log]
@@ -382,11 +384,11 @@ class Compactor:
         """Run one pass. Return False if the log changed meanwhile and the pass was cancelled."""
         tag = secrets.token_hex(8)
         try:
-            end_offset = await self._sweep(lane, tag, log, view, plan)
+            end_offset = await self._map_and_rewrite(lane, tag, log, view, plan)
         except (OSError, RivvenError):
-            await self._end(lane, tag)
+            await self._end_pass(lane, tag)
             raise
-        await self._end(lane, tag)
+        await self._end_pass(lane, tag)
         if end_offset is None or log.deleted:
             return False
         await asyncio.to_thread(swap.store_first_dirty_offset, self._files, view.directory, end_offset)
@@ -394,7 +396,7 @@ class Compactor:
         log.forget_aborted(end_offset)
         return True
 
-    async def _sweep(
+    async def _map_and_rewrite(
         self, lane: _Lane, tag: str, log: CleanableLog, view: CleanableView, plan: CleaningPlan
     ) -> int | None:
         """Builds the key map, then rewrites the segments in offset order, so that no tombstone is removed
@@ -494,7 +496,7 @@ class Compactor:
         self.totals.tombstones_removed += tombstones
         return True
 
-    async def _end(self, lane: _Lane, tag: str) -> None:
+    async def _end_pass(self, lane: _Lane, tag: str) -> None:
         """End the pass in the worker process to free its memory. A dead worker is no error."""
         try:
             await lane.workers.run("compaction_end", tag)

@@ -24,7 +24,7 @@ from rivven.log.compaction.cleaning_pass import CompactionPass, PassSettings
 from rivven.log.files import OsFiles
 from rivven.log.segment_rewrite import SourceSegment, Target
 from rivven.log.segment_rewrite_keys import SourceFields, TargetFields
-from rivven.log.worker_files import watched
+from rivven.log.worker_files import report_sync_failures
 from rivven.workers.jobs import JobTooLong, WorkerFailed
 
 
@@ -78,7 +78,7 @@ def compaction_begin(
     for abandoned in list(_passes):
         compaction_end(abandoned)
     running = _passes[tag] = _Running(
-        CompactionPass(watched(OsFiles()), PassSettings(*settings)), seconds_max
+        CompactionPass(report_sync_failures(OsFiles()), PassSettings(*settings)), seconds_max
     )
     parts = [SourceSegment(*fields) for fields in sources]
     with running.timed() as compaction:

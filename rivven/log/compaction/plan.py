@@ -83,7 +83,7 @@ def plan_cleaning(
     `forced` pass needs only a segment that is old enough.
     """
     config = view.config
-    segments = _old_enough(view.segments, now_ms, config.min_compaction_lag_ms)
+    segments = _segments_past_min_lag(view.segments, now_ms, config.min_compaction_lag_ms)
     dirty = [segment for segment in segments if segment.end_offset > first_dirty_offset]
     dirty_bytes = sum(segment.size_bytes for segment in dirty)
     if not (segments if forced else dirty_bytes):
@@ -111,7 +111,9 @@ def is_early_roll_due(active_bytes: int, closed_bytes: int) -> bool:
     return active_bytes >= max(EARLY_ROLL_BYTES_MIN, closed_bytes)
 
 
-def _old_enough(segments: tuple[ClosedSegment, ...], now_ms: int, lag_ms: int) -> tuple[ClosedSegment, ...]:
+def _segments_past_min_lag(
+    segments: tuple[ClosedSegment, ...], now_ms: int, lag_ms: int
+) -> tuple[ClosedSegment, ...]:
     """The segments before the first one that holds a record younger than the lag."""
     if lag_ms <= 0:
         return segments

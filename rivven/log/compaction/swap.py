@@ -81,13 +81,13 @@ def commit(files: Files, directory: str, prepared: PreparedSegment) -> str:
     path = swap_path(directory, prepared.base_offset, prepared.end_offset)
     if prepared.max_timestamp < 0:
         with suppress(OSError):  # If this fails, the segment keeps its new mtime and expires later.
-            _inherit_time(files, directory, prepared)
+            _inherit_mtime(files, directory, prepared)
     files.rename(prepared.path, path)
     files.sync_directory(directory)
     return path
 
 
-def _inherit_time(files: Files, directory: str, prepared: PreparedSegment) -> None:
+def _inherit_mtime(files: Files, directory: str, prepared: PreparedSegment) -> None:
     """Gives a rewritten segment the modification time of those that it replaces. Retention judges a segment
     without timestamps by that time, which a rewrite must not renew.
     """
@@ -107,7 +107,7 @@ def finish(files: Files, directory: str, base_offset: int, end_offset: int) -> N
     _finish(files, directory, base_offset, end_offset, files.list(directory))
 
 
-def pending(names: Iterable[str]) -> bool:
+def has_pending_swap(names: Iterable[str]) -> bool:
     """Whether these file names of a partition's directory show an interrupted segment swap that `recover`
     must finish or undo.
     """
@@ -176,7 +176,7 @@ def store_first_dirty_offset(files: Files, directory: str, offset: int) -> None:
     framed_file.replace(files, f"{directory}/{CHECKPOINT_NAME}", content)
 
 
-def raised_mark(mark: int, dropped_end: int) -> int:
+def new_tombstones_end(mark: int, dropped_end: int) -> int:
     """Returns a log's new `tombstones_end`, the offset below which compaction has dropped tombstones. `mark`
     is its old value, and `dropped_end` is the end of the latest drop.
 

@@ -99,11 +99,11 @@ def read_frames(
                 position += at
                 at = 0
             if wanted:
-                return _take(memoryview(chunk), at, position, request, frames_max, seal)
+                return _collect_frames(memoryview(chunk), at, position, request, frames_max, seal)
             if passed == passed_max:
                 return None
             # Decrypting proves the offsets by which the frame is skipped.
-            open_at(seal, position + at, memoryview(chunk)[at : at + size])
+            decrypt_frame_at(seal, position + at, memoryview(chunk)[at : at + size])
             passed += 1
             at += size
         position += at
@@ -126,7 +126,7 @@ def _check_indexed(chunk: Buffer, last_offset: int) -> None:
         raise IndexWrong from None
 
 
-def _take(
+def _collect_frames(
     chunk: memoryview, at: int, chunk_position: int, request: ReadRequest, frames_max: int, seal: Seal
 ) -> SegmentRead:
     """Take as many frames as fit, beginning with the whole frame at position `at` in the chunk."""
@@ -149,18 +149,19 @@ def _take(
         if total + size - FRAME_OVERHEAD_BYTES > request.max_bytes:
             break
     return SegmentRead(
-        ReadResult(_opened(frames, total, seal), total, first_offset, next_offset), chunk_position + at
+        ReadResult(_decrypt_frames(frames, total, seal), total, first_offset, next_offset),
+        chunk_position + at,
     )
 
 
-def _opened(frames: _Frames, total: int, seal: Seal) -> list[Buffer]:
+def _decrypt_frames(frames: _Frames, total: int, seal: Seal) -> list[Buffer]:
     buffers: list[Buffer] = []
     for position, frame in frames:
-        buffers += open_at(seal, position, frame)
+        buffers += decrypt_frame_at(seal, position, frame)
     return [b"".join(buffers)] if total < JOINED_BYTES_MAX * len(frames) else buffers
 
 
-def open_at(seal: Seal, position: int, frame: memoryview) -> list[Buffer]:
+def decrypt_frame_at(seal: Seal, position: int, frame: memoryview) -> list[Buffer]:
     """Decrypt the frame read at `position`; returns its batch's header and records. Raises BatchDamaged."""
     try:
         return open_frame(seal.sealer, seal.header, position, frame)

@@ -43,10 +43,10 @@ from rivven.log.segment_rewrite_keys import (
     RewritingKeys,
     SourceFields,
     TargetFields,
-    fields_of,
-    forged,
+    forged_segment_error,
     key_ids_on_disk,
     read_segment_header,
+    source_arguments,
 )
 from rivven.types import PartitionById
 from rivven.workers.threads import on_worker
@@ -168,7 +168,7 @@ class Reencryptor:
         for log in self._logs_of(topic_id):
             self._paused.pop(log.key, None)
         progress = self._progress[topic_id] = ReencryptionProgress()
-        await self._survey(topic_id, progress)
+        await self._update_progress(topic_id, progress)
         self._asked.set()
         return progress
 
@@ -198,7 +198,7 @@ class Reencryptor:
 
     async def _reencrypt_topic(self, topic_id: UUID) -> None:
         progress = self._progress.setdefault(topic_id, ReencryptionProgress())
-        await self._survey(topic_id, progress)
+        await self._update_progress(topic_id, progress)
         for log in self._logs_of(topic_id):
             if self._problem_of(log) or log.key in self._claims:
                 continue
@@ -214,11 +214,11 @@ class Reencryptor:
                 _log.error("partition %s will not be re-encrypted until restart: %s", log.path, error)
             except (OSError, RivvenError) as error:
                 self.totals.failures += 1
-                self._paused[log.key] = self._pause_after(self._paused.get(log.key), str(error))
+                self._paused[log.key] = self._next_backoff(self._paused.get(log.key), str(error))
                 _log.error("re-encryption of %s failed and will be tried again: %s", log.path, error)
             finally:
                 self._claims.discard(log.key)
-        if await self._survey(topic_id, progress):
+        if await self._update_progress(topic_id, progress):
             await self._finish(topic_id, progress)
 
     def _problem_of(self, log: PartitionLog) -> str:
@@ -231,11 +231,11 @@ class Reencryptor:
         damage = self._damaged.get(log.key)
         return f"partition {log.partition}: {damage}" if damage else ""
 
-    def _pause_after(self, before: _Pause | None, reason: str) -> _Pause:
+    def _next_backoff(self, before: _Pause | None, reason: str) -> _Pause:
         length = FAILURE_PAUSE_MS if before is None else min(2 * before.length_ms, FAILURE_PAUSE_MS_MAX)
         return _Pause(self._clock.monotonic() + length / 1000, length, reason)
 
-    async def _survey(self, topic_id: UUID, progress: ReencryptionProgress) -> bool:
+    async def _update_progress(self, topic_id: UUID, progress: ReencryptionProgress) -> bool:
         """Updates a topic's re-encryption progress from its segments' headers. Returns whether nothing is
         left and every partition could be checked.
         """
@@ -246,7 +246,7 @@ class Reencryptor:
             if not log.online or log.deleted:
                 continue
             try:
-                for segment, header in await self._headers(log, self._segments(log)):
+                for segment, header in await self._read_headers(log, self._segments(log)):
                     if self._is_current(log, header):
                         done += segment.size_bytes
                     else:
@@ -263,7 +263,7 @@ class Reencryptor:
         try:
             async with self._asking:
                 forgotten = await self._forget_keys(topic_id, progress)
-                if forgotten is None or not await self._mark(topic_id):
+                if forgotten is None or not await self._mark_only_sealed(topic_id):
                     return
                 await self._keys.set_rewriting(topic_id, False)
         except (OSError, RivvenError) as error:
@@ -289,7 +289,7 @@ class Reencryptor:
         if logs:  # The write-ahead log may have copies of segments that retention took before their turn.
             await logs[0].context.wal.forget(max(log.wal_lap for log in logs))
         busy = any(log.key in self._claims for log in logs)
-        if not logs or busy or not await self._survey(topic_id, progress):
+        if not logs or busy or not await self._update_progress(topic_id, progress):
             return None
         context = logs[0].context
         on_disk = partial(key_ids_on_disk, context.files, context.partitions_path, topic_id)
@@ -298,7 +298,7 @@ class Reencryptor:
             await self._keys.retire(topic_id, unused)
         return len(unused)
 
-    async def _mark(self, topic_id: UUID) -> bool:
+    async def _mark_only_sealed(self, topic_id: UUID) -> bool:
         """Records that the topic has only encrypted segments, unless its encryption was turned off. Returns
         False if that must be tried again later.
         """
@@ -316,7 +316,7 @@ class Reencryptor:
         """
         if log.deleted or not log.size_bytes:
             return
-        found = await self._headers(log, self._segments(log))
+        found = await self._read_headers(log, self._segments(log))
         stale = [(segment, header) for segment, header in found if not self._is_current(log, header)]
         if not stale:
             return
@@ -345,7 +345,7 @@ class Reencryptor:
         """
         new, _ = self._keys.create(log.topic_id, log.partition)
         path = swap.cleaned_path(log.path, segment.base_offset, new.incarnation.hex())
-        source = fields_of(segment, header, self._keys)
+        source = source_arguments(segment, header, self._keys)
         target = path, new.encode(), self._keys.export(new)
         done, left = progress.done_bytes, progress.left_bytes
         try:
@@ -405,7 +405,7 @@ class Reencryptor:
             if segment.written_position
         ]
 
-    async def _headers(
+    async def _read_headers(
         self, log: PartitionLog, segments: list[ClosedSegment]
     ) -> list[tuple[ClosedSegment, SegmentHeader | None]]:
         context, topic_id, partition = log.context, log.topic_id, log.partition
@@ -417,7 +417,7 @@ class Reencryptor:
             ]
             for segment, header in found:
                 if header is None and self._keys.only_sealed(topic_id):
-                    raise forged(segment)
+                    raise forged_segment_error(segment)
             return found
 
         return await on_worker(context.threads, context.readers, job) if segments else []

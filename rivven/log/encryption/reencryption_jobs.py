@@ -11,9 +11,9 @@ process, so `SourceSegment` and `Target` travel as plain tuples of their fields.
 from __future__ import annotations
 
 from rivven.log.files import Files, OsFiles
-from rivven.log.segment_rewrite import SegmentWriter, SourceSegment, Target, read_batches, seal_for
+from rivven.log.segment_rewrite import SegmentWriter, SourceSegment, Target, read_batches, target_cipher
 from rivven.log.segment_rewrite_keys import SourceFields, TargetFields
-from rivven.log.worker_files import watched
+from rivven.log.worker_files import report_sync_failures
 from rivven.records.stored_timestamps import with_true_timestamp
 
 
@@ -21,7 +21,9 @@ def reencrypt_part(
     source: SourceFields, position: int, target: TargetFields, written: int, size: int
 ) -> tuple[int, int]:
     """The worker job that copies a part of a segment under a new data key, with `copy_part`."""
-    return copy_part(watched(OsFiles()), SourceSegment(*source), position, Target(*target), written, size)
+    return copy_part(
+        report_sync_failures(OsFiles()), SourceSegment(*source), position, Target(*target), written, size
+    )
 
 
 def copy_part(
@@ -34,7 +36,7 @@ def copy_part(
     StorageFailed and OSError.
     """
     file = files.open(target.path, "write" if written else "new")
-    writer = SegmentWriter(file, seal_for(target), written)
+    writer = SegmentWriter(file, target_cipher(target), written)
     until = position + size
     for batch, header, following in read_batches(files.open(source.path, "read"), source, position):
         writer.add(with_true_timestamp(batch, header) or batch)

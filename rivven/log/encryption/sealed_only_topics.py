@@ -21,11 +21,11 @@ from typing import Protocol
 from uuid import UUID
 
 from rivven.errors import RivvenError
+from rivven.log.encryption_header import PlainRefused, load_header
 from rivven.log.files import FileCache
 from rivven.log.partition_log import PartitionLog
-from rivven.log.segment_scan import BatchDamaged
 from rivven.log.segment import UNREAD, Segment
-from rivven.log.encryption_header import PlainRefused, learn
+from rivven.log.segment_scan import BatchDamaged
 from rivven.workers.threads import on_worker
 
 POLL_SECONDS = 60.0
@@ -137,15 +137,17 @@ async def _all_sealed(log: PartitionLog) -> bool:
         unread = [segment for segment in held if segment.sealed is UNREAD]
         if not unread:
             return log.online
-        sealed = await on_worker(context.threads, context.readers, partial(_learn_all, context.cache, unread))
+        sealed = await on_worker(
+            context.threads, context.readers, partial(_load_and_check_headers, context.cache, unread)
+        )
     except (OSError, RivvenError, BatchDamaged) as error:
         _log.debug("%s: its segments cannot be looked at: %s", log.path, error)
         return False
     return sealed and log.online
 
 
-def _learn_all(cache: FileCache, segments: Sequence[Segment]) -> bool:
-    return all(learn(cache, segment) is not None for segment in segments if not segment.retired)
+def _load_and_check_headers(cache: FileCache, segments: Sequence[Segment]) -> bool:
+    return all(load_header(cache, segment) is not None for segment in segments if not segment.retired)
 
 
 def _refuse_plain(log: PartitionLog) -> None:

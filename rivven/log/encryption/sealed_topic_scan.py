@@ -27,7 +27,7 @@ class Traces:
     sealed: set[UUID] = field(default_factory=set)
 
 
-def traces_of(files: Files, partitions_path: str, topic_ids: Collection[UUID]) -> Traces:
+def scan_topics(files: Files, partitions_path: str, topic_ids: Collection[UUID]) -> Traces:
     """Returns which of these topics have partition directories, and encrypted segments. Raises OSError."""
     asked = {str(topic_id): topic_id for topic_id in topic_ids}
     found = Traces()
@@ -37,22 +37,23 @@ def traces_of(files: Files, partitions_path: str, topic_ids: Collection[UUID]) -
         if topic_id is None or topic_id in found.sealed or not number.isdecimal():
             continue
         found.present.add(topic_id)
-        if _holds_sealed(files, f"{partitions_path}/{name}"):
+        if _has_sealed_segment(files, f"{partitions_path}/{name}"):
             found.sealed.add(topic_id)
     return found
 
 
-def _holds_sealed(files: Files, directory: str) -> bool:
+def _has_sealed_segment(files: Files, directory: str) -> bool:
     try:
         names = files.list(directory)
     except FileNotFoundError:
         return False  # deleted meanwhile
     return any(
-        base_offset_of(name) is not None and _begins_sealed(files, f"{directory}/{name}") for name in names
+        base_offset_of(name) is not None and _has_sealed_header(files, f"{directory}/{name}")
+        for name in names
     )
 
 
-def _begins_sealed(files: Files, path: str) -> bool:
+def _has_sealed_header(files: Files, path: str) -> bool:
     try:
         return files.open(path, "read").read(len(SEGMENT_MAGIC), 0) == SEGMENT_MAGIC
     except FileNotFoundError:

@@ -236,7 +236,7 @@ def seal_small(seal: Seal, position: int, batch: bytes, nonce: bytes) -> bytes:
     clear = batch[:_CRC_AT] + b"\0\0\0\0" + batch[_CRC_AT + 4 : HEADER_BYTES]
     plain = batch[_CRC_AT : _CRC_AT + 4] + batch[_RECORDS_AT:]
     sealed = bytearray(len(plain) + TAG_BYTES)
-    sealer.seal(nonce, plain, _associated(header, position, clear), memoryview(sealed))
+    sealer.seal(nonce, plain, _associated_data(header, position, clear), memoryview(sealed))
     head = _frame_start.pack(FRAME_MAGIC, FORMAT_VERSION, 0, 0, len(batch) + FRAME_OVERHEAD_BYTES)
     body = b"".join((clear, nonce, sealed))
     return b"".join((head, _crc.pack(crc32c(body, crc32c(head), gil_release_mode=0)), body))
@@ -261,17 +261,17 @@ def seal_into(
     """
     frame[_FRAME_HEADER_BYTES:_NONCE_AT] = batch[:HEADER_BYTES]
     crc_at = _FRAME_HEADER_BYTES + _CRC_AT
-    frame[crc_at : crc_at + 4] = _clear_marker(batch) if batch[_FLAGS_AT] & CONTROL else b"\0\0\0\0"
+    frame[crc_at : crc_at + 4] = _unencrypted_marker(batch) if batch[_FLAGS_AT] & CONTROL else b"\0\0\0\0"
     frame[_NONCE_AT:_SEALED_AT] = nonce
     clear = bytes(frame[_FRAME_HEADER_BYTES:_NONCE_AT])
-    plain = _joined(batch)
-    sealer.seal(nonce, plain, _associated(header, position, clear), frame[_SEALED_AT:])
+    plain = _bytes_to_encrypt(batch)
+    sealer.seal(nonce, plain, _associated_data(header, position, clear), frame[_SEALED_AT:])
     _frame.pack_into(frame, 0, FRAME_MAGIC, FORMAT_VERSION, 0, 0, len(frame), 0)
     _crc.pack_into(frame, _FRAME_CRC_AT, _frame_crc(frame))
     return [bytes(batch[:HEADER_BYTES]), memoryview(plain)[4:]]
 
 
-def _clear_marker(batch: memoryview) -> bytes:
+def _unencrypted_marker(batch: memoryview) -> bytes:
     """Returns the four unencrypted bytes that show a transaction marker's outcome and coordinator epoch in
     its frame.
     """
@@ -289,7 +289,7 @@ def frame_marker(header: BatchHeader) -> Marker:
     return Marker(bool(header.crc & 1), header.crc >> 1)
 
 
-def _joined(batch: memoryview) -> bytes:
+def _bytes_to_encrypt(batch: memoryview) -> bytes:
     """Returns the bytes of a batch that are encrypted: its CRC and its records."""
     return b"".join((batch[_CRC_AT : _CRC_AT + 4], batch[_RECORDS_AT:]))
 
@@ -323,14 +323,14 @@ def frame_intact(frame: memoryview) -> bool:
 def open_frame(sealer: Sealer, header: SegmentHeader, position: int, frame: memoryview) -> list[Buffer]:
     """Decrypt a whole frame; returns its batch's header and records as two buffers. Raises FrameRefused."""
     clear = bytes(frame[_FRAME_HEADER_BYTES:_NONCE_AT])
-    associated = _associated(header, position, clear)
+    associated = _associated_data(header, position, clear)
     plain = memoryview(sealer.open(frame[_NONCE_AT:_SEALED_AT], frame[_SEALED_AT:], associated))
     head = bytearray(clear)
     head[_CRC_AT : _CRC_AT + 4] = plain[:4]
     return [head, plain[4:]]
 
 
-def _associated(header: SegmentHeader, position: int, clear: bytes) -> bytes:
+def _associated_data(header: SegmentHeader, position: int, clear: bytes) -> bytes:
     return b"".join((header.binding, _position.pack(position), clear))
 
 

@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
 from rivven.errors import CorruptMessage
-from rivven.log.compaction.batch import emptied, with_only
+from rivven.log.compaction.batch import filter_records, without_records
 from rivven.log.erasure import record_list
 from rivven.records.batch import BatchHeader, RecordsUnreadable, batch_body, batch_spans
 from rivven.records.record import RecordSpan
@@ -48,37 +48,37 @@ class Erasing:
         """The offsets that were listed for erasure, but now hold a different record, judged by its
         timestamp."""
 
-    def first_in(self, batch: memoryview, header: BatchHeader) -> Sighting | None:
+    def first_to_erase(self, batch: memoryview, header: BatchHeader) -> Sighting | None:
         """Returns the batch's first record that must go. Raises CorruptMessage if it cannot be parsed."""
-        if not self._concerns(header):
+        if not self._may_contain_listed(header):
             return None
         if header.last_offset < self._floor:
             return Sighting(header.base_offset, tombstone=False, horizon_ms=-1)
-        for span in self._to_erase(header, _body(batch, header)):
+        for span in self._records_to_erase(header, _body(batch, header)):
             horizon = header.delete_horizon_ms
             offset = header.base_offset + span.offset_delta
             return Sighting(offset, span.value_start < 0, -1 if horizon is None else horizon)
         return None
 
-    def kept_of(self, batch: memoryview, header: BatchHeader) -> memoryview | bytearray | None:
+    def without_erased(self, batch: memoryview, header: BatchHeader) -> memoryview | bytearray | None:
         """Returns the batch without the erased records: the same object if it has none, and None if the batch
         is dropped. Raises CorruptMessage.
         """
-        if not self._concerns(header):
+        if not self._may_contain_listed(header):
             return batch
         if header.last_offset >= self._floor:
             body = _body(batch, header)
-            erased = {span.offset_delta for span in self._to_erase(header, body)}
+            erased = {span.offset_delta for span in self._records_to_erase(header, body)}
             if not erased:
                 return batch
             if len(erased) < header.record_count:
-                return with_only(batch, header, body, lambda span: span.offset_delta not in erased)
+                return filter_records(batch, header, body, lambda span: span.offset_delta not in erased)
         # No record of the batch is left.
-        return emptied(header) if header.last_offset in self._needed else None
+        return without_records(header) if header.last_offset in self._needed else None
 
-    def _concerns(self, header: BatchHeader) -> bool:
+    def _may_contain_listed(self, header: BatchHeader) -> bool:
         """Whether the batch may have a record that must be erased, judged by its header."""
-        first = self._listed_from(header.base_offset)
+        first = self._next_listed_offset(header.base_offset)
         has_listed = first is not None and first <= header.last_offset
         if header.is_control:
             if has_listed:  # A transaction's marker lies where the search saw a record.
@@ -86,12 +86,12 @@ class Erasing:
             return False
         return header.record_count > 0 and (has_listed or header.base_offset < self._floor)
 
-    def _listed_from(self, offset: int) -> int | None:
+    def _next_listed_offset(self, offset: int) -> int | None:
         """Returns the first offset from `offset` on that is listed for erasure, or None."""
         at = bisect_left(self._offsets, offset)
         return self._offsets[at] if at < len(self._offsets) else None
 
-    def _to_erase(self, header: BatchHeader, body: bytes) -> Iterator[RecordSpan]:
+    def _records_to_erase(self, header: BatchHeader, body: bytes) -> Iterator[RecordSpan]:
         """Yields the batch's records that must be erased. A listed record is recognised by its offset and
         timestamp.
         """
@@ -106,18 +106,18 @@ class Erasing:
                 same = (offset, timestamp) in self._records or (offset, max(timestamp, -1)) in self._records
                 if same or offset < self._floor:
                     yield span
-                elif self._listed_from(offset) == offset:
+                elif self._next_listed_offset(offset) == offset:
                     self.mismatched.append(offset)
         except RecordsUnreadable:
-            raise _unparsable(header) from None
+            raise _parse_error(header) from None
 
 
 def _body(batch: memoryview, header: BatchHeader) -> bytes:
     try:
         return batch_body(batch, 0, header)
     except RecordsUnreadable:
-        raise _unparsable(header) from None
+        raise _parse_error(header) from None
 
 
-def _unparsable(header: BatchHeader) -> CorruptMessage:
+def _parse_error(header: BatchHeader) -> CorruptMessage:
     return CorruptMessage(f"the records of the batch at offset {header.base_offset} do not parse")

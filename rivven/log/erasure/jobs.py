@@ -24,10 +24,10 @@ from rivven.log.segment_rewrite import (
     Target,
     batches_in,
     read_batches,
-    seal_for,
+    target_cipher,
 )
 from rivven.log.segment_rewrite_keys import SourceFields, TargetFields
-from rivven.log.worker_files import watched
+from rivven.log.worker_files import report_sync_failures
 from rivven.records.stored_timestamps import with_true_timestamp
 
 Wanted = tuple[int, bytes, tuple[int, ...]]
@@ -52,7 +52,7 @@ def find_listed(
     over = True
     for batch, header, next_position in read_batches(file, segment, position):
         position = next_position
-        found = erasing.first_in(batch, header)
+        found = erasing.first_to_erase(batch, header)
         if found is not None or header.last_offset + 1 >= erasing.end:
             break
         if position >= until:
@@ -74,14 +74,16 @@ def erase_part(
     target file, which has `written` bytes. Returns where the next part begins in both files. The target is
     durable up to there.
     """
-    files = files or watched(OsFiles())
+    files = files or report_sync_failures(OsFiles())
     erasing = Erasing(*wanted)
     segment = SourceSegment(*source)
     copy = Target(*target)
     until = position + size
-    writer = SegmentWriter(files.open(copy.path, "write" if position else "new"), seal_for(copy), written)
+    writer = SegmentWriter(
+        files.open(copy.path, "write" if position else "new"), target_cipher(copy), written
+    )
     for batch, header, following in read_batches(files.open(segment.path, "read"), segment, position):
-        kept = erasing.kept_of(batch, header)
+        kept = erasing.without_erased(batch, header)
         if kept is batch:
             # The copy loses the file that corrects wrong timestamps, so its headers must be right.
             writer.add(with_true_timestamp(batch, header) or batch)
@@ -102,11 +104,11 @@ def erase_batches(
     key of `source`, and the result is encrypted for position `written` with the key of `target`.
     """
     erasing = Erasing(*wanted)
-    seal = seal_for(Target(*target))
+    seal = target_cipher(Target(*target))
     stays = bytearray()
     changed = False
-    for batch, header in batches_in(memoryview(data), position, seal_for(Target(*source))):
-        kept = erasing.kept_of(batch, header)
+    for batch, header in batches_in(memoryview(data), position, target_cipher(Target(*source))):
+        kept = erasing.without_erased(batch, header)
         changed = changed or kept is not batch
         if kept is None:
             continue

@@ -55,7 +55,7 @@ async def remove_leftovers(log: PartitionLog) -> None:
         await context.wal.forget(log.wal_lap)
     await on_worker(context.threads, context.janitor, partial(_remove, context.files, log.path, removable))
     if cut_file_names(names):
-        log.note_kept(0)  # The cut files no longer count towards the partition's size.
+        log.set_cut_files_size(0)  # The cut files no longer count towards the partition's size.
     if any(
         name not in bases and name not in removable and not _WITHOUT_RECORDS.fullmatch(name) for name in names
     ):

@@ -2,7 +2,7 @@
 
 The list is a byte string of pairs: offset and timestamp, each i64 big endian, ascending by offset. In this
 form it is stored in the metadata and sent to worker processes, and can be searched without being decoded.
-Every argument called `records` is such a list, except that of `packed`.
+Every argument called `records` is such a list, except that of `encode_pairs`.
 
 The timestamp tells the listed record from another one that got its offset after an unclean election.
 """
@@ -17,7 +17,7 @@ from struct import Struct
 _PAIR = Struct(">qq")
 
 
-def packed(records: Iterable[tuple[int, int]]) -> bytes:
+def encode_pairs(records: Iterable[tuple[int, int]]) -> bytes:
     """Encodes (offset, timestamp) pairs, which must ascend by offset, as an erasure's list of records."""
     return b"".join(starmap(_PAIR.pack, records))
 
@@ -40,7 +40,7 @@ def first_offset(records: bytes) -> int:
 
 
 def merged(one: bytes, other: bytes) -> bytes:
-    return packed(sorted({*pairs(one), *pairs(other)}))
+    return encode_pairs(sorted({*pairs(one), *pairs(other)}))
 
 
 def between(records: bytes, start: int, end: int) -> bytes:

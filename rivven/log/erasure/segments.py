@@ -115,7 +115,7 @@ class SegmentEraser:
         if segment.holes or await self.find(log, segment, search):
             await self._rewrite(log, segment, search)
             loaded = log.usable()
-            if await self.find(log, loaded.segments[loaded.number_of(segment.base_offset)], search):
+            if await self.find(log, loaded.segments[loaded.segment_number(segment.base_offset)], search):
                 raise NotYet("a rewritten segment still has a record that must be erased")
 
     async def find(self, log: PartitionLog, segment: Segment, search: Search) -> Sighting | None:
@@ -126,7 +126,7 @@ class SegmentEraser:
         base = segment.base_offset
         if segment.retired:
             raise NotYet("a segment was replaced during the erasure, which will try again")
-        end = min(loaded.end_of(loaded.number_of(base), LONG_MAX), log.written_end)
+        end = min(loaded.end_of(loaded.segment_number(base), LONG_MAX), log.written_end)
         active = end == log.written_end
         stored = ClosedSegment(base, end, segment.data.path, segment.written_position, holes=segment.holes)
         parts = [part for each in search.lists if (part := record_list.between(each, base, end))]
@@ -135,7 +135,7 @@ class SegmentEraser:
         over = not (stored.size_bytes and may_have_records)
         if not over and base >= search.floor:  # Nothing before the first listed offset has to be read.
             position = await self._position_of(log, segment, min(map(record_list.first_offset, parts)))
-        source = None if over else await self._source(log, stored)
+        source = None if over else await self._source_arguments(log, stored)
         while not over:
             began = self._clock.monotonic()
             before = position
@@ -167,7 +167,7 @@ class SegmentEraser:
             context.index_memory.touch(segment)
         return written if found is None else found[0]
 
-    async def _source(self, log: PartitionLog, segment: ClosedSegment) -> SourceFields:
+    async def _source_arguments(self, log: PartitionLog, segment: ClosedSegment) -> SourceFields:
         context = log.context
         fields = partial(source_fields, context.files, self._keys, *log.key, [segment])
         return (await on_worker(context.threads, context.readers, fields))[0]
@@ -180,7 +180,7 @@ class SegmentEraser:
         closed = next((each for each in log.closed_segments() if each.base_offset == base), None)
         if closed is None or segment.retired:
             raise NotYet("a segment cannot be rewritten until all its records are committed")
-        source = await self._source(log, closed)
+        source = await self._source_arguments(log, closed)
         # The file `erased` comes first, so that the gaps are no loss even if `partition-notes` gets lost.
         await log.save_file(_mark_erased, "mark the erasure")
         path = swap.cleaned_path(log.path, base, f"e{next(self._copies)}")

@@ -38,7 +38,7 @@ from rivven.log.partition_files import NEVER_SAVED, UNKNOWN, split_at_start
 from rivven.log.partition_notes import NO_SEGMENT, LostRange, PartitionNotes
 from rivven.log.replaced_segments import find_replaced
 from rivven.log.segment import segment_bases, segment_path
-from rivven.log.segment_scan import BatchDamaged, Hole, next_whole, scan, scan_headers
+from rivven.log.segment_scan import BatchDamaged, Hole, next_intact_batch, scan, scan_headers
 from rivven.records.batch import BatchHeader
 from rivven.types import PartitionById
 
@@ -92,7 +92,7 @@ class Known(NamedTuple):
     """Whether the last shutdown was clean, so that a start trusts the checkpoint entry."""
 
 
-def known_of(files: Files, root: str, partitions: Iterable[str]) -> dict[str, Known]:
+def read_saved_offsets(files: Files, root: str, partitions: Iterable[str]) -> dict[str, Known]:
     """Read each partition's checkpoint and durable end. Raises FramedFileDamaged, FormatTooNew, OSError."""
     keys = {partition: key_of(partition) for partition in partitions}
     path = f"{root}/{CHECKPOINT_NAME}"
@@ -141,7 +141,7 @@ def find_losses(
     if only is None:
         _, bases = split_at_start(bases, search.log_start)
         if all(search.segment(base, following.get(base)) for base in bases):
-            search.missing_until(known.durable_end or 0, directory)
+            search.record_missing_offsets(known.durable_end or 0, directory)
     elif only not in replaced:
         search.expected = only
         search.segment(only, following.get(only))
@@ -151,7 +151,7 @@ def find_losses(
     staying = [base for base in bases if base not in foreign]
     for base, position, reason in epoch_faults(files, directory, staying, notes, known.saved):
         with suppress(BatchDamaged):  # Recovery truncates this batch and all that the search did not reach.
-            loss = batch_at(files, directory, base, position)
+            loss = batch_loss(files, directory, base, position)
             if only in (None, base) and base <= loss.part.first_offset < search.expected:
                 losses.append(loss._replace(reason=reason))
     return LossReport(losses, notes.skip_lost(max(search.expected, search.log_start)), search.torn_tail)
@@ -196,16 +196,16 @@ def epoch_faults(
         yield check.pending_fault
 
 
-def whole_segment(files: Files, directory: str, base: int, durable_end: int | None) -> Loss:
+def segment_loss(files: Files, directory: str, base: int, durable_end: int | None) -> Loss:
     """Describes the bytes and offsets that are lost if a whole segment is discarded. Raises OSError."""
     path = segment_path(directory, base)
     file = files.open(path, "read")
     later = [offset for offset in segment_bases(files.list(directory)) if offset > base]
-    end = later[0] if later else max(durable_end or 0, _end_of(file, path, base))
-    return Loss(path, "the whole segment", _part(file, base, 0, file.size(), base, end))
+    end = later[0] if later else max(durable_end or 0, _readable_end_offset(file, path, base))
+    return Loss(path, "the whole segment", _lost_range(file, base, 0, file.size(), base, end))
 
 
-def batch_at(files: Files, directory: str, base: int, position: int) -> Loss:
+def batch_loss(files: Files, directory: str, base: int, position: int) -> Loss:
     """Describes the bytes and offsets that are lost if one batch is discarded, for example one with
     unreadable records. Raises BatchDamaged if no batch begins there, and OSError.
     """
@@ -213,7 +213,7 @@ def batch_at(files: Files, directory: str, base: int, position: int) -> Loss:
     file = files.open(path, "read")
     sealed = header_in(file.read(SEGMENT_HEADER_BYTES, 0), path) is not None
     for at, header, stored in scan(FileSource(file), position, file.size(), sealed=sealed):
-        part = _part(file, base, at, at + len(stored), header.base_offset, header.last_offset + 1)
+        part = _lost_range(file, base, at, at + len(stored), header.base_offset, header.last_offset + 1)
         return Loss(path, "one batch", part)
     raise BatchDamaged(position, "no batch begins at this position, because the segment ends before it")
 
@@ -271,11 +271,11 @@ class _LossSearch:
             ends = [part.next_offset for part in self._notes.lost_ranges if part.segment == base]
             self.expected = max(self.expected, *ends)
             return True
-        if base > self.expected and not self._notes.explains(self._before, self.expected, base):
+        if base > self.expected and not self._notes.allows_gap_between(self._before, self.expected, base):
             reason = f"begins at offset {base}, where {self.expected} is next"
             if self._recovery_truncates(TornTail(path, None, reason), data_follows=True):
                 return False
-            self.missing_until(base, path)
+            self.record_missing_offsets(base, path)
         self._before = self.expected = base
         end = max(self._durable_end or 0, base) if following is None else following
         try:
@@ -283,7 +283,7 @@ class _LossSearch:
         except BatchDamaged as damage:
             if self._recovery_truncates(TornTail(path, 0, damage.reason), data_follows=following is not None):
                 return False
-            self._lose(path, damage.reason, _part(file, base, 0, size, base, end))
+            self._record_loss(path, damage.reason, _lost_range(file, base, 0, size, base, end))
             self.expected = end
             return True
         return self._batches(file, base, following, end, holes, sealed=sealed)
@@ -320,11 +320,11 @@ class _LossSearch:
                             )
                         # If the batch fits between its neighbours, it is sound and offsets before it are
                         # lost.
-                        behind = next_whole(FileSource(file), position, size, expected, sealed=sealed)
+                        behind = next_intact_batch(FileSource(file), position, size, expected, sealed=sealed)
                         limit = end if behind is None else behind[1].base_offset
                         if not expected <= found <= header.last_offset < limit:
                             raise BatchDamaged(at, reason)
-                        self.missing_until(found, path)
+                        self.record_missing_offsets(found, path)
                     self.expected = self._batches_end = header.last_offset + 1
                     gap = None
                     if found > expected and found > (earliest := self._notes.skip_lost(expected)):
@@ -332,7 +332,7 @@ class _LossSearch:
                 return True
             except BatchDamaged as damage:
                 at = damage.position
-                found_whole = next_whole(
+                found_whole = next_intact_batch(
                     FileSource(file), max(at + 1, resume), size, self.expected, sealed=sealed
                 )
                 data_follows = found_whole is not None or following is not None
@@ -341,12 +341,14 @@ class _LossSearch:
                 if found_whole is None:
                     # The rest of the file is lost. A header without any batch goes with it.
                     start = 0 if sealed and at <= SEGMENT_HEADER_BYTES else at
-                    self._lose(path, damage.reason, _part(file, base, start, size, self.expected, end))
+                    self._record_loss(
+                        path, damage.reason, _lost_range(file, base, start, size, self.expected, end)
+                    )
                     self.expected = end
                     return True
                 position, header = found_whole
-                part = _part(file, base, at, position, self.expected, header.base_offset)
-                self._lose(path, damage.reason, part)
+                part = _lost_range(file, base, at, position, self.expected, header.base_offset)
+                self._record_loss(path, damage.reason, part)
                 self.expected = header.base_offset
         return True
 
@@ -365,25 +367,29 @@ class _LossSearch:
         """Records that a segment's file is no part of the log."""
         path = segment_path(self._directory, base)
         file = self._files.open(path, "read")
-        self.losses.append(Loss(path, reason, _part(file, base, 0, file.size(), base, base), set_aside=True))
+        self.losses.append(
+            Loss(path, reason, _lost_range(file, base, 0, file.size(), base, base), set_aside=True)
+        )
 
-    def missing_until(self, offset: int, path: str) -> None:
+    def record_missing_offsets(self, offset: int, path: str) -> None:
         """Record a loss for the offsets between the expected offset and `offset`, which no file has."""
         expected = self._notes.skip_lost(self.expected)
         if expected < offset:
             part = LostRange(NO_SEGMENT, 0, 0, expected, offset)
-            self._lose(path, f"offsets {expected} to {offset - 1} are missing", part)
+            self._record_loss(path, f"offsets {expected} to {offset - 1} are missing", part)
             self.expected = offset
 
-    def _lose(self, path: str, reason: str, part: LostRange) -> None:
+    def _record_loss(self, path: str, reason: str, part: LostRange) -> None:
         self.losses.append(Loss(path, reason, part))
 
 
-def _part(file: File, base: int, start: int, end: int, first_offset: int, next_offset: int) -> LostRange:
-    return LostRange(base, start, end, first_offset, next_offset, partition_notes.check_of(file, start))
+def _lost_range(
+    file: File, base: int, start: int, end: int, first_offset: int, next_offset: int
+) -> LostRange:
+    return LostRange(base, start, end, first_offset, next_offset, partition_notes.range_checksum(file, start))
 
 
-def _end_of(file: File, path: str, base: int) -> int:
+def _readable_end_offset(file: File, path: str, base: int) -> int:
     """The offset after the last batch that can be read."""
     end = base
     try:

@@ -52,7 +52,7 @@ class DraftFile:
         return max(stored, self._draft.end)
 
     def read(self, size: int, position: int) -> bytes:
-        stored = self._stored(size, position)
+        stored = self._read_from_disk(size, position)
         if position >= self._draft.end:
             return stored
         content = bytearray(stored.ljust(min(size, self._draft.end - position), b"\0"))
@@ -68,7 +68,7 @@ class DraftFile:
         content, pages = b"".join(buffers), self._draft.pages
         for number, in_page, in_content in _pages_of(position, len(content)):
             if number not in pages:
-                stored = self._stored(PAGE_BYTES, number * PAGE_BYTES)
+                stored = self._read_from_disk(PAGE_BYTES, number * PAGE_BYTES)
                 pages[number] = bytearray(stored.ljust(PAGE_BYTES, b"\0"))
             pages[number][in_page] = content[in_content]
         self._draft.end = max(self._draft.end, position + len(content))
@@ -92,7 +92,7 @@ class DraftFile:
         if self._source is not None:
             self._source.forget_cached(position)
 
-    def _stored(self, size: int, position: int) -> bytes:
+    def _read_from_disk(self, size: int, position: int) -> bytes:
         if self._source is None or position >= self._draft.kept:
             return b""
         return self._source.read(min(size, self._draft.kept - position), position)

@@ -29,9 +29,9 @@ from rivven.log.checkpoint import (
     CHECKPOINT_VERSION,
     ENDS_NAME,
     DurableEnds,
-    load_or_begin,
+    entry_prefix,
+    load_or_create_ends,
     load_table,
-    name_of,
     read_ends,
 )
 from rivven.log.epoch_file import EPOCHS_NAME, read_epochs, save_epochs
@@ -41,21 +41,21 @@ from rivven.log.identity import IDENTITY_NAME, DirectoryRefused, lock_directory,
 from rivven.log.offline.losses import (
     Known,
     Loss,
-    batch_at,
+    batch_loss,
     find_losses,
     key_of,
-    known_of,
-    whole_segment,
+    read_saved_offsets,
+    segment_loss,
     with_losses,
 )
 from rivven.log.offline.overlay_files import DryRun
-from rivven.log.offline.startup_dry_run import as_a_start_finds_it, notes_at_start, refusal_of_start
+from rivven.log.offline.startup_dry_run import files_at_startup, notes_at_start, startup_failure
 from rivven.log.offline.wal_overlay import ReplayedFiles
-from rivven.log.partition_files import PartitionDamaged, finish_pending
+from rivven.log.partition_files import PartitionDamaged, finish_interrupted_operations
 from rivven.log.partition_notes import PartitionNotes
 from rivven.log.segment import Segment, base_offset_of, segment_bases
-from rivven.log.segment_index import companions
-from rivven.log.truncated_data import cut_file_names, keep_segment, kept_bytes
+from rivven.log.segment_index import companion_files
+from rivven.log.truncated_data import cut_file_names, kept_bytes, set_segment_aside
 from rivven.log.wal_format import WAL_NAMES
 from rivven.log.wal_inspection import WalProblem, WalSurvey
 
@@ -70,12 +70,12 @@ class Doubt(NamedTuple):
     saved_epoch: int
 
 
-def _ends_in(files: Files, root: str) -> DurableEnds | None:
+def _open_durable_ends(files: Files, root: str) -> DurableEnds | None:
     """Opens the file `durable-ends` for changes, or returns None if it is lost. A lost file is not created,
     or recovery would treat the missing partitions as never synced.
     """
     path = f"{root}/{ENDS_NAME}"
-    return load_or_begin(files, path, ()) if files.exists(path) else None
+    return load_or_create_ends(files, path, ()) if files.exists(path) else None
 
 
 class _Searched(NamedTuple):
@@ -148,7 +148,7 @@ class Repair:
     def __exit__(self, *_: object) -> None:
         self._lock.release()
 
-    def name_start(self, log_start: int) -> None:
+    def set_log_start(self, log_start: int) -> None:
         """Sets the log start offset of a single partition whose stored one is lost. Raises ValueError."""
         if len(self._partitions) != 1:
             raise ValueError("--log-start applies to one partition: give that partition's directory")
@@ -167,10 +167,10 @@ class Repair:
                 f"{self._root}/partitions is empty, but the write-ahead log has records for it: mount its"
                 f" volume. If that is gone for good, remove {' and '.join(WAL_NAMES)}, and repair again"
             )
-        for partition, known in known_of(view, self._root, self._partitions).items():
+        for partition, known in read_saved_offsets(view, self._root, self._partitions).items():
             directory = f"{self._root}/partitions/{partition}"
-            files = as_a_start_finds_it(view, directory)
-            notes = self._notes_in(files, directory, known)
+            files = files_at_startup(view, directory)
+            notes = self._load_notes(files, directory, known)
             if wal.damage and not self._all_partitions:
                 # The repair of the whole directory needs this log start first.
                 self._found.append(_Searched(directory, notes, []))
@@ -178,40 +178,40 @@ class Repair:
             if self._segment is None:
                 losses = self._losses_of(files, view, directory, notes, known)
             elif position is None:
-                losses = [whole_segment(files, directory, self._segment, known.durable_end)]
+                losses = [segment_loss(files, directory, self._segment, known.durable_end)]
             else:
-                losses = [batch_at(files, directory, self._segment, position)]
+                losses = [batch_loss(files, directory, self._segment, position)]
             self._found.append(_Searched(directory, notes, losses))
             if directory not in self.fenced:
-                self._try_start(files, self._found[-1], known)
+                self._dry_run_start(files, self._found[-1], known)
         return [loss for _, _, losses in self._found for loss in losses]
 
-    def _try_start(self, files: Files, searched: _Searched, known: Known) -> None:
+    def _dry_run_start(self, files: Files, searched: _Searched, known: Known) -> None:
         """Repairs a partition in memory, and notes what else a start would need to serve it."""
         repaired = DryRun().view(files)
-        self._mend(repaired, searched)
-        refusal = refusal_of_start(repaired, searched.directory, known)
+        self._repair_partition(repaired, searched)
+        refusal = startup_failure(repaired, searched.directory, known)
         if refusal is not None and known.clean:
-            refusal = refusal_of_start(repaired, searched.directory, known._replace(clean=False))
+            refusal = startup_failure(repaired, searched.directory, known._replace(clean=False))
             if refusal is None:
                 self.to_recover.append(searched.directory)
         if refusal is not None:
             self.still_refused.append(refusal)
 
-    def _mend(self, files: Files, searched: _Searched) -> None:
+    def _repair_partition(self, files: Files, searched: _Searched) -> None:
         """Accepts one partition's losses, durably. Raises OSError."""
         directory, notes, losses = searched
         if directory in self.fenced:
             losses = []
         if not losses and self._log_start is None:
             return
-        names = finish_pending(files, directory)
+        names = finish_interrupted_operations(files, directory)
         partition_notes.save(files, directory, with_losses(notes, losses))
         for loss in losses:
             if loss.set_aside:
-                for path in filter(files.exists, companions(Segment(directory, loss.part.segment))):
+                for path in filter(files.exists, companion_files(Segment(directory, loss.part.segment))):
                     files.remove(path)
-                keep_segment(files, directory, names, loss.path, loss.part.segment)
+                set_segment_aside(files, directory, names, loss.path, loss.part.segment)
         files.sync_directory(directory)
 
     def _losses_of(
@@ -222,7 +222,7 @@ class Repair:
         """
         wal = view.wal or WalSurvey()
         losses, end, _ = find_losses(files, directory, notes, known)
-        name = name_of(key_of(directory.rpartition("/")[2]))
+        name = entry_prefix(key_of(directory.rpartition("/")[2]))
         doubted = wal.frames_lost and name not in view.exact
         if doubted:
             self.doubts.append(Doubt(directory, end, known.saved.leader_epoch))
@@ -249,7 +249,7 @@ class Repair:
         absent = sorted({f"{topic_id}-{number}" for topic_id, number in keys} - present)
         return [
             f"{self._root}/partitions/{name}"
-            for name, known in known_of(files, self._root, absent).items()
+            for name, known in read_saved_offsets(files, self._root, absent).items()
             if (known.durable_end or known.saved.recovery_point) > max(known.saved.log_start_offset, 0)
         ]
 
@@ -264,7 +264,7 @@ class Repair:
             return True
         return identity is None or identity.member
 
-    def _notes_in(self, files: Files, directory: str, known: Known) -> PartitionNotes:
+    def _load_notes(self, files: Files, directory: str, known: Known) -> PartitionNotes:
         """Loads the partition's `partition-notes`. A lost file is recreated, which needs the log start
         offset. Raises ValueError.
         """
@@ -295,7 +295,7 @@ class Repair:
         if self.to_recover:
             _ask_for_recovery(self._files, self._root)
         for searched in self._found:
-            self._mend(self._files, searched)
+            self._repair_partition(self._files, searched)
         if self.wal is not None:
             self._replay(self.wal)
 
@@ -305,12 +305,12 @@ class Repair:
         """
         files, partitions = self._files, f"{self._root}/partitions"
         present = (key_of(name) for name in files.list(partitions) if "." not in name)
-        ends = load_or_begin(files, f"{self._root}/{ENDS_NAME}", present, logged=True)
+        ends = load_or_create_ends(files, f"{self._root}/{ENDS_NAME}", present, logged=True)
         # Recovery takes a log offline that ends before its durable end.
-        beyond = {name_of(key_of(path.rpartition("/")[2])): end + 1 for path, end in self.fenced.items()}
+        beyond = {entry_prefix(key_of(path.rpartition("/")[2])): end + 1 for path, end in self.fenced.items()}
         if beyond:
-            ends.move(beyond)  # Unlike `raise_to`, this replaces an unknown end too.
-            ends.raise_to(beyond)()
+            ends.move(beyond)  # Unlike `raise_offsets`, this replaces an unknown end too.
+            ends.raise_offsets(beyond)()
         for doubt in self.doubts:
             if doubt.path not in self.fenced:
                 _begin_epoch(files, doubt)
@@ -320,7 +320,7 @@ class Repair:
         """Removes the files in which recovery has kept the bytes that it truncated, and their recorded
         size. Raises OSError.
         """
-        ends = _ends_in(self._files, self._root)
+        ends = _open_durable_ends(self._files, self._root)
         for directory, _, _ in self._found:
             for name in cut_file_names(self._files.list(directory)):
                 self._files.remove(f"{directory}/{name}")
@@ -347,4 +347,4 @@ def _begin_epoch(files: Files, doubt: Doubt) -> None:
     if epochs is None and (doubt.saved_epoch > 0 or files.exists(f"{doubt.path}/{EPOCHS_NAME}")):
         return  # Recovery rebuilds the lost file from the batches.
     epochs = epochs or LeaderEpochs()
-    save_epochs(files, doubt.path, epochs.continued(epochs.current + 1, doubt.first_offset))
+    save_epochs(files, doubt.path, epochs.with_new_epoch(epochs.current + 1, doubt.first_offset))

@@ -15,21 +15,27 @@ from rivven.errors import StorageFailed
 from rivven.log import partition_notes
 from rivven.log.context import LogLimits
 from rivven.log.files import FileCache, Files
-from rivven.log.offline.overlay_files import DryRun
 from rivven.log.offline.losses import OPEN_FILES, Known
-from rivven.log.partition_files import OpenPlan, PartitionDamaged, finish_pending, may_have_gaps, notes_of
+from rivven.log.offline.overlay_files import DryRun
+from rivven.log.partition_files import (
+    OpenPlan,
+    PartitionDamaged,
+    finish_interrupted_operations,
+    load_notes,
+    may_have_gaps,
+)
 from rivven.log.partition_notes import PartitionNotes
 from rivven.log.recovery import open_clean, recover
 from rivven.log.segment import segment_bases
 
 
-def as_a_start_finds_it(files: Files, directory: str) -> Files:
+def files_at_startup(files: Files, directory: str) -> Files:
     """Returns a view in which the file operations that a crash has interrupted are complete. Raises
     FormatTooNew and OSError.
     """
     view = DryRun().view(files)
     with _without_log_lines():
-        finish_pending(view, directory)
+        finish_interrupted_operations(view, directory)
     return view
 
 
@@ -46,20 +52,20 @@ def notes_at_start(
         return notes
     if known.saved.log_start_offset >= 0 and log_start is None:
         with _without_log_lines():
-            return notes_of(files, _plan(directory, known), names)[0]
+            return load_notes(files, _default_open_plan(directory, known), names)[0]
     bases = segment_bases(names) or [0]
     return PartitionNotes(
         bases[0] if log_start is None else log_start, bases[-1] if may_have_gaps(names) else 0
     )
 
 
-def refusal_of_start(files: Files, directory: str, known: Known) -> PartitionDamaged | None:
+def startup_failure(files: Files, directory: str, known: Known) -> PartitionDamaged | None:
     """Returns why a start would take the partition offline, or None if it would serve it. Raises OSError."""
     view = DryRun().view(files)
     open_log = open_clean if known.clean else recover
     try:
         with _without_log_lines():
-            open_log(view, FileCache(view, OPEN_FILES), _plan(directory, known))
+            open_log(view, FileCache(view, OPEN_FILES), _default_open_plan(directory, known))
     except PartitionDamaged as damage:
         return damage
     except StorageFailed as error:
@@ -67,7 +73,7 @@ def refusal_of_start(files: Files, directory: str, known: Known) -> PartitionDam
     return None
 
 
-def _plan(directory: str, known: Known) -> OpenPlan:
+def _default_open_plan(directory: str, known: Known) -> OpenPlan:
     """Only the metadata has the topic's settings. Its defaults find the same damage."""
     return OpenPlan(
         directory,

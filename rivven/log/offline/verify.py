@@ -39,9 +39,9 @@ from rivven.log.files import Files, Lock
 from rivven.log.framed_file import FormatTooNew, FramedFileDamaged
 from rivven.log.identity import IDENTITY_NAME, DirectoryNotPermitted, lock_directory
 from rivven.log.index import OFFSET_ENTRY_BYTES, TIME_ENTRY_BYTES, SegmentIndex
-from rivven.log.offline.losses import Known, LossReport, find_losses, known_of
-from rivven.log.offline.startup_dry_run import as_a_start_finds_it, notes_at_start, refusal_of_start
-from rivven.log.offline.wal_overlay import ReplayedFiles, replayed_around
+from rivven.log.offline.losses import Known, LossReport, find_losses, read_saved_offsets
+from rivven.log.offline.startup_dry_run import files_at_startup, notes_at_start, startup_failure
+from rivven.log.offline.wal_overlay import ReplayedFiles, replayed_view
 from rivven.log.partition_files import UNKNOWN
 from rivven.log.partition_notes import NO_SEGMENT, NOTES_NAME
 from rivven.log.producer_snapshots import read_snapshot, snapshot_offsets
@@ -104,20 +104,20 @@ def verify(files: Files, path: str) -> LogReport:
     report = LogReport()
     if path.endswith(".log"):
         base, directory = base_of(path), path.rpartition("/")[0] or "."
-        files = _replayed(files, directory, replayed_around, report)
-        _verify_partition(files, directory, report, _known_beside(files, directory), only=base)
+        files = _check_and_replay_wal(files, directory, replayed_view, report)
+        _verify_partition(files, directory, report, _saved_offsets_of(files, directory), only=base)
         return report
     names = files.list(path)
     if PARTITIONS_NAME not in names:
-        files = _replayed(files, path, replayed_around, report)
-        _verify_partition(files, path, report, _known_beside(files, path))
+        files = _check_and_replay_wal(files, path, replayed_view, report)
+        _verify_partition(files, path, report, _saved_offsets_of(files, path))
         return report
-    for directory in (path, *further_directories(files, path)):
+    for directory in (path, *process_directories(files, path)):
         _verify_directory(files, directory, report)
     return report
 
 
-def further_directories(files: Files, path: str) -> list[str]:
+def process_directories(files: Files, path: str) -> list[str]:
     """Returns the data directories of the broker's additional processes, which lie inside `path`."""
     folder = f"{path}/{PROCESSES_NAME}"
     names = sorted(filter(str.isdigit, files.list(folder))) if files.exists(folder) else []
@@ -136,9 +136,9 @@ def _lock_if_writable(files: Files, path: str, report: LogReport) -> Lock | None
 def _verify_directory(files: Files, path: str, report: LogReport) -> None:
     lock = _lock_if_writable(files, path, report)
     try:
-        files = _replayed(files, path, ReplayedFiles, report)
+        files = _check_and_replay_wal(files, path, ReplayedFiles, report)
         partitions = sorted(files.list(f"{path}/{PARTITIONS_NAME}"))
-        known = _known(
+        known = _read_saved_offsets(
             files, path, [name for name in partitions if not name.endswith((".deleted", ".damaged"))]
         )
         for name, entry in known.items():
@@ -150,7 +150,7 @@ def _verify_directory(files: Files, path: str, report: LogReport) -> None:
             lock.release()
 
 
-def _replayed(
+def _check_and_replay_wal(
     files: Files, path: str, replay: Callable[[Files, str], ReplayedFiles | None], report: LogReport
 ) -> Files:
     """Check the write-ahead log, if there is one, and return the files as its replay will leave them."""
@@ -179,19 +179,19 @@ def base_of(path: str) -> int:
     return base
 
 
-def _known(files: Files, root: str, partitions: list[str]) -> dict[str, Known | None]:
+def _read_saved_offsets(files: Files, root: str, partitions: list[str]) -> dict[str, Known | None]:
     """Read the partitions' checkpoint entries and durable ends. They are None for a copied partition, and if
     their files are damaged.
     """
     if any(files.exists(f"{root}/{name}") for name in (IDENTITY_NAME, CHECKPOINT_NAME, ENDS_NAME)):
         with suppress(FramedFileDamaged, FormatTooNew, OSError, ValueError):
-            return dict(known_of(files, root, partitions))
+            return dict(read_saved_offsets(files, root, partitions))
     return dict.fromkeys(partitions)
 
 
-def _known_beside(files: Files, directory: str) -> Known | None:
+def _saved_offsets_of(files: Files, directory: str) -> Known | None:
     parent, _, name = directory.rpartition("/")
-    return _known(files, parent.rpartition("/")[0], [name])[name]
+    return _read_saved_offsets(files, parent.rpartition("/")[0], [name])[name]
 
 
 def _verify_partition(
@@ -201,10 +201,10 @@ def _verify_partition(
     report.partitions += only is None
     if isinstance(files, ReplayedFiles):
         for base in segment_bases(files.list(directory)) if only is None else [only]:
-            if lacking := files.lacking_bytes(path := segment_path(directory, base)):
+            if lacking := files.wal_only_bytes(path := segment_path(directory, base)):
                 report.add(path, None, f"{lacking} bytes are only in the write-ahead log")
     try:
-        _Partition(as_a_start_finds_it(files, directory), directory, report, known).verify(only)
+        _Partition(files_at_startup(files, directory), directory, report, known).verify(only)
     except FormatTooNew as error:
         report.add(directory, None, str(error), damage=True)
 
@@ -246,7 +246,7 @@ class _Partition:
         bases = segment_bases(names) if only is None else [only]
         report.segments += len(bases)
         report.size_bytes += sum(files.size(segment_path(directory, base)) for base in bases)
-        search = find_losses(files, directory, self._notes, self._known, visit=self._batch, only=only)
+        search = find_losses(files, directory, self._notes, self._known, visit=self._check_batch, only=only)
         self._end_segment()
         self._add_losses(search)
         if only is not None:
@@ -254,9 +254,9 @@ class _Partition:
         self._add_old_gaps(bases)
         # A loss already says why the start refuses.
         asks_start = self._can_start and not search.losses
-        if asks_start and (refusal := refusal_of_start(files, directory, self._known)):
+        if asks_start and (refusal := startup_failure(files, directory, self._known)):
             report.add(refusal.path, refusal.position or None, refusal.reason, damage=True)
-        self._small_files(names, search.end)
+        self._check_side_files(names, search.end)
 
     def _add_losses(self, search: LossReport) -> None:
         damaged = {loss.path for loss in search.losses}
@@ -283,7 +283,9 @@ class _Partition:
                 path = segment_path(self._directory, following)
                 self._report.add(path, None, f"offsets {end} to {following - 1} are missing")
 
-    def _batch(self, base: int, position: int, header: BatchHeader, stored: memoryview, sealed: bool) -> None:
+    def _check_batch(
+        self, base: int, position: int, header: BatchHeader, stored: memoryview, sealed: bool
+    ) -> None:
         if base != self._base:
             self._end_segment()
             self._base = base
@@ -297,7 +299,7 @@ class _Partition:
 
     def _end_segment(self) -> None:
         if self._batches:
-            self._indexes(self._base, self._batches)
+            self._check_indexes(self._base, self._batches)
         self._batches = []
 
     def _check_records(self, path: str, position: int, header: BatchHeader, batch: memoryview) -> None:
@@ -309,7 +311,7 @@ class _Partition:
             offsets = f"offsets {header.base_offset} to {header.last_offset}"
             self._report.add(path, position, f"nobody can read {offsets}: {error.message}", damage=True)
 
-    def _indexes(self, base: int, batches: list[_SeenBatch]) -> None:
+    def _check_indexes(self, base: int, batches: list[_SeenBatch]) -> None:
         index_path = segment_path(self._directory, base, "index")
         time_path = segment_path(self._directory, base, "timeindex")
         if not (self._files.exists(index_path) and self._files.exists(time_path)):
@@ -324,7 +326,7 @@ class _Partition:
         for number, reason in _wrong_times(index, base, batches):
             self._wrong_indexes.add(time_path, number * TIME_ENTRY_BYTES, reason)
 
-    def _small_files(self, names: list[str], end: int) -> None:
+    def _check_side_files(self, names: list[str], end: int) -> None:
         """Check epochs, snapshots and indexes of aborts. Findings are hints, as all can be rebuilt."""
         path = f"{self._directory}/{EPOCHS_NAME}"
         try:

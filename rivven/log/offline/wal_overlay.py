@@ -16,13 +16,13 @@ from collections import Counter
 from contextlib import suppress
 from posixpath import basename, normpath
 
-from rivven.log.checkpoint import ENDS_NAME, load_or_begin
+from rivven.log.checkpoint import ENDS_NAME, load_or_create_ends
 from rivven.log.files import File, Files, OpenMode, WrappedFiles
 from rivven.log.framed_file import FormatTooNew, FramedFileDamaged
 from rivven.log.identity import LOCK_NAME
 from rivven.log.offline.overlay_files import Draft, DraftFile
 from rivven.log.wal_format import segment_of
-from rivven.log.wal_inspection import WalSurvey, is_there_or_asked_for, survey
+from rivven.log.wal_inspection import WalSurvey, exists_or_is_required, inspect_wal
 from rivven.log.wal_segment_check import entries_in
 
 
@@ -41,12 +41,12 @@ class ReplayedFiles(WrappedFiles):
         """The partitions that have an entry in the write-ahead log after all its damage, so that their log
         ends are known.
         """
-        self.wal = survey(files, root)
+        self.wal = inspect_wal(files, root)
         """The survey of the write-ahead log. None if the directory has none and needs none."""
         if self.wal is not None:
             self._replay(self.wal)
 
-    def lacking_bytes(self, path: str) -> int:
+    def wal_only_bytes(self, path: str) -> int:
         """How many bytes of a segment only the write-ahead log has."""
         return self._lacking[normpath(path)]
 
@@ -71,17 +71,17 @@ class ReplayedFiles(WrappedFiles):
         if self.exists(path := f"{self.root}/{ENDS_NAME}"):
             with suppress(FramedFileDamaged, FormatTooNew):  # The tools report these when they read it.
                 # A replay also records the new ends. This opens the file through the view, so only in memory.
-                save_ends = load_or_begin(self, path, ()).raise_to(ends)
+                save_ends = load_or_create_ends(self, path, ()).raise_offsets(ends)
                 save_ends()
 
 
-def replayed_around(files: Files, directory: str) -> ReplayedFiles | None:
+def replayed_view(files: Files, directory: str) -> ReplayedFiles | None:
     """Returns a view of the files in which a partition's directory appears as after a replay of the
     write-ahead log. It is None for a copied partition, and while a broker runs, whose segments lack nothing.
     Raises FormatTooNew and OSError.
     """
     root = normpath(f"{directory}/../..")
-    if basename(normpath(f"{directory}/..")) != "partitions" or not is_there_or_asked_for(files, root):
+    if basename(normpath(f"{directory}/..")) != "partitions" or not exists_or_is_required(files, root):
         return None
     try:
         lock = files.lock(f"{root}/{LOCK_NAME}")

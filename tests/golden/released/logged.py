@@ -13,7 +13,7 @@ from pathlib import Path
 
 from rivven.log.files import OsFiles
 from rivven.log.wal_format import segment_of
-from rivven.log.wal_inspection import survey
+from rivven.log.wal_inspection import inspect_wal
 from rivven.log.wal_segment_check import entries_in
 from rivven.protocol.api import ApiKey
 from tests.conformance.client import Client, batch, produce_request
@@ -57,7 +57,7 @@ def is_logged(data):
 
 def lose_unsynced(data):
     """Cut off the segments what the frames have. Returns the frames."""
-    frames = survey(OsFiles(), str(data)).frames
+    frames = inspect_wal(OsFiles(), str(data)).frames
     for entry in entries_in(OsFiles(), frames):
         path = segment_of(f"{data}/partitions", entry)
         os.truncate(path, min(entry.position, os.path.getsize(path)))

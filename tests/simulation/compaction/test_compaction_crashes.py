@@ -283,7 +283,7 @@ class Partition:
     def check(self) -> None:
         """Everything that must hold after an opening of the partition."""
         names = self.files.list(DIRECTORY)
-        assert not swap.pending(names), names
+        assert not swap.has_pending_swap(names), names
         model = self.model
         found: dict[int, Record] = {}
         verbatim: dict[int, bytes] = {}

@@ -386,7 +386,7 @@ async def a_topic_holds_its_waiting_orders(world):
 async def an_order_cannot_trim(world):
     await filled(world)
     [topic] = await world.plan(1, "t")
-    crafted = replace(topic.ranges[0], start=topic.ranges[0].end, records=record_list.packed(()))
+    crafted = replace(topic.ranges[0], start=topic.ranges[0].end, records=record_list.encode_pairs(()))
     await world.stays_open(key := world.submit(1, (replace(topic, ranges=(crafted,)),)))
     assert len(await values(world)) == 7
     world.decide(CancelErasure(key, "user:b", abandon=True))

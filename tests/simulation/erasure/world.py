@@ -220,7 +220,7 @@ class Erasing:
                         await leader.wait_committed(self.append(leader, (b"search", b"search")))
                         found, start, end = await self.records(leader)
                     own = [(at, each.timestamp) for at, each in sorted(found.items()) if _is_of(each, person)]
-                    return ErasedRange(index, start, end, record_list.packed(own)), found
+                    return ErasedRange(index, start, end, record_list.encode_pairs(own)), found
             await asyncio.sleep(0.2)
 
     async def plan(self, person, names):
@@ -259,7 +259,7 @@ class Erasing:
                     if leader := self.leader(index, name):
                         self.append(leader, *due)
             own = [(each.offset, each.timestamp) for each in newest.values() if _is_of(each, person)]
-            ranges.append(ErasedRange(index, 0, searched.end, record_list.packed(sorted(own))))
+            ranges.append(ErasedRange(index, 0, searched.end, record_list.encode_pairs(sorted(own))))
         if self.status(key).open:  # An order without a match needs no tombstones.
             self.decide(NoteTombstones(key, (ErasedTopic(name, topic.topic_id, tuple(ranges)),)))
 

@@ -16,7 +16,7 @@ from rivven.groups import stored_records
 from rivven.groups.events import CommittedOffset, OffsetRemoved, OffsetStaged, OffsetStored
 from rivven.groups.groups import GroupMachine
 from rivven.groups.settings import GroupSettings
-from rivven.log.compaction.batch import emptied, with_only
+from rivven.log.compaction.batch import filter_records, without_records
 from rivven.machine.state_machine import JournalRecord
 from rivven.records.batch import batch_body, parse_header, read_records
 from rivven.records.control import Marker, read_marker
@@ -145,9 +145,9 @@ class World:
 
     def cleaned(self, batch, header, staying):
         if staying.isdisjoint(range(header.base_offset, header.last_offset + 1)):
-            return emptied(header) if self.random.random() < 0.1 else None
+            return without_records(header) if self.random.random() < 0.1 else None
         body = batch_body(batch, 0, header)
-        return with_only(
+        return filter_records(
             memoryview(batch), header, body, lambda span: header.base_offset + span.offset_delta in staying
         )
 

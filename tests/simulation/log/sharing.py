@@ -60,7 +60,7 @@ class Sharing(World):
 
     async def _removals_saved(self, context) -> None:
         """A single node does not wait for this, as it never gets a partition back."""
-        context.durable_ends.removals()()
+        context.durable_ends.removal_job()()
 
     def open(self) -> None:
         if self.deleting is not None:

@@ -14,11 +14,11 @@ import pytest
 
 from rivven.errors import RivvenError
 from rivven.log.byte_source import FileSource
-from rivven.log.checkpoint import CHECKPOINT_NAME, ENDS_NAME, load_or_begin
+from rivven.log.checkpoint import CHECKPOINT_NAME, ENDS_NAME, load_or_create_ends
 from rivven.log.encryption.sealing import SEGMENT_MAGIC
 from rivven.log.partition_log import PartitionLog
 from rivven.log.partition_notes import PartitionNotes
-from rivven.log.segment_scan import next_whole
+from rivven.log.segment_scan import next_intact_batch
 from rivven.log.store import LogStore
 from rivven.testing.files import CrashFiles
 from tests.seeds import seeds
@@ -48,7 +48,7 @@ def _whole_batches(files: CrashFiles, directory: str) -> dict[int, set[bytes]]:
         file = files.open(f"{directory}/{name}", "read")
         sealed = file.read(4, 0) == SEGMENT_MAGIC
         position, size = 0, file.size()
-        while (batch := next_whole(FileSource(file), position, size, 0, sealed=sealed)) is not None:
+        while (batch := next_intact_batch(FileSource(file), position, size, 0, sealed=sealed)) is not None:
             position, header = batch
             length = header.size_bytes + (48 if sealed else 0)
             found.setdefault(header.base_offset, set()).add(file.read(length, position))
@@ -91,7 +91,7 @@ def simulate(seed: int) -> tuple[bool, bool]:
         for name in (CHECKPOINT_NAME, ENDS_NAME):
             if world.random.random() < 0.15 and files.exists(f"{ROOT}/{name}"):
                 files.remove(f"{ROOT}/{name}")
-        noted = load_or_begin(files, f"{ROOT}/{ENDS_NAME}", [(TOPIC, 0)]).get((TOPIC, 0))
+        noted = load_or_create_ends(files, f"{ROOT}/{ENDS_NAME}", [(TOPIC, 0)]).get((TOPIC, 0))
         durable = 0 if noted is None else noted.durable_end
         done = _damage(world, directory) if files.exists(directory) else "nothing"
         before = _whole_batches(files, directory) if files.exists(directory) else {}
@@ -162,7 +162,7 @@ def test_log_damage_simulation_detects_each_disabled_safety_rule(
         monkeypatch.setattr(LogStore, "open_plan", _without_note(LogStore.open_plan))
     else:
         harm = "offsets are missing"
-        monkeypatch.setattr(PartitionNotes, "explains", lambda *_: True)
+        monkeypatch.setattr(PartitionNotes, "allows_gap_between", lambda *_: True)
     with pytest.raises(AssertionError, match=harm):
         for seed in range(300):
             simulate(seed)

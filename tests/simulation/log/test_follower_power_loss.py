@@ -135,7 +135,7 @@ class Follower(World):
         stored, offset = b"", start
         while offset < end:
             result = log.reader.read(offset, 3000, end, at_least_one=True)
-            result = result or self.run(log.reader.read_cold(offset, 3000, end, at_least_one=True))
+            result = result or self.run(log.reader.read_from_disk(offset, 3000, end, at_least_one=True))
             assert result.next_offset > offset
             stored, offset = stored + b"".join(result.buffers), result.next_offset
         durable = [pair for pair in self.sent if pair[0].last_offset < self.promised_end]
@@ -212,7 +212,7 @@ def test_follower_power_loss_simulation_detects_each_disabled_safety_rule(
 ) -> None:
     if rule == "gaps are noted":
         harm = r"offset \d+ after \d+"
-        monkeypatch.setattr(PartitionNotes, "may_skip", lambda *_: False)
+        monkeypatch.setattr(PartitionNotes, "allows_gap", lambda *_: False)
     elif rule == "batches give their epochs":
         harm = "a wrong leader epoch"
         monkeypatch.setattr("rivven.log.recovery._Recovery._note_epoch", lambda *_: None)

@@ -247,7 +247,7 @@ def test_transaction_log_simulation_fails_if_compaction_does_not_wait_for_the_wa
 
 RULES = {
     "transactions wait for the sync": ("writer.LogWriter._hold_until_durable", lambda *_: None),
-    "frames show the outcome": ("encryption.sealing._clear_marker", lambda _: bytes(4)),
+    "frames show the outcome": ("encryption.sealing._unencrypted_marker", lambda _: bytes(4)),
     "a marker counts once it is committed": (
         "transactions.PartitionTransactions.stable_end",
         lambda self, end: min([end, *self.open.values()]),

@@ -423,7 +423,7 @@ class World:
             max_bytes = self.random.choice((1, 500, 100_000))
             result = log.reader.read(offset, max_bytes, end, at_least_one=True)
             if result is None or self.random.random() < 0.1:
-                result = self.run(log.reader.read_cold(offset, max_bytes, end, at_least_one=True))
+                result = self.run(log.reader.read_from_disk(offset, max_bytes, end, at_least_one=True))
             assert result.next_offset > offset, f"nothing at {offset}, the log ends at {end}"
             data = b"".join(bytes(buffer) for buffer in result.buffers)
             assert len(data) == result.size

@@ -181,7 +181,7 @@ def test_node_with_a_dead_disk_gives_up_leadership_and_exits(node_id, path):
         if path == "quorum":
             await world.create(world.leader)
         elif path == "partition":
-            host.process.storage.directory._failed(OSError(errno.EIO, "a sync failed"))
+            host.process.storage.directory._take_offline(OSError(errno.EIO, "a sync failed"))
         await fenced(world, host, 3)
         assert await host.ended()
 

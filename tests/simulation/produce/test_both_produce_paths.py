@@ -234,7 +234,7 @@ async def run_history(seed):
     random, seen, version = Random(f"history {seed}"), Counter(), VERSIONS[seed % len(VERSIONS)]
     brokers = fast, general = Broker(seed, fast=True), Broker(seed, fast=False)
 
-    def may_pass(context, config, real=topic_handle.may_pass):
+    def can_bulk_append(context, config, real=topic_handle.can_bulk_append):
         return context is fast.plane.directory.context and real(context, config)
 
     def append(usual, *arguments, real=AppendPass.append):
@@ -242,7 +242,7 @@ async def run_history(seed):
         seen["passed"] += len(usual.bases) - usual.bases.count(NOT_APPENDED)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(topic_handle, "may_pass", may_pass)
+        patch.setattr(topic_handle, "can_bulk_append", can_bulk_append)
         patch.setattr(AppendPass, "append", append)
         patch.setattr(enforcer, "LOOP_SECONDS_MAX", 1e9)
         patch.setattr("rivven.api.produce_fast_path.PAUSE_REQUESTS", 0)  # Every frame is offered to it.

@@ -33,7 +33,7 @@ from rivven.cluster.replication import follower_state
 from rivven.cluster.replication.leader_state import Leadership
 from rivven.cluster.replication.messages import Diverged, Position, Restart
 from rivven.errors import RivvenError
-from rivven.log.compaction.swap import raised_mark
+from rivven.log.compaction.swap import new_tombstones_end
 from rivven.log.epochs import LeaderEpochs
 
 PARTITION = UUID(int=1), 0
@@ -97,7 +97,7 @@ class Log:
 
     def compact(self):
         for tombstone in range(self.log_start_offset | 3, self.saved, 4):
-            mark = raised_mark(self.tombstones_end, tombstone + 1)
+            mark = new_tombstones_end(self.tombstones_end, tombstone + 1)
             if tombstone not in self.compacted and mark <= self.high_watermark:
                 self.compacted |= {tombstone - 3, tombstone}
                 self.tombstones_end = mark

@@ -11,7 +11,7 @@ import pytest
 from rivven.cluster.metadata import partition_state, placement
 from rivven.cluster.replication import follower_state, leader_state
 from rivven.cluster.replication.leader_state import Leadership
-from rivven.log.compaction.swap import raised_mark
+from rivven.log.compaction.swap import new_tombstones_end
 from tests.seeds import seeds
 from tests.simulation.replication.rules import KINDS, PARTITION, World
 
@@ -68,7 +68,7 @@ RULES = {
     "logs are compared by epoch": (leader_state.divergence, "epoch == position.last_epoch and ", ""),
     "dropped tombstones restart a follower": (leader_state.misses_tombstones, "own != theirs", "False"),
     "a follower restarts only once": (leader_state.misses_tombstones, "own != theirs", "True"),
-    "every drop raises the mark": (raised_mark, "mark + 1", "mark"),
+    "every drop raises the mark": (new_tombstones_end, "mark + 1", "mark"),
     "a forgotten failure is reported again": (
         follower_state.failure_is_forgotten,
         "not in row.failed",

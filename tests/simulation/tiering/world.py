@@ -23,7 +23,7 @@ from rivven.features.tiered_storage.backup.former_folders import FormerFolders
 from rivven.features.tiered_storage.fence import Fence
 from rivven.features.tiered_storage.service import Tiering
 from rivven.features.tiered_storage.sweeper import Sweeper, register_folder
-from rivven.log.encryption.frame_search import open_at
+from rivven.log.encryption.frame_search import decrypt_frame_at
 from rivven.log.encryption.sealing import Seal, parse_frame
 from rivven.records.batch import iterate_batches
 from rivven.remote.cache import ReadCache
@@ -146,7 +146,7 @@ class TieredWorld(World):
             yield from (bytes(stored[at : at + header.size_bytes]) for at, header in iterate_batches(stored))
         while piece.header and at < piece.size:
             seal, size = Seal(piece.sealed, self.piece_keys.sealer(piece.sealed)), parse_frame(stored, at)[1]
-            yield b"".join(open_at(seal, piece.position + at, stored[at : at + size]))
+            yield b"".join(decrypt_frame_at(seal, piece.position + at, stored[at : at + size]))
             at += size
 
     def head(self, index=0, name="t"):

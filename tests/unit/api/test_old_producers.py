@@ -161,7 +161,7 @@ async def list_segments_for_a_certificate(plane: DataPlane) -> None:
 async def begin_an_erasure(plane: DataPlane) -> None:
     for partition in plane.replicas:
         topic = ErasedTopic("t", partition.topic_id, ())
-        records = ErasedRange(partition.index, 0, 1, record_list.packed([(0, NOW_MS)]))
+        records = ErasedRange(partition.index, 0, 1, record_list.encode_pairs([(0, NOW_MS)]))
         part = OrderedRange("order", topic, records, ErasureStatus("order"))
         erasure = ReplicaErasure(partition, [part], SimpleNamespace(claims=set()))
         assert not await erasure.erase(has_time=lambda: False)

@@ -27,7 +27,7 @@ def test_newest_audit_topic_record_is_found_inside_a_large_encrypted_batch(reade
         b.commit(batch_of(*lines))
         files = b.stop()
     with broker(files, config, keys=keys) as b:
-        result = b.run(b.log.reader.read_cold(0, 1 << 20, 200, at_least_one=True))
+        result = b.run(b.log.reader.read_from_disk(0, 1 << 20, 200, at_least_one=True))
         assert len(result.buffers) == 2, "the header and the records come apart"
         partition = SimpleNamespace(
             local_start_offset=0,

@@ -6,7 +6,7 @@ import shutil
 import pytest
 
 from rivven.log.files import OsFiles
-from rivven.log.identity import become_member, read_identity
+from rivven.log.identity import mark_as_cluster_member, read_identity
 from rivven.machine import journal_end
 from rivven_cli.exits import Exit
 from rivven_cli.main import run
@@ -63,7 +63,7 @@ async def test_log_verify_accepts_a_sound_journal_without_its_key(data, capsys, 
 async def test_log_verify_and_repair_report_a_damaged_journal(data, capsys, key, name, damaged, reason):
     files, identity = OsFiles(), f"{data}/identity.json"
     if name == "quorum.journal":
-        become_member(files, str(data), read_identity(files, identity))
+        mark_as_cluster_member(files, str(data), read_identity(files, identity))
     content = await journal_bytes(key)
     journal_end.record_end(files, str(data / name), len(content))
     (data / name).write_bytes(damaged(content))

@@ -76,7 +76,7 @@ async def test_parked_fetch_is_woken_by_a_new_log_start_but_not_by_other_progres
     partition.add_fetch_waiter(waiter)
     partition.log.advance_start(1)
     assert waiter.take_moved() == {partition}
-    partition.log.tell_progress()
+    partition.log.notify_progress()
     assert not waiter.take_moved()
 
 

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 from uuid import UUID
 
 from rivven.config.topic_settings import TopicConfig
-from rivven.log.checkpoint import ENDS_NAME, Noted, load_or_begin
+from rivven.log.checkpoint import ENDS_NAME, Noted, load_or_create_ends
 from rivven.log.context import LogLimits
 from rivven.log.damage_check import LogChecker
 from rivven.log.damage_check_jobs import check_batches
@@ -60,7 +60,7 @@ def noted_up_to(files: CrashFiles, end: int, partition: int = 0) -> CrashFiles:
     """The same disk, when a power failure has taken the last notes: only offsets below `end` are known to be
     durable."""
     path = f"{ROOT}/{ENDS_NAME}"
-    ends = load_or_begin(files, path, ())
+    ends = load_or_create_ends(files, path, ())
     ends.put((TOPIC, partition), Noted(end, 0))
     files.put(path, bytes(ends._image))
     return files
@@ -172,7 +172,7 @@ class Broker:
         offset = log.log_start_offset
         while offset < log.acknowledgeable_end:
             end = log.acknowledgeable_end
-            result = self.run(log.reader.read_cold(offset, 1 << 20, end, at_least_one=True))
+            result = self.run(log.reader.read_from_disk(offset, 1 << 20, end, at_least_one=True))
             assert result.next_offset > offset
             data = b"".join(bytes(buffer) for buffer in result.buffers)
             found += [data[at : at + header.size_bytes] for at, header in iterate_batches(data)]

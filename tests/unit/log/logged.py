@@ -9,10 +9,10 @@ from contextlib import contextmanager
 from typing import Any
 
 from rivven.log.checkpoint import ENDS_NAME
-from rivven.log.identity import become_member
+from rivven.log.identity import mark_as_cluster_member
 from rivven.log.wal import WANTED_SYNCS
 from rivven.log.wal_format import FRAME_HEAD, WAL_NAMES, WITNESS_NAME
-from rivven.log.wal_inspection import survey
+from rivven.log.wal_inspection import inspect_wal
 from rivven.testing.files import CrashFiles
 from tests.unit.log.harness import LIMITS, ROOT, TOPIC, Broker, batch_of, broker
 
@@ -74,7 +74,7 @@ def crashed(
     """The disk after `ROUNDS`. With `power_lost`, only the write-ahead log has their records."""
     with logging_broker(**kwargs) as b:
         if member:
-            become_member(b.files, ROOT, b.directory.identity)
+            mark_as_cluster_member(b.files, ROOT, b.directory.identity)
         logs = [b.log, b.open(1)]
         for log in logs:
             b.append(batch_of(b"synced"), log)
@@ -99,6 +99,6 @@ def flip(files: CrashFiles, path: str, position: int) -> None:
 
 
 def damage_frames(files: CrashFiles, *indexes: int) -> None:
-    frames = survey(files, ROOT).frames
+    frames = inspect_wal(files, ROOT).frames
     for index in indexes:
         flip(files, frames[index].path, frames[index].position + FRAME_HEAD.size + 60)

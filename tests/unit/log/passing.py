@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 
 from rivven.errors import RivvenError
-from rivven.log.bulk_append import NOT_APPENDED, AppendPass, may_pass
+from rivven.log.bulk_append import NOT_APPENDED, AppendPass, can_bulk_append
 from rivven.records.batch import parse_header
 
 
@@ -19,7 +19,7 @@ def append_in_a_pass(logs, batches, now_ms, ended=None):
     """Returns each batch's base offset or error, and how many the pass has appended itself."""
     context, config = logs[0].context, logs[0].config
     usual = AppendPass(context, config, now_ms)
-    if may_pass(context, config):
+    if can_bulk_append(context, config):
         owners = [SimpleNamespace(log=log, leads=True, epoch_start=0) for log in logs]
         usual.append(owners, batches, [parse_header(batch) for batch in batches], ended)
     else:

@@ -204,7 +204,7 @@ def test_log_with_encryption_switched_on_and_off_serves_plaintext_and_encrypted_
             sent.append(bytes(batch))
             assert b.read_all() == sent
             for offset in range(len(sent)):
-                found = b.run(b.log.reader.read_cold(offset, 1, b.log.durable_end, at_least_one=True))
+                found = b.run(b.log.reader.read_from_disk(offset, 1, b.log.durable_end, at_least_one=True))
                 assert b"".join(found.buffers) == sent[offset]
             files = b.stop()
     assert files is not None

@@ -62,7 +62,7 @@ def test_segments_without_local_files_serve_a_fetch_from_any_offset(sealed: bool
     with without_files(sealed, indexes=indexes) as (b, stored):
         for offset in reversed(range(CLOSED_END)):
             assert b.log.reader.read(offset, 1, CLOSED_END, at_least_one=True) is None, "a source may block"
-            found = b.run(b.log.reader.read_cold(offset, 1, CLOSED_END, at_least_one=True))
+            found = b.run(b.log.reader.read_from_disk(offset, 1, CLOSED_END, at_least_one=True))
             assert b"".join(found.buffers) == stored[offset]
         assert b.read_all() == stored
 

@@ -230,7 +230,7 @@ def test_read_in_flight_on_a_deleted_partition_fails_and_leaves_no_file_open() -
         log = b.log
         log.usable()
         before = b.files.open_files
-        task = b.loop.create_task(log.reader.read_cold(0, 1 << 20, 3, at_least_one=True))
+        task = b.loop.create_task(log.reader.read_from_disk(0, 1 << 20, 3, at_least_one=True))
         b.loop.run_until_complete(asyncio.sleep(0))  # a thread has it before the rename
         b.run(b.directory.delete_partition(TOPIC, 0))
         b.settle()

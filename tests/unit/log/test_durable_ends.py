@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from rivven.log.checkpoint import END_ENTRY_BYTES, ENDS_NAME, UNKNOWN_END, Noted, load_or_begin
+from rivven.log.checkpoint import END_ENTRY_BYTES, ENDS_NAME, UNKNOWN_END, Noted, load_or_create_ends
 from rivven.log.framed_file import FormatTooNew, FramedFileDamaged
 from rivven.log.identity import DirectoryRefused, DirectoryTooNew
 from rivven.testing.files import Fault
@@ -23,7 +23,7 @@ def test_synced_offsets_file_covers_all_acknowledged_records_after_a_process_kil
         for number in range(5):
             b.commit(batch_of(b"x"))
             files = b.files
-            assert load_or_begin(files, PATH, ()).get(KEY) == Noted(number + 1, 0)
+            assert load_or_create_ends(files, PATH, ()).get(KEY) == Noted(number + 1, 0)
 
 
 def test_synced_offsets_file_may_be_stale_but_never_ahead_after_a_power_failure() -> None:
@@ -37,7 +37,7 @@ def test_synced_offsets_file_may_be_stale_but_never_ahead_after_a_power_failure(
             b.commit(batch_of(b"x"), batch_of(b"x"))
             b.stop(clean=False)
         b.files.crash(random.Random(seed))
-        noted = load_or_begin(b.files, PATH, ()).get(KEY)
+        noted = load_or_create_ends(b.files, PATH, ()).get(KEY)
         assert noted is not None and 3 <= noted.durable_end <= 5
 
 
@@ -65,12 +65,12 @@ def test_synced_offsets_file_reuses_slots_and_ignores_torn_entries() -> None:
         files = b.files
         size = files.size(PATH)
         assert size == 2 * END_ENTRY_BYTES, "the header and one entry"
-        ends = load_or_begin(files, PATH, ())
+        ends = load_or_create_ends(files, PATH, ())
         assert ends.keys() == [(TOPIC, 1)]
         content = bytearray(files.content(PATH))
         content[-20] ^= 1
         files.put(PATH, bytes(content))
-        assert load_or_begin(files, PATH, ()).keys() == []
+        assert load_or_create_ends(files, PATH, ()).keys() == []
 
 
 def test_lost_synced_offsets_file_makes_every_partitions_synced_offset_unknown() -> None:
@@ -78,9 +78,11 @@ def test_lost_synced_offsets_file_makes_every_partitions_synced_offset_unknown()
         b.commit(batch_of(b"x"))
         files = b.stop(clean=False)
     files.remove(PATH)
-    ends = load_or_begin(files, PATH, [KEY])
+    ends = load_or_create_ends(files, PATH, [KEY])
     assert ends.get(KEY) == Noted(UNKNOWN_END, 0)
-    assert load_or_begin(files, PATH, ()).get(KEY) == Noted(UNKNOWN_END, 0), "the next start knows no more"
+    assert load_or_create_ends(files, PATH, ()).get(KEY) == Noted(UNKNOWN_END, 0), (
+        "the next start knows no more"
+    )
 
 
 @pytest.mark.parametrize(
@@ -97,7 +99,7 @@ def test_malformed_synced_offsets_file_is_refused(
         files = b.stop()
     files.put(PATH, content)
     with pytest.raises(refused):
-        load_or_begin(files, PATH, ())
+        load_or_create_ends(files, PATH, ())
     with pytest.raises(start_refused), broker(files=files):
         pass
 
@@ -108,7 +110,7 @@ def test_full_disk_only_delays_the_update_of_the_synced_offsets_file() -> None:
         b.files.faults.append(Fault("write", errno.ENOSPC, ENDS_NAME))
         b.commit(batch_of(b"x"))
         assert b.directory.online and b.log.durable_end == 2
-        assert load_or_begin(b.files, PATH, ()).get(KEY) == Noted(1, 0)
+        assert load_or_create_ends(b.files, PATH, ()).get(KEY) == Noted(1, 0)
         b.append(batch_of(b"x"), b.open(1))
         b.settle()
-        assert load_or_begin(b.files, PATH, ()).get(KEY) == Noted(2, 0)
+        assert load_or_create_ends(b.files, PATH, ()).get(KEY) == Noted(2, 0)

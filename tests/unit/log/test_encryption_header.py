@@ -10,11 +10,17 @@ from crc32c import crc32c
 
 from rivven.config.topic_settings import TopicConfig
 from rivven.log.encryption.sealing import FRAME_OVERHEAD_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader
+from rivven.log.encryption_header import (
+    SegmentRefused,
+    header_in,
+    headers_from,
+    load_header,
+    load_header_if_cached,
+)
 from rivven.log.files import FileCache
 from rivven.log.offline.verify import verify
-from rivven.log.segment_scan import BatchDamaged
 from rivven.log.segment import UNREAD, Segment
-from rivven.log.encryption_header import SegmentRefused, header_in, headers_from, learn, learn_cached
+from rivven.log.segment_scan import BatchDamaged
 from rivven.testing.files import CrashFiles
 from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.effort import sample
@@ -45,15 +51,15 @@ def test_segment_reads_its_encryption_header_only_when_first_needed() -> None:
     cache = FileCache(files, 10)
     segment = Segment(DIRECTORY, 0, files.size(SEGMENT))
     assert segment.sealed is UNREAD
-    assert not learn_cached(segment, None)
-    assert not learn_cached(segment, files.content(SEGMENT)[: START - 1])
-    header = learn(cache, segment)
+    assert not load_header_if_cached(segment, None)
+    assert not load_header_if_cached(segment, files.content(SEGMENT)[: START - 1])
+    header = load_header(cache, segment)
     assert isinstance(header, SegmentHeader) and (header.topic_id, header.partition) == (TOPIC, 0)
     assert (segment.start, segment.overhead) == (START, FRAME_OVERHEAD_BYTES)
     assert [position for position, _ in headers_from(cache, segment)] == [START, START + SIZE]
     assert [position for position, _ in headers_from(cache, segment, START + SIZE)] == [START + SIZE]
     other = Segment(DIRECTORY, 0, files.size(SEGMENT))
-    assert learn_cached(other, files.content(SEGMENT)) and other.sealed == header
+    assert load_header_if_cached(other, files.content(SEGMENT)) and other.sealed == header
     assert Segment(DIRECTORY, 0).sealed is None, "nothing is in it yet"
 
 
@@ -62,7 +68,7 @@ def test_plain_segment_is_recognised_by_its_first_bytes() -> None:
         b.commit(batch_of(b"x"))
         files = b.stop()
     segment = Segment(DIRECTORY, 0, files.size(SEGMENT))
-    assert learn(FileCache(files, 10), segment) is None
+    assert load_header(FileCache(files, 10), segment) is None
     assert (segment.start, segment.overhead) == (0, 0)
 
 
@@ -201,7 +207,7 @@ def test_rebuilt_indexes_of_an_encrypted_segment_point_to_frames() -> None:
         files.put(f"{DIRECTORY}/{name}", b"")
     with broker(files, config=replace(SEALED, index_interval_bytes=0), keys=KEYS) as b:
         for offset in reversed(range(9)):
-            found = b.run(b.log.reader.read_cold(offset, 1, 9, at_least_one=True))
+            found = b.run(b.log.reader.read_from_disk(offset, 1, 9, at_least_one=True))
             assert (found.first_offset, found.next_offset) == (offset, offset + 1)
             assert found.size == SIZE - FRAME_OVERHEAD_BYTES
         assert b.run(b.log.reader.max_timestamp(9)) is not None

@@ -102,7 +102,7 @@ async def test_failed_sync_outside_the_log_takes_storage_offline_only_on_the_sam
     storage = Storage(config, SystemClock(), Metrics(), workers.WorkerPool())
     directory, elsewhere = storage.open(), caller == "audit on another disk"
     try:
-        await until(lambda: storage.reserve.is_whole and not directory._space._refilling)
+        await until(lambda: storage.reserve.has_full_size and not directory._space._refilling)
         monkeypatch.setattr(files, "_sync_data", no_space)
         monkeypatch.setattr(files.OsFiles, "disk_of", lambda _, path: elsewhere and path.endswith("beside"))
         if caller == "reserve":
@@ -113,7 +113,7 @@ async def test_failed_sync_outside_the_log_takes_storage_offline_only_on_the_sam
                 (storage._private if caller == "keys" else storage.files).open(
                     f"{tmp_path}/beside", "new"
                 ).sync()
-        await directory._context.to_its_end(directory.forget_deleted())
+        await directory._context.run_to_completion(directory.forget_deleted())
         assert storage.online == elsewhere
     finally:
         monkeypatch.undo()

@@ -190,7 +190,7 @@ def test_segment_file_shorter_than_expected_takes_its_log_offline(on_disk):
     os.truncate(path_of(b.log), size - 1)
     assert b.log.reader.read(3, MIB, 4, at_least_one=True, spans=True) is None
     with pytest.raises(StorageFailed):
-        b.run(b.log.reader.read_cold(3, MIB, 4, at_least_one=True))
+        b.run(b.log.reader.read_from_disk(3, MIB, 4, at_least_one=True))
     assert b.log.offline_reason
 
 

@@ -195,7 +195,7 @@ async def test_log_on_a_real_disk_appends_reads_and_deletes_partitions(tmp_path:
     while offset < 20:
         result = log.reader.read(offset, 1000, 20, at_least_one=True)
         if result is None:
-            result = await log.reader.read_cold(offset, 1000, 20, at_least_one=True)
+            result = await log.reader.read_from_disk(offset, 1000, 20, at_least_one=True)
         assert result.next_offset > offset
         offset = result.next_offset
     await directory.delete_partition(topic, 3)

@@ -490,7 +490,7 @@ def test_read_that_overlaps_the_deletion_of_its_partition_fails() -> None:
         b.commit(batch_of(b"x" * 50))
 
         async def read_and_delete() -> None:
-            reading = asyncio.ensure_future(b.log.reader.read_cold(0, 1000, 1, at_least_one=True))
+            reading = asyncio.ensure_future(b.log.reader.read_from_disk(0, 1000, 1, at_least_one=True))
             await asyncio.sleep(0)
             b.log.deleted = True
             await reading

@@ -37,11 +37,11 @@ def test_partition_metadata_file_round_trips_and_is_refused_when_truncated() -> 
 
 def test_partition_metadata_accepts_only_offset_gaps_from_compaction_repair_or_older_versions() -> None:
     notes = PartitionNotes(0, 10, {20: 40}, (LostRange(NO_SEGMENT, 0, 0, 40, 60),))
-    assert notes.explains(0, 5, 10), "older than the notes"
-    assert not notes.explains(10, 15, 20)
-    assert notes.explains(20, 25, 40) and notes.explains(20, 25, 60)
-    assert not notes.explains(20, 25, 61)
-    assert notes.with_reach(0, 60).reaches == {0: 60}, "one segment took the place of all"
+    assert notes.allows_gap_between(0, 5, 10), "older than the notes"
+    assert not notes.allows_gap_between(10, 15, 20)
+    assert notes.allows_gap_between(20, 25, 40) and notes.allows_gap_between(20, 25, 60)
+    assert not notes.allows_gap_between(20, 25, 61)
+    assert notes.with_compacted_range(0, 60).reaches == {0: 60}, "one segment took the place of all"
     later = notes.starting_at(60, first_segment=60)
     assert (later.reaches, later.lost_ranges, later.log_start_offset) == ({}, (), 60)
 

@@ -272,7 +272,7 @@ def test_log_recovery_never_trusts_an_index_file(suffix: str, damage: bytes) -> 
             files.put(f"{DIRECTORY}/{name}", damage)
     with broker(files=files, config=config) as b:
         for offset in (0, 7, 13, 19):
-            result = b.run(b.log.reader.read_cold(offset, 1, 20, at_least_one=True))
+            result = b.run(b.log.reader.read_from_disk(offset, 1, 20, at_least_one=True))
             assert result.first_offset == offset
             assert b.run(b.log.reader.offset_for_timestamp(NOW + offset, 20)) == (offset, NOW + offset, 0)
 
@@ -323,7 +323,7 @@ def test_plausible_but_wrong_index_is_detected_when_used() -> None:
                 assert found == (offset, NOW + offset, 0)
                 result = b.log.reader.read(offset, 1, 60, at_least_one=True)
                 if result is None:
-                    result = b.run(b.log.reader.read_cold(offset, 1, 60, at_least_one=True))
+                    result = b.run(b.log.reader.read_from_disk(offset, 1, 60, at_least_one=True))
                 assert result.first_offset == offset
             assert b.log.online
             files = b.stop()

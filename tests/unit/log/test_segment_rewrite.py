@@ -17,7 +17,7 @@ from rivven.log.encryption.sealing import (
     KeyUnavailable,
     SegmentHeader,
 )
-from rivven.log.segment_rewrite import SourceSegment, Target, read_batches, seal_for
+from rivven.log.segment_rewrite import SourceSegment, Target, read_batches, target_cipher
 from rivven.records.batch import Record, build_batch, parse_header
 from rivven.testing.files import CrashFiles, Fault
 
@@ -37,7 +37,7 @@ def batches(count: int, seed: int = 1, size_max: int = 300) -> list[bytes]:
 def write(files: CrashFiles, content: list[bytes], header: SegmentHeader | None = HEADER) -> SourceSegment:
     """A segment file with these batches, sealed unless `header` is None."""
     target = Target("/d/s") if header is None else Target("/d/s", header.encode(), KEY)
-    writer = segment_rewrite.SegmentWriter(files.open("/d/s", "new"), seal_for(target))
+    writer = segment_rewrite.SegmentWriter(files.open("/d/s", "new"), target_cipher(target))
     for batch in content:
         writer.add(memoryview(batch))
     return SourceSegment(0, len(content), "/d/s", writer.finish(), None if header is None else KEY)
@@ -80,7 +80,7 @@ def test_segment_writer_resumes_where_another_one_ended(files: CrashFiles) -> No
     position = 0
     for start in range(0, 9, 3):
         file = files.open("/d/s", "new" if position == 0 else "write")
-        writer = segment_rewrite.SegmentWriter(file, seal_for(target), position)
+        writer = segment_rewrite.SegmentWriter(file, target_cipher(target), position)
         for batch in content[start : start + 3]:
             writer.add(memoryview(batch))
         position = writer.finish()

@@ -104,7 +104,7 @@ def test_only_cluster_nodes_write_log_checkpoint_version_2_which_treats_old_reco
     table = CheckpointTable()
     table.put(KEY, ENTRY)
     assert table.image(clean=True)[4:6] == b"\0\1"
-    image = table.for_member().image(clean=True)
+    image = table.upgrade_for_cluster().image(clean=True)
     assert image[4:6] == b"\0\2"
     flags, payload = decode("f", image, b"RVCP", 2)
     assert load_table("f", payload, flags).get(KEY) == ENTRY._replace(high_watermark=ENTRY.recovery_point)

@@ -14,8 +14,8 @@ from rivven.cluster.partition import Partition
 from rivven.config.topic_settings import TopicConfig
 from rivven.errors import OffsetOutOfRange, StorageFailed
 from rivven.log.batch_search import SPAN_BYTES_PER_BATCH
-from rivven.log.tail_cache import ENTRY_BYTES, SEALED_SWEEPS, SWEEP_SECONDS, HotMemory, HotTail
 from rivven.log.retention import delete_records_before
+from rivven.log.tail_cache import ENTRY_BYTES, SEALED_SWEEPS, SWEEP_SECONDS, HotMemory, HotTail
 from rivven.records.batch import patch_offset_and_epoch
 from rivven.testing.files import Fault
 from rivven.testing.segment_keys import StaticSegmentKeys
@@ -254,13 +254,15 @@ def test_tail_cache_and_disk_return_the_same_read_results(config, seed):
                 bound = chance.choice([log.written_end, chance.randint(offset, log.written_end)])
                 most, one = chance.choice([0, 400, 5000, ALL]), chance.random() < 0.5
                 found = log.tail_cache and log.tail_cache.read(offset, most, bound, one)
-                stored = b.run(log.reader.read_cold(offset, most, bound, at_least_one=one))
+                stored = b.run(log.reader.read_from_disk(offset, most, bound, at_least_one=one))
                 if found:
                     hits += 1
                     assert data(found).startswith(data(stored)) and bool(found.size) == bool(stored.size)
                     while stored.size < found.size:  # One read of the disk ends with its segment.
                         more = b.run(
-                            log.reader.read_cold(stored[3], most - stored.size, bound, at_least_one=False)
+                            log.reader.read_from_disk(
+                                stored[3], most - stored.size, bound, at_least_one=False
+                            )
                         )
                         assert more.size
                         stored = more._replace(

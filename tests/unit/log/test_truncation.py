@@ -82,8 +82,8 @@ def test_truncated_encrypted_log_continues_under_a_new_data_key_even_after_a_res
 
 def test_log_truncation_discards_recorded_offset_gaps_beyond_the_truncation_point() -> None:
     notes = PartitionNotes(reaches={0: 10, 10: 30}).ending_at(10, 15)
-    assert notes.explains(0, 5, 10) and notes.may_skip(10, 11, 13)
-    assert not notes.explains(10, 15, 20)
+    assert notes.allows_gap_between(0, 5, 10) and notes.allows_gap(10, 11, 13)
+    assert not notes.allows_gap_between(10, 15, 20)
 
 
 def test_recorded_offset_gaps_of_a_follower_are_kept_while_their_segment_exists() -> None:

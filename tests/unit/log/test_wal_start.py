@@ -20,7 +20,7 @@ from rivven.log.partition_notes import PartitionNotes
 from rivven.log.retention import delete_records_before
 from rivven.log.wal import LAP_SECONDS
 from rivven.log.wal_format import PAGE_BYTES, SALT_BYTES, WAL_MAGIC, WAL_VERSION, decode_header
-from rivven.log.wal_inspection import survey
+from rivven.log.wal_inspection import inspect_wal
 from rivven.testing.files import CrashFiles, Fault, PowerCut
 from tests.unit.log.harness import DIRECTORY, ROOT, TOPIC, Broker, batch_of, broker
 from tests.unit.log.logged import (
@@ -65,7 +65,7 @@ def put_back(files: CrashFiles, copy: dict[str, bytes]) -> None:
 
 
 def zero_last_frames(files: CrashFiles, count: int) -> None:
-    first = survey(files, ROOT).frames[-count]
+    first = inspect_wal(files, ROOT).frames[-count]
     files.put(first.path, files.content(first.path)[: first.position].ljust(FILE_BYTES, b"\0"))
 
 
@@ -303,7 +303,7 @@ def test_wal_replay_skips_the_frames_of_a_segment_deleted_by_retention(renamed_f
         b.run(delete_records_before(b.log, 5))
         b.settle()
         left, files = b.read_all(), b.stop(clean=False)
-    assert not files.exists(SEGMENT) and survey(files, ROOT).frames[0].number == 1
+    assert not files.exists(SEGMENT) and inspect_wal(files, ROOT).frames[0].number == 1
     if not renamed_file_kept:
         files.remove(f"{SEGMENT}.deleted")
     with broker(files) as b:
@@ -385,7 +385,7 @@ def test_wal_of_another_data_directory_is_refused_although_its_frames_would_fit(
     own = copy_of(files, *paths)
     put_back(files, copy_of(crashed(files=other, seed=2), *paths))
     assert "put back" in refusal(files, "wal-0: the file belongs to another data directory")
-    assert not survey(files, ROOT).frames, "no repair replays it"
+    assert not inspect_wal(files, ROOT).frames, "no repair replays it"
     put_back(files, own)
     assert counts_after_start(files) == ALL
 
@@ -472,9 +472,9 @@ def test_log_repair_reports_possible_loss_when_the_wal_of_the_last_run_is_missin
 @pytest.mark.parametrize("written_by", [lambda files: files, as_written_by_0_5_0], ids=["now", "0.5.0"])
 def test_wal_frames_from_before_a_compaction_are_never_replayed(written_by) -> None:
     files = written_by(crashed())
-    partition_notes.save(files, DIRECTORY, PartitionNotes().with_reach(0, 5))
+    partition_notes.save(files, DIRECTORY, PartitionNotes().with_compacted_range(0, 5))
     refusal(files, "was rewritten")
-    assert not survey(files, ROOT).frames
+    assert not inspect_wal(files, ROOT).frames
 
 
 def test_log_repair_does_not_replay_wal_frames_that_would_overwrite_other_records() -> None:

@@ -43,7 +43,7 @@ async def read_committed(log: PartitionLog, max_bytes: int = 1 << 20) -> dict[in
     while True:
         buffers, aborted, following, size = [], [], offset, 0
         while size < max_bytes:  # An answer may span segments.
-            result = await log.reader.read_cold(following, max_bytes, end, at_least_one=True)
+            result = await log.reader.read_from_disk(following, max_bytes, end, at_least_one=True)
             if not result.size:
                 break
             buffers, following, size = buffers + result.buffers, result.next_offset, size + result.size

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from rivven.log.segment_rewrite import SourceSegment
-from rivven.log.upgrade_check_jobs import examine
+from rivven.log.upgrade_check_jobs import check_batches_decode
 from rivven.records.batch import patch_max_timestamp
 from tests.unit.log.harness import Broker, batch_of
 
@@ -21,7 +21,7 @@ class Inline:
         assert name == "examine_segment"
         self.read += 1
         source, interval, keep = args
-        return examine(self._files, SourceSegment(*source), interval, keep=keep)
+        return check_batches_decode(self._files, SourceSegment(*source), interval, keep=keep)
 
 
 def claiming(claimed: int, *values: bytes, **arguments: Any) -> memoryview:

@@ -3,7 +3,7 @@
 import pytest
 
 from rivven.features.tiered_storage.backup.logs import gap_filler_batch
-from rivven.log.compaction.batch import emptied
+from rivven.log.compaction.batch import without_records
 from rivven.records.batch import iterate_batches, parse_header
 from tests.unit.log.harness import NOW, batch_of
 from tests.unit.remote.tiers import tiers
@@ -13,7 +13,7 @@ from tests.unit.remote.tiers import tiers
 def test_tiered_log_with_an_erased_last_batch_still_finds_its_max_timestamp_and_log_end(kept, is_emptied):
     async def erase(_piece, data):
         at, header = list(iterate_batches(data))[kept]
-        return bytes(data[:at]) + (emptied(header) if is_emptied else b""), b"", 0
+        return bytes(data[:at]) + (without_records(header) if is_emptied else b""), b"", 0
 
     with tiers() as t:
         t.broker.commit(batch_of(b"a", timestamp=NOW), batch_of(b"b", timestamp=NOW + 1))

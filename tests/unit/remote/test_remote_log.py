@@ -10,7 +10,7 @@ import pytest
 
 from rivven.errors import StorageFailed
 from rivven.log.aborted_transactions import Aborted
-from rivven.log.encryption.frame_search import open_at
+from rivven.log.encryption.frame_search import decrypt_frame_at
 from rivven.log.encryption.sealing import Seal, parse_frame
 from rivven.log.retention import delete_records_before
 from rivven.log.segment import segment_path
@@ -89,7 +89,7 @@ def test_encrypted_frames_are_uploaded_unchanged_and_decrypt_at_their_positions(
             stored, at = t.run(t.remote.download(piece))[0], 0
             while at < piece.size:
                 size, seal = parse_frame(stored, at)[1], Seal(piece.sealed, t.keys.sealer(piece.sealed))
-                opened.append(b"".join(open_at(seal, piece.position + at, stored[at : at + size])))
+                opened.append(b"".join(decrypt_frame_at(seal, piece.position + at, stored[at : at + size])))
                 at += size
         assert opened == t.broker.read_all()
         assert not any(bytes(100) in content for content in t.bucket.objects.values())
@@ -374,7 +374,7 @@ def test_daily_bucket_check_reports_a_lost_object_that_no_consumer_reads(t):
 def test_bucket_upload_leaves_out_the_byte_ranges_that_log_repair_marked_as_lost(t):
     t.write(8)
     holes = (BATCH_BYTES, 2 * BATCH_BYTES), (5 * BATCH_BYTES, 6 * BATCH_BYTES)
-    t.log.usable().segments[0].pass_over(holes)
+    t.log.usable().segments[0].skip_ranges(holes)
     t.upload()
     assert [piece.end_offset for piece in t.pieces()] == [1, 4, 6, 8]
     assert [parse_header(batch).base_offset for batch in t.uploaded()] == [0, 2, 3, 4, 6, 7]

@@ -48,7 +48,7 @@ def do(machine, command):
 def erasable_topic(machine, number, records=1):
     name, topic_id = f"t{number}", UUID(int=number + 1)
     do(machine, CreateTopic(name, topic_id, 1, configs=(("erasure.enable", "true"),)))
-    packed = record_list.packed((offset, 5) for offset in range(records))
+    packed = record_list.encode_pairs((offset, 5) for offset in range(records))
     return ErasedTopic(name, topic_id, (ErasedRange(0, 0, records, packed),))
 
 

@@ -54,7 +54,7 @@ class OrderDesk:
 
 
 def topics(records, first=0):
-    packed = record_list.packed((offset, 5) for offset in range(first, first + records))
+    packed = record_list.encode_pairs((offset, 5) for offset in range(first, first + records))
     return (ErasedTopic("t", TOPIC_ID, (ErasedRange(0, 0, first + records, packed),)),)
 
 

@@ -90,7 +90,7 @@ async def read_all(log: PartitionLog) -> list[Record]:
     for _ in range(10_000):
         if offset >= end:
             break
-        result = await log.reader.read_cold(offset, 8000, end, at_least_one=True)
+        result = await log.reader.read_from_disk(offset, 8000, end, at_least_one=True)
         content = b"".join(bytes(buffer) for buffer in result.buffers)
         for position, header in iterate_batches(content):
             records += [r for r in read_records(content, position, header) if r.offset >= offset]

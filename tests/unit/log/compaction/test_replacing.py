@@ -37,7 +37,7 @@ def test_compacted_segment_is_read_in_place_of_the_segments_it_replaced() -> Non
         assert b.run(b.log.replace_segments(old, prepared))
         expected = [batches[1], batches[3], *batches[4:]]
         assert b.read_all() == expected
-        result = b.run(b.log.reader.read_cold(0, 1, 9, at_least_one=True))
+        result = b.run(b.log.reader.read_from_disk(0, 1, 9, at_least_one=True))
         assert result.first_offset == 1, "an offset in a hole gives the batch that follows"
         assert b.log.size_bytes == sum(len(batch) for batch in expected)
         names = b.files.list(DIRECTORY)
@@ -61,7 +61,7 @@ def test_records_removed_by_compaction_are_not_served_from_memory() -> None:
         assert before is not None
         assert before.first_offset == 0, "the control: kept open in memory"
         assert b.run(b.log.replace_segments(old, prepared))
-        assert b.run(b.log.reader.read_cold(0, 1, 9, at_least_one=True)).first_offset == 1
+        assert b.run(b.log.reader.read_from_disk(0, 1, 9, at_least_one=True)).first_offset == 1
         after = b.log.reader.read(0, 1, 9, at_least_one=True)
         assert after is not None
         assert after.first_offset == 1
@@ -75,7 +75,7 @@ def test_reads_skip_segments_whose_records_were_all_removed_by_compaction() -> N
         assert b.run(b.log.replace_segments(old, prepared))
         assert b.read_all() == batches[6:]
         assert b.log.log_start_offset == 0
-        assert b.run(b.log.reader.read_cold(1, 1000, 9, at_least_one=True)).first_offset == 6
+        assert b.run(b.log.reader.read_from_disk(1, 1000, 9, at_least_one=True)).first_offset == 6
 
 
 def test_segment_replacement_does_nothing_when_the_old_segments_were_deleted() -> None:

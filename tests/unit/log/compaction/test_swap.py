@@ -14,8 +14,8 @@ from rivven.log.compaction.swap import (
     cleaned_path,
     commit,
     finish,
+    has_pending_swap,
     load_first_dirty_offset,
-    pending,
     recover,
     store_first_dirty_offset,
     swap_path,
@@ -72,15 +72,15 @@ def test_finished_segment_swap_replaces_exactly_its_offset_range(files: CrashFil
 def test_recovery_undoes_an_uncommitted_segment_swap(files: CrashFiles) -> None:
     before = files.list("/d")
     prepare(files)
-    assert pending(files.list("/d"))
+    assert has_pending_swap(files.list("/d"))
     assert recover(files, "/d") == 0
     assert files.list("/d") == before
-    assert not pending(before)
+    assert not has_pending_swap(before)
 
 
 def test_recovery_completes_a_committed_segment_swap_and_is_idempotent(files: CrashFiles) -> None:
     commit(files, "/d", prepare(files))
-    assert pending(files.list("/d"))
+    assert has_pending_swap(files.list("/d"))
     assert recover(files, "/d") == 1
     assert recover(files, "/d") == 0
     assert names(files) == DONE

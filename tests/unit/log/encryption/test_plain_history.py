@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from rivven.config.topic_settings import TopicConfig
-from rivven.log.encryption.plain_history import MARK_NAME, had_plain
+from rivven.log.encryption.plain_history import MARK_NAME, had_plaintext
 from rivven.log.retention import delete_expired
 from rivven.testing.files import CrashFiles, PowerCut
 from rivven.testing.segment_keys import StaticSegmentKeys
@@ -20,10 +20,10 @@ PLAIN = TopicConfig()
 
 
 def test_used_partition_without_the_never_plaintext_marker_is_assumed_to_have_held_plaintext() -> None:
-    assert not had_plain([], 0), "nothing was ever written"
-    assert had_plain([], 5), "it was, and is deleted"
-    assert had_plain(["00000000000000000000.log"], 0)
-    assert not had_plain([MARK_NAME, "00000000000000000000.log"], 7)
+    assert not had_plaintext([], 0), "nothing was ever written"
+    assert had_plaintext([], 5), "it was, and is deleted"
+    assert had_plaintext(["00000000000000000000.log"], 0)
+    assert not had_plaintext([MARK_NAME, "00000000000000000000.log"], 7)
 
 
 def test_partition_encrypted_from_its_creation_is_reported_as_never_having_held_plaintext() -> None:

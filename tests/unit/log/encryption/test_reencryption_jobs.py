@@ -10,7 +10,7 @@ import pytest
 
 from rivven.errors import CorruptMessage, RivvenError
 from rivven.log.encryption.reencryption_jobs import copy_part, reencrypt_part
-from rivven.log.segment_rewrite import SegmentWriter, SourceSegment, Target, read_batches, seal_for
+from rivven.log.segment_rewrite import SegmentWriter, SourceSegment, Target, read_batches, target_cipher
 from rivven.records.batch import Record, build_batch
 from rivven.testing.canary import leaks
 from rivven.testing.files import CrashFiles
@@ -35,7 +35,7 @@ def target_of(keys: StaticSegmentKeys, path: str) -> Target:
 
 
 def source_of(files: CrashFiles, target: Target, content: list[bytes]) -> SourceSegment:
-    writer = SegmentWriter(files.open(target.path, "new"), seal_for(target))
+    writer = SegmentWriter(files.open(target.path, "new"), target_cipher(target))
     for batch in content:
         writer.add(memoryview(batch))
     return SourceSegment(0, len(content), target.path, writer.finish(), target.key)

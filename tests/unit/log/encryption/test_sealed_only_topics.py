@@ -15,11 +15,11 @@ from rivven.errors import CorruptMessage, StorageFailed
 from rivven.log.compaction.compactor import Workers
 from rivven.log.compaction.plan import ClosedSegment
 from rivven.log.compaction.swap import PreparedSegment, cleaned_path
-from rivven.log.encryption.sealed_only_topics import POLL_SECONDS, SealedSurvey, mark_if_only_sealed
 from rivven.log.encryption.reencryption import Reencryptor
+from rivven.log.encryption.sealed_only_topics import POLL_SECONDS, SealedSurvey, mark_if_only_sealed
 from rivven.log.retention import delete_expired
-from rivven.log.segment_rewrite_keys import source_fields
 from rivven.log.segment import UNREAD, segment_path
+from rivven.log.segment_rewrite_keys import source_fields
 from rivven.records.batch import patch_offset_and_epoch
 from rivven.testing.files import CrashFiles
 from tests.unit.log.encryption.reencryption_keys import ReencryptionTestKeys
@@ -308,12 +308,12 @@ def test_forged_plaintext_segment_takes_a_partition_offline_only_with_the_encryp
     put_forged(disk, path, base)
     b = reopened()
     if not marked:
-        read = b.run(b.log.reader.read_cold(base, 1 << 20, base + 2, at_least_one=True))
+        read = b.run(b.log.reader.read_from_disk(base, 1 << 20, base + 2, at_least_one=True))
         assert FORGED in b"".join(map(bytes, read.buffers))
         return
     with pytest.raises(StorageFailed):
         for offset in (0, 2):
-            b.run(b.log.reader.read_cold(offset, 1 << 20, offset + 2, at_least_one=True))
+            b.run(b.log.reader.read_from_disk(offset, 1 << 20, offset + 2, at_least_one=True))
     assert not b.log.online
     name = path.rpartition("/")[2]
     said = [record.getMessage() for record in caplog.records if "is offline" in record.getMessage()]
@@ -333,7 +333,7 @@ def test_plaintext_segment_forged_after_the_encrypted_only_flag_takes_the_runnin
     put_forged(disk, FIRST, 0)
     first.sealed = UNREAD  # as of a partition so large that its beginning was not looked at yet
     with pytest.raises(StorageFailed):
-        b.run(b.log.reader.read_cold(0, 1 << 20, 4, at_least_one=True))
+        b.run(b.log.reader.read_from_disk(0, 1 << 20, 4, at_least_one=True))
     assert not b.log.online
 
 

@@ -7,7 +7,7 @@ from uuid import UUID, uuid4
 
 import pytest
 
-from rivven.log.encryption.sealed_topic_scan import Traces, traces_of
+from rivven.log.encryption.sealed_topic_scan import Traces, scan_topics
 from rivven.log.files import OsFiles
 
 SEALED = b"RVNS" + bytes(200)
@@ -33,7 +33,7 @@ def test_topic_counts_as_encrypted_on_disk_if_any_partition_has_an_encrypted_seg
     segment(tmp_path, empty, 0, 0, b"")
     (tmp_path / "strange").mkdir()
     asked = {plain, first, last, empty, uuid4()}
-    found = traces_of(OsFiles(), str(tmp_path), asked)
+    found = scan_topics(OsFiles(), str(tmp_path), asked)
     assert found == Traces({plain, first, last, empty}, {first, last})
 
 
@@ -45,7 +45,7 @@ def test_scan_for_encrypted_topics_ignores_deleted_partitions_and_other_files(
 ) -> None:
     topic = uuid4()
     segment(tmp_path, topic, partition, 0, SEALED, suffix)
-    assert traces_of(OsFiles(), str(tmp_path), [topic]).sealed == set()
+    assert scan_topics(OsFiles(), str(tmp_path), [topic]).sealed == set()
 
 
 def test_scan_for_encrypted_topics_fails_on_an_unreadable_segment_instead_of_assuming_plaintext(
@@ -55,4 +55,4 @@ def test_scan_for_encrypted_topics_fails_on_an_unreadable_segment_instead_of_ass
     (tmp_path / f"{topic}-0").mkdir()
     (tmp_path / f"{topic}-0" / f"{0:020d}.log").mkdir()
     with pytest.raises(OSError):
-        traces_of(OsFiles(), str(tmp_path), [topic])
+        scan_topics(OsFiles(), str(tmp_path), [topic])

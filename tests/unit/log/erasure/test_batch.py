@@ -29,8 +29,8 @@ def stored(codec=0):
 
 
 def kept_of(batch, *pairs, floor=0, needed=()):
-    erasing = Erasing(floor, record_list.packed(pairs), needed)
-    return erasing.kept_of(batch, parse_header(batch)), erasing.mismatched
+    erasing = Erasing(floor, record_list.encode_pairs(pairs), needed)
+    return erasing.without_erased(batch, parse_header(batch)), erasing.mismatched
 
 
 def records_of(batch):
@@ -73,6 +73,6 @@ def test_erasure_also_removes_records_of_a_batch_that_lie_below_the_given_start_
 def test_erasure_never_reports_an_unparsable_batch_as_clean():
     broken = memoryview(seal_batch(parse_header(stored()), b"\xff" * 30))
     with pytest.raises(CorruptMessage, match="offset 10"):
-        Erasing(0, record_list.packed([(11, 101)])).first_in(broken, parse_header(broken))
+        Erasing(0, record_list.encode_pairs([(11, 101)])).first_to_erase(broken, parse_header(broken))
     assert kept_of(broken, (20, 0))[0] is broken
     assert kept_of(broken, floor=14)[0] is None

@@ -34,7 +34,7 @@ def offsets_in(b: Broker) -> list[int]:
     """Of every batch that a consumer gets, to where nothing more comes."""
     found, offset, end = [], b.log.log_start_offset, b.log.acknowledgeable_end
     while offset < end:
-        result = b.run(b.log.reader.read_cold(offset, 1, end, at_least_one=True))
+        result = b.run(b.log.reader.read_from_disk(offset, 1, end, at_least_one=True))
         if result.next_offset == offset:
             break
         found.append(result.first_offset)

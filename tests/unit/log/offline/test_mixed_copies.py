@@ -120,7 +120,7 @@ def test_segments_of_a_rewrite_that_never_took_effect_are_served() -> None:
         right = offsets_in(b)
         old, prepared = prepare(b, 0, 3, lambda offset: False)
         loaded = b.log.usable()
-        b.run(b.log.change_notes(loaded, loaded.notes.with_reach(0, prepared.end_offset, old)))
+        b.run(b.log.change_notes(loaded, loaded.notes.with_compacted_range(0, prepared.end_offset, old)))
         files = b.stop(clean=False)
     assert not verify(files, ROOT).damaged
     assert served(files) == served(files) == right

@@ -209,7 +209,7 @@ def test_log_repair_lets_the_operator_supply_a_lost_log_start_offset() -> None:
     with Repair(files, ROOT) as repair, pytest.raises(ValueError, match="--log-start"):
         repair.losses(None)
     with Repair(files, DIRECTORY) as repair:
-        repair.name_start(3)
+        repair.set_log_start(3)
         assert repair.losses(None) == []
         repair.declare_lost()
     with broker(files=files, config=PLAIN) as b:

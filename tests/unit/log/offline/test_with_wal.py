@@ -14,10 +14,10 @@ from rivven.log.identity import DirectoryRefused
 from rivven.log.offline.dump import dump_segment
 from rivven.log.offline.repair import Repair
 from rivven.log.offline.verify import verify
-from rivven.log.offline.wal_overlay import ReplayedFiles, replayed_around
+from rivven.log.offline.wal_overlay import ReplayedFiles, replayed_view
 from rivven.log.partition_notes import NOTES_NAME
 from rivven.log.wal_format import PAGE_BYTES
-from rivven.log.wal_inspection import survey
+from rivven.log.wal_inspection import inspect_wal
 from rivven.testing.files import CrashFiles, PowerCut
 from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.unit.log.harness import DIRECTORY, ROOT, batch_of, broker
@@ -68,7 +68,7 @@ def test_log_verify_and_dump_see_records_that_only_the_wal_has(config, keys) -> 
         reasons = " ".join(finding.reason for finding in report.findings)
         assert not report.damaged and records in (None, report.records)
         assert "6 frames" in reasons and "bytes are only in the write-ahead log" in reasons
-    view = replayed_around(files, DIRECTORY)
+    view = replayed_view(files, DIRECTORY)
     dumped = [batch.header.base_offset for path in segments(files) for batch in dump_segment(view, path)]
     assert dumped == [0, 1, 2, 3, 4] and contents(files) == before
 
@@ -82,7 +82,7 @@ def test_offline_log_tools_do_not_read_the_wal_of_a_running_broker() -> None:
     with logging_broker() as b:
         want_wal(b)
         b.commit(batch_of(b"logged"))
-        assert replayed_around(b.files, DIRECTORY) is None and verify(b.files, DIRECTORY).findings == []
+        assert replayed_view(b.files, DIRECTORY) is None and verify(b.files, DIRECTORY).findings == []
 
 
 def test_in_memory_wal_replay_overlay_reads_like_a_real_file_with_the_same_writes() -> None:
@@ -126,7 +126,7 @@ def test_log_repair_reports_each_missing_record_whichever_wal_frames_are_lost(
     config, keys, segment_bytes: int
 ) -> None:
     config = dataclasses.replace(config, segment_bytes=segment_bytes)
-    count = len(survey(crashed(config=config, keys=keys), ROOT).frames)
+    count = len(inspect_wal(crashed(config=config, keys=keys), ROOT).frames)
     for frames in itertools.combinations_with_replacement(range(count - 1), 2):
         files = crashed(config=config, keys=keys)
         damage_frames(files, *set(frames))
@@ -185,7 +185,7 @@ def test_log_repair_accepts_a_log_start_offset_before_the_damaged_wal_is_repaire
     for directory in map(directory_of, (0, 1)):
         files.remove(f"{directory}/{NOTES_NAME}")
         with Repair(files, directory) as repair:
-            repair.name_start(0)
+            repair.set_log_start(0)
             assert repair.losses(None) == []
             repair.declare_lost()
     assert planned(files) == ([(2, 3)], {})
