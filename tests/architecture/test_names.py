@@ -8,7 +8,9 @@ import pytest
 
 from tests.architecture.source import REQUEST_PATH, select
 
-GATE = {f"rivven.api.{name}" for name in ("dispatch", "gate", "listing", "names")}
+GATE = {
+    f"rivven.api.{name}" for name in ("authorization_gate", "dispatch", "name_authorization", "name_filters")
+}
 
 QUESTIONS = {"allowed", "authorized_operations", "decide", "filter", "grants", "grants_one", "probe", "sees"}
 """The methods of `Access` that take names."""
@@ -50,7 +52,7 @@ def offences(tree):
                 found.add(ASKS)
             elif node.attr == "topics_by_id":
                 found.add(LOOKS_UP)
-        elif isinstance(node, ast.alias) and node.name in ("filtered", "visible_names"):
+        elif isinstance(node, ast.alias) and node.name in ("filter_with_pauses", "visible_names"):
             found.add(FILTERS)
     return found
 

@@ -52,6 +52,8 @@ PURE = (
     "!rivven.identity.oidc_fetch",  # fetches them
     "!rivven.identity.password_check_queue",  # derives keys on threads
     "!rivven.identity.*service",  # joins the mechanisms to files, tasks and the metadata
+    "!rivven.identity.authentication_setup",  # starts the users file's watcher and the password checks
+    "!rivven.identity.removed_principal_cleanup",  # ends grants in a task
     "!rivven.identity.service_accounts",  # reads the broker's token, and ends former issuers in tasks
     "!rivven.identity.stored_issuers",  # reads and writes a file
     "!rivven.identity.session*",  # ends live sessions
@@ -62,7 +64,8 @@ PURE = (
     "!rivven.identity.token_maintenance",  # runs in a task
     "!rivven.identity.users_file_watcher",  # follows the users file
     "rivven.rights*",
-    "!rivven.rights.live_*",  # follow files
+    "!rivven.rights.policy_loader",  # follows files
+    "!rivven.rights.role_loader",  # follows a file
     "!rivven.rights.shadow_rules",  # follows files too
     "!rivven.rights.cedar.policies",  # reads files
     "!rivven.rights.cedar.store",  # follows them

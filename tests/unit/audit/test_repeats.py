@@ -179,7 +179,7 @@ async def test_repeat_that_is_cancelled_after_its_handler_gets_its_intent(reques
         abandoned=lambda: [replace(PURGE, result="unknown")],
     )
     with pytest.raises(asyncio.CancelledError):
-        await Gate._recorded(requests.trail, request)
+        await Gate._handle_with_audit(requests.trail, request)
     await requests.world.run()
     assert [event["result"] for event in requests.sink.events[-2:]] == ["intent", "unknown"]
 

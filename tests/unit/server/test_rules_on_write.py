@@ -42,7 +42,7 @@ async def test_produce_makes_no_data_rule_call_when_there_is_no_rule_on_write(no
     calls = await calls_of_a_repeated_produce(plain)
     assert not [name for name in calls if "rule" in name.lower()]
     of_handle = {name.partition(".")[2] for name in calls if name.startswith("TopicHandle.")}
-    assert of_handle == {"check", "append_all", "append", "_await_commit", "_count"}
+    assert of_handle == {"check", "append_all", "append", "_await_commit", "_count_appended"}
     assert await calls_of_a_repeated_produce(masked_on_read) == calls
 
 
