@@ -43,7 +43,7 @@ GATED_PROGRAM = """
 import os, time
 from pathlib import Path
 from rivven_client import TLS, sync
-from rivven_client.jobs import suspects as job_suspects
+from rivven_client.jobs import crash_suspects as job_suspects
 
 job_suspects.PATIENCE_S = {patience_s}
 directory = Path({directory!r})
