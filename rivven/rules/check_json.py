@@ -17,7 +17,7 @@ from rivven.schemas.json.tags import ANY_NAME, pointer, subschema_paths
 from rivven.schemas.json.validation import PayloadValidator, violated_keywords
 from rivven.schemas.schema import JSON, SchemaSource
 from rivven.schemas.shape import Shape
-from rivven.schemas.shaping import shape_with_metadata
+from rivven.schemas.tagged_shape import shape_with_metadata
 
 
 class JsonChecker:

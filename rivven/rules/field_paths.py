@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from rivven.rules.field_selection import Spot
 from rivven.rules.walker import NESTING_MAX, display_name
-from rivven.schemas.protobuf.table import FieldRow, MessageRow, ProtobufTable
+from rivven.schemas.protobuf.field_table import FieldRow, MessageRow, ProtobufTable
 from rivven.schemas.schema import AVRO, JSON, PROTOBUF, SchemaSource
 from rivven.schemas.shape import Shape
 

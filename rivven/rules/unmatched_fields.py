@@ -15,19 +15,19 @@ from typing import Any, Final
 from msgspec import msgpack
 
 from rivven.errors import InvalidRequest
-from rivven.rules.schema_catalog import MessageIndexes
-from rivven.rules.mask_comparison import Comparison, MaskVerdict, Miss
 from rivven.rules.field_paths import PATHS_MAX, Path, SchemaGraph, paths_in_json
+from rivven.rules.field_selection import Selection, dotted_names
 from rivven.rules.formats import walker_of
+from rivven.rules.mask_comparison import Comparison, MaskVerdict, Miss
 from rivven.rules.masks import Growth
 from rivven.rules.rule import MaskField
-from rivven.rules.field_selection import Selection, dotted_names
+from rivven.rules.schema_catalog import MessageIndexes
 from rivven.rules.schema_versions import VersionedMask, selection_of
 from rivven.rules.walk_json import JsonTexts
 from rivven.rules.walker import NotUnderstood
 from rivven.schemas.schema import JSON, PROTOBUF, InvalidSchema, MissingExtra, SchemaSource
 from rivven.schemas.shape import Shape
-from rivven.schemas.shaping import shape_with_metadata
+from rivven.schemas.tagged_shape import shape_with_metadata
 
 SECONDS_MAX: Final = 5.0
 """The limit on the processor time of one job."""

@@ -14,7 +14,7 @@ from rivven.rules.masks import Growth, Mask
 from rivven.rules.text_hook import TextHook
 from rivven.rules.walk_json import JsonTexts
 from rivven.rules.walker import NESTING_MAX, NotUnderstood, Walker, is_utf8
-from rivven.schemas.protobuf.table import FieldRow, MessageRow, ProtobufTable
+from rivven.schemas.protobuf.field_table import FieldRow, MessageRow, ProtobufTable
 from rivven.schemas.shape import Shape
 
 if TYPE_CHECKING:

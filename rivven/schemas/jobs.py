@@ -9,6 +9,7 @@ from typing import Any
 
 from msgspec import msgpack
 
+from rivven.schemas.json_input import sample_text
 from rivven.schemas.schema import (
     FlawedSchema,
     InvalidSchema,
@@ -18,7 +19,6 @@ from rivven.schemas.schema import (
     SchemaSource,
     format_of,
 )
-from rivven.schemas.written import sample_text
 
 SCHEMA_MEMORY_MAX = 512 << 20
 """The data segment limit (RLIMIT_DATA) of a worker process, in bytes.

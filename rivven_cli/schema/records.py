@@ -194,7 +194,7 @@ def _named_id(given: Any, where: str) -> SchemaId:
 
 
 def _encoder(schema: _FetchedSchema, mark: bytes, part: str) -> Encode:
-    from rivven.schemas.written import payload_of
+    from rivven.schemas.json_input import payload_of
 
     def encode(written: bytes, where: str) -> bytes:
         try:

@@ -17,7 +17,7 @@ from rivven.rules.engine import COMPILED, RuleEngine
 from rivven.rules.outcomes import NeedsWorker, OutOfTime, SchemasLacking
 from rivven.rules.rule import RulePlan
 from rivven.schemas.schema import InvalidSchema, MissingExtra, SchemaSource
-from rivven.schemas.shaping import shape_with_metadata
+from rivven.schemas.tagged_shape import shape_with_metadata
 from rivven.workers.jobs import frame, length_prefix, unframe
 
 LOOP_BYTES: Final = 32 << 10 if COMPILED else 4 << 10

@@ -9,8 +9,8 @@ from rivven.clock import SystemClock
 from rivven.errors import InvalidRequest
 from rivven.records.search import WHOLE_BYTES_MAX, search_batches
 from rivven.rules.schema_catalog import id_size, read_schema_id
+from rivven.schemas.json_input import payload_of
 from rivven.schemas.schema import JSON, InvalidSchema, InvalidValue, MissingExtra, SchemaSource, format_of
-from rivven.schemas.written import payload_of
 
 DECODING_SECONDS_MAX = 4.0
 """The decoding time of one search step, once for matching and once for display. Further records stay raw."""

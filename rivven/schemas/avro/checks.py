@@ -14,7 +14,7 @@ from avro.schema import make_avsc_object
 from fastavro.validation import validate
 
 from rivven.schemas.avro.model import NAMED, AvroModel, AvroType
-from rivven.schemas.avro.text import text_of
+from rivven.schemas.avro.printing import text_of
 from rivven.schemas.schema import NESTING_MAX, InvalidSchema
 
 DEFAULT_STEPS_MAX: Final = 500_000

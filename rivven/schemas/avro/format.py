@@ -7,10 +7,10 @@ from typing import Any
 
 from rivven.schemas.avro.checks import check_schema, invalid_default_message
 from rivven.schemas.avro.compatibility import find_incompatibilities
+from rivven.schemas.avro.field_table import shape_of
 from rivven.schemas.avro.model import AvroType, model_of
+from rivven.schemas.avro.printing import text_of
 from rivven.schemas.avro.sample import sample_of
-from rivven.schemas.avro.table import shape_of
-from rivven.schemas.avro.text import text_of
 from rivven.schemas.avro.values import decoded, encoded
 from rivven.schemas.schema import FlawedSchema, Parsed, SchemaSource
 from rivven.schemas.shape import Shape

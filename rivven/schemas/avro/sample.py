@@ -6,7 +6,7 @@ from base64 import b64encode
 from contextlib import suppress
 from typing import Any, Final
 
-from rivven.schemas.avro import logical
+from rivven.schemas.avro import logical_types
 from rivven.schemas.avro.model import AvroType
 from rivven.schemas.avro.values import decoded, encoded
 from rivven.schemas.sampling import SAMPLE_TIME, SAMPLE_UUID, NoSample, SampleBudget
@@ -43,12 +43,12 @@ def _sample_value(of: AvroType, name: str, within: tuple[AvroType, ...], budget:
 
 
 def _sample_scalar(of: AvroType, name: str) -> Any:
-    if logical.is_time(of):
+    if logical_types.is_time(of):
         day, _, time = SAMPLE_TIME.partition("T")
         return day if of.logical == "date" else time if of.logical.startswith("time-") else SAMPLE_TIME
-    if logical.is_decimal(of):
+    if logical_types.is_decimal(of):
         return "0"
-    if logical.is_binary_uuid(of) or (of.kind, of.logical) == ("string", "uuid"):
+    if logical_types.is_binary_uuid(of) or (of.kind, of.logical) == ("string", "uuid"):
         return SAMPLE_UUID
     if of.kind in ("bytes", "fixed"):
         return b64encode(bytes(of.size)).decode()

@@ -11,7 +11,7 @@ import struct
 from base64 import b64decode, b64encode
 from typing import Any, Final
 
-from rivven.schemas.avro import logical
+from rivven.schemas.avro import logical_types
 from rivven.schemas.avro.model import AvroType
 from rivven.schemas.schema import NESTING_MAX, InvalidValue
 
@@ -78,7 +78,7 @@ class _AvroCoder:
         if union not in self._alike:
             json_kinds = {_JSON_KINDS.get(branch.kind, branch.kind) for branch in union.inner}
             # Times appear in JSON as strings or as numbers.
-            has_times = any(map(logical.is_time, union.inner))
+            has_times = any(map(logical_types.is_time, union.inner))
             is_plain = len(json_kinds) == len(union.inner) and not (has_times and "text" in json_kinds)
             self._alike[union] = not is_plain
         return self._alike[union]
@@ -109,7 +109,7 @@ class _AvroDecoder(_AvroCoder):
             return self._read_collection(of, depth)
         if kind in _BITS:
             number = self._read_varint(_BITS[kind])
-            return logical.time_text(of.logical, number) if logical.is_time(of) else number
+            return logical_types.time_text(of.logical, number) if logical_types.is_time(of) else number
         if kind in _REALS:
             return self._read_float(_REALS[kind])
         if kind == "string":
@@ -158,10 +158,10 @@ class _AvroDecoder(_AvroCoder):
 
     def _read_bytes(self, of: AvroType) -> str:
         raw = self._read_exactly(of.size if of.kind == "fixed" else self._read_varint(64))
-        if not logical.is_decimal(of) and not logical.is_binary_uuid(of):
+        if not logical_types.is_decimal(of) and not logical_types.is_binary_uuid(of):
             return b64encode(raw).decode()
         try:
-            return self._count_repeated_name(of, logical.bytes_text(of, raw))
+            return self._count_repeated_name(of, logical_types.bytes_text(of, raw))
         except ValueError:
             raise _Misfit("the value is too long for a decimal") from None
 
@@ -294,19 +294,25 @@ def _encode_scalar(of: AvroType, value: Any, is_default: bool) -> bytes:
     if kind == "enum":
         return _encode_varint(of.symbols.index(value))
     if kind in _BITS:
-        number = logical.time_number(of.logical, value) if given is str and logical.is_time(of) else value
+        number = (
+            logical_types.time_number(of.logical, value)
+            if given is str and logical_types.is_time(of)
+            else value
+        )
         if type(number) is int and -(2 ** (_BITS[kind] - 1)) <= number < 2 ** (_BITS[kind] - 1):
             return _encode_varint(number)
     if kind in _REALS and (
         given in (int, float) or value in _NOT_FINITE.values() or (is_default and given is str)
     ):
         return _REALS[kind].pack(float(value))
-    if kind in ("bytes", "fixed") and (given is str or (given in (int, float) and logical.is_decimal(of))):
+    if kind in ("bytes", "fixed") and (
+        given is str or (given in (int, float) and logical_types.is_decimal(of))
+    ):
         if is_default:
             # Avro writes the bytes of a default as the code points 0 to 255.
             raw = str(value).encode("latin-1")
-        elif logical.is_decimal(of) or logical.is_binary_uuid(of):
-            raw = logical.text_bytes(of, str(value))
+        elif logical_types.is_decimal(of) or logical_types.is_binary_uuid(of):
+            raw = logical_types.text_bytes(of, str(value))
         else:
             raw = b64decode(value, validate=True)
         if kind == "bytes" or len(raw) == of.size:

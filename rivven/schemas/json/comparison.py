@@ -12,8 +12,8 @@ from typing import Any, Final, NamedTuple
 
 import jsonschema_rs
 
+from rivven.schemas.json.constraints import COMBINATIONS, SchemaTerm, SchemaTerms
 from rivven.schemas.json.documents import SchemaDocuments, Subschema
-from rivven.schemas.json.terms import COMBINATIONS, SchemaTerm, SchemaTerms
 from rivven.schemas.json.validation import pattern_engine
 from rivven.schemas.schema import InvalidSchema
 

@@ -18,7 +18,7 @@ from typing import Final
 import grpc_tools  # type: ignore[import-untyped]
 from google.protobuf.descriptor_pb2 import DescriptorProto, FileDescriptorProto, FileDescriptorSet
 
-from rivven.schemas.protobuf.built_in import (
+from rivven.schemas.protobuf.built_in_files import (
     CONFLUENT_FILES,
     GOOGLE_FILES,
     META_FILE,

@@ -13,7 +13,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message import DecodeError
 
-from rivven.schemas.protobuf.built_in import GOOGLE_FILES
+from rivven.schemas.protobuf.built_in_files import GOOGLE_FILES
 from rivven.schemas.protobuf.compiler import compile_file, messages_in
 from rivven.schemas.protobuf.printing import json_name_of, print_descriptor, quoted
 from rivven.schemas.schema import SCHEMA_BYTES_MAX, InvalidSchema, SchemaSource

@@ -8,9 +8,9 @@ from typing import Any, Final
 
 from rivven.schemas.protobuf.compatibility import differences
 from rivven.schemas.protobuf.files import errors_as_invalid_schema, load
-from rivven.schemas.protobuf.nodes import shape_of
 from rivven.schemas.protobuf.printing import print_descriptor
 from rivven.schemas.protobuf.sample import sample_of
+from rivven.schemas.protobuf.table_builder import shape_of
 from rivven.schemas.protobuf.values import decoded, encoded
 from rivven.schemas.schema import SCHEMA_BYTES_MAX, InvalidSchema, Parsed, SchemaSource
 from rivven.schemas.shape import Shape

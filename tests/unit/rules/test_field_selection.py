@@ -10,8 +10,8 @@ import pytest
 
 from rivven.rules.rule import RELATIVES_MAX, MaskField, TextPattern
 from rivven.schemas.schema import SchemaSource, format_of
-from rivven.schemas.shaping import shape_with_metadata
 from rivven.schemas.tag_paths import TagPath
+from rivven.schemas.tagged_shape import shape_with_metadata
 from tests.unit.rules.harness import Rules, prefixed
 
 PAN = "4111111111111234"

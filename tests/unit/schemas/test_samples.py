@@ -6,8 +6,8 @@ import json
 import fastavro
 import pytest
 
+from rivven.schemas.json_input import payload_of, sample_text
 from rivven.schemas.schema import InvalidValue, SchemaSource, format_of
-from rivven.schemas.written import payload_of, sample_text
 
 
 def sample(kind, schema):
