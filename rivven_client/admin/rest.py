@@ -20,8 +20,8 @@ Given = TypeVarTuple("Given")
 class RestCall(Generic[*Given]):
     """One route of the Admin API, callable as a function. Every call raises ClientFailed.
 
-    The arguments are escaped, and fill the route's braces in order. A `realm` is a tenant or TENANT/NAMESPACE
-    in which the call acts, instead of the profile's.
+    The arguments are escaped, and fill the route's braces in order. With `realm`, the call acts in that
+    tenant or TENANT/NAMESPACE, instead of the profile's.
     """
 
     method = "GET"

@@ -3,9 +3,9 @@
 Each line has a sequence number and the hash of the line before it. A `hidden` line stands for lines that the
 reader may not see, and says where the chain goes on. A *run* is the time from a broker's start to its stop.
 
-A *finding* is a break in the chain, and voids all of it. A *gap* is a time in which events may be missing
-from an intact chain: the broker crashed, dropped events, ran without its trail or with a wrong clock, or did
-not record that type of event. Each gap names the kinds of events that it hides.
+A *finding* is a break in the chain, and voids all of it. An intact chain has a gap where the broker crashed,
+dropped events, ran without its trail or with a wrong clock, or did not record a type of event. Each gap names
+the kinds of events that it hides.
 
 Times are texts as in the lines, which compare like the moments that they name.
 """

@@ -13,7 +13,6 @@ Terms:
   `COUNT_SECONDS` after its events. A count by the hour has `counted_since` and `counted_until`.
 - In a flood, events are *counted together*: their line lacks the resource, and perhaps the principal.
 - A *lift* is a read for which a data rule's mask was lifted.
-- A *gap* is a time for which the trail proves nothing about some kind of event.
 
 An operator may revoke what the report calls unused, so doubt must never look like disuse. A count that may
 reach into the period is taken as a use, and its topic's row gets a note. A line that lacks a name becomes a

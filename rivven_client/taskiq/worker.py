@@ -2,9 +2,9 @@
 
 Terms:
 
-- The *receiver* is Taskiq's object that runs tasks. It has a limit of tasks at once, and a *pool* of threads
-  or processes for plain functions. Both may be smaller than the worker's concurrency.
-  A job waits here for a slot within each, off the clock of its time limit, and so never waits inside Taskiq.
+- Taskiq's receiver (see `receiver`) has a limit of tasks at once, and a *pool* of threads or processes for
+  plain functions. Both may be smaller than the worker's concurrency. A job waits here for a slot within each,
+  off the clock of its time limit, and so never waits inside Taskiq.
 - A process pool is *broken* once one of its processes has died. That fails all its tasks, and does not tell
   which was at fault. So each runs again within the same delivery, in a process of its own, where only the
   culprit fails. Taskiq never renews its pool, so the worker then retires.
