@@ -186,7 +186,7 @@ class OffsetHandlers:
                 entry.offset = max(entry.offset, partition.local_start_offset)
             entry.leader_epoch = log.epoch_for_offset(entry.offset)
         elif timestamp in (LATEST_TIERED, EARLIEST_PENDING_UPLOAD):
-            if (part := partition.remote) is None or not part.two_tiers:
+            if (part := partition.remote) is None or not part.is_tiered:
                 return  # Both are -1, as in Kafka. A backup is no tier.
             end = max(part.readable().end, part.start)
             if timestamp == EARLIEST_PENDING_UPLOAD or end > part.start:

@@ -141,7 +141,7 @@ class QuorumHandlers:
         """Remove a node. Unlike Kafka, this refuses one that still has replicas."""
         if self._membership is None and request.broker_id == self._metadata.node_id:
             raise InvalidRequest("the only broker cannot be removed")
-        warning = self._metadata.image.of(AuditHeads).loss_of(request.broker_id)
+        warning = self._metadata.image.of(AuditHeads).disk_loss_warning(request.broker_id)
         await self._metadata.submit(RemoveNode(request.broker_id))
         return m.UnregisterBrokerResponse(error_message=warning or None)
 

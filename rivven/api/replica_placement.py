@@ -118,7 +118,7 @@ class PlacementHandlers:
         assert self._unclean is not None  # Only a cluster has partition states.
         # A request may name a partition many times, and its replicas are asked once.
         partitions = list(dict.fromkeys(partition for _, partition in changes))
-        plans = await self._unclean.carry_out(await self._unclean.plan(partitions))
+        plans = await self._unclean.elect_winners(await self._unclean.plan(partitions))
         refusals = {plan.logs.partition: plan.refusal async for plan in pausing(plans, ROWS_AT_ONCE)}
         async for entry, partition in pausing(changes, ROWS_AT_ONCE):
             if refusal := refusals[partition]:

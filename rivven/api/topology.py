@@ -287,7 +287,7 @@ def read_replica(partition: Partition, offset: int, near: Collection[int]) -> in
     row = partition.row
     assert row is not None
     remote = partition.remote
-    if remote is not None and remote.two_tiers and (remote.log is None or offset < remote.end):
+    if remote is not None and remote.is_tiered and (remote.log is None or offset < remote.end):
         return -1  # Followers may have deleted the offset, and only the leader reads the bucket.
     for node in without(row.in_sync(near), row.removing):
         if partition.follower_end(node) >= offset:

@@ -190,7 +190,7 @@ class Broker:
             cluster = s.cluster = Cluster(
                 s.config, s.config_path, s.storage, s.trail, s.clock, self._fail, self.role
             )
-            cluster.links.list_ends_in(s.expiries)
+            cluster.links.report_expiries_to(s.expiries)
             s.on_stop(
                 Stage.NOTICE, lambda: cluster.audit_relay.shorten_retries() if cluster.audit_relay else None
             )

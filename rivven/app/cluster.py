@@ -239,7 +239,7 @@ class Cluster:
             log = await self._read_log(file)
             self._role.check_single_process(log.committed.image.nodes)
             self.former_ids = list(log.committed.image.topics_by_id)
-            standing = await handshaker.ask_standing()
+            standing = await handshaker.query_membership()
             handshaker.raise_if_incompatible()
             if standing is Standing.MEMBER:
                 return log
@@ -332,7 +332,7 @@ class Cluster:
         from rivven.app.cluster_keys import NodeKeys  # Only encryption needs these.
 
         assert self._log is not None
-        keys = NodeKeys(encryption, metadata, replicas, self.links, self._log.runner.reached)
+        keys = NodeKeys(encryption, metadata, replicas, self.links, self._log.runner.wait_applied)
         await keys.claim()
         return keys
 

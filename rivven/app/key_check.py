@@ -159,7 +159,7 @@ class KeyCheck:
             nodes = s.metadata.image.nodes
             try:
                 s.metadata.image.of(KeyOrders).check_claims(
-                    nodes.known(s.config.node.id).member, {result.claim}, nodes
+                    nodes.require_node(s.config.node.id).member, {result.claim}, nodes
                 )
             except RivvenError as error:
                 found.append(

@@ -74,7 +74,7 @@ class NextStart:
             return [StartFailed(f"further reasons are unknown: {error}", "ask again", ExitCode.UNEXPECTED)]
         refusals = found["failures"]
         # A compaction replaces the file, so what was read meanwhile proves nothing. The new one is sound.
-        if found["journal"] and written is not None and journal.is_still(written):
+        if found["journal"] and written is not None and journal.has_only_grown(written):
             refusals.append(found["journal"])
         failures = [StartFailed(reason, hint, ExitCode.CONFIG) for reason, hint in refusals]
         if found["users"] is not None:

@@ -84,7 +84,7 @@ def _check_peer_tls(running: Config, cluster: ClusterConfig) -> None:
 def _check_settings(s: Services, config: Config) -> None:
     image, node_id = s.metadata.image, s.config.node.id
     try:
-        registered = image.nodes.known(node_id)
+        registered = image.nodes.require_node(node_id)
         node = structs.replace(registered, defaults=registered_defaults(config), bucket=bucket_of(config))
         image.nodes.check_encryption(node_id, config.storage.encryption.enabled)
         check_settings(image, image.nodes, node)

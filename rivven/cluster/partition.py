@@ -144,7 +144,7 @@ class Partition:
     def stored_bytes(self) -> int:
         """The size of the whole log, with each byte counted once. Only the leader knows both tiers."""
         part = self.remote
-        if part is None or part.log is None or not part.two_tiers:
+        if part is None or part.log is None or not part.is_tiered:
             return self.log.disk_bytes
         return max(self.log.disk_bytes, part.log.size_bytes + part.waiting_bytes)
 

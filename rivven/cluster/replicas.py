@@ -115,7 +115,7 @@ class _HostedTopic:
         self.partitions: list[Partition] = []
         self.by_index: dict[int, Partition] = {}
 
-    def arrange(self) -> None:
+    def sort_partitions(self) -> None:
         self.partitions = [self.by_index[index] for index in sorted(self.by_index)]
 
 
@@ -439,7 +439,7 @@ class Replicas:
                 partition.rename(hosted.name)
             partition.offline_listener, partition.traffic = self.changed, hosted.traffic
             hosted.by_index[partition.index] = partition
-        hosted.arrange()
+        hosted.sort_partitions()
         if missing or reconfigured or hosted.era != self.era_of(topic.topic_id):
             self._attach_remote_tier(hosted, config)
         hosted.version = topic.version
@@ -475,8 +475,8 @@ class Replicas:
                     from rivven.cluster.tiering.remote_log_view import RemotePart
 
                     part = RemotePart(partition, era, has_bucket=self.has_bucket)
-                    stranded = stranded or (part.two_tiers and not self.has_bucket)
-            partition.remote = part if part is not None and (uploaded or part.two_tiers) else None
+                    stranded = stranded or (part.is_tiered and not self.has_bucket)
+            partition.remote = part if part is not None and (uploaded or part.is_tiered) else None
             if partition.remote is None:
                 partition.log.remote_end = None
                 self.with_remote.pop(partition, None)
@@ -535,7 +535,7 @@ class Replicas:
     async def _drop(self, hosted: _HostedTopic, indexes: list[int]) -> bool:
         """Stops serving some partitions of a topic and deletes their files. Returns whether all are gone."""
         partitions = [hosted.by_index.pop(index) for index in indexes]
-        hosted.arrange()
+        hosted.sort_partitions()
         self.version += 1
         for partition in partitions:
             partition.retire()

@@ -204,9 +204,9 @@ class GroupMachine:
             group_id = command.group_id if isinstance(command, ShareRequest) else command.command.group_id
             member_id = getattr(command.command, "member_id", "")
             speaker = (group_id, member_id) if member_id else None
-            judged = self.charges.judge(outcome, command.principal, self._free_bytes, speaker)
+            judged = self.charges.charge_decision(outcome, command.principal, self._free_bytes, speaker)
         else:  # Of the other commands only `SetTargets` adds much. Timeouts and leaves are never refused.
-            judged = self.charges.judge(
+            judged = self.charges.charge_decision(
                 outcome, "", self._free_bytes if hasattr(command, "targets") else None
             )
         if isinstance(judged, Pool):
@@ -241,7 +241,7 @@ class GroupMachine:
             case OffsetStored(group_id, topic, partition, committed):
                 self._tables.put(group_id, topic, partition, committed)
                 if group_id in self.pending.by_group:
-                    self.pending.overtake(group_id, topic, partition)
+                    self.pending.drop_overtaken(group_id, topic, partition)
             case SessionRenewed():
                 self._renew_session(event)
             case GroupMoved(group):
@@ -263,7 +263,7 @@ class GroupMachine:
                     self._timers.set(group_id, None)
             case OffsetRemoved(group_id, topic, partition):
                 self._tables.put(group_id, topic, partition, None)
-                self.pending.overtake(group_id, topic, partition)
+                self.pending.drop_overtaken(group_id, topic, partition)
                 if group_id not in self.offsets:
                     self._future_stamps.pop(group_id, None)
             case OffsetStaged():
@@ -521,7 +521,7 @@ class GroupMachine:
         count = 0
         for group_id in command.group_ids:
             if share := self.share_groups.get(group_id):
-                events += share.obsolete(self._image())
+                events += share.obsolete_tombstones(self._image())
             table = self.offsets_of(group_id)
             if consumers := self.consumer_groups.get(group_id):
                 idle = not consumers.members
@@ -584,10 +584,12 @@ class GroupMachine:
             return _answer(ticket, ErrorCode.NON_EMPTY_GROUP)
         if share := self.share_groups.get(group_id):
             # Even without members, a share group may owe dead letters, or have jobs that workers hold.
-            if not command.with_members and share.unsettled(self._image(), share.windows, now.steady_ms):
+            if not command.with_members and share.unfinished_work(
+                self._image(), share.windows, now.steady_ms
+            ):
                 return _answer(ticket, ErrorCode.NON_EMPTY_GROUP)
             # A group with too many records for one command is deleted in parts.
-            if surplus := share.surplus():
+            if surplus := share.first_tombstones():
                 return _answer(ticket, None, events=tuple(surplus))
         events: list[DurableEvent] = [
             OffsetRemoved(group_id, topic, partition)

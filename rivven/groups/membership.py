@@ -64,7 +64,7 @@ def _assign(transition: Transition, assignments: dict[str, bytes]) -> None:
     group = transition.group
     for member_id, member in group.members.items():
         group.members[member_id] = replace(member, assignment=assignments.get(member_id, b""))
-    transition.become(GroupState.STABLE)
+    transition.set_state(GroupState.STABLE)
     transition.store()
     syncing = group.syncing
     group.syncing = {}

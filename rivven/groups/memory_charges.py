@@ -7,9 +7,9 @@ that a principal at its limit can still rebalance. A change that adds no bytes a
 leave.
 
 The unit of accounting is a *holding*: a group, a member, a stored generation or a share partition. It has one
-principal, and *parts*, each with a cost, which events set or remove. `judge` computes what a decision's
-events would do, before anything changes, and `apply` does it. Members often have the very same set of topic
-names, so such a set is charged to a principal once, however many of its holdings refer to it.
+principal, and *parts*, each with a cost, which events set or remove. `charge_decision` computes what a
+decision's events would do, before anything changes, and `apply` does it. Members often have the very same set
+of topic names, so such a set is charged to a principal once, however many of its holdings refer to it.
 """
 
 from __future__ import annotations
@@ -119,7 +119,7 @@ class Charges:
     def payer_of(self, group_id: str, member_id: str = _GROUP) -> str:
         return self._payer((group_id, member_id))
 
-    def judge(
+    def charge_decision(
         self, outcome: Outcome, principal: str, room: Room | None, speaker: _Key | None = None
     ) -> Outcome | Pool:
         """Charges the memory that a decision adds. Returns the outcome with the paying principals filled in,

@@ -45,7 +45,7 @@ class PendingOffsets:
             staged for staged_offsets in self.by_group.get(group_id, {}).values() for staged in staged_offsets
         ]
 
-    def masked(self, group_id: str, table: OffsetTable) -> OffsetTable:
+    def with_unstable(self, group_id: str, table: OffsetTable) -> OffsetTable:
         """Returns a group's committed offsets, with UNSTABLE for each partition that has an offset in an open
         transaction.
         """
@@ -66,7 +66,9 @@ class PendingOffsets:
         self.by_group.setdefault(group_id, {}).setdefault((topic, partition), []).append(staged)
         self._ledger.add(staged.offset.committed.principal, memory_costs.pending_offset(staged.offset))
 
-    def overtake(self, group_id: str, topic: str, partition: int, until: OffsetStaged | None = None) -> None:
+    def drop_overtaken(
+        self, group_id: str, topic: str, partition: int, until: OffsetStaged | None = None
+    ) -> None:
         """Drops a partition's offsets in open transactions, because a later write supersedes them: those
         written before `until`, or by default all.
         """
@@ -80,7 +82,7 @@ class PendingOffsets:
         ended = list(self._by_producer.get(producer_id, {}).values())
         for staged in ended:
             if commit:
-                self.overtake(*_key(staged), staged)
+                self.drop_overtaken(*_key(staged), staged)
             self._remove(staged)
         return [staged.offset for staged in ended] if commit else []
 

@@ -32,7 +32,7 @@ def prepare(transition: Transition) -> None:
     group.unsynced.clear()
     group.sync_deadline = None
     was_empty = group.state is GroupState.EMPTY
-    transition.become(GroupState.PREPARING)
+    transition.set_state(GroupState.PREPARING)
     if not was_empty:
         group.join_deadline = now + group.rebalance_timeout_ms()
         complete_if_all_joined(transition)
@@ -100,11 +100,11 @@ def complete(transition: Transition) -> None:
     group.initial_delay_left_ms = None
     if not group.members:
         group.protocol = None
-        transition.become(GroupState.EMPTY)
+        transition.set_state(GroupState.EMPTY)
         transition.store()
         return
     group.protocol = group.select_protocol()
-    transition.become(GroupState.COMPLETING)
+    transition.set_state(GroupState.COMPLETING)
     group.unsynced = set(group.joining)
     group.sync_deadline = transition.now.steady_ms + group.rebalance_timeout_ms()
     joining = group.joining

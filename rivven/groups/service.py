@@ -244,7 +244,7 @@ class GroupCoordinator(Coordinator[GroupMachine]):
             from rivven.groups.topic_renames import under_current_names  # Only a grace period needs this.
 
             return under_current_names(self.image(), table, machine.pending.of(group_id) if stable else ())
-        return machine.pending.masked(group_id, table) if stable else table
+        return machine.pending.with_unstable(group_id, table) if stable else table
 
     async def list_groups(self, prefix: str = "") -> list[GroupListing]:
         """List this node's groups. Raises RivvenError if any shard is loading (14) or unavailable (15)."""

@@ -32,7 +32,7 @@ def owner_of(image: MetadataImage, name: str, topic_id: UUID | None) -> Topic | 
     """Returns the topic to which an offset that is stored under `name` belongs, or None if it is gone."""
     if topic_id is not None:
         return image.topics_by_id.get(topic_id)
-    earlier = image.formerly(name)
+    earlier = image.deleted_under(name)
     if not earlier:
         return image.find_topic(name)
     _, first_to_lose_name = earlier[0]

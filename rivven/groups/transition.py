@@ -50,7 +50,7 @@ class Transition:
         if ticket is not None:
             self.replies.append((ticket, value))
 
-    def become(self, state: GroupState) -> None:
+    def set_state(self, state: GroupState) -> None:
         """Changes the group's state, and records the date of the change."""
         self.group.state = state
         self.group.state_since_ms = self.now.date_ms

@@ -139,7 +139,7 @@ class LocalJournal(Journal):
             return None
         return JournalExtent(self._path, self._form.header.hex(), self._durable, self._rewrites)
 
-    def is_still(self, written: JournalExtent) -> bool:
+    def has_only_grown(self, written: JournalExtent) -> bool:
         """Whether the file has only grown since `written` returned this."""
         return not self._switching and self._rewrites == written.rewrites
 

@@ -153,7 +153,7 @@ class ReplicatedRunner(Generic[M]):
             self._decided.append(_Proposal(self._applied_term, outcome.events, data))
         return reply
 
-    async def reached(self, index: int) -> None:
+    async def wait_applied(self, index: int) -> None:
         """Wait until entry `index` is applied. Raises CommitUnknown if the member stops first."""
         if self.applied_index < index and not self._stopped:
             event = asyncio.Event()
@@ -255,7 +255,7 @@ class ReplicatedRunner(Generic[M]):
             self._proposed.popleft().answer(CommitUnknown(f"{reason}; the change may have happened"))
 
     def stop(self) -> None:
-        """Stop the runner, and fail all waiting commands and `reached` calls."""
+        """Stop the runner, and fail all waiting commands and `wait_applied` calls."""
         self._stopped = True
         self.fail_waiting("this node is stopping")
         for event in self._watchers:

@@ -132,7 +132,7 @@ class LiveCredentials:
         if self._paths():
             await self._watched.run()
 
-    def list_ends_in(self, expiries: ExpiryList) -> None:
+    def report_expiries_to(self, expiries: ExpiryList) -> None:
         """Keeps the operator's certificates in this list. Those made from the secret have no end."""
         self._expiries = expiries
         self._report_expiries()

@@ -87,8 +87,8 @@ class PeerNetwork:
         self._listener = PeerListener(self._sockets, self._wrap, self._on_accepted, self._refusals)
         self._following = tasks.spawn(self._credentials.follow(), "follow the cluster secrets")
 
-    def list_ends_in(self, expiries: ExpiryList) -> None:
-        self._credentials.list_ends_in(expiries)
+    def report_expiries_to(self, expiries: ExpiryList) -> None:
+        self._credentials.report_expiries_to(expiries)
 
     async def close(self) -> None:
         """End all calls and give up the port. It may be called at any stage of a start."""

@@ -149,7 +149,9 @@ class Markers:
         readers would wait for ever. If the transaction did not write to it, the marker has no effect.
         """
         image = self._metadata.image
-        found = [topic for until_ms, topic in image.formerly(name) if until_ms + CLOCK_MARGIN_MS >= since_ms]
+        found = [
+            topic for until_ms, topic in image.deleted_under(name) if until_ms + CLOCK_MARGIN_MS >= since_ms
+        ]
         return [*found, image.topics[name]] if name in image.topics else found
 
     def _by_leader(self, left: dict[PartitionById, Topic]) -> dict[int, list[tuple[_Target, UUID]]]:

@@ -40,7 +40,7 @@ class ProcessRole(NamedTuple):
 
     def check_additional_processes(self, nodes: Nodes, own: int) -> None:
         """Check the additional processes that should run against the metadata. Raises StartFailed."""
-        if not self.wanted and (further := [node.node_id for node in nodes.further(own)]):
+        if not self.wanted and (further := [node.node_id for node in nodes.extra_processes(own)]):
             raise StartFailed(
                 f"nodes {further} are processes of this machine, and their directories are missing",
                 "mount their volume; if they are lost, restore them, or start with"

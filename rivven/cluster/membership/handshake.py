@@ -23,8 +23,8 @@ Checking
 --------
 A node that was removed, replaced or restored cannot rely on the metadata log to tell it so, because its peers
 refuse its calls. It learns that from a handshake, in either direction:
-- It asks: `ask_standing` at its start, and `ask_some` while it has no lease.
-- It is told: a peer calls `remind`, and sends the highest counter that it has seen of this node.
+- It asks: `query_membership` at its start, and `poll_some_peers` while it has no lease.
+- It is told: a peer calls `contact_silent`, and sends the highest counter that it has seen of this node.
 
 Why a stale peer cannot stop a member
 -------------------------------------
@@ -235,13 +235,13 @@ class Handshaker:
                 ExitCode.CLUSTER,
             )
 
-    async def ask_standing(self) -> Standing:
+    async def query_membership(self) -> Standing:
         """Handshakes with all nodes, and returns this node's membership status: MEMBER unless a member
         objects.
         """
         return await self._handshake_all(self._addresses())
 
-    async def ask_some(self, voters: Collection[int], *, starting: bool) -> Standing:
+    async def poll_some_peers(self, voters: Collection[int], *, starting: bool) -> Standing:
         """Asks some of the other nodes whether this node is still a member, while it has no lease. Repeated
         rounds reach every address.
 
@@ -271,7 +271,7 @@ class Handshaker:
         self._links.recheck()
         return self.verdict
 
-    async def remind(self, silent: Iterable[int]) -> None:
+    async def contact_silent(self, silent: Iterable[int]) -> None:
         """Handshakes with nodes that are silent or were refused as outdated, to tell them their membership
         status.
 

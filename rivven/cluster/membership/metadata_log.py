@@ -372,7 +372,7 @@ class MetadataLog:
                 answer = await self._links.call(leader, Call.SUBMIT, [request], SNAPSHOT_SECONDS)
                 index, packed = decoded(answer, tuple[int, list[bytes]])
                 replies = [unpack(reply) async for reply in pausing(packed)]
-                await self.runner.reached(index)
+                await self.runner.wait_applied(index)
             except RivvenError as error:
                 # Only `Unreachable` proves that the batch was never sent.
                 return [NotLeading() if isinstance(error, Unreachable) else _commit_unknown_error()] * len(

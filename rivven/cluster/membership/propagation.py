@@ -70,7 +70,7 @@ class ChangePropagation:
     async def _serve_confirm(self, _peer: Peer, request: memoryview) -> Buffers:
         try:
             async with asyncio.timeout(CONFIRM_SECONDS):
-                await self._log.runner.reached(decoded(request, int))
+                await self._log.runner.wait_applied(decoded(request, int))
         except TimeoutError:
             raise RivvenError(
                 "this node has not applied the requested metadata change in time;"

@@ -179,7 +179,7 @@ class NodeMembership:
         # When all nodes start together, the peers that know this node's counter may not have answered yet.
         if (
             self._handshaker.problems
-            and (standing := await self._handshaker.ask_standing()) is not Standing.MEMBER
+            and (standing := await self._handshaker.query_membership()) is not Standing.MEMBER
         ):
             raise self._lose_membership(standing)
 
@@ -350,7 +350,7 @@ class NodeMembership:
             if self._heartbeats.highest_counter > self._file.state.counter:
                 standing = Standing.OUTDATED
             elif unleased_beats % 5 == 3:
-                standing = await self._handshaker.ask_some(self.voters, starting=not self.epoch)
+                standing = await self._handshaker.poll_some_peers(self.voters, starting=not self.epoch)
             else:
                 standing = self._handshaker.verdict
         self._failed(self._lose_membership(standing))

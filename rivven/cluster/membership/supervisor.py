@@ -8,7 +8,7 @@ controller:
 |---------------------|------------------------------------------------------------------------------------|
 | `_watch_nodes`      | fences nodes whose sessions have ended, changes the voters, hands over leadership  |
 | `_watch_partitions` | applies changed settings to partitions, moves replicas, elects preferred leaders   |
-| `_contact_down_nodes`    | handshakes with nodes that are down or suspect, so that they learn their standing  |
+| `_contact_silent`   | handshakes with nodes that are down or suspect, so that they learn their standing  |
 
 `heartbeats` explains sessions, leases and fencing. A member that is no voter is a *learner*, which only
 copies the log. Voters are named by member id, not by node id.
@@ -141,7 +141,7 @@ class Supervisor:
         log.on_commit.append(self._on_commit)
         tasks.spawn(self._watch_nodes(), "watch the nodes")
         tasks.spawn(self._watch_partitions(), "watch the partitions")
-        tasks.spawn(self._contact_down_nodes(), "remind silent nodes")
+        tasks.spawn(self._contact_silent(), "remind silent nodes")
 
     @property
     def _nodes(self) -> list[Node]:
@@ -308,10 +308,10 @@ class Supervisor:
             self._log.member.transfer_to(max(best, key=lambda member: status.matched.get(member, 0)))
         return bool(others)
 
-    async def _contact_down_nodes(self) -> None:
+    async def _contact_silent(self) -> None:
         while True:
             await asyncio.sleep(1)
-            await self._handshaker.remind(
+            await self._handshaker.contact_silent(
                 node.node_id for node in self._nodes if not node.alive and self._log.runner.leads
             )
 

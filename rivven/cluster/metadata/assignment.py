@@ -47,11 +47,11 @@ class Assigner:
         pattern = [self._fill_from_hosts((first,), factor, hosts, of_topic) for first in firsts]
         return [pattern[index % len(pattern)] for index in range(partitions)]
 
-    def filled(self, kept: tuple[int, ...], factor: int) -> tuple[int, ...]:
+    def fill_replicas(self, kept: tuple[int, ...], factor: int) -> tuple[int, ...]:
         """Returns `kept` plus live nodes, up to `factor` replicas or until no machine is left."""
         return self._fill_from_hosts(kept, factor, [node for node in self._hosts if node.alive], Counter())
 
-    def off_drained(self, replicas: tuple[int, ...], down: Collection[int] = ()) -> tuple[int, ...]:
+    def replace_drained(self, replicas: tuple[int, ...], down: Collection[int] = ()) -> tuple[int, ...]:
         """Replaces the drained and the `down` nodes in `replicas`, on the same machine if it can. It may
         return fewer."""
         kept: tuple[int, ...] = ()
@@ -59,7 +59,7 @@ class Assigner:
             near = [node for node in self._hosts if node.alive and node.machine == old.machine]
             leaves = old.draining or old.node_id in down
             kept += self._fill_from_hosts((), 1, near, Counter()) if leaves else (old.node_id,)
-        return self.filled(kept, len(replicas))
+        return self.fill_replicas(kept, len(replicas))
 
     def _fill_from_hosts(
         self, chosen: tuple[int, ...], factor: int, hosts: Sequence[Node], of_topic: Counter[int]

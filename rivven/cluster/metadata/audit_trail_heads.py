@@ -133,12 +133,12 @@ class AuditHeads:
         members = [member for member in self._by_member if member and node_of(member) == node_id]
         return self._by_member[max(members)] if members else None
 
-    def leaving(self, node_id: int, how: str, now_ms: int) -> tuple[AuditHeadKept, ...]:
+    def departure_event(self, node_id: int, how: str, now_ms: int) -> tuple[AuditHeadKept, ...]:
         """Returns the event with which a node's trail leaves the cluster, if it has one."""
         kept = self.newest_of(node_id)
         return () if kept is None or kept.left else (replace(kept, left=how, left_ms=now_ms),)
 
-    def loss_of(self, node_id: int) -> str:
+    def disk_loss_warning(self, node_id: int) -> str:
         """Returns the warning for declaring a node's disk lost, or "" if no audit line would go with it."""
         kept = self.newest_of(node_id)
         return "" if kept is None or kept.left else unsaved_warning(kept)

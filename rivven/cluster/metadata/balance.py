@@ -485,7 +485,9 @@ def plan_replication_factor(nodes: Nodes, topics: Topics, topic: Topic, copies: 
     kept = Counter(row.leader for row in topic.rows)
     for index, row in enumerate(topic.rows):
         more = len(row.target) > copies
-        target = reduce_replicas(nodes, row, copies, kept) if more else assigner.filled(row.target, copies)
+        target = (
+            reduce_replicas(nodes, row, copies, kept) if more else assigner.fill_replicas(row.target, copies)
+        )
         if len(target) < copies:
             raise RivvenError(
                 f"a replication factor of {copies} needs as many live machines that are not drained; there"

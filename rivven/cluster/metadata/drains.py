@@ -44,7 +44,7 @@ def drain_target(
     # A replica that was about to be removed still has the records, so it is the cheapest stand-in.
     spare = [node for node in row.removing if node in nodes.alive and node not in nodes.draining]
     arriving = [node for node in unfit if node in row.adding]
-    target = assigner.off_drained(_swap_in_spares(nodes, row.target, arriving, spare), hopeless)
+    target = assigner.replace_drained(_swap_in_spares(nodes, row.target, arriving, spare), hopeless)
     if len(target) < min(len(row.target), enough):
         # No other node has room. A drained node that was being filled can still be let go.
         let_go = [node for node in arriving if node in nodes.draining]

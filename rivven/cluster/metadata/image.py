@@ -108,7 +108,7 @@ class MetadataImage(Image):
         self.topics_by_id = topics.by_id
         """All stored topics by id, including the soft-deleted ones (`Topic.kept`)."""
         self.find_topic = topics.find
-        self.formerly = topics.formerly
+        self.deleted_under = topics.deleted_under
         self.former_names = topics.by_former_name
         self.mirrors = self.of(Bridges).mirrors
         self.erasures = self.of(ErasureOrders)

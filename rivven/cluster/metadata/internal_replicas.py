@@ -88,7 +88,7 @@ def next_replica_list(
         return reduce_replicas(nodes, row, wanted, kept) if row.in_sync(usable) == row.replicas else ()
     if len(nodes.machines(usable)) < DEFAULT_REPLICAS:
         return ()
-    target = assigner.filled(row.replicas, wanted)
+    target = assigner.fill_replicas(row.replicas, wanted)
     turn = index % len(target) if count < DEFAULT_REPLICAS else 0  # The founder must not lead them all.
     return target[turn:] + target[:turn] if len(target) > count else ()
 

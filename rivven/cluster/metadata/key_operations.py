@@ -201,7 +201,7 @@ class KeyOrders:
         if isinstance(command, ClaimKeys):
             return self._claim_keks(command.keys, nodes)
         if isinstance(command, GiveOrder):
-            events, order = self.give(replace(command.order, requested_ms=now_ms), image)
+            events, order = self.decide_operation(replace(command.order, requested_ms=now_ms), image)
             return (() if command.validate_only else events), order
         known = self.orders.get(command.part.order_id)
         return ((command.part,) if known and command.part.member in self.awaited(known, nodes) else ()), None
@@ -222,7 +222,7 @@ class KeyOrders:
                     ErrorCode.DUPLICATE_RESOURCE,
                 )
 
-    def give(self, order: KeyOrder, image: Image) -> Decided:
+    def decide_operation(self, order: KeyOrder, image: Image) -> Decided:
         """Decides a new cluster-wide operation on encryption keys: checks it, and lists the members that must
         carry it out.
 

@@ -285,7 +285,7 @@ class Nodes:
     def machines(self, node_ids: Iterable[int]) -> set[int]:
         return {self.by_id[node_id].machine for node_id in node_ids}
 
-    def further(self, node_id: int) -> list[Node]:
+    def extra_processes(self, node_id: int) -> list[Node]:
         """Returns the additional processes on the machine whose first process is `node_id`."""
         return [node for node in self.by_id.values() if node.beside == node_id]
 
@@ -310,7 +310,7 @@ class Nodes:
                 ErrorCode.UNSUPPORTED_VERSION,
             )
 
-    def known(self, node_id: int) -> Node:
+    def require_node(self, node_id: int) -> Node:
         if node_id not in self.by_id:
             raise RivvenError(f"there is no node {node_id}", ErrorCode.BROKER_ID_NOT_REGISTERED)
         return self.by_id[node_id]
@@ -377,7 +377,7 @@ class Nodes:
             self._check_room()
             self.check_levels(rejected.node_id, rejected.levels)
             return self._admit_node(rejected)
-        node = self.known(command.node_id)
+        node = self.require_node(command.node_id)
         if not node.fingerprint or node.fingerprint != command.fingerprint:
             raise InvalidRequest(
                 f"node {node.node_id} is not waiting for approval with that key fingerprint: compare it with"

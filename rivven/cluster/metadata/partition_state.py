@@ -198,7 +198,7 @@ class LogEnd(Struct, frozen=True, array_like=True, gc=False):
             return True
         return self.epoch_before == other.last_epoch and other.end <= self.epoch_start
 
-    def lost_to(self, leader: LogEnd) -> range:
+    def offsets_lost_to(self, leader: LogEnd) -> range:
         """Returns the offsets that this replica gives up if it follows `leader`. Where the reports do not
         reach back to a common epoch, it may be fewer.
 

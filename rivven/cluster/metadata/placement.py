@@ -290,7 +290,10 @@ class Placement:
         reply = _DECISIONS[type(command)](draft, command)
         if isinstance(command, RemoveNode | ReplaceNode):
             how = REMOVED if isinstance(command, RemoveNode) else REPLACED
-            return (*draft.events(), *image.of(AuditHeads).leaving(command.node_id, how, now_ms)), reply
+            return (
+                *draft.events(),
+                *image.of(AuditHeads).departure_event(command.node_id, how, now_ms),
+            ), reply
         return draft.events(), reply
 
     def apply(self, event: Any, version: int) -> None:
@@ -393,7 +396,7 @@ class _Draft:
 
 def _register(draft: _Draft, command: RegisterNode) -> int:
     node, nodes = command.node, draft.nodes
-    old = nodes.known(node.node_id)
+    old = nodes.require_node(node.node_id)
     if (old.member, old.fingerprint) != (node.member, node.fingerprint):
         raise RivvenError(f"node {node.node_id} was replaced", ErrorCode.DUPLICATE_BROKER_REGISTRATION)
     if old.software and old.beside != node.beside:
@@ -409,7 +412,7 @@ def _register(draft: _Draft, command: RegisterNode) -> int:
     draining = node.surplus or (old.draining and not old.surplus)
     if node.beside is not None:
         nodes.check_processes()
-        draining |= nodes.known(node.beside).draining
+        draining |= nodes.require_node(node.beside).draining
     draft.put_node(
         replace(node, epoch=nodes.counter + 1, alive=True, draining=draining, throttle=old.throttle)
     )
@@ -471,7 +474,7 @@ def _hand_over_groups(draft: _Draft, command: HandOverGroups) -> None:
 
 
 def _drain(draft: _Draft, command: DrainNode) -> None:
-    meant = [draft.nodes.known(command.node_id), *draft.nodes.further(command.node_id)]
+    meant = [draft.nodes.require_node(command.node_id), *draft.nodes.extra_processes(command.node_id)]
     draft.nodes.check_throttle(bool(command.throttle))
     rate, changing = command.throttle if command.draining else None, set()
     for node in meant:
@@ -518,7 +521,7 @@ def _revert_drains(draft: _Draft, ended: set[int], row: PartitionRow, rules: Par
 
 def _replace(draft: _Draft, command: ReplaceNode) -> None:
     node_id = command.node_id
-    node = draft.nodes.known(node_id)
+    node = draft.nodes.require_node(node_id)
     if node.alive:
         raise InvalidRequest(f"node {node_id} is running; stop it first")
     if not command.force and (names := draft.names_where(lambda row: row.synced == (node_id,))):
@@ -532,11 +535,11 @@ def _replace(draft: _Draft, command: ReplaceNode) -> None:
 
 def _remove(draft: _Draft, command: RemoveNode) -> None:
     node_id = command.node_id
-    node = draft.nodes.known(node_id)
+    node = draft.nodes.require_node(node_id)
     others = sorted(draft.nodes.alive - {node_id})
     if not others:
         raise InvalidRequest(f"node {node_id} cannot be removed, because it is the last one that runs")
-    if further := [other.node_id for other in draft.nodes.further(node_id)]:
+    if further := [other.node_id for other in draft.nodes.extra_processes(node_id)]:
         raise InvalidRequest(f"the machine of node {node_id} also has nodes {further}; remove those first")
     if not command.force and (names := draft.names_where(lambda row: node_id in row.replicas)):
         raise InvalidRequest(f"node {node_id} has replicas of {names}; drain it first, or use force")
@@ -574,7 +577,7 @@ def _substitute_replica(nodes: Nodes, row: PartitionRow, node_id: int) -> tuple[
 
 def _recover(draft: _Draft, command: RecoverCluster) -> None:
     nodes = draft.nodes
-    survivor = nodes.known(command.node_id)
+    survivor = nodes.require_node(command.node_id)
     draft.first_events += [
         ClusterChanged(nodes.level, nodes.counter + RECOVERY_LEAP),
         ProducerIdsReserved(draft.image.of(Identifiers).next_producer_id + 1000 * RECOVERY_LEAP),
@@ -614,7 +617,7 @@ def _alter_synced(draft: _Draft, command: AlterSynced) -> None:
 
 def _fail_replicas(draft: _Draft, command: FailReplicas) -> None:
     node_id = command.node_id
-    if draft.nodes.known(node_id).epoch != command.epoch:
+    if draft.nodes.require_node(node_id).epoch != command.epoch:
         raise RivvenError(
             "the request has an outdated broker epoch: the node has registered again",
             ErrorCode.STALE_BROKER_EPOCH,

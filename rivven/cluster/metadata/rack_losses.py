@@ -20,7 +20,7 @@ class RackLosses:
         self.racks = sorted(set(self._rack_of.values()))
         self._judged: dict[tuple[tuple[int, ...], int], list[str]] = {}
 
-    def stopping(self, members: tuple[int, ...], needed: int) -> list[str]:
+    def critical_racks(self, members: tuple[int, ...], needed: int) -> list[str]:
         """Returns the racks without which fewer than `needed` of the `members` would be left."""
         if len(self.racks) < 2 or len(members) <= needed:
             return []

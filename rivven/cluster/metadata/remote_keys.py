@@ -96,7 +96,7 @@ class RemoteKeyState(Struct, frozen=True, omit_defaults=True):
         replicas = {node for row in topic.rows for node in row.replicas}
         return all(self.held_by(key_id, nodes, node) for node in replicas)
 
-    def within_reach(self, nodes: Nodes) -> list[str]:
+    def reachable_keys(self, nodes: Nodes) -> list[str]:
         """Returns the remote keys of the current re-encryption round that a live node holds, and so can send
         to others.
         """
@@ -206,7 +206,7 @@ class RemoteKeys:
             case HoldRemoteKey():
                 new = _with_key_holder(old, command, nodes)
             case ReleaseRemoteKey(key_id=key_id, member=member):
-                hosts = {nodes.known(node).member for row in topic.rows for node in row.replicas}
+                hosts = {nodes.require_node(node).member for row in topic.rows for node in row.replicas}
                 # A lost key is gone in any case. Otherwise only a member without a replica may drop it, and
                 # only once every replica has it.
                 reply = key_id in old.holders and (
@@ -252,7 +252,7 @@ def storage_before_restore(image: Image, topic_id: UUID) -> History:
 
 def _with_key_holder(old: RemoteKeyState, command: HoldRemoteKey, nodes: Nodes) -> RemoteKeyState:
     key_id, number = command.key_id, round_of(command.key_id)
-    if command.made and key_id not in old.holders and (number != old.round or old.within_reach(nodes)):
+    if command.made and key_id not in old.holders and (number != old.round or old.reachable_keys(nodes)):
         raise RivvenError(
             "another leader has already created the key that encrypts the topic in remote storage",
             ErrorCode.CONCURRENT_TRANSACTIONS,

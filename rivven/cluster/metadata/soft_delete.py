@@ -91,7 +91,7 @@ def _soft_delete(command: DeleteTopic, image: MetadataImage, now_ms: int) -> Dec
     if command.readers:
         image.nodes.require_level(PAST_READERS_LEVEL, "notes of a deleted topic's readers")
     # Deletion times of one name must increase, even if the clocks of two controllers disagree.
-    deleted_ms = max([now_ms, *(at + 1 for at, _ in image.formerly(topic.name))])
+    deleted_ms = max([now_ms, *(at + 1 for at, _ in image.deleted_under(topic.name))])
     masks = _read_masks(image.own_rules_covering(topic.name))
     subjects = [local(topic.name) + suffix for suffix in _SUFFIXES if masks]
     subjects += [subject for rule in masks for subject in _mask_config(rule).subjects]

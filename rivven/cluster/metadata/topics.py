@@ -341,7 +341,7 @@ class Topics:
         """Returns a live topic by its stored name, or a soft-deleted one by its `soft_deleted_name`."""
         return self.by_name.get(stored) or self.soft_deleted_in(prefix_of(stored)).get(stored)
 
-    def formerly(self, stored: str) -> list[tuple[int, Topic]]:
+    def deleted_under(self, stored: str) -> list[tuple[int, Topic]]:
         """Returns (deletion time, topic) for the topics soft-deleted under this name, earliest first."""
         topics = (self.by_id[topic_id] for topic_id in self.by_former_name.get(stored, ()))
         found = ((each.until_ms, topic) for topic in topics for each in topic.former if each.name == stored)
@@ -358,7 +358,7 @@ class Topics:
             self._topics_view = TopicsView(self.by_name.copy(), by_id)
         return self._topics_view
 
-    def name_in_the_way(self, name: str) -> str | None:
+    def colliding_topic(self, name: str) -> str | None:
         """Returns the existing topic whose name equals `name`, or differs from it only in `.` and `_`."""
         return self._collisions.get(collision_key(name))
 
@@ -681,7 +681,7 @@ def check_name(topics: Topics, name: str, *, internal: bool = False) -> None:
         problem = "the name is reserved for the broker"
     if problem is not None:
         raise RivvenError(problem, ErrorCode.INVALID_TOPIC_EXCEPTION)
-    existing = topics.name_in_the_way(name)
+    existing = topics.colliding_topic(name)
     if existing == name:
         raise topic_exists(name)
     if existing is not None:

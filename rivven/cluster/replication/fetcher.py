@@ -184,7 +184,7 @@ class Fetcher:
             self._end_storing(replica.key)
             self._on_append(self._followed[replica.key], True)
 
-    def ask_again(self, replica: Replica) -> None:
+    def resend_end_offset(self, replica: Replica) -> None:
         """Sends the replica's end offset to the leader again, so that the leader repeats its own offsets for
         the partition.
         """

@@ -183,7 +183,7 @@ class FollowerCursor:
             return self.told_start < replica.log.log_start_offset
         return self.told_start < replica.remote.start or self.told_remote_end != replica.remote.trusted_end
 
-    def news(self) -> Part:
+    def offsets_update(self) -> Part:
         """Returns a response part without batches, and notes its offsets as sent."""
         position, replica = self.position, self.replica
         committed = self.told_committed = replica.high_watermark
@@ -195,7 +195,7 @@ class FollowerCursor:
         self.told_remote_end = part.remote_end
         return part
 
-    def take_in_step(self, buffers: list[Buffer]) -> Part | None:
+    def take_if_caught_up(self, buffers: list[Buffer]) -> Part | None:
         """A shortcut for a follower that is in step: returns the part that `take` would, and adds its batches
         to `buffers`. Returns None, having done nothing, unless the follower lacks a few small cached batches.
         """
@@ -277,10 +277,10 @@ class FollowerCursor:
         Returns None if `read_from_disk` must first read them from the disk. Raises RivvenError.
         """
         if self.diverged is not None:
-            return self.news(), []
+            return self.offsets_update(), []
         replica, leadership, position = self.replica, self.leadership, self.position
         if replica.remote is not None and self._new_log_start() is not None:
-            part = self.news()
+            part = self.offsets_update()
             part.restart, self._skip = self._skip, None
             ready = part.restart is not None and part.restart.offset >= replica.local_start_offset
             return (part, []) if ready else None
@@ -295,7 +295,7 @@ class FollowerCursor:
         else:
             return None
         first = result.first_offset if result.size or result.first_offset > offset else log.written_end
-        part, epochs = self.news(), log.usable().epochs
+        part, epochs = self.offsets_update(), log.usable().epochs
         begin = min(offset, first)  # The log start offset may lie inside a batch.
         if restarts and (begin != position.end or misses_tombstones(log, position)):
             part.restart = Restart(begin, epochs.between(0, begin), log.tombstones_end)
@@ -317,7 +317,7 @@ class FollowerCursor:
         if position.got_damage:
             self._verify_batches(buffers)
         if end == log.written_end and self.node not in leadership.counted:
-            leadership.sent_all(self.node, now)
+            leadership.hold_high_watermark(self.node, now)
         part.epochs = tuple(epochs.between(position.end, end))
         self.sent_end = end
         return part, buffers

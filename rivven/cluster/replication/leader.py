@@ -228,7 +228,7 @@ class Leader:
             self.full ^= {node}
             self._watched.update(dict.fromkeys(self.replicas.values()))
 
-    def reached_by(self, replica: Replica) -> list[int]:
+    def fetching_followers(self, replica: Replica) -> list[int]:
         """Returns the followers that still fetch this partition. One that knows a newer leader does not."""
         return [
             node
@@ -236,7 +236,7 @@ class Leader:
             if self._has_recent_fetch(node) and replica.key in self._sessions[node].cursors
         ]
 
-    def followed(self, replica: Replica, nodes: Collection[int], since: float) -> bool:
+    def have_followed(self, replica: Replica, nodes: Collection[int], since: float) -> bool:
         """Whether all `nodes` are known to have followed this leader, in its current epoch, after the
         monotonic time `since`.
         """
@@ -371,7 +371,7 @@ class Leader:
         log = replica.log
         if replica.leadership is not leadership:
             return False
-        if not leadership.heard_in_step(session.node, session.name[0], log, position):
+        if not leadership.record_caught_up(session.node, session.name[0], log, position):
             return False
         cursor.move_to(position)
         cursor.in_step = True
@@ -401,7 +401,7 @@ class Leader:
             self._open_in_background(replica, then=partial(self._add_again, replica))
             return
         try:
-            diverged = leadership.heard(node, node_epoch, replica.log, position)
+            diverged = leadership.record_position(node, node_epoch, replica.log, position)
         except RivvenError:  # The log cannot be opened, and has logged the reason.
             session.positions[key] = position
             asyncio.get_running_loop().call_later(PARK_SECONDS, self._add_again, replica)
@@ -465,7 +465,7 @@ class Leader:
                 break
             session.due.pop(cursor, None)
             session.reading.discard(cursor)
-            if (part := cursor.take_in_step(buffers)) is not None:
+            if (part := cursor.take_if_caught_up(buffers)) is not None:
                 parts.append(part)
                 room -= part.size
                 continue
@@ -591,5 +591,5 @@ def _add_offset_updates(session: _Session, parts: list[Part]) -> None:
     for cursor in list(islice(session.stale, PARTS_PER_ANSWER - len(parts))):
         del session.stale[cursor]
         if cursor.awaits_batches and cursor.valid and cursor.stale and not cursor.due:
-            parts.append(cursor.news())
+            parts.append(cursor.offsets_update())
     session.news_due = bool(session.stale)

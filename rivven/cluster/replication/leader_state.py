@@ -46,7 +46,7 @@ class FollowerProgress(Struct, gc=False):
     moved_at: float = -1e9
     awaited: bool = False
     """Whether the high watermark waits for this follower although it is outside the ISR, so that it can catch
-    up and join. See `Leadership.sent_all`.
+    up and join. See `Leadership.hold_high_watermark`.
     """
     await_from: float = 0.0
     """The earliest time at which the high watermark may again wait for this follower while it is outside the
@@ -147,7 +147,9 @@ class Leadership:
             node not in self.counted or position.end < log.tombstones_end
         )
 
-    def heard(self, node: int, node_epoch: int, log: LogView, position: Position) -> Diverged | None:
+    def record_position(
+        self, node: int, node_epoch: int, log: LogView, position: Position
+    ) -> Diverged | None:
         """Records the end offset that a follower has reported, and returns where its log diverges from the
         leader's, if it does.
 
@@ -165,10 +167,10 @@ class Leadership:
             follower.lagging = False
         return diverged
 
-    def heard_in_step(self, node: int, node_epoch: int, log: LogView, position: Position) -> bool:
+    def record_caught_up(self, node: int, node_epoch: int, log: LogView, position: Position) -> bool:
         """A shortcut for the position of a healthy member of the ISR whose log ends in the leader's newest
-        epoch. If it returns True, it has done what `accepts` and `heard` would, and there is nothing to mend
-        and no ISR change to ask for. Otherwise it has done nothing.
+        epoch. If it returns True, it has done what `accepts` and `record_position` would, and there is
+        nothing to mend and no ISR change to ask for. Otherwise it has done nothing.
         """
         row, end = self.row, position.end
         if node not in row.synced or node in row.doubted:
@@ -189,7 +191,7 @@ class Leadership:
         follower.awaited = False
         return True
 
-    def sent_all(self, node: int, now: float) -> None:
+    def hold_high_watermark(self, node: int, now: float) -> None:
         """Holds back the high watermark for a follower outside the ISR that has been sent all records, until
         it fetches again or the next check for lag.
 

@@ -181,7 +181,7 @@ class Replication:
             if row is None or row.leader_epoch != epoch:
                 break
             possible_leaders = leadership.possible_leaders(self.alive if replica.leased else row.replicas)
-            if self._membership.informed_at > since or self._leader.followed(
+            if self._membership.informed_at > since or self._leader.have_followed(
                 replica, possible_leaders, since
             ):
                 return
@@ -253,7 +253,7 @@ class Replication:
             else:  # Relaxed flush settings may let a waiting position be reported now.
                 self.progressed(replica)
                 if replica.remote is not None and not replica.remote.end:
-                    self._following[replica].ask_again(replica)
+                    self._following[replica].resend_end_offset(replica)
         if row is not None and old is not None and row is not old and row.leader == node_id:
             self._log_isr_changes(replica, old, row)
         self._damage.check_replica(replica)
@@ -349,7 +349,7 @@ class Replication:
     def _update_serving(self, replica: Replica) -> None:
         if (leadership := replica.leadership) is None:
             return
-        serves = leadership.serves(self._leader.reached_by(replica), cut_off=self._replicas.cut_off)
+        serves = leadership.serves(self._leader.fetching_followers(replica), cut_off=self._replicas.cut_off)
         if serves == replica.leads:
             return
         if serves:

@@ -3,7 +3,7 @@
 Every such election has the same two steps, whether an operator, Kafka's API or a topic's setting asks for it:
 
 1. `plan` asks all running replicas where their logs end, and names the winner. A dry run ends here.
-2. `carry_out` passes those answers to the controller, which finds the same winner by the same function.
+2. `elect_winners` passes those answers to the controller, which finds the same winner by the same function.
 
 The logs stand still while there is no leader. So the controller only has to check that there has been none
 since, and that the answers are those of exactly the replicas that run now. Otherwise it refuses, and a plan
@@ -87,7 +87,7 @@ class UncleanPlan(Struct, frozen=True):
     def needed(self) -> bool:
         return self.refusal is None or self.refusal.code is not ErrorCode.ELECTION_NOT_NEEDED
 
-    def only_as(self, leader: int, digest: str) -> UncleanPlan:
+    def require_digest(self, leader: int, digest: str) -> UncleanPlan:
         """Returns this plan, which is refused unless it is the one that the operator has confirmed."""
         if self.refusal is None and (self.leader, self.digest) != (leader, digest):
             return self.refused(
@@ -135,7 +135,9 @@ class UncleanElections:
                 return [self._choose_winner(plan) async for plan in pausing(plans)]
             await asyncio.sleep(ROUND_SECONDS)
 
-    async def carry_out(self, plans: Sequence[UncleanPlan], *, automatic: bool = False) -> list[UncleanPlan]:
+    async def elect_winners(
+        self, plans: Sequence[UncleanPlan], *, automatic: bool = False
+    ) -> list[UncleanPlan]:
         """Elects the winners. Returns the plans, of which only those have a `leader` that now leads."""
         done = list(plans)
         due = [number for number, plan in enumerate(plans) if plan.refusal is None]
@@ -269,7 +271,9 @@ class AutomaticElections:
             elif ready := await self._due_partitions():
                 with suppress(RivvenError):  # The next round tries again.
                     plans = await self._elections.plan(ready, at_once=True)
-                    self._report(await self._elections.carry_out(self._drop_postponed(plans), automatic=True))
+                    self._report(
+                        await self._elections.elect_winners(self._drop_postponed(plans), automatic=True)
+                    )
 
     async def _forget_those_with_leaders(self) -> None:
         async for topic_id in pausing(list(self._leaderless)):

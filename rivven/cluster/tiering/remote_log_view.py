@@ -86,7 +86,7 @@ class RemotePart:
         log.remote_end = lambda: self.end
 
     @property
-    def two_tiers(self) -> bool:
+    def is_tiered(self) -> bool:
         """Whether the partition is tiered. False if the bucket holds only a backup of the local log."""
         return self._saved is not None or self._partition.log.config.remote_storage_enable
 
@@ -154,7 +154,7 @@ class RemotePart:
         unnoted = self._saved is None and log.config.remote_storage_enable
         return unnoted and start < log.log_start_offset <= self._told_end
 
-    def let_go(self) -> None:
+    def drop_remote_log(self) -> None:
         """Drops the remote log when the leadership ends, and remembers the trusted end offset."""
         self._told_end = self.trusted_end
         self.log = self.writer = None
@@ -180,13 +180,13 @@ class RemotePart:
         """
         log = self._partition.log
         unchecked = unclean_epoch > max(self.checked_epoch, log.leader_epoch)
-        return unchecked and (self.two_tiers or not log.config.compacted)
+        return unchecked and (self.is_tiered or not log.config.compacted)
 
     def boundary(self) -> int | None:
         """Returns the last segment boundary at or below the remote end offset, where a new replica begins.
         Returns None if that would skip nothing. Raises KAFKA_STORAGE_ERROR."""
         log = self._partition.log
-        if not self.two_tiers:
+        if not self.is_tiered:
             return None
         loaded = log.usable()
         base = loaded.segments[loaded.segment_number(min(self.trusted_end, log.committed_end))].base_offset
@@ -194,7 +194,7 @@ class RemotePart:
 
     async def delete_records(self, offset: int) -> None:
         """Runs DeleteRecords on the leader. The bucket is updated first, as the next leader relies on it."""
-        if self.two_tiers:
+        if self.is_tiered:
             try:
                 async with asyncio.timeout(HEAD_SECONDS):
                     await (await self._wait_writable()).advance_start(offset)
@@ -230,7 +230,7 @@ class RemotePart:
         self.retention_due = True
         async with self._lock:
             log = self._partition.log
-            if not self.two_tiers:
+            if not self.is_tiered:
                 await delete_expired(log, expiry_ms)
                 return
             if self._saved is None and self.has_bucket and self.trusted_end > log.log_start_offset:

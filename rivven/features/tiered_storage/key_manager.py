@@ -151,7 +151,7 @@ class RemoteKeyManager:
         async with self._lock(topic_id):
             image, state = self._metadata.image, self.state(topic_id)
             topic = image.topics_by_id.get(topic_id)
-            if topic is None or state.within_reach(image.nodes):
+            if topic is None or state.reachable_keys(image.nodes):
                 return
             if any(round_of(key_id) >= state.round for key_id in self.stored(topic_id)):
                 return  # The key exists, but is not in the metadata yet.

@@ -15,7 +15,7 @@ A partition has a task only while it has work, and never two, so a bucket outage
 tasks. The leadership can end at any await, which is why the steps call `_check_current`. After a failure, the
 work begins again from the manifest, with a backoff. All state belongs to the event loop.
 
-With *tiering*, old records are only in the bucket (`two_tiers`). With only a *backup*, the local log has them
+With *tiering*, old records are only in the bucket (`is_tiered`). With only a *backup*, the local log has them
 all. A backup follows its log's start and applies no retention of its own. It may hold records that compaction
 has dropped, which would count against `retention.bytes`.
 """
@@ -179,7 +179,7 @@ class Tiering:
         """
         led, part = self.led.get(partition), partition.remote
         if led is not None and not self._is_current(led):
-            led.part.let_go()
+            led.part.drop_remote_log()
             led.remote.close()
             del self.led[partition]
             led = None
@@ -290,7 +290,7 @@ class Tiering:
         overthrown = partition.row is not None and partition.row.unclean_epoch > remote.epoch_for(
             remote.end - 1
         )
-        if overthrown and not part.two_tiers and partition.log.config.compacted:
+        if overthrown and not part.is_tiered and partition.log.config.compacted:
             await (
                 remote.truncate_diverging()
             )  # The local log wins, because a compacted log must be whole on the disk.
@@ -300,7 +300,7 @@ class Tiering:
             await remote.advance_start(remote.start)  # Reports the fault, and raises.
             return
         # Compaction may have passed the remote end while the backup was off: see `LedPart.compacted_end`.
-        if partition.log.config.compacted and not part.two_tiers and remote.start < remote.end:
+        if partition.log.config.compacted and not part.is_tiered and remote.start < remote.end:
             context = partition.log.context
             load = partial(load_first_dirty_offset, context.files, partition.log.path)
             compacted_end = await on_worker(context.threads, context.readers, load)
@@ -379,7 +379,7 @@ class Tiering:
             await remote.advance_start(await retained_start(log, self._clock.expiry_ms(), LONG_MAX))
         await self._advance_log_start(led)
         daily = remote.day_is_over()
-        if daily and log.config.compacted and not led.part.two_tiers and remote.size_bytes > log.size_bytes:
+        if daily and log.config.compacted and not led.part.is_tiered and remote.size_bytes > log.size_bytes:
             await remote.replace_from_log()
         with suppress(BucketError):  # Already reported. Uploads do not need the permission to delete.
             await remote.tidy()

@@ -49,7 +49,7 @@ class ConsumerMember(Struct, frozen=True):
         """Whether this member may take over the assignment of `other`, a former holder of its instance id."""
         return other is not None
 
-    def wants_same(self, other: ConsumerMember | None) -> bool:
+    def needs_same_target(self, other: ConsumerMember | None) -> bool:
         """Whether replacing `other` by this member needs no new target assignment."""
         return (
             other is not None and self.subscription == other.subscription and self.assignor == other.assignor
@@ -246,7 +246,7 @@ class ConsumerGroup:
         elif event.key is Key.MEMBER:
             self._index_member(member_id, old, -1)
             self._index_member(member_id, new, 1)
-            if new is None or not new.wants_same(old):
+            if new is None or not new.needs_same_target(old):
                 self.changes += 1
             if new is None:
                 self.resolved.pop(member_id, None)

@@ -127,7 +127,7 @@ class ConsumerTransition:
             inherited = group.assignments[former_id] if member.succeeds(former) else Assignment()
             self.store(Key.TARGET, group.targets.get(former_id), member_id)
             self.store(Key.ASSIGNMENT, replace(inherited, epoch=0, previous_epoch=0), member_id)
-        if not member.wants_same(former):
+        if not member.needs_same_target(former):
             self.store(Key.EPOCH, group.epoch + 1)
         changed = self.events or not resolved.same_topics(known)
         if changed or (not request.assigned and is_outdated(group, self.image)):

@@ -147,7 +147,9 @@ class ShareGroup(Struct):
             return Window(0)
         return window._replace(runs=tuple(filter(delivery.is_archiving, self.current(partition, terms).runs)))
 
-    def unsettled(self, image: MetadataImage, partitions: Iterable[PartitionById], steady_ms: int) -> str:
+    def unfinished_work(
+        self, image: MetadataImage, partitions: Iterable[PartitionById], steady_ms: int
+    ) -> str:
         """Returns the unfinished work that forbids resetting or deleting these partitions even when the group
         has no members, in words for an error. It is empty if there is none."""
         terms = terms_of(image, self.group_id, "", steady_ms)
@@ -170,14 +172,14 @@ class ShareGroup(Struct):
     def tombstones(self) -> list[ShareStored]:
         return [ShareStored(self.group_id, event.key, None) for event in self.events()]
 
-    def surplus(self) -> list[ShareStored]:
+    def first_tombstones(self) -> list[ShareStored]:
         """Returns tombstones for a first part of a share group's partitions, if it has too many to be deleted
         by one command. Otherwise returns none.
         """
         some, complete = self._removals(list(self.windows))
         return [] if complete else some
 
-    def obsolete(self, image: MetadataImage) -> list[ShareStored]:
+    def obsolete_tombstones(self, image: MetadataImage) -> list[ShareStored]:
         """Returns tombstones for the delivery state of deleted topics, and for the group itself if nothing
         else is left of it.
         """

@@ -285,7 +285,7 @@ class ShareGroups:
                         "the group has members: stop them before changing its offsets",
                         ErrorCode.NON_EMPTY_GROUP,
                     )
-                if unsettled := group.unsettled(self._image(), windows, steady_ms):
+                if unsettled := group.unfinished_work(self._image(), windows, steady_ms):
                     raise RivvenError(
                         f"the group has {unsettled}, so its offsets cannot be changed yet",
                         ErrorCode.NON_EMPTY_GROUP,

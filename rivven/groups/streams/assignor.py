@@ -36,7 +36,7 @@ def sticky(
     if not members:
         return []
     placement = _Placement(sizes, members)
-    yield from placement.recall()
+    yield from placement.load_previous()
     yield from placement.place_active()
     yield from placement.place_standbys(stateful, standbys)
     while (yield from placement.balance_standbys()):
@@ -68,7 +68,7 @@ class _Placement:
         self._on_disk: defaultdict[Task, dict[str, int]] = defaultdict(dict)
         """By task and process id: the offset that the process's local state of the task has reached."""
 
-    def recall(self) -> Steps[None]:
+    def load_previous(self) -> Steps[None]:
         """Notes which members had each task before, and which processes have its state on disk."""
         for member, (process_id, before, offsets) in enumerate(self._members):
             for (key, active), indexes in before.items():

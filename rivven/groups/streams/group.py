@@ -41,7 +41,7 @@ class StreamsMember(ConsumerMember, frozen=True, omit_defaults=True):
             and self.topology_epoch == other.topology_epoch
         )
 
-    def wants_same(self, other: ConsumerMember | None) -> bool:
+    def needs_same_target(self, other: ConsumerMember | None) -> bool:
         """Whether replacing `other` by this member needs no new target assignment."""
         return isinstance(other, StreamsMember) and self.succeeds(other) and self.endpoint == other.endpoint
 

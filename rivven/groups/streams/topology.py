@@ -124,7 +124,8 @@ def check(topology: StreamsTopology) -> Steps[None]:
     sizes = yield from _input_sizes(topology, {name: 1 for part in parts for name in part.sources})
     if unwritten := [name for name in readers if name not in sizes]:
         raise invalid_topology(
-            f"no records can reach these repartition topics from a source topic: {_abbreviate_names(unwritten)}"
+            "no records can reach these repartition topics from a source topic:"
+            f" {_abbreviate_names(unwritten)}"
         )
 
 

@@ -195,7 +195,7 @@ class _Changes:
             raise not_found("the node id in the path must be a number")
         node_id = int(call.path["node"])
         if command in (RemoveNode, ReplaceNode):
-            call.warning = self._metadata.image.of(AuditHeads).loss_of(node_id)
+            call.warning = self._metadata.image.of(AuditHeads).disk_loss_warning(node_id)
         await self._submit(call, command(node_id, **call.body.model_dump(exclude={"dry_run"})))
 
     async def unheard(self, _call: AdminRequest) -> Unheard:
@@ -314,9 +314,9 @@ class _Changes:
         else:
             confirmed = {item.partition: (item.leader, item.digest) for item in call.body.items}
             plans = await self._unclean.plan([each for each in due if each[1] in confirmed])
-            plans = [plan.only_as(*confirmed[plan.logs.partition[1]]) for plan in plans]
+            plans = [plan.require_digest(*confirmed[plan.logs.partition[1]]) for plan in plans]
         if not call.body.dry_run:
-            plans = await self._unclean.carry_out(plans)
+            plans = await self._unclean.elect_winners(plans)
         plans = [plan for plan in plans if plan.needed]
         elected = sum(plan.refusal is None for plan in plans)
         counts = {"elected": elected, "impossible": len(plans) - elected}

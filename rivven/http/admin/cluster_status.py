@@ -310,7 +310,7 @@ class _Survey:
                 most = max(most, min(copies, DEFAULT_REPLICAS) if follows else copies)
                 if info.bears_losses and not weak:
                     weak = len(row.in_sync(sound)) - row.floor(minimum) < info.bears_losses
-                racks.update(self._rack_losses.stopping(row.target, minimum))
+                racks.update(self._rack_losses.critical_racks(row.target, minimum))
                 if turn.over():
                     await turn.next()
             if most > info.replicas_max:
@@ -328,7 +328,7 @@ class _Survey:
         for node in info.nodes:
             node.leads, node.stranded = self._leads[node.id], self._stranded[node.id]
             node.leaving, node.leaving_by_drain = self._leaving[node.id], self._leaving_by_drain[node.id]
-        for name in self._rack_losses.stopping(tuple(voters), len(voters) // 2 + 1):
+        for name in self._rack_losses.critical_racks(tuple(voters), len(voters) // 2 + 1):
             self._weak_rack(name).voters = True
         info.weak_racks = [self._weak_racks[name] for name in sorted(self._weak_racks)]
         # An unknown node that waits for approval must not hold up a rolling restart.

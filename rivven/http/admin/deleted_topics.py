@@ -206,7 +206,7 @@ class DeletedTopicRoutes:
         name = call.stored(call.path["topic"])
         found = [
             topic
-            for deleted_ms, topic in self._metadata.image.formerly(name)
+            for deleted_ms, topic in self._metadata.image.deleted_under(name)
             if topic.kept and (topic.kept.name, topic.kept.deleted_ms) == (name, deleted_ms)
             if call.body.id in (None, topic.topic_id)
         ]

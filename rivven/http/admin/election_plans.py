@@ -63,7 +63,7 @@ def _compare_replica(plan: UncleanPlan, row: PartitionRow, node: int) -> Compare
         start=own.log_start,
         end=own.end,
         epoch=None if own.empty else own.last_epoch,
-        loses=len(own.lost_to(ends[plan.leader])) if plan.leader in ends else None,
+        loses=len(own.offsets_lost_to(ends[plan.leader])) if plan.leader in ends else None,
     )
 
 

@@ -58,7 +58,7 @@ class ErasurePlans:
         files: ErasureFiles,
         provider: str,
     ) -> None:
-        self._member = metadata.image.nodes.known(metadata.node_id).member
+        self._member = metadata.image.nodes.require_node(metadata.node_id).member
         self._metadata = metadata
         self._directory = directory
         self._topic_keys = topic_keys

@@ -27,7 +27,7 @@ class KeyClaims:
         topic_keys: TopicKeys,
         signing: ErasureSigning,
     ) -> None:
-        self.member = metadata.image.nodes.known(metadata.node_id).member
+        self.member = metadata.image.nodes.require_node(metadata.node_id).member
         self._metadata = metadata
         self._provider = provider
         self._topic_keys = topic_keys

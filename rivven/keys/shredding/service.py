@@ -156,7 +156,7 @@ class TopicShredding:
         in their grace period, and then the live topic.
         """
         former = {
-            each.name: each for _, each in self._metadata.image.formerly(topic) if each.known_as == topic
+            each.name: each for _, each in self._metadata.image.deleted_under(topic) if each.known_as == topic
         }
         kept = [self.erasable(name) for name, each in former.items() if each.kept]
         return kept if kept and topic not in self._metadata.image.topics else [*kept, self.erasable(topic)]

@@ -231,7 +231,7 @@ class World:
     async def start(self, node_id):
         disk = self.disks[node_id]
         disk.provider.failure = lambda *_: None
-        self.decide(placement.RegisterNode(self.image.nodes.known(node_id), True))
+        self.decide(placement.RegisterNode(self.image.nodes.require_node(node_id), True))
         life = Life(self, node_id, disk)
         await life.keys.open()
         await life.keys.prepare({TOPIC: ""})
@@ -304,7 +304,7 @@ class World:
     def alter(self, index, joining=(), leaving=()):
         row = self.rows[index]
         epochs = tuple(
-            (node, self.image.nodes.known(node).epoch) for node in joining if node not in row.synced
+            (node, self.image.nodes.require_node(node).epoch) for node in joining if node not in row.synced
         )
         change = placement.SyncedChange((TOPIC, index), row.partition_epoch, epochs, tuple(leaving))
         self.decide(placement.AlterSynced(row.leader, (change,)))
@@ -315,7 +315,7 @@ class World:
         down = [node for node in NODES if node not in self.lives]
         if fault == "crash" and node_id in self.lives:
             await self.crash(node_id)
-            self.decide(placement.FenceNode(node_id, self.image.nodes.known(node_id).epoch))
+            self.decide(placement.FenceNode(node_id, self.image.nodes.require_node(node_id).epoch))
         elif fault == "start" and down:
             await self.start(self.random.choice(down))
         elif fault == "lag":

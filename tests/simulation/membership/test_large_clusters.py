@@ -122,7 +122,7 @@ async def delay_of_a_change(world):
     await world.random.choice(running).log.submit(creation(world, name))
     world.acknowledged.add(name)
     index = world.leader.log.applied_index
-    await asyncio.wait_for(asyncio.gather(*(host.log.runner.reached(index) for host in running)), 10)
+    await asyncio.wait_for(asyncio.gather(*(host.log.runner.wait_applied(index) for host in running)), 10)
     assert all(name in host.image.topics for host in running)
     return world.loop.now - began
 

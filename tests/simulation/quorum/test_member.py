@@ -470,7 +470,7 @@ async def test_malformed_and_misdirected_raft_messages_are_dropped(world: World)
 async def test_waiting_for_a_raft_index_ends_when_it_is_applied_or_the_member_closes(world: World) -> None:
     leader, learner = await grow(world, 1, 1)
     index = leader.runner.applied_index
-    soon, never = (asyncio.ensure_future(learner.runner.reached(index + n)) for n in (1, 2))
+    soon, never = (asyncio.ensure_future(learner.runner.wait_applied(index + n)) for n in (1, 2))
     world.create(leader)
     await answer(world, soon)
     assert learner.topics == {"t1"} and not never.done()

@@ -341,7 +341,7 @@ class World:
         """What an operator's command does, by default on the controller. Returns the plans."""
         process = self.up[via or next(iter(self.up.values())).controller]
         partitions = [(self.image.topics[name].topic_id, index) for index in indexes or (0,)]
-        return await process.elections.carry_out(await process.elections.plan(partitions))
+        return await process.elections.elect_winners(await process.elections.plan(partitions))
 
     def start_unclean_election(self, index=0, name="t"):
         """Some node that serves runs the election, while the faults go on."""

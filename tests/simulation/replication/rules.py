@@ -336,13 +336,13 @@ class World:
         leadership, log = leader.leadership, leader.log
         if leadership is None or not leadership.accepts(follower.id, node_epoch, position):
             return
-        answer = leadership.heard(follower.id, node_epoch, log, position)
+        answer = leadership.record_position(follower.id, node_epoch, log, position)
         self.lead(leader)
         if answer is None and leadership.must_restart(follower.id, log, position):
             answer = Restart(log.log_start_offset, [], log.tombstones_end)
         end = log.log_end_offset if self.calm or self.random.random() < 0.7 else position.end + 1
         if answer is None and position.end < end == log.log_end_offset:
-            leadership.sent_all(follower.id, self.now)
+            leadership.hold_high_watermark(follower.id, self.now)
         sent = log.records[:], end, set(log.compacted), log.high_watermark, log.log_start_offset
         self.send(partial(self.take, follower, position, answer, *sent), 0.03)
 

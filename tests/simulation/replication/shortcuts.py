@@ -7,8 +7,8 @@ from rivven.cluster.replication.follower_reads import READ_BYTES, FollowerCursor
 
 
 def compare_shortcuts(monkeypatch):
-    """Compares each part that `take_in_step` builds with that of `take`. Returns counts of the outcomes."""
-    shortcut, seen = FollowerCursor.take_in_step, Counter()
+    """Compares each part that `take_if_caught_up` builds with that of `take`. Returns counts of the outcomes."""
+    shortcut, seen = FollowerCursor.take_if_caught_up, Counter()
 
     def both(cursor, buffers):
         twin, before = copy.copy(cursor), len(buffers)
@@ -27,5 +27,5 @@ def compare_shortcuts(monkeypatch):
         ] += 1
         return part
 
-    monkeypatch.setattr(FollowerCursor, "take_in_step", both)
+    monkeypatch.setattr(FollowerCursor, "take_if_caught_up", both)
     return seen

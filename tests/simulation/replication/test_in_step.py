@@ -37,10 +37,10 @@ def test_position_that_the_shortcut_takes_has_the_effect_of_the_general_rules():
         short, general = Leadership(None, row, 1, 6), Leadership(None, row, 1, 6)
         for each in (short, general):
             each.followers[2] = FollowerProgress(node_epoch=5, end=7, target=8, lagging=lagging, awaited=True)
-        if short.heard_in_step(2, node_epoch, log, position):
+        if short.record_caught_up(2, node_epoch, log, position):
             taken += 1
             assert general.accepts(2, node_epoch, position) and row.is_trusted(2)
-            assert general.heard(2, node_epoch, log, position) is None
+            assert general.record_position(2, node_epoch, log, position) is None
             assert general.followers[2].end == position.end and not general.followers[2].lagging
         assert short.followers == general.followers
     assert taken == 3

@@ -222,10 +222,10 @@ async def test_plan_is_not_carried_out_after_its_winner_has_gone_or_another_repl
     await world.start(3)
     [with_it] = await elections.plan(partitions)
     assert (without_it.leader, with_it.leader) == (1, 3)
-    assert "changed since the dry run" in with_it.only_as(1, without_it.digest).refusal.message
-    assert (await elections.carry_out([without_it]))[0].refusal
+    assert "changed since the dry run" in with_it.require_digest(1, without_it.digest).refusal.message
+    assert (await elections.elect_winners([without_it]))[0].refusal
     await world.stop(3)
-    assert (await elections.carry_out([with_it]))[0].refusal
+    assert (await elections.elect_winners([with_it]))[0].refusal
     assert world.row().leader == NO_LEADER
 
 

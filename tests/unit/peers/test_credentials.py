@@ -166,7 +166,7 @@ async def test_configured_node_certificate_is_checked_at_start(
     tls = authority.issue(tmp_path, node_name(1), days=3)
     with pytest.raises(StartFailed, match="no authority of ca_path"):
         nodes.start(1, A, {**tls, "ca_path": Authority("other").issue(tmp_path, "other")["ca_path"]})
-    nodes.start(1, A, tls).links.list_ends_in(ExpiryList(SystemClock(), Metrics(), Tasks()))
+    nodes.start(1, A, tls).links.report_expiries_to(ExpiryList(SystemClock(), Metrics(), Tasks()))
     assert "cluster.tls.cert_path: a certificate of the chain ends in 3.0 days" in caplog.text
 
 

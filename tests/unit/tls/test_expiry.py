@@ -237,7 +237,7 @@ async def test_every_file_of_the_table_is_in_the_metrics_and_in_verify_config(tm
         for listener in config.listeners:
             tls.of_listener(listener)
         tls.of_admin()
-        LiveCredentials(config.cluster, 1, None, world.clock).list_ends_in(world.expiries)
+        LiveCredentials(config.cluster, 1, None, world.clock).report_expiries_to(world.expiries)
         world.expiries.put("outgoing", await outgoing_expiries(config))
         watched |= {
             key for (key,) in world.metric("rivven_tls_expiry_days") | world.metric("rivven_tls_crl_days")

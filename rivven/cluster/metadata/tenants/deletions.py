@@ -162,7 +162,7 @@ class Endings:
         events = self.deletions(deletion, image)
         if not events and self.lacks_order(deletion, image):
             assert deletion.order is not None
-            events = image.of(KeyOrders).give(deletion.order, image)[0]
+            events = image.of(KeyOrders).decide_operation(deletion.order, image)[0]
         if isinstance(command, DeleteSomeTopics):
             return events, None
         # What remains is `FinishEnding`.
@@ -249,7 +249,9 @@ def _shred_order(
         caveats=Caveats("encrypted" if restored else ""),
     )
     if nodes.by_id:
-        image.of(KeyOrders).give(order, image)  # Dry run, so that the erasure is not refused halfway.
+        image.of(KeyOrders).decide_operation(
+            order, image
+        )  # Dry run, so that the erasure is not refused halfway.
     return order
 
 

@@ -188,7 +188,7 @@ class Sharing:
                     f"the topic is already imported as {other.alias}", ErrorCode.DUPLICATE_RESOURCE
                 )
         taken = collision_key(alias) in map(collision_key, self.imports)
-        if taken or image.of(Topics).name_in_the_way(own) is not None:
+        if taken or image.of(Topics).colliding_topic(own) is not None:
             raise RivvenError(
                 "a topic or an import has this name already; choose another alias",
                 ErrorCode.DUPLICATE_RESOURCE,

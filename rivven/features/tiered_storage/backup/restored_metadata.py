@@ -121,7 +121,7 @@ def _translate_event(
         case Placed(topic_id, rows):
             moves = []
             for index, row in rows:
-                target = tuple(dict.fromkeys(nodes.known(node).machine for node in row.target))
+                target = tuple(dict.fromkeys(nodes.require_node(node).machine for node in row.target))
                 moves.append((index, _reassignment_row(target, founder, epoch_of(topic_id, index), row)))
             yield Placed(topic_id, tuple(moves))
         case MemberKeys():

@@ -256,7 +256,7 @@ class BackupWriter:
         if version == self._uploaded:
             return
         nodes = self._metadata.image.nodes
-        member = nodes.known(self._metadata.node_id).member if nodes.by_id else 0
+        member = nodes.require_node(self._metadata.node_id).member if nodes.by_id else 0
         content = await asyncio.to_thread(self._sealed_store, fields, member, heads, secret)
         # A conditional write keeps an abandoned request from overwriting a later one.
         key = objects.store_key(self._generation, member)

@@ -66,13 +66,13 @@ def test_removal_by_an_older_controller_is_noted_with_the_next_head():
 
 def test_only_a_whole_copy_with_the_newest_head_ends_the_warning():
     cluster, copy = Cluster(), TrailCopy("host:/saved", 9, whole=False)
-    assert "was not saved" in cluster.heads.loss_of(2)
+    assert "was not saved" in cluster.heads.disk_loss_warning(2)
     cluster.does(NoteTrailCopy(OLD, copy))
-    assert "up to line 9" in cluster.heads.loss_of(2)
+    assert "up to line 9" in cluster.heads.disk_loss_warning(2)
     cluster.does(NoteTrailCopy(OLD, replace(copy, whole=True)))
-    assert cluster.heads.loss_of(2) == ""
+    assert cluster.heads.disk_loss_warning(2) == ""
     cluster.does(KeepAuditHead(12, HASH, OLD))
-    assert "up to line 9" in cluster.heads.loss_of(2)
+    assert "up to line 9" in cluster.heads.disk_loss_warning(2)
 
 
 def test_note_about_a_former_trail_ends_with_the_present_head_for_older_versions():

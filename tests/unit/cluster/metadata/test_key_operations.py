@@ -28,7 +28,9 @@ from tests.unit.cluster.metadata.key_world import ONE, TWO, World
 def test_shredding_waits_for_all_former_replica_holders_and_names_those_that_left():
     world = World()
     topic_id, successor = world.topic(1, 2, 3), member_of(3, 9)
-    world.apply(NodeRemoved(2), NodeChanged(replace(world.image.nodes.known(3), member=successor, epoch=0)))
+    world.apply(
+        NodeRemoved(2), NodeChanged(replace(world.image.nodes.require_node(3), member=successor, epoch=0))
+    )
     order = world.shred(topic_id)
     assert not world.image.topics
     assert not world.image.of(Holders).by_topic

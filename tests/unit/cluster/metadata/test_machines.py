@@ -99,7 +99,7 @@ def test_unclean_election_skips_a_partial_replica_on_the_same_machine_as_the_com
 def test_surplus_broker_process_moves_its_replicas_within_its_machine_until_it_is_needed_again():
     cluster = machines(4, 2)
     cluster.register(11, surplus=True)
-    assert Assigner(cluster.image.nodes, {1: 100}, {}).off_drained((11, 2, 13)) == (1, 2, 13)
+    assert Assigner(cluster.image.nodes, {1: 100}, {}).replace_drained((11, 2, 13)) == (1, 2, 13)
     cluster.register(11, surplus=False)
     assert not cluster.image.nodes.draining
 
@@ -107,7 +107,7 @@ def test_surplus_broker_process_moves_its_replicas_within_its_machine_until_it_i
 def test_draining_the_first_broker_process_of_a_machine_drains_all_its_processes():
     cluster = machines(4, 2)
     cluster.do(DrainNode(1))
-    assert Assigner(cluster.image.nodes, {}, {}).off_drained((11, 2, 13)) == (2, 13, 4)
+    assert Assigner(cluster.image.nodes, {}, {}).replace_drained((11, 2, 13)) == (2, 13, 4)
     with pytest.raises(RivvenError, match=r"also has nodes \[11\]"):
         cluster.do(RemoveNode(1))
     cluster.do(DrainNode(1, False))

@@ -21,7 +21,7 @@ def test_old_replica_keeps_the_bucket_encryption_key_until_the_new_replica_has_i
     topic_id = world.topic(1, 2)
     with pytest.raises(RivvenError, match="level 6"):
         world.ask(HoldRemoteKey(topic_id, KEY, ONE, made=True), RemoteKeys)
-    world.apply(ClusterChanged(6, 9), NodeChanged(replace(world.image.nodes.known(1), alive=True)))
+    world.apply(ClusterChanged(6, 9), NodeChanged(replace(world.image.nodes.require_node(1), alive=True)))
     world.ask(HoldRemoteKey(topic_id, KEY, ONE, made=True), RemoteKeys)
     with pytest.raises(RivvenError, match="another leader"):
         world.ask(HoldRemoteKey(topic_id, OTHER, TWO, made=True), RemoteKeys)

@@ -47,11 +47,11 @@ def test_later_epoch_wins_unless_its_log_is_empty_and_ends_earlier(other, wins):
     ],
 )
 def test_replica_loses_what_follows_the_history_that_it_shares_with_the_winner(loser, lost):
-    assert loser.lost_to(log(1, 100, (0, 0), (3, 40), (5, 60), (6, 80))) == lost
+    assert loser.offsets_lost_to(log(1, 100, (0, 0), (3, 40), (5, 60), (6, 80))) == lost
 
 
 def test_records_before_the_winners_log_start_do_not_count_as_lost():
-    assert not log(2, 40, (0, 0)).lost_to(log(1, 100, (4, 50), start=50))
+    assert not log(2, 40, (0, 0)).offsets_lost_to(log(1, 100, (4, 50), start=50))
 
 
 @pytest.mark.parametrize(("end", "winner"), [(0, 2), (5, 1)])
