@@ -289,7 +289,7 @@ class ConfigHandlers:
         wanted: Collection[str] | None,
     ) -> list[ConfigEntry]:
         if kind == ConfigResource.TOPIC:
-            problem = context.names.problem(name)
+            problem = context.names.invalid_name_reason(name)
             if problem is not None:
                 raise RivvenError(problem, ErrorCode.INVALID_TOPIC_EXCEPTION)
             topic = topics.get(name)

@@ -271,7 +271,7 @@ class Dispatch:
             prepared is not None
             and prepared.subject is session.subject
             and (session.exchange is None or session.exchange.state is _AUTHENTICATED)
-            and (session.expires_at_ms is None or not session.over)
+            and (session.expires_at_ms is None or not session.is_login_expired)
         ):
             if frame[0:2] == _FETCH_KEY:
                 fetch = self._accept_fetch(session, prepared, frame)
@@ -362,7 +362,7 @@ class Dispatch:
                 known.learn(call.request)
 
         def respond(response: ProduceResponse | None) -> None:
-            if throttle_ms := self.settle(call, response):
+            if throttle_ms := self.charge_quotas(call, response):
                 mute(throttle_ms)
             produced(None if response is None else self.encode(call, response))
 
@@ -399,7 +399,7 @@ class Dispatch:
         context = call.context
         try:
             response = await self.perform(call)
-            if throttle_ms := self.settle(call, response):
+            if throttle_ms := self.charge_quotas(call, response):
                 mute(throttle_ms)
             if response is not None and call.turn.pieces == 1:  # A short request has a short answer.
                 answer: Buffers | None = self.encode(call, response)
@@ -508,7 +508,7 @@ class Dispatch:
         if realms is not None and subject is not None and (realms.exist or subject.principal.realm):
             row, gate, translation = self._route_to_realm(realms, row, subject, session)
         access = gate.access(row.rules[0], subject, _API_NAMES[row.key])
-        if session.expires_at_ms is not None and access.subject is not None and session.over:
+        if session.expires_at_ms is not None and access.subject is not None and session.is_login_expired:
             raise NotAuthenticated(f"{row.key.name} was requested after the session expired")
         names = Names(access, self._gate.image, version, translation)
         context = RequestContext(key, version, number, client_id, session, access, names, now_ms, translation)
@@ -616,7 +616,7 @@ class Dispatch:
         call.usage.busy_s += time.perf_counter() - started
         return throttle_ms
 
-    def settle(self, call: KafkaRequest, response: Answer | None) -> int:
+    def charge_quotas(self, call: KafkaRequest, response: Answer | None) -> int:
         """Charge a finished call to the quotas, before `encode`. Returns for how many milliseconds the
         connection must be muted, which the answer also states. A Produce without an answer can report a
         denial only by closing the connection."""

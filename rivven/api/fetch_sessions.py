@@ -198,7 +198,7 @@ class WantedPartition:
         return True
 
     @property
-    def moved(self) -> bool:
+    def has_leadership_changed(self) -> bool:
         """Whether leadership changed since the last check, or the replica's log is truncating or deleted."""
         if not self.role:
             return False
@@ -215,7 +215,7 @@ class WantedPartition:
             not partition.online
             or partition.soft_deleted
             or self.asked.fetch_offset < partition.log_start_offset
-            or self.moved
+            or self.has_leadership_changed
         )
 
 
@@ -537,7 +537,7 @@ class FetchSessions:
     def __len__(self) -> int:
         return len(self._sessions)
 
-    def opened(self, owner: Principal, by_id: bool, request: m.FetchRequest) -> FetchSession | None:
+    def open_or_continue(self, owner: Principal, by_id: bool, request: m.FetchRequest) -> FetchSession | None:
         """The session that a request continues or starts, or None if it wants none.
 
         The epoch takes precedence: a full request is answered whatever id it names, and closes that session.
@@ -570,7 +570,7 @@ class FetchSessions:
         return session
 
     def find_for_incremental(self, session_id: int, epoch: int, owner: Principal) -> FetchSession | None:
-        """The session that an incremental request continues, or None if `opened` would refuse the request."""
+        """The session that an incremental request continues, or None if it would be refused."""
         session = self._sessions.get(session_id)
         if session is None or session.busy or session.epoch != epoch:
             return None
@@ -587,7 +587,7 @@ class FetchSessions:
         self._partitions.add(session.owner, session.size - session.counted)
         session.counted = session.size
 
-    def refuses(self, owner: Principal, count: int, now_s: float) -> bool:
+    def would_refuse(self, owner: Principal, count: int, now_s: float) -> bool:
         """Whether `keep` would refuse a new session of `count` partitions, without evicting any other."""
         if not self._sessions or self._fits(owner, count):
             return False

@@ -153,7 +153,9 @@ class FindCoordinatorHandler:
         keys = request.coordinator_keys if context.api_version >= 4 else [request.key]
         free = request.key_type == KEY_GROUP and len(keys) == 1 and local(keys[0]) == NO_GROUP
         context.access.used |= free
-        for key, refusal in [(keys[0], None)] if free else context.names.each(_DESCRIBE_KEY, request):
+        for key, refusal in (
+            [(keys[0], None)] if free else context.names.authorise_each(_DESCRIBE_KEY, request)
+        ):
             found.append(await self._find(context, request.key_type, key, refusal))
             if turn.over():
                 await turn.next()

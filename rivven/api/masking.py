@@ -51,6 +51,6 @@ def described_masking(context: RequestContext, topic: str, rules_of: RulesOf) ->
     Raises RivvenError, and the same one for a topic that is missing as for one that the caller may not read.
     """
     stored = context.names.stored_topic(topic)
-    if stored is None or context.names.revoked(Operation.READ, ResourceType.TOPIC, stored):
+    if stored is None or context.names.was_revoked(Operation.READ, ResourceType.TOPIC, stored):
         raise RivvenError(DENIED, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
     return masking_of(context, stored, rules_of(stored))

@@ -161,7 +161,7 @@ class MetadataHandler:
         found, name = context.names.topic(_DESCRIBE, item), item.name or ""
         if found is not ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
             return found
-        if context.names.problem(name) is not None:
+        if context.names.invalid_name_reason(name) is not None:
             # Fail at once, because clients retry a topic that is merely unknown until they time out.
             return ErrorCode.INVALID_TOPIC_EXCEPTION
         if name in created:

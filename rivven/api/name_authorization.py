@@ -151,13 +151,13 @@ class Names:
             default=None,
         )
 
-    def problem(self, stored: str) -> str | None:
+    def invalid_name_reason(self, stored: str) -> str | None:
         """Returns why the name that the caller has sent is not a valid topic name, or None."""
         return name_problem(ROOT_TRANSLATION.stored(stored) if self._translation is None else stored)
 
     # -- names in the request --------------------------------------------------------------------------------
 
-    def each(self, rule: Each, part: Struct) -> Iterator[tuple[str, ErrorCode | None]]:
+    def authorise_each(self, rule: Each, part: Struct) -> Iterator[tuple[str, ErrorCode | None]]:
         """Authorises the resource names in one struct of a request.
 
         Yields each name with its error code, which is None if the name is allowed.
@@ -169,7 +169,7 @@ class Names:
 
     def refusal(self, rule: Each, part: Struct) -> ErrorCode | None:
         """Returns the authorisation error for a request part with one name, or None if it is allowed."""
-        [(_, code)] = self.each(rule, part)
+        [(_, code)] = self.authorise_each(rule, part)
         return code
 
     def topic(self, rule: Each, part: Struct) -> Topic | ErrorCode:
@@ -223,7 +223,7 @@ class Names:
             return ErrorCode.UNKNOWN_TOPIC_ID
         return ErrorCode.TOPIC_AUTHORIZATION_FAILED
 
-    def revoked(self, operation: Operation, kind: ResourceType, name: str) -> bool:
+    def was_revoked(self, operation: Operation, kind: ResourceType, name: str) -> bool:
         """Whether a permission was revoked while the request waited. The grant is already audited, so only a
         denial is audited here."""
         return not (self._access.sees(operation, kind, name) or self._access.allowed(operation, kind, name))

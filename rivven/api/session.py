@@ -191,7 +191,7 @@ class Session:
         self.now_ms = now_ms
 
     @property
-    def over(self) -> bool:
+    def is_login_expired(self) -> bool:
         """Whether the session's login has expired."""
         return self.expires_at_ms is not None and self.expired(self.now_ms())
 

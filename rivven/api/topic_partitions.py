@@ -74,7 +74,10 @@ class TopicPartitionsHandler:
                 break
             before = name
             topic = context.names.topic(DESCRIBE_TOPIC, asked)
-            if topic is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION and context.names.problem(name) is not None:
+            if (
+                topic is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+                and context.names.invalid_name_reason(name) is not None
+            ):
                 topic = ErrorCode.INVALID_TOPIC_EXCEPTION
             if isinstance(topic, ErrorCode):
                 response.topics.append(_Topic(name=name, error_code=topic))

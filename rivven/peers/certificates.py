@@ -159,7 +159,7 @@ def trust_problem(chain: Sequence[bytes], authorities: Sequence[bytes], now_ms: 
     """Returns why a certificate chain is not valid for a node under these certificate authorities, or None if
     it is. All certificates are DER.
     """
-    verdict = ClientTrust(authorities).judge(chain, now_ms)
+    verdict = ClientTrust(authorities).verify(chain, now_ms)
     if isinstance(verdict, Distrusted):
         return verdict.reason
     for extension in x509.load_der_x509_certificate(chain[0]).extensions:

@@ -378,7 +378,7 @@ class Listener:
         elif connection.state is ConnectionState.CLOSING:
             if now - connection.closing_since > CLOSING_SECONDS_MAX:
                 connection.abort("closing took too long")
-        elif connection.session.over:
+        elif connection.session.is_login_expired:
             # Kafka waits for the next request, which leaves idle connections open. A client that is
             # reauthenticating may finish, since nothing else is served meanwhile.
             exchange = connection.session.exchange

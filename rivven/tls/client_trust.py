@@ -126,7 +126,7 @@ class ClientTrust:
         """The trusted CA certificates, parsed."""
         return [anchor.parsed for anchor in self._anchors.values()]
 
-    def judge(
+    def verify(
         self, chain: Sequence[bytes], now_ms: int, before: tuple[bytes, ...] = ()
     ) -> Trusted | Distrusted:
         """Whether a client's chain (DER, its own certificate first) is trusted at this moment. `before` is
@@ -315,7 +315,7 @@ class PeerChain:
         trust, now_ms = self._trust(), self._now_ms()
         found = self._found
         if trust is not self._judged_by or (isinstance(found, Trusted) and now_ms >= found.until_ms):
-            found = self._found = trust.judge(self._chain, now_ms, self._path)
+            found = self._found = trust.verify(self._chain, now_ms, self._path)
             self._judged_by = trust
             if isinstance(found, Trusted):
                 self._path = self._path or found.path

@@ -99,7 +99,7 @@ class Relay:
         finally:
             await this_turn().after_command()
 
-    async def ends(self, partitions: Iterable[PartitionById]) -> dict[PartitionById, tuple[int, int]]:
+    async def log_offsets(self, partitions: Iterable[PartitionById]) -> dict[PartitionById, tuple[int, int]]:
         """The log start and the high watermark of each partition whose leader answers."""
         by_node: dict[int, list[PartitionById]] = {}
         found: dict[PartitionById, tuple[int, int]] = {}

@@ -53,7 +53,7 @@ async def _describe_topic_offsets(
     image = relay.image()
     partitions = group.partitions(image)
     terms = terms_of(image, asked.group_id, "", relay.steady_ms())
-    ends, entries = await relay.ends(partitions), []
+    ends, entries = await relay.log_offsets(partitions), []
     wanted: dict[str, _Asked] = {}
     async for each in pausing(asked.topics or ()):
         wanted.setdefault(each.topic_name, _Asked(topic_name=each.topic_name)).partitions += each.partitions

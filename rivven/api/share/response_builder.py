@@ -82,10 +82,10 @@ class Answer:
                 self.names[topic_id] = topic.name
                 if isinstance(code := gate.resolve(READ_TOPIC, topic_id), ErrorCode):
                     self.refused[topic_id] = code
-            elif gate.revoked(Operation.READ, ResourceType.TOPIC, topic.name):
+            elif gate.was_revoked(Operation.READ, ResourceType.TOPIC, topic.name):
                 self.refused[topic_id] = gate.denial(topic_id)
             if turn.over():
                 await turn.next()
 
     def may_still_read(self, group_id: str) -> bool:
-        return not self.context.names.revoked(Operation.READ, ResourceType.GROUP, group_id)
+        return not self.context.names.was_revoked(Operation.READ, ResourceType.GROUP, group_id)

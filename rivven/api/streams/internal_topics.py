@@ -58,7 +58,7 @@ class InternalTopics:
     async def _send(
         self, context: RequestContext, topics: Sequence[InternalTopic]
     ) -> tuple[list[m.CreateTopicsResponse.CreatableTopicResult], int]:
-        if context.session.over:
+        if context.session.is_login_expired:
             return [], 0
         wanted = [
             _Create.CreatableTopic(

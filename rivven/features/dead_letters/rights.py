@@ -45,7 +45,7 @@ def attach_writer(s: Services, context: RequestContext, command: AlterGroupConfi
     after = changed_configs(GROUP_SETTINGS, "group", current, command.changes, command.replace, {})
     if (name := after.get(DEAD_LETTER_TOPIC)) and not name.startswith("__"):  # The metadata refuses those.
         stored = name if context.translation is None else context.translation.stored(name)
-        if problem := context.names.problem(stored):
+        if problem := context.names.invalid_name_reason(stored):
             raise InvalidConfig(f"{DEAD_LETTER_TOPIC}: {problem}")
         if not context.access.allowed(Operation.WRITE, ResourceType.TOPIC, stored):
             reason = f"dead letters are written with your rights, and you may not produce to {name}"

@@ -142,7 +142,7 @@ class AdminDispatch:
         if isinstance(answer, Problem):
             raise answer
         if route.revokes:
-            call.unheard = await self.isolation.unheard()
+            call.unheard = await self.isolation.unconfirmed_nodes()
         elif route.method == "GET":
             self.isolation.check(route)
         return answer

@@ -55,7 +55,7 @@ class Isolation:
         if meant != str(self._membership.node_id):
             raise Problem(421, "this request is meant for another node", code=ProblemCode.WRONG_NODE)
 
-    async def unheard(self) -> list[int]:
+    async def unconfirmed_nodes(self) -> list[int]:
         return [] if self._membership is None else await self._membership.unheard()
 
 

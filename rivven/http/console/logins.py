@@ -127,7 +127,7 @@ class Logins:
         if login.timer is not None:
             login.timer.cancel()
         left = min(login.ends_at, login.idle_at) - self._clock.monotonic()
-        if left <= 0 or login.session.over:
+        if left <= 0 or login.session.is_login_expired:
             login.session.end("the console session has expired")
         else:
             login.timer = asyncio.get_running_loop().call_later(left, self._check_expiry, login)

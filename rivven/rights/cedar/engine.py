@@ -77,9 +77,9 @@ class CompiledPolicies:
         if outcome.permits:
             return self._permit_decision(outcome)
         # No policy speaks of this operation. A permit for one that implies it, such as Read, still allows it.
-        asked = {self.exact.reached(asker, operation, resource_type, name)}
+        asked = {self.exact.matching_groups(asker, operation, resource_type, name)}
         for other in implying_operations(operation, resource_type):
-            reached = self.exact.reached(asker, other, resource_type, name)
+            reached = self.exact.matching_groups(asker, other, resource_type, name)
             if reached in asked and not self.exact.reads_action:
                 continue  # the same policies already permitted nothing, and ignore the action
             asked.add(reached)

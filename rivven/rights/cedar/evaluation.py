@@ -195,7 +195,7 @@ class Evaluator:
         resource = (RESOURCES[resource_type], name)
         action = action_of(operation, resource_type)
         outcome = PolicyOutcome()
-        reached = self.reached(asker, operation, resource_type, name)
+        reached = self.matching_groups(asker, operation, resource_type, name)
         if action is None or not reached:
             return outcome
         context = asker.context
@@ -220,7 +220,7 @@ class Evaluator:
             _merge_into_outcome(outcome, *cedarpy_wrapper.ask(compiled.handle, request, entities))
         return outcome
 
-    def reached(
+    def matching_groups(
         self, asker: Asker, operation: Operation, resource_type: ResourceType, name: str
     ) -> tuple[Compiled, ...]:
         """Returns the compiled groups of policies whose scope can match an action. Equal groups are the same

@@ -59,9 +59,9 @@ def judge_all(der: bytes) -> None:
     authority = AUTHORITY.certificate.public_bytes(Encoding.DER)
     chain_problem([der, authority], NOW_MS)
     chain_problem([LEAF, der], NOW_MS)
-    ClientTrust([authority]).judge([der], NOW_MS)
+    ClientTrust([authority]).verify([der], NOW_MS)
     try:
-        ClientTrust([der]).judge([LEAF], NOW_MS)
+        ClientTrust([der]).verify([LEAF], NOW_MS)
     except ValueError:
         pass
 

@@ -205,7 +205,7 @@ async def wait(wanted, request):
 
 def still_allowed(context, wanted):
     names = {want.partition.topic_name for want in wanted if not want.partition.soft_deleted}
-    denied = {name for name in names if context.names.revoked(Operation.READ, ResourceType.TOPIC, name)}
+    denied = {name for name in names if context.names.was_revoked(Operation.READ, ResourceType.TOPIC, name)}
     for want in wanted:
         if want.partition.topic_name in denied:
             entry = want.entry

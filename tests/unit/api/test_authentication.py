@@ -123,14 +123,14 @@ async def test_clock_change_neither_ends_nor_prolongs_a_sasl_session(years: int)
         assert 54_000 <= lifetime_ms <= 60_000
         world.clock.set_by(years * 365 * 24 * HOUR)
         world.clock.at_ms += lifetime_ms - 1
-        assert not world.session.over
+        assert not world.session.is_login_expired
         world.clock.at_ms += 1
-        assert world.session.over
+        assert world.session.is_login_expired
     world.clock.at_ms = NOW_MS + HOUR - 1
     assert (await world.login("alice", "secret")).error_code == 0
-    assert not world.session.over
+    assert not world.session.is_login_expired
     world.clock.at_ms += 1
-    assert world.session.over, "with the certificate below it"
+    assert world.session.is_login_expired, "with the certificate below it"
 
 
 @pytest.mark.parametrize("user", ["alice", "bob"])

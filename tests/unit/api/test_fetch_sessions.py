@@ -34,7 +34,7 @@ def request(session: int = 0, epoch: int = 0, *partitions: int, topic_id: UUID |
 def begun(sessions: FetchSessions, *partitions: int, owner: Principal = ALICE, now_s: float = 0) -> int:
     """The id of a new session, 0 when there is no room."""
     asked = request(0, 0, *partitions or (0,))
-    session = sessions.opened(owner, False, asked)
+    session = sessions.open_or_continue(owner, False, asked)
     assert session is not None
     list(session.update(asked))
     return sessions.keep(session, now_s)
@@ -42,7 +42,7 @@ def begun(sessions: FetchSessions, *partitions: int, owner: Principal = ALICE, n
 
 def refusal(sessions: FetchSessions, asked: Any, owner: Principal = ALICE, *, by_id: bool = False) -> E:
     with pytest.raises(RivvenError) as caught:
-        sessions.opened(owner, by_id, asked)
+        sessions.open_or_continue(owner, by_id, asked)
     return caught.value.code
 
 
@@ -55,7 +55,7 @@ class TestWhatGoesOn:
     def test_fetch_session_continues_with_the_next_epoch(self, sessions: FetchSessions) -> None:
         session = begun(sessions)
         for epoch in (1, 2):
-            going_on = sessions.opened(ALICE, False, request(session, epoch))
+            going_on = sessions.open_or_continue(ALICE, False, request(session, epoch))
             assert going_on is not None
             assert sessions.keep(going_on, 0) == session
 
@@ -65,10 +65,10 @@ class TestWhatGoesOn:
 
     def test_fetch_session_epoch_wraps_around_to_one(self, sessions: FetchSessions) -> None:
         session = begun(sessions)
-        going_on = sessions.opened(ALICE, False, request(session, 1))
+        going_on = sessions.open_or_continue(ALICE, False, request(session, 1))
         assert going_on is not None
         going_on.epoch = EPOCH_MAX
-        sessions.opened(ALICE, False, request(session, EPOCH_MAX))
+        sessions.open_or_continue(ALICE, False, request(session, EPOCH_MAX))
         assert going_on.epoch == 1
 
     @pytest.mark.parametrize("session", [0, 7])
@@ -78,7 +78,7 @@ class TestWhatGoesOn:
     def test_fetch_session_of_another_principal_is_not_found(self, sessions: FetchSessions) -> None:
         session = begun(sessions)
         assert refusal(sessions, request(session, 1), BOB) == E.FETCH_SESSION_ID_NOT_FOUND
-        sessions.opened(BOB, False, request(session, -1))
+        sessions.open_or_continue(BOB, False, request(session, -1))
         assert len(sessions) == 1, "nor can others end it"
 
     def test_fetch_session_cannot_switch_from_topic_names_to_ids(self, sessions: FetchSessions) -> None:
@@ -92,33 +92,33 @@ class TestWhatEnds:
         self, sessions: FetchSessions, epoch: int, begins: bool
     ) -> None:
         session = begun(sessions)
-        another = sessions.opened(ALICE, False, request(session, epoch, 0))
+        another = sessions.open_or_continue(ALICE, False, request(session, epoch, 0))
         assert (another is not None, len(sessions)) == (begins, 0)
 
     @pytest.mark.parametrize("session", [-1, 77])
     def test_full_fetch_may_name_an_unknown_session(self, sessions: FetchSessions, session: int) -> None:
-        assert sessions.opened(ALICE, False, request(session, -1, 0)) is None
+        assert sessions.open_or_continue(ALICE, False, request(session, -1, 0)) is None
 
     def test_fetch_session_is_not_kept_for_an_overlong_topic_name(self, sessions: FetchSessions) -> None:
         first, further = request(0, 0, 0), request(begun(sessions), 1, 0)
         first.topics[0].topic = further.topics[0].topic = "t" * 250
-        assert sessions.opened(ALICE, False, first) is None
+        assert sessions.open_or_continue(ALICE, False, first) is None
         assert (refusal(sessions, further), len(sessions)) == (E.FETCH_SESSION_ID_NOT_FOUND, 0)
 
     def test_fetch_session_ends_when_it_has_no_partitions_left(self, sessions: FetchSessions) -> None:
         session = begun(sessions)
         forgetting = request(session, 1)
         forgetting.forgotten_topics_data = [m.FetchRequest.ForgottenTopic(topic="t", partitions=[0, 5])]
-        going_on = sessions.opened(ALICE, False, forgetting)
+        going_on = sessions.open_or_continue(ALICE, False, forgetting)
         assert going_on is not None
         list(going_on.update(forgetting))
         assert (sessions.keep(going_on, 0), len(sessions)) == (0, 0)
 
     def test_fetch_session_ended_during_a_request_is_not_kept(self, sessions: FetchSessions) -> None:
         session = begun(sessions)
-        going_on = sessions.opened(ALICE, False, request(session, 1))
+        going_on = sessions.open_or_continue(ALICE, False, request(session, 1))
         assert going_on is not None
-        sessions.opened(ALICE, False, request(session, -1))
+        sessions.open_or_continue(ALICE, False, request(session, -1))
         assert sessions.keep(going_on, 0) == 0
 
 
@@ -129,19 +129,19 @@ class TestRoom:
 
     def test_idle_fetch_session_is_evicted_for_a_new_one(self, sessions: FetchSessions) -> None:
         first, second = begun(sessions), begun(sessions)
-        going_on = sessions.opened(ALICE, False, request(first, 1))
+        going_on = sessions.open_or_continue(ALICE, False, request(first, 1))
         assert going_on is not None
         sessions.keep(going_on, 1)
         assert begun(sessions, now_s=IDLE_SECONDS) > 0
         assert refusal(sessions, request(second, 1)) == E.FETCH_SESSION_ID_NOT_FOUND
-        assert sessions.opened(ALICE, False, request(first, 2)) is not None
+        assert sessions.open_or_continue(ALICE, False, request(first, 2)) is not None
 
     def test_partition_limit_applies_across_all_fetch_sessions(self, sessions: FetchSessions) -> None:
         assert begun(sessions, *range(11)) == 0
         session = begun(sessions, *range(6))
         assert begun(sessions, *range(5)) == 0
         growing = request(session, 1, *range(11))
-        going_on = sessions.opened(ALICE, False, growing)
+        going_on = sessions.open_or_continue(ALICE, False, growing)
         assert going_on is not None
         list(going_on.update(growing))
         assert sessions.keep(going_on, 0) == 0, "the client says everything anew from now on"
@@ -154,10 +154,12 @@ class TestRoom:
 
     def test_fetch_of_too_many_partitions_gets_no_session(self) -> None:
         sessions = FetchSessions(count(1).__next__)
-        assert sessions.opened(ALICE, False, request(0, 0, *range(PARTITIONS_OF_ONE_MAX + 1))) is None
+        assert (
+            sessions.open_or_continue(ALICE, False, request(0, 0, *range(PARTITIONS_OF_ONE_MAX + 1))) is None
+        )
         session = begun(sessions, *range(PARTITIONS_OF_ONE_MAX))
         more = request(session, 1, PARTITIONS_OF_ONE_MAX)
-        going_on = sessions.opened(ALICE, False, more)
+        going_on = sessions.open_or_continue(ALICE, False, more)
         assert going_on is not None
         list(going_on.update(more))
         assert (sessions.keep(going_on, 0), len(sessions)) == (0, 0)

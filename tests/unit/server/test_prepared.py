@@ -423,7 +423,7 @@ async def test_an_idle_fetch_learns_that_its_topic_or_its_session_is_gone(nodes)
     [entry] = (await node.answer(ApiKey.FETCH, 12)).responses[0].partitions
     assert entry.error_code == E.UNKNOWN_TOPIC_OR_PARTITION
     node = await parked_again(nodes)
-    node.sessions.opened(node.wired.session.subject.principal, False, fetch("t", 0, session_id=1))
+    node.sessions.open_or_continue(node.wired.session.subject.principal, False, fetch("t", 0, session_id=1))
     assert (await node.answer(ApiKey.FETCH, 12)).error_code == E.FETCH_SESSION_ID_NOT_FOUND
 
 
@@ -433,7 +433,7 @@ async def test_an_idle_fetch_is_dropped_with_its_connection(nodes, end):
     end(node.wired.connection)
     await node.wired.turn()
     assert node.wired.closed and TailFetch not in map(type, node.partition._fetch_waiters)
-    node.sessions.opened(node.wired.session.subject.principal, False, fetch("t", 0, session_id=1))
+    node.sessions.open_or_continue(node.wired.session.subject.principal, False, fetch("t", 0, session_id=1))
     assert not node.partition._fetch_waiters, "only the session, which outlives its connection, was left"
 
 

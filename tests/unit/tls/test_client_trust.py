@@ -34,7 +34,7 @@ def trust(*anchors: Authority | Issued, crl: bytes = b"", reject_expired: bool =
 def reason(by: ClientTrust, shown: Issued, ahead_s: float = 0, before: tuple[bytes, ...] = ()) -> str | None:
     clock = Clock()
     clock.ahead_s = ahead_s
-    found = by.judge(shown.ders, clock.now_ms(), before)
+    found = by.verify(shown.ders, clock.now_ms(), before)
     return found.reason if isinstance(found, Distrusted) else None
 
 
@@ -89,7 +89,7 @@ class TestPaths:
         assert reason(trust(*decoys[:2], root), leaf) is None
 
     def test_unreadable_client_certificate_is_distrusted(self) -> None:
-        found = trust(Authority()).judge([b"nonsense"], 0)
+        found = trust(Authority()).verify([b"nonsense"], 0)
         assert isinstance(found, Distrusted)
         assert "unreadable" in found.reason
         with pytest.raises(ValueError, match="parsing"):
@@ -149,7 +149,7 @@ class TestAuthorities:
         by_new = Authority("middle", new, key=key, extensions=[(narrow, True)])
         leaf = by_old.issue()
         shown = Issued(leaf.certificate, leaf.key, (by_old.certificate, by_new.certificate))
-        found = trust(old).judge(shown.ders, Clock().now_ms())
+        found = trust(old).verify(shown.ders, Clock().now_ms())
         assert isinstance(found, Trusted)
         assert "narrows names" in (reason(trust(new), shown, before=found.path) or "")
         assert reason(trust(new), shown) is None, "just verified by OpenSSL, by this path"

@@ -329,7 +329,7 @@ def test_every_python_version_accepts_the_same_cas(tmp_path: Path, trusted: str,
     chain = peer_chain(theirs)
     assert len(chain) == 2
     trust = ClientTrust([(root if trusted == "root" else middle).der])
-    assert isinstance(trust.judge(chain, int(time.time() * 1000)), Trusted)
+    assert isinstance(trust.verify(chain, int(time.time() * 1000)), Trusted)
 
 
 def test_tls_context_is_built_through_a_private_file_when_memfd_is_missing(

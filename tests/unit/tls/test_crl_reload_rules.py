@@ -62,7 +62,7 @@ class Company:
         return "\n".join(self.section.crl_problems)
 
     def admits(self, client):
-        return not isinstance(self.section.trust().judge(client.ders, now_ms()), Distrusted)
+        return not isinstance(self.section.trust().verify(client.ders, now_ms()), Distrusted)
 
     def watched(self):
         return sorted(crl.issuer for crl in self.section.trust().crls)
@@ -214,8 +214,10 @@ def test_a_list_may_go_with_the_root_and_counts_again_if_the_root_returns(compan
 def test_a_retired_list_counts_for_a_new_certificate_of_the_same_ca(company):
     assert company.publish(company.root.crl(company.issuing), company.issuing.pem) == ""
     again = Authority("issuing", company.root, key=company.issuing.key)
-    assert not isinstance(company.section.trust().judge((company.valid.der, again.der), now_ms()), Distrusted)
-    assert "revoked" in company.section.trust().judge((company.revoked.der, again.der), now_ms()).reason
+    assert not isinstance(
+        company.section.trust().verify((company.valid.der, again.der), now_ms()), Distrusted
+    )
+    assert "revoked" in company.section.trust().verify((company.revoked.der, again.der), now_ms()).reason
     assert "has no list of CN=issuing" in company.reload()
 
 

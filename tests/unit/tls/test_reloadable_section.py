@@ -47,7 +47,7 @@ class World:
         return reload
 
     def trusts(self, client: Issued) -> bool:
-        return not isinstance(self.section.trust().judge(client.ders, now_ms()), Distrusted)
+        return not isinstance(self.section.trust().verify(client.ders, now_ms()), Distrusted)
 
 
 @pytest.fixture
