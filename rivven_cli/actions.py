@@ -43,7 +43,7 @@ def operations_for(action: str, resource_type: str) -> tuple[str, ...]:
     return tuple(operation.name.lower().replace("_", "-") for operation in found)
 
 
-def types_for(action: str) -> list[str]:
+def resource_types_for(action: str) -> list[str]:
     """The resource types on which an action means something; raises UsageError for an unknown action."""
     operation = operation_of(action)
     if operation is operation_of("ClusterAction"):  # None of our actions includes it.
@@ -63,9 +63,9 @@ def types_for(action: str) -> list[str]:
     return [kind for kind in RESOURCE_TYPES if kind in ACTIONS[word]]
 
 
-def types_of_all(action: str) -> list[str]:
+def wildcard_resource_types(action: str) -> list[str]:
     """The resource types that the resource `*` stands for: those that the action applies to."""
-    if kinds := types_for(action):
+    if kinds := resource_types_for(action):
         return kinds
     raise click.UsageError(f"This command cannot make or select ACLs for {action}; use Kafka's own tools.")
 
@@ -73,7 +73,7 @@ def types_of_all(action: str) -> list[str]:
 def types_by_operation(action: str) -> dict[str, list[str]]:
     """Returns an action's operations, each with the resource types on which the action means it."""
     found: dict[str, list[str]] = {}
-    for kind in RESOURCE_TYPES if operation_of(action) else types_of_all(action):
+    for kind in RESOURCE_TYPES if operation_of(action) else wildcard_resource_types(action):
         for operation in operations_for(action, kind):
             found.setdefault(operation, []).append(kind)
     # Only "any" reaches the ACLs on users and tokens, for which librdkafka has no names.

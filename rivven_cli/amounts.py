@@ -34,7 +34,7 @@ class Time(click.ParamType):  # type: ignore[type-arg]  # Only the newest click 
 
         number = parse_duration(self.unit, value) if isinstance(value, str) else float(value)
         if number is None and self.bare:
-            number = _bare(value)
+            number = _parse_bare_number(value)
         if number is None:
             self.fail(f"write a time such as 90s, 12h or 30d, not {value!r}.", param, ctx)
         if self.whole and not number.is_integer():
@@ -99,7 +99,7 @@ class Size(click.IntRange):
         from rivven.config.amounts import size_in_bytes
 
         number = size_in_bytes(str(value))
-        if number is None and _bare(value) is None:
+        if number is None and _parse_bare_number(value) is None:
             self.fail(f"write a size such as 4096, 64KiB or 1GiB, not {value!r}.", param, ctx)
         size: int = super().convert(value if number is None else number, param, ctx)
         return size
@@ -109,7 +109,7 @@ DURATION_MS = Time("ms", whole=True, bare=False)
 DURATION_DAYS = Time("d", 0, 99_999, bare=False)
 
 
-def say_moment(option: str, moment_ms: int, *, future: str = "", past: str = "") -> None:
+def print_parsed_time(option: str, moment_ms: int, *, future: str = "", past: str = "") -> None:
     """Prints to standard error the UTC time that an option was parsed as.
 
     `future` and `past` say what follows if that time lies in the future or in the past.
@@ -134,7 +134,7 @@ def warn_of_empty_range(since: Any, until: Any) -> None:
         click.echo("rivven: the range is empty: --since is not before --until", err=True)
 
 
-def plain_settings(settings: Mapping[str, str]) -> dict[str, str]:
+def convert_setting_units(settings: Mapping[str, str]) -> dict[str, str]:
     """Converts times and sizes in settings to plain numbers, since Kafka and librdkafka take no units."""
     from rivven.config.amounts import to_plain_number
 
@@ -161,7 +161,7 @@ def _now_ms(ctx: click.Context | None) -> int:
     return now_ms if ctx is None else int(ctx.meta.setdefault("rivven.now_ms", now_ms))
 
 
-def _bare(text: str) -> float | None:
+def _parse_bare_number(text: str) -> float | None:
     try:
         return float(text)
     except ValueError:

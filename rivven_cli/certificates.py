@@ -7,10 +7,10 @@ from pathlib import Path
 from typing import Any
 
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import done
+from rivven_cli.output import report_done
 
 
-def free_file(target: Path) -> Path:
+def require_unused_path(target: Path) -> Path:
     """Returns the path `target` for an erasure certificate, or raises CommandFailed if that file exists.
 
     Call this before erasing anything.
@@ -61,7 +61,7 @@ def save_certificate(
     if topics := certificate.get("dead_letter_topics"):
         facts["dead_letter_topics"] = topics
         lines.append(f"these dead-letter topics may hold copies, and are not shredded: {', '.join(topics)}")
-    done(output, lines, facts)
+    report_done(output, lines, facts)
 
 
 def write_certificate(file: Path, content: dict[str, Any]) -> None:

@@ -59,15 +59,15 @@ def write_directory(
             settings["ssl.ca.location"] = str(directory / "ca.crt")
         if "ssl.ca.location" in settings and os.path.exists(settings["ssl.ca.location"]):
             settings["ssl.ca.location"] = os.path.abspath(settings["ssl.ca.location"])
-        write(directory / (replacing or CLIENT_FILE), _lines(settings))
-        write(directory / ADMIN_FILE, _lines({"admin.url": operator.admin_url}))
+        write(directory / (replacing or CLIENT_FILE), _properties_text(settings))
+        write(directory / ADMIN_FILE, _properties_text({"admin.url": operator.admin_url}))
     except OSError as error:
         raise CommandFailed(
             f"{error.filename}: {error.strerror}", "the login above works all the same"
         ) from None
 
 
-def _lines(settings: Mapping[str, str]) -> str:
+def _properties_text(settings: Mapping[str, str]) -> str:
     return "".join(f"{name}={value}\n" for name, value in settings.items())
 
 

@@ -9,7 +9,7 @@ import click
 
 from rivven_cli.amounts import Time
 from rivven_cli.completing import profiles
-from rivven_cli.session import connects, remember
+from rivven_cli.session import connection_option_callback, needs_connection
 
 _OPTIONS: dict[str, dict[str, Any]] = {
     "--profile": {
@@ -44,7 +44,7 @@ def connection_options(kind: type[click.Option] = click.Option) -> list[click.Pa
         kind(
             [flag, f"connection{flag[1:].replace('-', '_')}"],
             expose_value=False,
-            callback=remember(flag),
+            callback=connection_option_callback(flag),
             **details,
         )
         for flag, details in _OPTIONS.items()
@@ -57,7 +57,7 @@ def add_connection_options(command: click.Command) -> bool:
     Returns whether any subcommand connects.
     """
     inner = command.commands.values() if isinstance(command, click.Group) else ()
-    if not any([connects(command), *map(add_connection_options, inner)]):
+    if not any([needs_connection(command), *map(add_connection_options, inner)]):
         return False
     if not any(isinstance(parameter, _UnlistedOption) for parameter in command.params):
         own = {flag for parameter in command.params for flag in parameter.opts}

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from rivven_cli.exits import CommandFailed, Exit, complain
+from rivven_cli.exits import CommandFailed, Exit, print_error
 
 if TYPE_CHECKING:
     from rivven.config.models import Config
@@ -35,12 +35,12 @@ def load_config(
     """The configuration as the server reads it; raises CommandFailed with every problem."""
     from rivven.config.load import load
 
-    with config_problems():
+    with translating_config_errors():
         return load(file, os.environ, overrides, dev=dev, dev_port=dev_port)
 
 
 @contextmanager
-def config_problems() -> Iterator[None]:
+def translating_config_errors() -> Iterator[None]:
     """Turns a ConfigError into the command's failure, with every problem."""
     from rivven.config.problems import ConfigError
 
@@ -49,11 +49,11 @@ def config_problems() -> Iterator[None]:
     except ConfigError as error:
         *others, last = [str(problem) for problem in error.problems]
         for problem in others:
-            complain(f"rivven: {problem}")
+            print_error(f"rivven: {problem}")
         raise CommandFailed(last, "see `rivven config defaults` for every key", Exit.CONFIG) from None
 
 
-def load_with_data(
+def load_config_and_data_dir(
     path: Path | None,
     data_dir: Path | None,
     *,
@@ -67,19 +67,19 @@ def load_with_data(
     counts even if the systemd unit has another. Files that root then writes there, or into the key store, are
     given to the directory's owner when the command ends.
     """
-    config = _with_data(path, data_dir, dev, dev_port, serves)
+    config = _resolve_data_dir(path, data_dir, dev, dev_port, serves)
     if not dev and os.geteuid() == 0:
-        from rivven_cli.file_ownership import hand_back_at_the_end
+        from rivven_cli.file_ownership import restore_ownership_at_exit
 
         encryption, trail = config.storage.encryption, config.audit.file_path(config.data_dir)
         others = [encryption.key_directory_of(config.data_dir), encryption.file.path]
         if trail is not None and not trail.is_relative_to(config.data_dir):
             others.append(trail.parent)
-        hand_back_at_the_end(config.data_dir, *filter(None, others))
+        restore_ownership_at_exit(config.data_dir, *filter(None, others))
     return config
 
 
-def _with_data(
+def _resolve_data_dir(
     path: Path | None, data_dir: Path | None, dev: bool, dev_port: int | None, serves: bool
 ) -> Config:
     from rivven.app.config_source import alternative_data_dir
@@ -88,7 +88,7 @@ def _with_data(
     named = config.data_dir
     if dev:
         return config
-    of_unit = _of_unit(path, named, serves) if data_dir is None else []
+    of_unit = _systemd_data_dirs(path, named, serves) if data_dir is None else []
     if not has_data(named):
         beside = alternative_data_dir(named, overridden=data_dir is not None)
         if found := next(filter(has_data, of_unit), beside):
@@ -105,7 +105,7 @@ def _with_data(
     return config
 
 
-def _of_unit(path: Path | None, named: Path, serves: bool) -> list[Path]:
+def _systemd_data_dirs(path: Path | None, named: Path, serves: bool) -> list[Path]:
     """Returns the directories where the systemd unit may keep the data of the configuration at `path`."""
     below = [named / UNIT_DATA.name] if named.is_absolute() else []
     is_units_file = path is not None and os.path.realpath(path) == os.path.realpath(UNIT_CONFIG)

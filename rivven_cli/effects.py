@@ -15,7 +15,7 @@ from typing import Any
 import click
 
 from rivven_cli.live_sessions import LiveSessions
-from rivven_cli.output import done, show_one, warn
+from rivven_cli.output import report_done, show_one, warn
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
@@ -37,7 +37,7 @@ class AccessChange:
 
     def __init__(self, session: CliSession) -> None:
         self._session = session
-        self.asking = session.impatient(ANSWER_SECONDS)
+        self.asking = session.with_short_timeout(ANSWER_SECONDS)
         """The session to look things up with."""
         self.ended: list[str] | None = None
         """The ids of the sessions that were seen to end, or None if sessions were not checked."""
@@ -46,7 +46,7 @@ class AccessChange:
         self.unchecked: list[str] = []
 
     @contextmanager
-    def ending(self, chosen: SessionFilter) -> Iterator[None]:
+    def ending_sessions(self, chosen: SessionFilter) -> Iterator[None]:
         """Wraps the change that should end the `chosen` sessions."""
         nodes = LiveSessions(self.asking)
         before = None
@@ -58,23 +58,23 @@ class AccessChange:
                 self._await_end(nodes, before)
                 nodes.require_complete()
 
-    def ending_user(self, name: str, credentials: Collection[str]) -> AbstractContextManager[None]:
+    def ending_user_sessions(self, name: str, credentials: Collection[str]) -> AbstractContextManager[None]:
         """Wraps the change that should end a user's sessions with these kinds of credentials."""
 
         @cache
-        def in_a_tenant() -> bool:
+        def is_in_tenant() -> bool:
             admin = self.asking.admin
             return bool(admin.realm) or "tenant" in rest.whoami(admin)
 
         def chosen(live: Mapping[str, Any]) -> bool:
             if live["principal"] != f"User:{name}" or live["credential"] not in credentials:
                 return False
-            return not live.get("realm") or in_a_tenant()  # An operator also sees namesakes in tenants.
+            return not live.get("realm") or is_in_tenant()  # An operator also sees namesakes in tenants.
 
         if self._session.logs_in_as(name):  # Checking again could count as a failed login.
             self.unchecked.append("sessions were not checked, because this command logs in as that user")
             return nullcontext()
-        return self.ending(chosen)
+        return self.ending_sessions(chosen)
 
     def _await_end(self, nodes: LiveSessions, watched: list[str]) -> None:
         deadline = time.monotonic() + ENDING_SECONDS
@@ -86,7 +86,7 @@ class AccessChange:
         if left:
             self.remaining.append(f"these sessions were not seen to end: {', '.join(left)}")
 
-    def look_up(self, remaining: Callable[[], Iterable[str]]) -> None:
+    def add_remaining_access(self, remaining: Callable[[], Iterable[str]]) -> None:
         """Adds the sentences of a call that may fail."""
         with self._noting_failed_check("other sources of access"):
             self.remaining.extend(remaining())
@@ -103,7 +103,7 @@ class AccessChange:
 
         A generated password among the `facts` is shown in place of the message.
         """
-        found = dict(self._session.with_unheard(output, facts))
+        found = dict(self._session.with_unconfirmed_nodes(output, facts))
         if self.ended is not None:
             found["sessions_ended"] = self.ended
         if self.remaining:
@@ -113,7 +113,7 @@ class AccessChange:
         if output == "table" and "password" in facts:
             show_one(output, facts)
         elif message or output != "table":
-            done(output, message, found)
+            report_done(output, message, found)
         if output == "table" and self.ended:  # Scripts read standard output, which has only the result.
             click.echo(f"rivven: sessions ended: {len(self.ended)}", err=True)
         for line in dict.fromkeys([*self.remaining, *self.unchecked]):
@@ -121,7 +121,9 @@ class AccessChange:
 
 
 def sources_in(answer: Mapping[str, Any], key: str) -> list[str]:
-    """A list of an answer, for `look_up`. An earlier broker lacks it, which must not read as an empty one."""
+    """A list of an answer, for `add_remaining_access`. An earlier broker lacks it, which must not read as an
+    empty one.
+    """
     if key not in answer:
         raise ClientFailed("the node that was asked runs an earlier version", FailureKind.NOT_FOUND)
     return list(answer[key])

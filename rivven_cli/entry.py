@@ -18,7 +18,7 @@ def main() -> None:
         sys.exit(f"rivven: {NEEDS_WSL}")
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     codes: list[int] = []
-    atexit.register(_leave, codes)  # What is registered first runs last.
+    atexit.register(_exit_immediately, codes)  # What is registered first runs last.
     from rivven_cli.main import main as run
 
     signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -30,7 +30,7 @@ def main() -> None:
         raise
 
 
-def _leave(codes: list[int]) -> None:
+def _exit_immediately(codes: list[int]) -> None:
     """Exits a broker before interpreter shutdown, in which a waking daemon thread can crash Python 3.11."""
     if codes and threading.active_count() > 1:
         for stream in (sys.stdout, sys.stderr):

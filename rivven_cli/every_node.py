@@ -29,7 +29,7 @@ class EveryNode:
         self._missed: dict[int, ClientFailed] = {}
 
     @cached_property
-    def _status_of(self) -> Callable[[AdminApi], Any]:
+    def _status_route(self) -> Callable[[AdminApi], Any]:
         """The route that lists the nodes: the operator's `/v1/cluster`, or for tenants `/v1/node-urls`."""
         admin = self._session.admin
         of_a_tenant = admin.realm or "tenant" in rest.whoami(admin)
@@ -37,9 +37,9 @@ class EveryNode:
 
     @cached_property
     def _status(self) -> Any:
-        return self._status_of(self._session.admin)
+        return self._status_route(self._session.admin)
 
-    def _others(self, *states: str) -> dict[int, str]:
+    def _other_node_urls(self, *states: str) -> dict[int, str]:
         """The advertised URLs of the nodes in these states, except the node that has listed them."""
         from rivven_client.admin.nodes import members
 
@@ -53,8 +53,8 @@ class EveryNode:
     def _finder(self) -> NodeFinder:
         from rivven_client.admin.nodes import NodeFinder
 
-        running = {self._status["node_id"], *self._others("up", "silent")}
-        return NodeFinder(self._session.admin, self._status, running, self._status_of)
+        running = {self._status["node_id"], *self._other_node_urls("up", "silent")}
+        return NodeFinder(self._session.admin, self._status, running, self._status_route)
 
     def _prefix(self, node: int) -> str:
         """What the ids of a node begin with in the output."""
@@ -90,21 +90,21 @@ class EveryNode:
                 self._missed[node] = failure
         return found
 
-    def report_gaps(self) -> None:
+    def report_missing_nodes(self) -> None:
         """Raises ClientFailed if any node is missing in the answers, also one that is down."""
         if not self._asked:
             return
-        self._raise_gaps(
+        self._raise_for_missing_nodes(
             f"node {node} counts as down and was not asked. If it is only cut off, it may have"
             f" {self._noun}: ask it with --admin-url"
-            for node in self._others("down")
+            for node in self._other_node_urls("down")
         )
 
     def require_complete(self) -> None:
         """Raises ClientFailed if a running node is missing in the answers."""
-        self._raise_gaps(())
+        self._raise_for_missing_nodes(())
 
-    def _raise_gaps(self, further: Iterable[str]) -> None:
+    def _raise_for_missing_nodes(self, further: Iterable[str]) -> None:
         from rivven_client.admin.http import OTHER_NODE_HINT
 
         reasons = [
@@ -115,7 +115,7 @@ class EveryNode:
         if reasons:
             raise ClientFailed("; ".join(reasons), FailureKind.UNREACHABLE, hint=OTHER_NODE_HINT)
 
-    def at_owner(self, ask: Callable[[AdminApi], Any]) -> Any:
+    def ask_responsible_node(self, ask: Callable[[AdminApi], Any]) -> Any:
         """Returns the answer of the one responsible node, such as a coordinator.
 
         The others refuse, so it does not matter to which node a URL leads.
@@ -124,7 +124,7 @@ class EveryNode:
         if not self._status.get("clustered"):
             return ask(admin)
         own = [node["admin"] for node in self._status["nodes"] if node["id"] == self._status["node_id"]]
-        urls = [admin.url, *self._others("up", "silent").values(), *own, *admin.urls]
+        urls = [admin.url, *self._other_node_urls("up", "silent").values(), *own, *admin.urls]
         reasons = []
         for url in dict.fromkeys(filter(None, urls)):
             try:

@@ -63,12 +63,12 @@ class CommandFailed(Exception):
         self.code = code
 
 
-def complain(line: str, level: str = "ERROR") -> None:
+def print_error(line: str, level: str = "ERROR") -> None:
     """Prints to standard error, under systemd with the journal's priority."""
     click.echo(with_priority(line, level) if is_journal(sys.stderr) else line, err=True)
 
 
-def from_client(failure: ClientFailed) -> CommandFailed:
+def from_client_failure(failure: ClientFailed) -> CommandFailed:
     """Converts a ClientFailed into a CommandFailed with the hint and exit code of its kind."""
     hint = failure.hint or failure.kind.value
     if failure.code == FailureCode.ADVERTISED_UNREACHABLE:

@@ -17,7 +17,7 @@ import click
 from rivven_cli.output import warn
 
 
-def hand_back_at_the_end(data: Path, *others: Path) -> None:
+def restore_ownership_at_exit(data: Path, *others: Path) -> None:
     """Arranges that files which root creates below these paths go to each path's owner when the command ends.
 
     Call it before writing. Paths in `others` that do not exist yet go to the owner of `data`.
@@ -37,12 +37,12 @@ def hand_back_at_the_end(data: Path, *others: Path) -> None:
         owner = (found.st_uid, found.st_gid) if found.st_uid else None if top.exists() else of_data
         of_data = owner if directory is data else of_data
         if owner is not None:
-            before = {path for path, _, _ in _of_root(top)}
-            context.call_on_close(partial(_hand_back, top, before, owner))
+            before = {path for path, _, _ in _root_owned_files(top)}
+            context.call_on_close(partial(_chown_new_files, top, before, owner))
 
 
-def _hand_back(top: Path, before: set[str], owner: tuple[int, int]) -> None:
-    for path, folder, name in _of_root(top):
+def _chown_new_files(top: Path, before: set[str], owner: tuple[int, int]) -> None:
+    for path, folder, name in _root_owned_files(top):
         if path in before:
             continue
         try:
@@ -59,7 +59,7 @@ def _hand_back(top: Path, before: set[str], owner: tuple[int, int]) -> None:
             warn(f"{path} stays root's ({error.strerror}): give it to the user {owner[0]} with chown")
 
 
-def _of_root(top: Path) -> Iterator[tuple[str, int | None, str]]:
+def _root_owned_files(top: Path) -> Iterator[tuple[str, int | None, str]]:
     """Yields the files and folders from `top` down that root owns: path, folder descriptor, and name in
     it.
     """

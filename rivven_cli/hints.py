@@ -50,7 +50,7 @@ Need = tuple[str, str]
 """A right that a command needs: an action, and the resource that it applies to."""
 
 
-def needs_of(command: str, parameters: Mapping[str, Any], failure: ClientFailed) -> list[Need]:
+def required_rights(command: str, parameters: Mapping[str, Any], failure: ClientFailed) -> list[Need]:
     found = []
     for action, kind, parameter in NEEDS.get(command, ()):
         if not parameter:
@@ -75,7 +75,7 @@ def denial_hint(profile: Profile, timeout_s: float, needs: list[Need]) -> str:
         api = AdminApi(profile, timeout_s)
         answers = [rest.explain(api, query={"action": a, "resource": r}) for a, r in needs]
     except ClientFailed:
-        return f"it needs {_listed(needs)}; {_explain(profile, needs[0])}"
+        return f"it needs {_format_rights(needs)}; {_explain_command_hint(profile, needs[0])}"
     if any("realm" in each and each["resource"] == "cluster" for each in answers):
         # The route may want the right in the whole tenant, which a grant in this namespace would not give.
         return "an administrator of the tenant can do this, or grant the right"
@@ -83,21 +83,21 @@ def denial_hint(profile: Profile, timeout_s: float, needs: list[Need]) -> str:
     if not lacking:
         return ""
     needs = [(each["action"], each["resource"]) for each in lacking]
-    hint = f"{lacking[0]['principal']} lacks {_listed(needs)}"
+    hint = f"{lacking[0]['principal']} lacks {_format_rights(needs)}"
     denied = [operation for each in lacking for operation in each["operations"] if not operation["allowed"]]
     if all(operation["remedies"] for operation in denied):
         commands = " && ".join(operation["remedies"][0]["command"] for operation in denied)
         hint += f"; an administrator grants that with `{commands}`"
     elif any(operation["denials"] for operation in denied):
         hint += "; something denies it, and no grant overrides a denial"
-    return f"{hint}; {_explain(profile, needs[0])}"
+    return f"{hint}; {_explain_command_hint(profile, needs[0])}"
 
 
-def _listed(needs: list[Need]) -> str:
+def _format_rights(needs: list[Need]) -> str:
     return " and ".join(f"{action} on {shell_word(resource)}" for action, resource in needs)
 
 
-def _explain(profile: Profile, need: Need) -> str:
+def _explain_command_hint(profile: Profile, need: Need) -> str:
     command = f"rivven authz explain --action {need[0]} --resource {shell_word(need[1])}"
     if profile.realm:
         command += f" --{'namespace' if '/' in profile.realm else 'tenant'} {profile.realm}"

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from rivven_client.admin.security import Rule
 
 
-def names_in(answer: Mapping[str, Any]) -> KnownNames:
+def parse_known_names(answer: Mapping[str, Any]) -> KnownNames:
     return KnownNames(**{field.name: answer[field.name] for field in fields(KnownNames)})
 
 
@@ -40,7 +40,7 @@ def ask_for_names(session: CliSession) -> Any:
 def known_names(session: CliSession) -> KnownNames:
     if session.connection.profile.admin_url:
         with suppress(ClientFailed):  # An older node lacks the route.
-            return names_in(ask_for_names(session))
+            return parse_known_names(ask_for_names(session))
     return names_by_kafka(session)
 
 
@@ -55,7 +55,7 @@ def names_by_kafka(session: CliSession) -> KnownNames:
     return KnownNames(users=users, roles=BUILT_IN_ROLE_NAMES)
 
 
-def respelled(session: CliSession, principal: str) -> str:
+def normalize_principal(session: CliSession, principal: str) -> str:
     """Returns a principal as the broker writes it, and says so if that differs. See `KnownNames`."""
     name = split_principal(principal)[1]
     if "=" not in name or likely_name(name) == name:
@@ -89,7 +89,7 @@ def existing_user(session: CliSession, text: str) -> str:
     return name if name in users and text not in users else text
 
 
-def about_acl(known: KnownNames, rule: Rule) -> list[str]:
+def acl_warnings(known: KnownNames, rule: Rule) -> list[str]:
     from rivven.rights.ineffective_denials import why_ineffective
 
     prefixed, denies = rule.pattern == "prefixed", rule.permission == "deny"
@@ -104,5 +104,5 @@ def about_acl(known: KnownNames, rule: Rule) -> list[str]:
 def warn_of_acls(session: CliSession, rules: Iterable[Rule], *, allow: bool) -> None:
     # A wrong Allow shows at its first use, so it is not worth a second login at the Admin API.
     known = names_by_kafka(session) if allow else known_names(session)
-    for why in dict.fromkeys(why for rule in rules for why in about_acl(known, rule)):
+    for why in dict.fromkeys(why for rule in rules for why in acl_warnings(known, rule)):
         warn(f"warning: the ACL {'matches' if known.complete else 'may match'} nothing: {why}")

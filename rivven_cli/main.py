@@ -10,7 +10,7 @@ from collections.abc import Sequence
 import click
 
 from rivven_cli.connecting import connection_options
-from rivven_cli.exits import CommandFailed, Exit, complain, from_client
+from rivven_cli.exits import CommandFailed, Exit, from_client_failure, print_error
 from rivven_cli.lazy import LazyCommand, LazyGroup
 from rivven_client.error_wording import from_system
 from rivven_client.failures import ClientFailed
@@ -206,7 +206,7 @@ def run(arguments: Sequence[str] | None = None) -> int:
     except (click.Abort, KeyboardInterrupt):
         return Exit.INTERRUPTED
     except ClientFailed as failure:
-        return _fail(from_client(failure))
+        return _fail(from_client_failure(failure))
     except NoProfile as error:
         hint = (
             "start one with `rivven server --dev`, or give --bootstrap-server, --command-config or --profile"
@@ -242,9 +242,9 @@ def _fail(failed: CommandFailed) -> int:
 
     reason, hint = with_cure(failed.reason, failed.hint)
     reason = hide_secrets(" ".join(from_system(reason).split()))
-    complain(visible(f"rivven: {reason}"))
+    print_error(visible(f"rivven: {reason}"))
     if hint:
-        complain(visible(f"  hint: {hide_secrets(hint)}"))
+        print_error(visible(f"  hint: {hide_secrets(hint)}"))
     return failed.code
 
 

@@ -15,7 +15,7 @@ import click
 
 from rivven.text import cell, json_text, visible, yaml_text
 from rivven_cli.amounts import size_text
-from rivven_cli.exits import complain
+from rivven_cli.exits import print_error
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 
@@ -40,7 +40,7 @@ def show_rows(output: str, rows: Sequence[Mapping[str, Any]], columns: Sequence[
     """Prints a list of rows. A table shows only `columns`; JSON and YAML include every field."""
     if output == "table":
         _print_table(
-            [[_cell(readable(column, row.get(column))) for column in columns] for row in rows], columns
+            [[_cell(format_field(column, row.get(column))) for column in columns] for row in rows], columns
         )
     else:
         _print_data(output, [dict(row) for row in rows])
@@ -51,7 +51,7 @@ def show_one(output: str, facts: Mapping[str, Any]) -> None:
     if output == "table":
         width = max((len(name) for name in facts), default=0)
         for name, value in facts.items():
-            click.echo(f"{name + ':':<{width + 2}}{_cell(readable(name, value))}")
+            click.echo(f"{name + ':':<{width + 2}}{_cell(format_field(name, value))}")
     else:
         _print_data(output, dict(facts))
 
@@ -61,7 +61,7 @@ def show_next(output: str, facts: Mapping[str, Any]) -> None:
     click.echo(json_text(dict(facts)) if output == "json" else "---\n" + yaml_text(dict(facts)).rstrip("\n"))
 
 
-def done(output: str, message: str | list[str], facts: Mapping[str, Any]) -> None:
+def report_done(output: str, message: str | list[str], facts: Mapping[str, Any]) -> None:
     """Reports a completed command: prints `message` for table output, and `facts` for JSON or YAML."""
     if output == "table":
         click.echo("\n".join(map(visible, [message] if isinstance(message, str) else message)))
@@ -69,14 +69,14 @@ def done(output: str, message: str | list[str], facts: Mapping[str, Any]) -> Non
         _print_data(output, dict(facts))
 
 
-def would(output: str, change: str, facts: Mapping[str, Any]) -> None:
+def report_dry_run(output: str, change: str, facts: Mapping[str, Any]) -> None:
     """Prints what a command would have done, after a dry run that found no obstacle."""
-    done(output, f"would {change}", {**facts, "dry_run": True})
+    report_done(output, f"would {change}", {**facts, "dry_run": True})
 
 
 def warn(message: str) -> None:
     """Prints a warning to standard error."""
-    complain(visible(f"rivven: {message}"), "WARNING")
+    print_error(visible(f"rivven: {message}"), "WARNING")
 
 
 def did_you_mean(typed: str, known: Iterable[str]) -> str:
@@ -99,13 +99,15 @@ def confirm(question: str, yes: bool) -> None:
     click.confirm(question, abort=True, err=True)
 
 
-def readable(name: str, value: Any, *, exact: bool = False) -> Any:
+def format_field(name: str, value: Any, *, exact: bool = False) -> Any:
     """Formats the value of the field `name` for a table.
 
     Sizes, principals and quotas are written as commands accept them.
     """
     if name in ("quotas", "used") and isinstance(value, Mapping):
-        return {quota_name(key): readable(key, inner, exact=name == "quotas") for key, inner in value.items()}
+        return {
+            quota_name(key): format_field(key, inner, exact=name == "quotas") for key, inner in value.items()
+        }
     if name in _PRINCIPALS and isinstance(value, str):
         return re.sub("^(User|Group|Role):", lambda kind: kind[0].lower(), value)
     if _SIZE.fullmatch(name) and (number := re.fullmatch(r"([0-9]{1,19})(\.[0-9]+)?", str(value))):
@@ -121,7 +123,7 @@ def quota_name(key: str) -> str:
     return "acls" if key == "rules" else key
 
 
-def named(facts: Mapping[str, Any], key: str) -> dict[str, Any]:
+def with_name_field(facts: Mapping[str, Any], key: str) -> dict[str, Any]:
     """Returns a command's result with an added field `name`, which repeats the value under `key`."""
     return {**facts, "name": facts[key]}
 
@@ -151,13 +153,15 @@ def table_lines(rows: list[list[str]], widths: list[int]) -> Iterator[str]:
     The column widths in `widths` grow to the widest cells, and can be reused for further rows.
     """
     for row in rows:
-        widths[:] = map(max, widths, map(_cells, row))
+        widths[:] = map(max, widths, map(_display_width, row))
     for row in rows:
-        padded = (cell + " " * (width - _cells(cell)) for cell, width in zip(row, widths, strict=True))
+        padded = (
+            cell + " " * (width - _display_width(cell)) for cell, width in zip(row, widths, strict=True)
+        )
         yield "  ".join(padded).rstrip()
 
 
-def _cells(text: str) -> int:
+def _display_width(text: str) -> int:
     """Returns the display width of `text` in terminal cells."""
     if text.isascii():
         return len(text)

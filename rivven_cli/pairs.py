@@ -7,7 +7,7 @@ from collections.abc import Iterable
 import click
 
 
-def name_values(texts: Iterable[str], option: str) -> dict[str, str]:
+def parse_name_values(texts: Iterable[str], option: str) -> dict[str, str]:
     """``name=value`` arguments as a mapping; raises UsageError."""
     found: dict[str, str] = {}
     for text in texts:

@@ -65,12 +65,12 @@ def read_password(file: Path, extract: Callable[[str, object], str] = password_i
 def ask_password(*, twice: bool = True) -> str:
     """Prompts for a password, and with `twice` for a confirmation. Raises UsageError without a terminal."""
     if not sys.stdin.isatty():
-        raise click.UsageError(f"No terminal to ask for the password: use {_other_ways()}.")
+        raise click.UsageError(f"No terminal to ask for the password: use {_password_option_names()}.")
     password: str = click.prompt("Password", hide_input=True, confirmation_prompt=twice, err=True)
     return password
 
 
-def _other_ways() -> str:
+def _password_option_names() -> str:
     """Names the options by which the running command gets a password without a terminal."""
     ways = "--password-file FILE, or `--password-file -` to read it from a pipe"
     can_generate = "generate" in click.get_current_context().params

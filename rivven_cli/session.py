@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 
 import click
 
-from rivven_cli.exits import CommandFailed, from_client
+from rivven_cli.exits import CommandFailed, from_client_failure
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
 
@@ -64,7 +64,7 @@ class CliSession:
                 found.check_realm()
             except ProfileError as error:
                 raise click.UsageError(f"--namespace or --tenant: {error}.") from None
-            settings = {**_patience(self.timeout_s), **found.settings}
+            settings = {**_login_timeout_settings(self.timeout_s), **found.settings}
             self._connection = Connection(replace(found, settings=settings), self.timeout_s)
             self._connection.http_pools = self._http_pools
         return self._connection
@@ -117,7 +117,7 @@ class CliSession:
             settings = {**settings, **{each.name: each.unescaped() for each in left if each.name in names}}
         return {name: settings[name] for name in names if settings.get(name)}
 
-    def impatient(self, seconds: float) -> CliSession:
+    def with_short_timeout(self, seconds: float) -> CliSession:
         """Returns a session for side questions to the Admin API, which waits for at most `seconds`."""
         other = copy(self)
         other.timeout_s = min(seconds, self.timeout_s)
@@ -129,23 +129,23 @@ class CliSession:
         profile = self._find_profile()
         return not profile.admin_token and user in (profile.settings.get("sasl.username"), profile.login[0])
 
-    def patient_admin(self, seconds: float) -> AdminApi:
+    def admin_with_timeout(self, seconds: float) -> AdminApi:
         """Returns an Admin API client for slow calls, which waits for `seconds` or a longer --timeout."""
         from rivven_client.admin.http import AdminApi
 
         return AdminApi(self._find_profile(), max(seconds, self.timeout_s), self._http_pools).unhurried()
 
-    def with_unheard(self, output: str, facts: Mapping[str, Any]) -> Mapping[str, Any]:
+    def with_unconfirmed_nodes(self, output: str, facts: Mapping[str, Any]) -> Mapping[str, Any]:
         """Adds to a command's JSON or YAML result the nodes that have not confirmed its revocation of access,
         as `unheard_nodes`.
 
-        For table output, `warn_of_unheard` reports them.
+        For table output, `warn_of_unconfirmed_nodes` reports them.
         """
         if output == "table" or not self.unheard:
             return facts
         return {**facts, "unheard_nodes": sorted(self.unheard)}
 
-    def warn_of_unheard(self) -> None:
+    def warn_of_unconfirmed_nodes(self) -> None:
         for node in sorted(self.unheard):
             from rivven_cli.output import warn
 
@@ -160,10 +160,10 @@ class CliSession:
         if failure.hint:
             return failure.hint
         if failure.kind is FailureKind.DENIED:
-            from rivven_cli.hints import denial_hint, needs_of
+            from rivven_cli.hints import denial_hint, required_rights
 
             command = " ".join([*ctx.command_path.split()[1:-1], ctx.command.name or ""])
-            if needs := needs_of(command, ctx.params, failure):
+            if needs := required_rights(command, ctx.params, failure):
                 return denial_hint(self._find_profile(), self.timeout_s / 3, needs)
         elif failure.kind is FailureKind.UNREACHABLE and self._admin and self._admin.url in failure.reason:
             from rivven_client.admin.http import NEEDS_ADMIN_SECTION
@@ -202,7 +202,7 @@ class CliSession:
         return replace(found, admin_url=self.admin_url) if self.admin_url else found
 
 
-def _patience(timeout_s: float) -> dict[str, str]:
+def _login_timeout_settings(timeout_s: float) -> dict[str, str]:
     """Settings with which a login may take all of --timeout. librdkafka has shorter limits of its own."""
     wait_ms = round(timeout_s * 1000) + 1_000  # so that the command's own deadline comes first
     request_ms = min(wait_ms, 300_000)  # the most that librdkafka takes
@@ -216,7 +216,7 @@ def _patience(timeout_s: float) -> dict[str, str]:
     }
 
 
-def remember(flag: str) -> Callable[[click.Context, click.Parameter, Any], None]:
+def connection_option_callback(flag: str) -> Callable[[click.Context, click.Parameter, Any], None]:
     """Returns a click callback that stores the value of the connection option `flag` for the session."""
 
     def callback(ctx: click.Context, _option: click.Parameter, value: Any) -> None:
@@ -238,18 +238,18 @@ def pass_session(function: Callable[Concatenate[CliSession, P], Result]) -> Call
     def command(*arguments: P.args, **options: P.kwargs) -> Result:
         ctx = click.get_current_context()
         session = session_of(ctx)
-        ctx.call_on_close(session.warn_of_unheard)
+        ctx.call_on_close(session.warn_of_unconfirmed_nodes)
         try:
             return function(session, *arguments, **options)
         except ClientFailed as failure:
             if hint := session.hint_for(failure, ctx):
-                raise CommandFailed(failure.reason, hint, from_client(failure).code) from None
+                raise CommandFailed(failure.reason, hint, from_client_failure(failure).code) from None
             raise
 
     vars(command)["connects"] = True
     return command
 
 
-def connects(command: click.Command) -> bool:
+def needs_connection(command: click.Command) -> bool:
     """Whether the click command connects to a broker, which shows in its taking a `CliSession`."""
     return hasattr(command.callback, "connects")

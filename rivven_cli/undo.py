@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import done, warn, would
+from rivven_cli.output import report_done, report_dry_run, warn
 from rivven_cli.session import CliSession
 from rivven_client.admin.deleted_topics import deleted_topics, restore_topic
 from rivven_client.failures import ClientFailed, FailureKind
@@ -40,10 +40,10 @@ def how_to_undo(row: Row) -> str:
     ms = row["until_ms"] - row["deleted_ms"]
     period = next(f"{ms // size} {unit}" for unit, size in _UNITS if not ms % size)
     until = f", until {time_text(row['until_ms'])}" if ms < 1000 * 365 * 86_400_000 else ""
-    return f"{row['topic']} is kept for {period}{until}; to undo: {_command(row['topic'], row['id'])}"
+    return f"{row['topic']} is kept for {period}{until}; to undo: {_restore_command(row['topic'], row['id'])}"
 
 
-def _command(name: str, topic_id: str, *options: str) -> str:
+def _restore_command(name: str, topic_id: str, *options: str) -> str:
     words = (name, "--id", topic_id, *options)
     return " ".join(("rivven topic restore", *((*words[1:], "--", name) if name[0] == "-" else words)))
 
@@ -72,7 +72,9 @@ def restore(
         if failure.kind is not FailureKind.EXISTS:
             raise
         # The usual hint is to delete what is in the way, which would then be the one deleted last.
-        command = _command(name, topic_id or (rows[0]["id"] if len(rows) == 1 else "ID"), "--as", "NEW")
+        command = _restore_command(
+            name, topic_id or (rows[0]["id"] if len(rows) == 1 else "ID"), "--as", "NEW"
+        )
         raise CommandFailed(failure.reason, f"Keep both with `{command}`.", Exit.EXISTS) from None
     _report(found, name + (f" as {new_name}" if new_name else ""), dry_run, output)
 
@@ -90,9 +92,9 @@ def _report(found: Row, what: str, dry_run: bool, output: str) -> None:
         warn(warning)
     if found.get("refusal"):
         if output != "table":
-            done(output, "", {**found, "dry_run": True})
+            report_done(output, "", {**found, "dry_run": True})
         raise CommandFailed(found["refusal"], code=Exit.REFUSED)
     if dry_run:
-        would(output, f"restore {what}", found)
+        report_dry_run(output, f"restore {what}", found)
     else:
-        done(output, f"restored {what}", found)
+        report_done(output, f"restored {what}", found)

@@ -27,7 +27,9 @@ Such a cluster most likely has a single node.
 
 
 @contextmanager
-def revoking(session: CliSession, user: str | None = None, password: str | None = None) -> Iterator[None]:
+def confirming_revocation(
+    session: CliSession, user: str | None = None, password: str | None = None
+) -> Iterator[None]:
     """Wraps a command that revokes access, and afterwards finds the nodes that have not applied it yet.
 
     If the command changes the password of `user`, `password` is the new one.
@@ -59,12 +61,12 @@ def revoking(session: CliSession, user: str | None = None, password: str | None 
             session.unheard.update(answer["unheard_nodes"])
     if reason and not own:
         with suppress(ClientFailed):
-            session.unheard.update(_down(connection))
+            session.unheard.update(_down_nodes(connection))
     if reason and clustered:
         warn(f"it is not known whether all nodes have heard of this ({reason}); see `rivven cluster status`")
 
 
-def _down(connection: Connection) -> set[int]:
+def _down_nodes(connection: Connection) -> set[int]:
     """Returns the nodes that hold replicas but are not live, which is all that Kafka's metadata reveals."""
     found = connection.call(connection.admin().list_topics)
     partitions = (part for topic in found.topics.values() for part in topic.partitions.values())

@@ -36,13 +36,13 @@ class History:
 
     def note(self, key: int, now_ms: int, figures: Mapping[str, float]) -> None:
         """Record the figures of a node or namespace. Call this right after each step begins."""
-        rows, figures_at = self._rows.setdefault(key, array("d")), now_ms - now_ms % STEP_MS
-        while rows and rows[-_WIDTH] >= figures_at:  # The clock was set back.
+        rows, at = self._rows.setdefault(key, array("d")), now_ms - now_ms % STEP_MS
+        while rows and rows[-_WIDTH] >= at:  # The clock was set back.
             del rows[-_WIDTH:]
         values = array("d", [figures.get(name, 0) for name in FIGURES])
         if rows[1 - _WIDTH :] != values:
-            rows.extend([figures_at, *values])
-        while len(rows) > _WIDTH and rows[_WIDTH] <= figures_at - (STEPS + 1) * STEP_MS:
+            rows.extend([at, *values])
+        while len(rows) > _WIDTH and rows[_WIDTH] <= at - (STEPS + 1) * STEP_MS:
             del rows[:_WIDTH]
 
     def keep_only(self, keys: Collection[int]) -> None:

@@ -23,18 +23,18 @@ from rivven.protocol.scram import ScramMechanism
 from rivven_cli.actions import RESOURCE_TYPES, parse_principal
 from rivven_cli.applying.things import (
     ApplySite,
+    DeclaredResource,
     FileEntry,
     Handler,
     LoginEntry,
     Members,
     PlannedChange,
-    ThingKey,
-    WantedThing,
-    filled,
+    ResourceKey,
+    without_empty_values,
 )
-from rivven_cli.commands.acl import rules_of_words
+from rivven_cli.commands.acl import rules_from_arguments
 from rivven_cli.output import warn
-from rivven_cli.unheard import revoking
+from rivven_cli.unheard import confirming_revocation
 from rivven_client.admin import dry_runs, rest, security
 from rivven_client.admin.security import Rule
 from rivven_client.failures import NotAllowed, Refused
@@ -46,7 +46,7 @@ from rivven_shared.names.resources import doubt_about_resource
 Actions = Annotated[list[str], Meta(min_length=1)]
 
 
-def _judge(doubt: str, wanted: WantedThing, stored: bool) -> None:
+def _check_can_match(doubt: str, wanted: DeclaredResource, stored: bool) -> None:
     """Raises ValueError for a new ACL or permission that can never match; `doubt` says why it cannot.
 
     One that is already stored only gets a warning, so that old files still apply.
@@ -93,7 +93,7 @@ class UserHandler(Handler):
         self.known: dict[str, Members] = {}
         """All users by name, as the Admin API lists them. `present` fills it."""
 
-    def wanted(self, entry: UserFileEntry, folder: Path) -> Iterator[WantedThing]:
+    def wanted(self, entry: UserFileEntry, folder: Path) -> Iterator[DeclaredResource]:
         check_user_name(entry.name)
         members = entry.given("iterations")
         if entry.groups is not None:
@@ -104,19 +104,19 @@ class UserHandler(Handler):
             members["enabled"] = parse_boolean_word(entry.enabled)
             if not isinstance(members["enabled"], bool):
                 raise ValueError("enabled must be true or false")
-        key = ThingKey(self.kind, self.site.tenant, entry.name)
+        key = ResourceKey(self.kind, self.site.tenant, entry.name)
         password = entry.password(folder)
         if entry.iterations and password is None:
             raise ValueError(
                 "the key iterations needs password_file or password_env, to hash the password with them"
             )
         generated = isinstance(entry, MovedUserEntry) and _looks_generated(password or "")
-        yield WantedThing(key, members, password=password, more={"generated": generated})
+        yield DeclaredResource(key, members, password=password, more={"generated": generated})
 
-    def present(self, keys: Collection[ThingKey] | None) -> dict[ThingKey, Members]:
+    def present(self, keys: Collection[ResourceKey] | None) -> dict[ResourceKey, Members]:
         self.known = {each["name"]: each for each in rest.list_users(self.site.api)}
         return {
-            ThingKey(self.kind, self.site.tenant, name): {
+            ResourceKey(self.kind, self.site.tenant, name): {
                 "groups": sorted(each["groups"]),
                 "enabled": each["enabled"],
             }
@@ -124,7 +124,7 @@ class UserHandler(Handler):
             if keys is not None or each["source"] != "file"
         }
 
-    def complete(self, wanted: WantedThing, before: Members | None) -> None:
+    def complete(self, wanted: DeclaredResource, before: Members | None) -> None:
         if before is not None and "iterations" in wanted.members:
             rounds, asked = self.known[wanted.key.name]["mechanisms"].values(), wanted.members["iterations"]
             before["iterations"] = max(set(rounds) - {asked}, default=asked)
@@ -135,7 +135,7 @@ class UserHandler(Handler):
                 if wanted.more["generated"]:
                     wanted.members["iterations"] = GENERATED_ITERATIONS
 
-    def check(self, change: PlannedChange, planned: Mapping[ThingKey, PlannedChange]) -> None:
+    def check(self, change: PlannedChange, planned: Mapping[ResourceKey, PlannedChange]) -> None:
         self.site.require(self.site.tenant)
         if change.before is not None and self.known[change.key.name]["source"] == "file":
             raise ValueError("the user is in the users file, so it can only be changed there")
@@ -153,7 +153,7 @@ class UserHandler(Handler):
                 change.note = "; ".join(filter(None, notes))
         elif change.wanted is None:
             with suppress(Refused):
-                _note(
+                _append_note(
                     change,
                     "also names it",
                     rest.user_rights(self.site.api, change.key.name).get("references", ()),
@@ -182,7 +182,7 @@ class UserHandler(Handler):
         if rounds and change.wanted.password and new.keys() & {"password", "iterations"}:
             session, mechanisms = self.site.session, [each.value for each in ScramMechanism]
             try:
-                with revoking(session):
+                with confirming_revocation(session):
                     security.put_user(session.connection, name, change.wanted.password, mechanisms, rounds)
             except (Refused, NotAllowed):
                 if change.before is None:  # The runner takes a refused creation as not made.
@@ -219,7 +219,7 @@ class RoleHandler(Handler):
         super().__init__(site)
         self._sources: dict[str, str] = {}
 
-    def wanted(self, entry: RoleFileEntry, folder: Path) -> Iterator[WantedThing]:
+    def wanted(self, entry: RoleFileEntry, folder: Path) -> Iterator[DeclaredResource]:
         realm, members = self.site.realm, entry.given("description")
         permissions = [*map(_permit_entry, entry.permissions or ())]
         for each in permissions:
@@ -230,25 +230,25 @@ class RoleHandler(Handler):
                 )
         if entry.permissions is not None:
             members["permissions"] = [each.given("resource", "actions") for each in permissions]
-        yield WantedThing(ThingKey(self.kind, realm, check_role_name(entry.name)), members)
+        yield DeclaredResource(ResourceKey(self.kind, realm, check_role_name(entry.name)), members)
         for member in entry.members:
-            yield WantedThing(ThingKey("member", realm, f"{entry.name} {parse_member(member)}"), {})
+            yield DeclaredResource(ResourceKey("member", realm, f"{entry.name} {parse_member(member)}"), {})
 
-    def present(self, keys: Collection[ThingKey] | None) -> dict[ThingKey, Members]:
+    def present(self, keys: Collection[ResourceKey] | None) -> dict[ResourceKey, Members]:
         found = list(rest.list_roles(self.site.api, realm=self.site.realm))
         self._sources = {each["name"]: each["source"] for each in found}
         return {
-            ThingKey(self.kind, self.site.realm, each["name"]): {
+            ResourceKey(self.kind, self.site.realm, each["name"]): {
                 "description": each["description"],
                 "permissions": each["permissions"],
             }
             for each in found
         }
 
-    def complete(self, wanted: WantedThing, before: Members | None) -> None:
+    def complete(self, wanted: DeclaredResource, before: Members | None) -> None:
         stored = {each["resource"] for each in before["permissions"]} if before else set()
         for each in wanted.members.get("permissions", ()):
-            _judge(doubt_about_resource(each["resource"]), wanted, each["resource"] in stored)
+            _check_can_match(doubt_about_resource(each["resource"]), wanted, each["resource"] in stored)
 
     def exported(self) -> list[Members]:
         found, members = [], dict[str, list[str]]()
@@ -264,12 +264,12 @@ class RoleHandler(Handler):
                     for each in role["permissions"]
                     if _worth_exporting(f"a permission of {name}", doubt_about_resource(each["resource"]))
                 ]
-                own = {**filled(role), "permissions": permissions}
+                own = {**without_empty_values(role), "permissions": permissions}
             if own or name in members:
-                found.append({"name": name, **own, **filled({"members": members.get(name)})})
+                found.append({"name": name, **own, **without_empty_values({"members": members.get(name)})})
         return found
 
-    def check(self, change: PlannedChange, planned: Mapping[ThingKey, PlannedChange]) -> None:
+    def check(self, change: PlannedChange, planned: Mapping[ResourceKey, PlannedChange]) -> None:
         self.site.require(self.site.realm)
         if change.before is None and "permissions" not in change.after:
             raise ValueError("there is no such role yet, so it needs permissions")
@@ -279,9 +279,9 @@ class RoleHandler(Handler):
                 "or description"
             )
         if change.before is None:
-            _note(change, "already applies", _role_sources(self.site, change.key.name, "references"))
+            _append_note(change, "already applies", _role_sources(self.site, change.key.name, "references"))
         elif change.wanted is None:
-            _note(change, "as of now", _role_sources(self.site, change.key.name, "remaining"))
+            _append_note(change, "as of now", _role_sources(self.site, change.key.name, "remaining"))
 
     def make(self, changes: Sequence[PlannedChange]) -> None:
         [change], site = changes, self.site
@@ -294,7 +294,7 @@ class RoleHandler(Handler):
             rest.put_role(site.api, name, body=change.after, realm=realm)
 
 
-def _note(change: PlannedChange, opening: str, lines: Sequence[str]) -> None:
+def _append_note(change: PlannedChange, opening: str, lines: Sequence[str]) -> None:
     change.note = "; ".join(filter(None, [change.note, *(f"{opening}: {line}" for line in lines)]))
 
 
@@ -304,7 +304,7 @@ def _role_sources(site: ApplySite, role: str, key: str) -> list[str]:
     return []
 
 
-def member_of(key: ThingKey) -> tuple[str, str]:
+def member_of(key: ResourceKey) -> tuple[str, str]:
     """Splits a role membership's key into the role, and the member as `user:NAME` or `group:NAME`."""
     role, _, principal = key.name.partition(" ")
     return role, principal[0].lower() + principal[1:]
@@ -315,22 +315,22 @@ class MemberHandler(Handler):
 
     kind, section, entry = "member", "", FileEntry
 
-    def wanted(self, entry: FileEntry, folder: Path) -> Iterator[WantedThing]:
+    def wanted(self, entry: FileEntry, folder: Path) -> Iterator[DeclaredResource]:
         return iter(())  # Members are declared inside their role's entry.
 
-    def present(self, keys: Collection[ThingKey] | None) -> dict[ThingKey, Members]:
+    def present(self, keys: Collection[ResourceKey] | None) -> dict[ResourceKey, Members]:
         site = self.site
         return {
-            ThingKey(self.kind, site.realm, f"{role['name']} {parse_member(each['member'])}"): {}
+            ResourceKey(self.kind, site.realm, f"{role['name']} {parse_member(each['member'])}"): {}
             for role in rest.list_roles(site.api, realm=site.realm)
             for each in rest.list_members(site.api, role["name"], realm=site.realm)
             if keys is not None or each["source"] == "metadata"
         }
 
-    def complete(self, wanted: WantedThing, before: Members | None) -> None:
-        _judge(doubt_about_principal(member_of(wanted.key)[1]), wanted, before is not None)
+    def complete(self, wanted: DeclaredResource, before: Members | None) -> None:
+        _check_can_match(doubt_about_principal(member_of(wanted.key)[1]), wanted, before is not None)
 
-    def check(self, change: PlannedChange, planned: Mapping[ThingKey, PlannedChange]) -> None:
+    def check(self, change: PlannedChange, planned: Mapping[ResourceKey, PlannedChange]) -> None:
         self.site.require(self.site.realm)
 
     def make(self, changes: Sequence[PlannedChange]) -> None:
@@ -343,7 +343,7 @@ class MemberHandler(Handler):
         else:
             rest.add_members(site.api, role, [member], realm=site.realm)
 
-    def shown(self, key: ThingKey) -> str:
+    def shown(self, key: ResourceKey) -> str:
         return "{1} of {0}".format(*member_of(key))
 
 
@@ -356,7 +356,7 @@ class AclFileEntry(FileEntry, frozen=True, kw_only=True):
     host: str = "*"
 
 
-def rule_of(key: ThingKey) -> Rule:
+def rule_of(key: ResourceKey) -> Rule:
     return Rule(*json.loads(key.name))
 
 
@@ -368,24 +368,24 @@ class AclHandler(Handler):
         self._may_alter = False
         self._takes_ranges = False
 
-    def _key(self, rule: Rule) -> ThingKey:
-        return ThingKey(self.kind, self.site.namespace, json.dumps(astuple(rule), ensure_ascii=False))
+    def _key(self, rule: Rule) -> ResourceKey:
+        return ResourceKey(self.kind, self.site.namespace, json.dumps(astuple(rule), ensure_ascii=False))
 
-    def wanted(self, entry: AclFileEntry, folder: Path) -> Iterator[WantedThing]:
+    def wanted(self, entry: AclFileEntry, folder: Path) -> Iterator[DeclaredResource]:
         check_host(entry.host)
         principal, allow = parse_principal(entry.principal), entry.permission == "allow"
-        for rule in rules_of_words(
+        for rule in rules_from_arguments(
             principal, entry.resource, tuple(entry.actions), allow, entry.pattern, entry.host
         ):
             if rule.operation.startswith(("rbac", "manage")) or rule.operation.endswith("tokens"):
                 raise ValueError(f"an ACL cannot grant this action: use a role for {rule.operation}")
-            yield WantedThing(self._key(rule), {})
+            yield DeclaredResource(self._key(rule), {})
 
-    def present(self, keys: Collection[ThingKey] | None) -> dict[ThingKey, Members]:
+    def present(self, keys: Collection[ResourceKey] | None) -> dict[ResourceKey, Members]:
         return {self._key(rule): {} for rule in security.list_rules(self.site.session.connection, [{}])}
 
-    def complete(self, wanted: WantedThing, before: Members | None) -> None:
-        _judge(rule_of(wanted.key).doubt(), wanted, before is not None)
+    def complete(self, wanted: DeclaredResource, before: Members | None) -> None:
+        _check_can_match(rule_of(wanted.key).doubt(), wanted, before is not None)
 
     def exported(self) -> list[Members]:
         found: dict[tuple[str, ...], Members] = {}
@@ -405,7 +405,7 @@ class AclHandler(Handler):
             entry["actions"].append(rule.operation.upper().replace("-", "_"))
         return list(found.values())
 
-    def check(self, change: PlannedChange, planned: Mapping[ThingKey, PlannedChange]) -> None:
+    def check(self, change: PlannedChange, planned: Mapping[ResourceKey, PlannedChange]) -> None:
         if not self._may_alter:
             dry_runs.change_rules(self.site.session.connection)
             self._may_alter = True
@@ -419,18 +419,18 @@ class AclHandler(Handler):
 
     def make(self, changes: Sequence[PlannedChange]) -> None:
         session, rules = self.site.session, [rule_of(change.key) for change in changes]
-        with revoking(session):
+        with confirming_revocation(session):
             if changes[0].wanted is None:
                 security.delete_rules(session.connection, [asdict(rule) for rule in rules])
             else:
                 security.create_rules(session.connection, rules)
 
-    def shown(self, key: ThingKey) -> str:
+    def shown(self, key: ResourceKey) -> str:
         rule = rule_of(key)
         host = "" if rule.host == "*" else f" from {rule.host}"
         return f"{rule.permission} {rule.principal} {rule.operation} {_resource(rule)}{host}"
 
-    def rank(self, key: ThingKey) -> int:
+    def rank(self, key: ResourceKey) -> int:
         return 0 if rule_of(key).permission == "deny" else 1
 
 

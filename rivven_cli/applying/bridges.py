@@ -5,7 +5,14 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 
-from rivven_cli.applying.things import FileEntry, Handler, Members, PlannedChange, ThingKey, WantedThing
+from rivven_cli.applying.things import (
+    DeclaredResource,
+    FileEntry,
+    Handler,
+    Members,
+    PlannedChange,
+    ResourceKey,
+)
 from rivven_client.admin import bridges, rest
 from rivven_client.profile import ProfileError
 
@@ -27,7 +34,7 @@ class BridgeEntry(FileEntry, frozen=True, kw_only=True):
 class BridgeHandler(Handler):
     kind, section, entry = "bridge", "bridges", BridgeEntry
 
-    def wanted(self, entry: BridgeEntry, folder: Path) -> Iterator[WantedThing]:
+    def wanted(self, entry: BridgeEntry, folder: Path) -> Iterator[DeclaredResource]:
         if self.site.tenant:
             raise ValueError("only the operator creates bridges")
         members = entry.given(*_MEMBERS)
@@ -41,13 +48,13 @@ class BridgeHandler(Handler):
             except ProfileError as error:
                 raise ValueError(str(error)) from None
             members["address"] = more["properties"]["bootstrap.servers"]
-        yield WantedThing(ThingKey(self.kind, "", entry.name), members, more=more)
+        yield DeclaredResource(ResourceKey(self.kind, "", entry.name), members, more=more)
 
-    def present(self, keys: Collection[ThingKey] | None) -> dict[ThingKey, Members]:
+    def present(self, keys: Collection[ResourceKey] | None) -> dict[ResourceKey, Members]:
         """Returns the existing bridges. An export omits the address, which belongs in the properties file."""
         names = (*_MEMBERS, *(("address", "state") if keys else ()))
         return {
-            ThingKey(self.kind, "", each["name"]): {name: each[name] for name in names}
+            ResourceKey(self.kind, "", each["name"]): {name: each[name] for name in names}
             for each in (() if self.site.tenant else rest.list_bridges(self.site.api))
             if keys or each["state"] != "promoted"
         }
@@ -57,7 +64,7 @@ class BridgeHandler(Handler):
         every = rest.list_bridges(self.site.api)
         return {name for each in every if not each["into"] for name in each["mirrors"]}
 
-    def check(self, change: PlannedChange, planned: Mapping[ThingKey, PlannedChange]) -> None:
+    def check(self, change: PlannedChange, planned: Mapping[ResourceKey, PlannedChange]) -> None:
         self.site.require("")
         if change.wanted is None:
             change.needs, change.note = "bridges", "its mirrors become ordinary topics"
@@ -73,7 +80,7 @@ class BridgeHandler(Handler):
                 " (bootstrap.servers, security.protocol and the login), or name a file with source_file"
             )
         into = change.after.get("into", "")
-        comes = {ThingKey("namespace", into, into), ThingKey("tenant", *[into.partition("/")[0]] * 2)}
+        comes = {ResourceKey("namespace", into, into), ResourceKey("tenant", *[into.partition("/")[0]] * 2)}
         if any(key in planned and planned[key].before is None for key in comes):
             change.note = "the source is tried once the namespace exists"
         else:

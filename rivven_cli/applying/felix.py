@@ -7,7 +7,7 @@ from typing import Any, Literal
 
 from rivven_cli.applying.bridges import BridgeEntry
 from rivven_cli.applying.tenants import RealmEntry, TenantEntry
-from rivven_cli.applying.things import Amount, FileEntry, LoginEntry, Members, number_of
+from rivven_cli.applying.things import Amount, FileEntry, LoginEntry, Members, parse_amount
 from rivven_cli.applying.topics import Count, StreamTopicEntry
 
 API_VERSION = "felix.io/v1"
@@ -116,28 +116,28 @@ class FelixBridge(FileEntry, frozen=True, kw_only=True):
     spec: FelixBridgeSpec
 
 
-def _time(unit: str, name: str, text: str) -> int:
+def _parse_duration(unit: str, name: str, text: str) -> int:
     if text.isdigit():
         raise ValueError(f"{name} needs a unit of time, as in 7d")
-    if not isinstance(found := number_of(f"time.{unit}", name, text), int) or not found:
+    if not isinstance(found := parse_amount(f"time.{unit}", name, text), int) or not found:
         raise ValueError(f"{name} must be a whole number of {unit}, and not 0")
     return found
 
 
-def _tenant(document: FelixTenant) -> FileEntry:
+def _convert_tenant(document: FelixTenant) -> FileEntry:
     spec, period = document.spec, document.spec.encryption.rotation_period
-    days = None if period is None else _time("days", "rotation_period", period)
+    days = None if period is None else _parse_duration("days", "rotation_period", period)
     name, key = document.metadata.name, spec.encryption.key_id
     return TenantEntry(
         name=name, key=key, key_rotation_days=days, admin=spec.admin, regions=spec.regions, **spec.members()
     )
 
 
-def _namespace(document: FelixNamespace) -> FileEntry:
+def _convert_namespace(document: FelixNamespace) -> FileEntry:
     return RealmEntry(name=f"{document.metadata.tenant}/{document.metadata.name}", **document.spec.members())
 
 
-def _stream(document: FelixStream) -> FileEntry:
+def _convert_stream(document: FelixStream) -> FileEntry:
     named, spec, config = document.metadata, document.spec, dict[str, Any]()
     if spec.durability == "ephemeral":
         raise ValueError(
@@ -146,11 +146,11 @@ def _stream(document: FelixStream) -> FileEntry:
     if spec.durability:
         config["flush.messages"] = 1
     if spec.retention.time is not None:
-        config["retention.ms"] = _time("ms", "retention.time", spec.retention.time)
+        config["retention.ms"] = _parse_duration("ms", "retention.time", spec.retention.time)
     if spec.retention.size is not None:
         if spec.shards is None:
             raise ValueError("retention.size needs shards, because each shard keeps its share")
-        size = int(number_of("bytes", "retention.size", spec.retention.size))
+        size = int(parse_amount("bytes", "retention.size", spec.retention.size))
         config["retention.bytes"] = -(-size // spec.shards) if size > 0 else size
     if spec.ack_policy == "leader_only":
         config["min.insync.replicas"] = 1
@@ -167,7 +167,7 @@ def _stream(document: FelixStream) -> FileEntry:
     )
 
 
-def _bridge(document: FelixBridge) -> FileEntry:
+def _convert_bridge(document: FelixBridge) -> FileEntry:
     spec = document.spec
     if any(each.namespace and not each.tenant for each in spec.streams):
         raise ValueError("a stream with a namespace needs its tenant")
@@ -186,9 +186,9 @@ def _bridge(document: FelixBridge) -> FileEntry:
 
 
 DOCUMENTS: Mapping[str, tuple[type[FileEntry], str, Callable[[Any], FileEntry]]] = {
-    "Tenant": (FelixTenant, "tenants", _tenant),
-    "Namespace": (FelixNamespace, "namespaces", _namespace),
-    "Stream": (FelixStream, "topics", _stream),
-    "Bridge": (FelixBridge, "bridges", _bridge),
+    "Tenant": (FelixTenant, "tenants", _convert_tenant),
+    "Namespace": (FelixNamespace, "namespaces", _convert_namespace),
+    "Stream": (FelixStream, "topics", _convert_stream),
+    "Bridge": (FelixBridge, "bridges", _convert_bridge),
 }
 """By document kind: its struct type, its section of an apply file, and the function that converts it."""

@@ -18,10 +18,10 @@ from rivven_cli.applying.strimzi import (
     STRIMZI_KINDS,
     STRIMZI_VERSIONS,
     StrimziReader,
-    declared_part,
+    strip_kubernetes_fields,
 )
 from rivven_cli.applying.subjects import SubjectEntry
-from rivven_cli.applying.things import EntryFault, FileEntry, no_such
+from rivven_cli.applying.things import EntryFault, FileEntry, unknown_name_message
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import warn
 
@@ -42,15 +42,15 @@ def read_entries(
     """Parses the given files, and those in the given directories, into entries. Raises CommandFailed."""
     found, faults, strimzi = list[LocatedEntry](), dict[Path, CommandFailed](), StrimziReader(secrets)
     try:
-        for file in dict.fromkeys(file for path in paths for file in _files(path, paths, recursive)):
+        for file in dict.fromkeys(file for path in paths for file in _list_files(path, paths, recursive)):
             try:
-                found += list(_entries(file, strimzi))
+                found += list(_read_file_entries(file, strimzi))
             except CommandFailed as fault:
                 if file in paths or file.suffix.lower() != ".json":
                     raise
                 faults[file.resolve()] = fault
     except OSError as error:
-        raise _refused(f"{error.filename}: {error.strerror}") from None
+        raise _refusal_error(f"{error.filename}: {error.strerror}") from None
     if faults:
         for _, entry, _, folder in found:  # A directory's .json file may be a schema.
             if isinstance(entry, SubjectEntry):
@@ -61,7 +61,7 @@ def read_entries(
     return found
 
 
-def _files(path: Path, given: Sequence[Path], recursive: bool) -> list[Path]:
+def _list_files(path: Path, given: Sequence[Path], recursive: bool) -> list[Path]:
     if str(path) == "-" or not path.is_dir():
         return [path]
     files, folders, seen = [], [path], {each.resolve() for each in given}
@@ -78,31 +78,31 @@ def _files(path: Path, given: Sequence[Path], recursive: bool) -> list[Path]:
                 else:
                     warn(f"skipped the folder {each}; --recursive reads it")
     if not files:
-        raise _refused(f"{path} holds no file that ends in .yaml, .yml or .json")
+        raise _refusal_error(f"{path} holds no file that ends in .yaml, .yml or .json")
     return files
 
 
-def _entries(file: Path, strimzi: StrimziReader) -> Iterator[LocatedEntry]:
+def _read_file_entries(file: Path, strimzi: StrimziReader) -> Iterator[LocatedEntry]:
     name = "standard input" if str(file) == "-" else str(file)
     with sys.stdin.buffer if str(file) == "-" else file.open("rb") as stream:
         content = stream.read(APPLY_FILE_BYTES_MAX + 1)
     if len(content) > APPLY_FILE_BYTES_MAX:
-        raise _refused(f"{name} is larger than {APPLY_FILE_BYTES_MAX} bytes")
+        raise _refusal_error(f"{name} is larger than {APPLY_FILE_BYTES_MAX} bytes")
     try:
         documents = [(document, lines) for document, lines in parse_documents(content) if document]
     except YamlProblem as problem:
-        raise _refused(f"{name}{problem.where and ', '}{problem.where}: {problem.reason}") from None
+        raise _refusal_error(f"{name}{problem.where and ', '}{problem.where}: {problem.reason}") from None
     if not documents:  # A failed generator may leave an empty file, and --prune would delete everything.
-        raise _refused(f"{name} is empty")
+        raise _refusal_error(f"{name} is empty")
     for document, lines in documents:
         try:
-            for section, entry, path in _of_document(document, strimzi):
-                yield LocatedEntry(section, entry, f"{name}, line {_line(lines, path)}", file.parent)
+            for section, entry, path in _entries_of_document(document, strimzi):
+                yield LocatedEntry(section, entry, f"{name}, line {_line_number(lines, path)}", file.parent)
         except EntryFault as fault:
-            raise _refused(f"{name}, line {_line(lines, fault.path)}: {fault.reason}") from None
+            raise _refusal_error(f"{name}, line {_line_number(lines, fault.path)}: {fault.reason}") from None
 
 
-def _line(lines: Mapping[KeyPath, int], path: KeyPath) -> int:
+def _line_number(lines: Mapping[KeyPath, int], path: KeyPath) -> int:
     """Returns the line number of a YAML key, or else of its nearest parent key.
 
     Keys that come from a YAML alias have no line of their own.
@@ -111,7 +111,9 @@ def _line(lines: Mapping[KeyPath, int], path: KeyPath) -> int:
     return next((lines[each] for each in known if each in lines), 0) or min(lines.values())
 
 
-def _of_kind(document: dict[str, Any], strimzi: StrimziReader) -> Iterator[tuple[str, FileEntry, KeyPath]]:
+def _entries_of_manifest(
+    document: dict[str, Any], strimzi: StrimziReader
+) -> Iterator[tuple[str, FileEntry, KeyPath]]:
     version, kind = document.get("apiVersion"), str(document.get("kind", ""))
     rest = {key: value for key, value in document.items() if key not in ("apiVersion", "kind")}
     if kind.endswith("List") and kind.removesuffix("List") in ("", *STRIMZI_KINDS):  # from `kubectl get`
@@ -119,46 +121,48 @@ def _of_kind(document: dict[str, Any], strimzi: StrimziReader) -> Iterator[tuple
             raise EntryFault(("items",), "the Kubernetes list has no items")
         for number, item in enumerate(items):
             try:
-                for section, entry, path in _of_kind(item if isinstance(item, dict) else {}, strimzi):
+                for section, entry, path in _entries_of_manifest(
+                    item if isinstance(item, dict) else {}, strimzi
+                ):
                     yield section, entry, ("items", number, *path)
             except EntryFault as fault:
                 raise EntryFault(("items", number, *fault.path), fault.reason) from None
         return
     if kind not in DOCUMENTS and kind not in STRIMZI_KINDS:
-        raise EntryFault(("kind",), _unknown("kind", kind, [*DOCUMENTS, *STRIMZI_KINDS]))
+        raise EntryFault(("kind",), _unknown_key_reason("kind", kind, [*DOCUMENTS, *STRIMZI_KINDS]))
     if version not in (versions := STRIMZI_VERSIONS if kind in STRIMZI_KINDS else (API_VERSION,)):
         raise EntryFault(
             ("apiVersion",), f"a document of kind {kind} must have the apiVersion {' or '.join(versions[:2])}"
         )
     if kind in STRIMZI_KINDS:
-        yield from strimzi.entries(_converted(declared_part(rest), STRIMZI_KINDS[kind], ()))
+        yield from strimzi.entries(_convert_entry(strip_kubernetes_fields(rest), STRIMZI_KINDS[kind], ()))
         return
     shape, section, translated = DOCUMENTS[kind]
-    checked = _converted(rest, shape, ())
+    checked = _convert_entry(rest, shape, ())
     try:
         yield section, translated(checked), ("kind",)
     except ValueError as error:
         raise EntryFault(("spec",), str(error)) from None
 
 
-def _of_document(
+def _entries_of_document(
     document: dict[str, Any], strimzi: StrimziReader
 ) -> Iterator[tuple[str, FileEntry, KeyPath]]:
     # Keys that begin with x- only hold anchors. A document of nothing else is refused, like an empty file.
     document = {key: value for key, value in document.items() if not key.startswith("x-")} or document
     if "apiVersion" in document or "kind" in document:
-        yield from _of_kind(document, strimzi)
+        yield from _entries_of_manifest(document, strimzi)
         return
     for section, items in document.items():
         if section not in SECTIONS:
-            raise EntryFault((section,), no_such("key", section, SECTIONS))
+            raise EntryFault((section,), unknown_name_message("key", section, SECTIONS))
         if not isinstance(items, list):
             raise EntryFault((section,), f"{section} needs a list; `{section}: []` is an empty one")
         for number, item in enumerate(items):
-            yield section, _converted(item, SECTIONS[section].entry, (section, number)), (section, number)
+            yield section, _convert_entry(item, SECTIONS[section].entry, (section, number)), (section, number)
 
 
-def _converted(item: Any, shape: type[FileEntry], path: KeyPath) -> FileEntry:
+def _convert_entry(item: Any, shape: type[FileEntry], path: KeyPath) -> FileEntry:
     _check_keys(item, inspect.type_info(shape), path)
     try:
         return convert(item, shape, strict=False)
@@ -181,16 +185,16 @@ def _check_keys(value: Any, shape: inspect.Type, path: KeyPath) -> None:
         fields = {field.encode_name: field.type for field in shape.fields}
         for key, item in value.items():
             if key not in fields:
-                raise EntryFault((*path, key), _unknown("key", key, list(fields)))
+                raise EntryFault((*path, key), _unknown_key_reason("key", key, list(fields)))
             if item is None:  # Null is ambiguous: it could mean "unset" or "leave unchanged".
                 raise EntryFault((*path, key), f"{key} has no value: give one, or leave the key out")
             _check_keys(item, fields[key], (*path, key))
 
 
-def _unknown(what: str, name: str, known: list[str]) -> str:
+def _unknown_key_reason(what: str, name: str, known: list[str]) -> str:
     reason = (NO_MEANING | NO_MEANING_OF_STRIMZI).get(name)
-    return f"{name} has no meaning here: {reason}" if reason else no_such(what, name, known)
+    return f"{name} has no meaning here: {reason}" if reason else unknown_name_message(what, name, known)
 
 
-def _refused(reason: str) -> CommandFailed:
+def _refusal_error(reason: str) -> CommandFailed:
     return CommandFailed(reason, "nothing was changed", Exit.REFUSED)

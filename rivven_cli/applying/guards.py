@@ -11,11 +11,11 @@ from typing import NamedTuple
 from rivven.core.actions import Permit, grants_of, parse_member
 from rivven.types import Operation, ResourceType
 from rivven_cli.applying.access import AclHandler, MemberHandler, RoleHandler, UserHandler, rule_of
-from rivven_cli.applying.things import ApplySite, Members, PlannedChange, ThingKey
+from rivven_cli.applying.things import ApplySite, Members, PlannedChange, ResourceKey
 from rivven_client.admin import rest, security
 from rivven_client.failures import ClientFailed, FailureKind
 
-Things = Mapping[ThingKey, Members]
+Things = Mapping[ResourceKey, Members]
 
 
 class RightsView(NamedTuple):
@@ -42,7 +42,7 @@ class RightsView(NamedTuple):
         return bool(names & (self.granted | others)) and not names & self.denied
 
 
-def _view(things: Things, site: ApplySite) -> RightsView:
+def _rights_view(things: Things, site: ApplySite) -> RightsView:
     """Collects the users, role memberships and cluster rights among the resources `things`.
 
     Roles and ACLs of a namespace are left out, because they make nobody a tenant's administrator.
@@ -52,7 +52,7 @@ def _view(things: Things, site: ApplySite) -> RightsView:
         if key.kind == "user" and members.get("enabled", True):
             view.users[f"User:{key.name}"] = members
         # A membership's name is `ROLE MEMBER`. It gives nothing if its role is not among `things`.
-        elif key.kind == "member" and ThingKey("role", key.realm, key.name.partition(" ")[0]) in things:
+        elif key.kind == "member" and ResourceKey("role", key.realm, key.name.partition(" ")[0]) in things:
             role, _, member = key.name.partition(" ")
             view.roles.setdefault(member, set()).add(f"Role:{role}")
         elif key.kind == "role" and key.realm == site.tenant:
@@ -71,7 +71,7 @@ def _view(things: Things, site: ApplySite) -> RightsView:
     return view
 
 
-def guard_rights(site: ApplySite, changes: Iterable[PlannedChange]) -> None:
+def check_rights(site: ApplySite, changes: Iterable[PlannedChange]) -> None:
     """Checks a plan's changes to rights, and raises ValueError if no administrator would remain.
 
     A change that frees somebody from a deny ACL is marked as needing --allow-delete.
@@ -86,7 +86,7 @@ def guard_rights(site: ApplySite, changes: Iterable[PlannedChange]) -> None:
     taking = [each for each in changes if each.before is not None or each.key.kind in denying]
     if not taking:
         return
-    users, before = UserHandler(site), dict[ThingKey, Members]()
+    users, before = UserHandler(site), dict[ResourceKey, Members]()
     beyond_a_namespace = site.realm == site.tenant or any(each.key.kind == "user" for each in taking)
     for handler in (RoleHandler(site), MemberHandler(site), AclHandler(site)):
         before |= handler.present(())
@@ -99,21 +99,21 @@ def guard_rights(site: ApplySite, changes: Iterable[PlannedChange]) -> None:
             each.key.kind == "user" and not each.before and "password" not in each.after
         ):
             after.pop(each.key)
-    old = _view(before, site)
+    old = _rights_view(before, site)
     rules = [rule_of(key) for key in before if key.kind == "acl"]
     if beyond_a_namespace:
-        _keep_an_administrator(site, users.known, old, _view(after, site))
+        _require_an_administrator(site, users.known, old, _rights_view(after, site))
         if site.tenant:
             for namespace in rest.list_namespaces(site.api):
                 rules += security.list_rules(site.connection(namespace["name"]), [{"permission": "deny"}])
     _mark_lifted_denials(site, taking, old, {rule.principal for rule in rules if rule.permission == "deny"})
 
 
-def _is_about_the_cluster(key: ThingKey) -> bool:
+def _is_about_the_cluster(key: ResourceKey) -> bool:
     return key.kind == "acl" and rule_of(key).resource_type == "cluster"
 
 
-def _keep_an_administrator(
+def _require_an_administrator(
     site: ApplySite, known: dict[str, Members], old: RightsView, new: RightsView
 ) -> None:
     question = {"action": "ALTER", "resource": "cluster"}
@@ -158,7 +158,7 @@ def _mark_lifted_denials(
                 change.needs, change.note = "denials", f"something is denied to {principal}"
 
 
-def guard_quotas(site: ApplySite, planned: Mapping[ThingKey, PlannedChange]) -> None:
+def check_quotas(site: ApplySite, planned: Mapping[ResourceKey, PlannedChange]) -> None:
     """Raises ValueError if the resources that a plan adds would exceed a tenant's or namespace's quota.
 
     Planned deletions free no room, because they run after the additions.
@@ -182,7 +182,7 @@ def guard_quotas(site: ApplySite, planned: Mapping[ThingKey, PlannedChange]) -> 
             if failure.kind not in (FailureKind.NOT_FOUND, FailureKind.DENIED, FailureKind.SETTINGS):
                 raise
             found = {"quotas": {}, "used": {"namespaces": 1, "users": 1}}  # the usage of a new tenant
-        own = planned.get(ThingKey("namespace" if "/" in realm else "tenant", realm, realm))
+        own = planned.get(ResourceKey("namespace" if "/" in realm else "tenant", realm, realm))
         quotas = (found | (own.after if own else {}))["quotas"]
         for name, count in (+more).items():
             if (total := found["used"].get(name, 0) + count) > quotas.get(name, total):

@@ -16,13 +16,13 @@ from rivven.rules.weakened_masks import lifted_masks
 from rivven_cli.applying.things import (
     Amount,
     ApplySite,
+    DeclaredResource,
     FileEntry,
     Handler,
     Members,
     PlannedChange,
-    ThingKey,
-    WantedThing,
-    number_of,
+    ResourceKey,
+    parse_amount,
 )
 from rivven_cli.output import warn
 from rivven_client.admin import rest
@@ -39,24 +39,24 @@ class QuotaFileEntry(FileEntry, frozen=True, kw_only=True):
 class QuotaHandler(Handler):
     kind, section, entry = "quota", "quotas", QuotaFileEntry
 
-    def _key(self, entity: Members) -> ThingKey:
-        return ThingKey(
+    def _key(self, entity: Members) -> ResourceKey:
+        return ResourceKey(
             self.kind, self.site.namespace, json.dumps(entity, sort_keys=True, ensure_ascii=False)
         )
 
-    def wanted(self, entry: QuotaFileEntry, folder: Path) -> Iterator[WantedThing]:
-        values = _numbers(entry.values)
+    def wanted(self, entry: QuotaFileEntry, folder: Path) -> Iterator[DeclaredResource]:
+        values = _parse_quota_values(entry.values)
         QuotaFamily().altered({}, QuotaAlteration(tuple(sorted(entry.entity.items())), tuple(values.items())))
-        yield WantedThing(self._key(entry.entity), {"values": values})
+        yield DeclaredResource(self._key(entry.entity), {"values": values})
 
-    def present(self, keys: Collection[ThingKey] | None) -> dict[ThingKey, Members]:
+    def present(self, keys: Collection[ResourceKey] | None) -> dict[ResourceKey, Members]:
         found = rest.list_quotas(self.site.api, realm=self.site.namespace)
-        return {self._key(each["entity"]): {"values": _numbers(each["values"])} for each in found}
+        return {self._key(each["entity"]): {"values": _parse_quota_values(each["values"])} for each in found}
 
     def exported(self) -> list[Members]:
         return [{"entity": json.loads(key.name), **members} for key, members in self.present(None).items()]
 
-    def check(self, change: PlannedChange, planned: Mapping[ThingKey, PlannedChange]) -> None:
+    def check(self, change: PlannedChange, planned: Mapping[ResourceKey, PlannedChange]) -> None:
         self.site.require(self.site.namespace, "ALTER_CONFIGS")
 
     def make(self, changes: Sequence[PlannedChange]) -> None:
@@ -64,13 +64,15 @@ class QuotaHandler(Handler):
         values = dict.fromkeys((change.before or {}).get("values", ())) | change.after.get("values", {})
         rest.change_quota(site.api, json.loads(change.key.name), values, realm=site.namespace)
 
-    def shown(self, key: ThingKey) -> str:
+    def shown(self, key: ResourceKey) -> str:
         entity = json.loads(key.name)
         return ",".join(f"{kind}={'<default>' if name is None else name}" for kind, name in entity.items())
 
 
-def _numbers(values: Mapping[str, Amount]) -> Members:
-    return {name: number_of("bytes" if "byte" in name else "", name, value) for name, value in values.items()}
+def _parse_quota_values(values: Mapping[str, Amount]) -> Members:
+    return {
+        name: parse_amount("bytes" if "byte" in name else "", name, value) for name, value in values.items()
+    }
 
 
 class RuleFileEntry(FileEntry, frozen=True, kw_only=True):
@@ -87,7 +89,7 @@ class RuleHandler(Handler):
         super().__init__(site)
         self._revision, self._rules = 0, dict[str, Members]()
 
-    def wanted(self, entry: RuleFileEntry, folder: Path) -> Iterator[WantedThing]:
+    def wanted(self, entry: RuleFileEntry, folder: Path) -> Iterator[DeclaredResource]:
         try:
             [rule] = parse_rules([structs.asdict(entry)])
         except RuleFault as fault:
@@ -98,18 +100,18 @@ class RuleHandler(Handler):
             if unusable := first_unusable(msgpack.encode([patterns])):
                 raise ValueError(f"config.patterns: {unusable[1]}")
         members = json.loads(json.dumps(document_of(rule)))
-        yield WantedThing(ThingKey(self.kind, self.site.namespace, members.pop("name")), members)
+        yield DeclaredResource(ResourceKey(self.kind, self.site.namespace, members.pop("name")), members)
 
-    def present(self, keys: Collection[ThingKey] | None) -> dict[ThingKey, Members]:
+    def present(self, keys: Collection[ResourceKey] | None) -> dict[ResourceKey, Members]:
         found = rest.get_rules(self.site.api, realm=self.site.namespace)
         self._revision, self._rules = found["revision"], {each.pop("name"): each for each in found["rules"]}
-        return {ThingKey(self.kind, self.site.namespace, name): each for name, each in self._rules.items()}
+        return {ResourceKey(self.kind, self.site.namespace, name): each for name, each in self._rules.items()}
 
     def exported(self) -> list[Members]:
         """Returns the data rules as file entries, unsorted, because they apply in their stored order."""
         return [{"name": key.name, **members} for key, members in self.present(None).items()]
 
-    def check(self, change: PlannedChange, planned: Mapping[ThingKey, PlannedChange]) -> None:
+    def check(self, change: PlannedChange, planned: Mapping[ResourceKey, PlannedChange]) -> None:
         self.site.require(self.site.namespace)
         if change.before is None:
             return
@@ -124,7 +126,7 @@ class RuleHandler(Handler):
             change.needs, change.note = "masks", shows[0]
 
     def make(self, changes: Sequence[PlannedChange]) -> None:
-        rules = self._after(changes)
+        rules = self._rules_after_changes(changes)
         documents = [{"name": name, **members} for name, members in rules.items()]
         lift = [change.key.name for change in changes if change.needs]  # --allow-delete masks was given.
         answer = replace_rules(self.site.api, documents, self._revision, lift, realm=self.site.namespace)
@@ -133,7 +135,9 @@ class RuleHandler(Handler):
 
     def review(self, changes: Sequence[PlannedChange]) -> None:
         """Shows the broker's warnings for all masks, also unchanged ones: schemas or records may be new."""
-        documents = [{"name": name, **members} for name, members in self._after(changes).items()]
+        documents = [
+            {"name": name, **members} for name, members in self._rules_after_changes(changes).items()
+        ]
         if any(each["type"] == "MaskField" for each in documents):
             try:
                 _show_warnings(
@@ -144,12 +148,12 @@ class RuleHandler(Handler):
                 reason = "the node runs an older version" if older else failure.reason
                 warn(f"the masks were not compared with their topics: {reason}")
 
-    def _after(self, changes: Sequence[PlannedChange]) -> dict[str, Members]:
+    def _rules_after_changes(self, changes: Sequence[PlannedChange]) -> dict[str, Members]:
         rules = self._rules | {change.key.name: change.after for change in changes}
         return {name: members for name, members in rules.items() if members}
 
 
-def warn_of_missing_topics(site: ApplySite, wanted: Mapping[ThingKey, WantedThing]) -> None:
+def warn_of_missing_topics(site: ApplySite, wanted: Mapping[ResourceKey, DeclaredResource]) -> None:
     """Warns of each data rule whose topic neither exists nor is in the files.
 
     If the name is misspelt, the intended topic stays unprotected.
@@ -159,7 +163,7 @@ def warn_of_missing_topics(site: ApplySite, wanted: Mapping[ThingKey, WantedThin
         for key, thing in wanted.items()
         if key.kind == "rule"
         for topic in thing.members["topics"]
-        if topic != "*" and ThingKey("topic", key.realm, topic) not in wanted
+        if topic != "*" and ResourceKey("topic", key.realm, topic) not in wanted
     ]
     if not named:
         return

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from rivven.cluster.metadata.topic_settings import CLEANUP_POLICY, TIERED
-from rivven_cli.applying.things import ApplySite, ThingKey
+from rivven_cli.applying.things import ApplySite, ResourceKey
 from rivven_client.admin import topics
 from rivven_client.failures import ClientFailed
 
@@ -15,8 +15,8 @@ _KEEPING = (CLEANUP_POLICY, *_LIMITS)
 _MS_PER_UNIT = {"ms": 1, "minutes": 60_000, "hours": 3_600_000}
 
 
-def losing_settings(
-    site: ApplySite, key: ThingKey, before: Mapping[str, str], after: Mapping[str, str]
+def settings_that_lose_records(
+    site: ApplySite, key: ResourceKey, before: Mapping[str, str], after: Mapping[str, str]
 ) -> list[str]:
     """Returns the topic settings whose change may delete records, if the settings set on the topic become
     `after`."""
@@ -25,10 +25,12 @@ def losing_settings(
     old = topics.topic_settings(site.connection(key.realm), key.name)[1]
     removed = [name for name in _KEEPING if name in before and name not in after]
     defaults = _defaults(site) if removed else {}
-    return keeping_less(old, {**old, **{name: defaults.get(name) for name in removed}, **after})
+    return settings_reducing_retention(
+        old, {**old, **{name: defaults.get(name) for name in removed}, **after}
+    )
 
 
-def keeping_less(old: Mapping[str, str], new: Mapping[str, str | None]) -> list[str]:
+def settings_reducing_retention(old: Mapping[str, str], new: Mapping[str, str | None]) -> list[str]:
     """Returns the topic settings whose change from `old` to `new` may make the topic keep fewer records.
 
     Both are effective settings. None stands for an unknown default, which may be any value.

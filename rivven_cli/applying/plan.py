@@ -10,13 +10,13 @@ import click
 from rivven.errors import RivvenError
 from rivven_cli.applying.access import rule_of
 from rivven_cli.applying.files import LocatedEntry
-from rivven_cli.applying.guards import guard_quotas, guard_rights
+from rivven_cli.applying.guards import check_quotas, check_rights
 from rivven_cli.applying.kinds import HANDLERS, SECTIONS
 from rivven_cli.applying.queues import refuse_overlaps
-from rivven_cli.applying.things import ApplySite, PlannedChange, ThingKey, WantedThing
+from rivven_cli.applying.things import ApplySite, DeclaredResource, PlannedChange, ResourceKey
 from rivven_cli.applying.unknown_names import warn_of_unknown_names
-from rivven_cli.applying.unowned import NOTED_KINDS, note_of, noted_in
-from rivven_cli.exits import CommandFailed, Exit, from_client
+from rivven_cli.applying.unowned import NOTED_KINDS, unowned_label_key, unowned_resources_in
+from rivven_cli.exits import CommandFailed, Exit, from_client_failure
 from rivven_client.admin import rest
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
@@ -30,43 +30,45 @@ class ApplyPlan:
     ) -> None:
         self.site, self.name = site, name
         self.handlers = {handler.kind: handler(site) for handler in HANDLERS}
-        self.wanted = self._wanted(entries)
+        self.wanted = self._declared_resources(entries)
         self.revision = 0
-        self.marks: dict[ThingKey, str] = {}
+        self.marks: dict[ResourceKey, str] = {}
         """For each resource, the state of the label that records that this named apply set (--name) owns
         it."""
-        self.existing: set[ThingKey] = set()
-        self._noted: set[ThingKey] = set()
+        self.existing: set[ResourceKey] = set()
+        self._noted: set[ResourceKey] = set()
         if name is not None:  # Read the labels first, so that any later step of another apply is detected.
-            self._read_marks()
+            self._read_ownership_labels()
         made = [key for key, state in self.marks.items() if state == "made" and key not in self.wanted]
-        planned = self._compared(made if prune else [])
+        planned = self._compute_changes(made if prune else [])
         self.kept = [] if prune else made
         """The resources that the files no longer declare. They stay unless --prune is given."""
         left = self._still_present(self._noted - self.wanted.keys() - self.marks.keys())
-        self.unowned = [key for key in left if not self._ends_with_another(key, planned)]
+        self.unowned = [key for key in left if not self._is_pruned_indirectly(key, planned)]
         """The users and rights that have left the files, and stay because the set has not created them."""
         self.notes = {} if name is None else self._changed_notes(name, prune=prune)
         for change in planned.values():
-            with self._about(change.key):
+            with self._errors_about(change.key):
                 self.handlers[change.key.kind].check(change, planned)
                 self._check_not_needed(change)
-        with _refusing(""):
-            guard_quotas(site, planned)
-            guard_rights(site, planned.values())
-            self.changes = self._ordered(planned)
+        with _translating_errors(""):
+            check_quotas(site, planned)
+            check_rights(site, planned.values())
+            self.changes = self._sort_changes(planned)
         warn_of_unknown_names(site, self.wanted)
 
-    def shown(self, key: ThingKey) -> str:
+    def shown(self, key: ResourceKey) -> str:
         return f"{key.kind} {self.handlers[key.kind].shown(key)}"
 
-    def _about(self, key: ThingKey) -> AbstractContextManager[None]:
-        return _refusing(f"{self.wanted[key].where + ': ' if key in self.wanted else ''}{self.shown(key)}: ")
+    def _errors_about(self, key: ResourceKey) -> AbstractContextManager[None]:
+        return _translating_errors(
+            f"{self.wanted[key].where + ': ' if key in self.wanted else ''}{self.shown(key)}: "
+        )
 
-    def _wanted(self, entries: Sequence[LocatedEntry]) -> dict[ThingKey, WantedThing]:
-        found: dict[ThingKey, WantedThing] = {}
+    def _declared_resources(self, entries: Sequence[LocatedEntry]) -> dict[ResourceKey, DeclaredResource]:
+        found: dict[ResourceKey, DeclaredResource] = {}
         for section, entry, where, folder in entries:
-            with _refusing(f"{where}: "):
+            with _translating_errors(f"{where}: "):
                 for thing in self.handlers[SECTIONS[section].kind].wanted(entry, folder):
                     thing.where = where
                     first = found.setdefault(thing.key, thing)
@@ -75,58 +77,59 @@ class ApplyPlan:
                             f"{self.shown(thing.key)} is also declared at {first.where}, with different "
                             "values"
                         )
-        with _refusing(""):
+        with _translating_errors(""):
             refuse_overlaps(found)
         return found
 
-    def _read_marks(self) -> None:
-        with _refusing("--name: "):
+    def _read_ownership_labels(self) -> None:
+        with _translating_errors("--name: "):
             marks = list(rest.list_marks(self.site.api, realm=self.site.realm))
         own = [each for each in marks if each["set"] == self.name]
         self.revision = min((each["revision"] for each in own), default=0)
-        every = {ThingKey(*each["name"].split(":", 2)): each["state"] for each in own}
+        every = {ResourceKey(*each["name"].split(":", 2)): each["state"] for each in own}
         self.marks = {key: state for key, state in every.items() if key.kind in self.handlers}
-        self._noted = noted_in(every)
+        self._noted = unowned_resources_in(every)
 
-    def _still_present(self, keys: set[ThingKey]) -> list[ThingKey]:
-        found: set[ThingKey] = set()
+    def _still_present(self, keys: set[ResourceKey]) -> list[ResourceKey]:
+        found: set[ResourceKey] = set()
         for kind in {key.kind for key in keys}:
-            with _refusing(f"{kind}s: "):
+            with _translating_errors(f"{kind}s: "):
                 found |= keys & self.handlers[kind].present([key for key in keys if key.kind == kind]).keys()
         return sorted(found)
 
-    def _ends_with_another(self, key: ThingKey, planned: dict[ThingKey, PlannedChange]) -> bool:
+    def _is_pruned_indirectly(self, key: ResourceKey, planned: dict[ResourceKey, PlannedChange]) -> bool:
         """Whether this is a membership whose role or user is pruned."""
         if key.kind != "member":
             return False
         role, _, member = key.name.partition(" ")
-        user = ThingKey("user", self.site.tenant, member.removeprefix("User:"))
+        user = ResourceKey("user", self.site.tenant, member.removeprefix("User:"))
         return any(
             each in planned and planned[each].wanted is None
-            for each in (ThingKey("role", key.realm, role), user)
+            for each in (ResourceKey("role", key.realm, role), user)
         )
 
-    def _changed_notes(self, name: str, *, prune: bool) -> dict[ThingKey, str]:
+    def _changed_notes(self, name: str, *, prune: bool) -> dict[ResourceKey, str]:
         """Returns the new states of the set's notes. A note ends once --prune has named its resource."""
         due = {key for key in self.wanted.keys() & self.existing if key.kind in NOTED_KINDS}
         due -= self.marks.keys()
         if not prune:
             due.update(self.unowned)
         return {
-            note_of(name, key): "claimed" if key in due else "dropped" for key in sorted(due ^ self._noted)
+            unowned_label_key(name, key): "claimed" if key in due else "dropped"
+            for key in sorted(due ^ self._noted)
         }
 
-    def _compared(self, pruned: list[ThingKey]) -> dict[ThingKey, PlannedChange]:
+    def _compute_changes(self, pruned: list[ResourceKey]) -> dict[ResourceKey, PlannedChange]:
         planned = {}
         for kind, handler in self.handlers.items():
             keys = dict.fromkeys(key for key in (*self.wanted, *pruned) if key.kind == kind)
-            with _refusing(f"{kind}s: "):
+            with _translating_errors(f"{kind}s: "):
                 present = handler.present(keys) if keys else {}
             self.existing |= present.keys()
             for key in keys:
                 change = PlannedChange(key, present.get(key), self.wanted.get(key))
                 if change.wanted is not None:
-                    with self._about(key):
+                    with self._errors_about(key):
                         handler.complete(change.wanted, change.before)
                 if (change.wanted is None) != (change.before is None) or change.differing:
                     planned[key] = change
@@ -141,16 +144,16 @@ class ApplyPlan:
                         f"{self.shown(key)} in it"
                     )
 
-    def _ordered(self, planned: dict[ThingKey, PlannedChange]) -> list[PlannedChange]:
+    def _sort_changes(self, planned: dict[ResourceKey, PlannedChange]) -> list[PlannedChange]:
         """Sorts the planned changes into the order of execution.
 
         Changes to the caller's own rights and user go last, because the other changes need those rights.
         """
-        me, own = f"User:{self.site.user}", set[ThingKey]()
+        me, own = f"User:{self.site.user}", set[ResourceKey]()
         for key in [key for key, change in planned.items() if change.before is not None]:
             role, _, member = key.name.partition(" ")
             if key.kind == "member" and member == me:
-                whole = ThingKey("role", key.realm, role)
+                whole = ResourceKey("role", key.realm, role)
                 if whole in planned and planned[whole].wanted is None:
                     del planned[key]  # Deleting the role removes the membership.
                     key = whole
@@ -173,7 +176,7 @@ class ApplyPlan:
 
 
 @contextmanager
-def _refusing(about: str) -> Iterator[None]:
+def _translating_errors(about: str) -> Iterator[None]:
     try:
         yield
     except ClientFailed as failure:
@@ -182,7 +185,7 @@ def _refusing(about: str) -> Iterator[None]:
             raise CommandFailed(
                 f"{about}this node's version does not support this request", hint, Exit.REFUSED
             ) from None
-        failed = from_client(failure)
+        failed = from_client_failure(failure)
         hint = "" if failure.kind in (FailureKind.INVALID, FailureKind.OTHER) else f"; {failed.hint}"
         raise CommandFailed(about + failed.reason, f"nothing was changed{hint}", failed.code) from None
     except (ValueError, RivvenError, click.UsageError) as error:

@@ -14,12 +14,12 @@ from rivven.cluster.metadata.group_configs import GROUP_SETTINGS
 from rivven_cli.applying.things import (
     Amount,
     ApplySite,
+    DeclaredResource,
     FileEntry,
     Handler,
     Members,
     PlannedChange,
-    ThingKey,
-    WantedThing,
+    ResourceKey,
 )
 from rivven_cli.applying.topics import Count, TopicEntry, TopicHandler, setting_text
 from rivven_cli.output import warn
@@ -62,9 +62,9 @@ class QueueHandler(Handler):
         super().__init__(site)
         self._topics = TopicHandler(site)
         self._topic_of: dict[str, str] = {}
-        self._warnings: dict[ThingKey, list[str]] = {}
+        self._warnings: dict[ResourceKey, list[str]] = {}
 
-    def wanted(self, entry: QueueEntry, folder: Path) -> Iterator[WantedThing]:
+    def wanted(self, entry: QueueEntry, folder: Path) -> Iterator[DeclaredResource]:
         given = entry.given("name", "replication_factor", *_OF_THE_TOPIC)
         [topic] = self._topics.wanted(TopicEntry(**given), folder)
         group = entry.name if entry.group is None else entry.group
@@ -76,10 +76,10 @@ class QueueHandler(Handler):
             key: setting_text(key, value, GROUP_SETTINGS) for key, value in entry.group_config.items()
         }
         members = topic.members | {"group_config": of_group}
-        key = ThingKey(self.kind, topic.key.realm, f"{entry.name} {group}")
-        yield WantedThing(key, members, more={"given": dict(members)})
+        key = ResourceKey(self.kind, topic.key.realm, f"{entry.name} {group}")
+        yield DeclaredResource(key, members, more={"given": dict(members)})
 
-    def present(self, keys: Collection[ThingKey] | None) -> dict[ThingKey, Members]:
+    def present(self, keys: Collection[ResourceKey] | None) -> dict[ResourceKey, Members]:
         topics = self._topics.present({_topic_key(key) for key in keys or ()})
         return {
             key: topics[_topic_key(key)]
@@ -88,7 +88,7 @@ class QueueHandler(Handler):
             if _topic_key(key) in topics
         }
 
-    def complete(self, wanted: WantedThing, before: Members | None) -> None:
+    def complete(self, wanted: DeclaredResource, before: Members | None) -> None:
         report = wanted.more["report"] = self._create(wanted, dry_run=True)
         members, letters, had = wanted.members, report.dead_letter_topic, before or {}
         self._warnings[wanted.key] = report.warnings
@@ -100,7 +100,7 @@ class QueueHandler(Handler):
         if letters in report.new_topics:
             members["dead_letter_topic"] = letters
 
-    def check(self, change: PlannedChange, planned: Mapping[ThingKey, PlannedChange]) -> None:
+    def check(self, change: PlannedChange, planned: Mapping[ResourceKey, PlannedChange]) -> None:
         assert change.wanted is not None
         if of_topic := _topic_change(change):
             self._topics.check(of_topic, planned)
@@ -108,7 +108,7 @@ class QueueHandler(Handler):
             change.wanted.members.pop("config", None)  # The topic's own entry decides.
         report, adds = change.wanted.more["report"], Counter[str]()
         for name in report.new_topics:
-            if ThingKey("topic", change.key.realm, name) not in planned:
+            if ResourceKey("topic", change.key.realm, name) not in planned:
                 adds.update(
                     topics=1, partitions=change.after.get("partitions", 1) if name == report.topic else 1
                 )
@@ -128,11 +128,11 @@ class QueueHandler(Handler):
         for key in self._warnings:
             self._warn(key)
 
-    def _warn(self, key: ThingKey) -> None:
+    def _warn(self, key: ResourceKey) -> None:
         for text in self._warnings[key]:
             warn(f"warning: {text}")
 
-    def _create(self, wanted: WantedThing, *, dry_run: bool) -> QueueReport:
+    def _create(self, wanted: DeclaredResource, *, dry_run: bool) -> QueueReport:
         (name, _, group), given = wanted.key.name.partition(" "), wanted.more["given"]
         return create_queue(
             self.site.session.connection,
@@ -171,12 +171,12 @@ class QueueHandler(Handler):
             warn(f"the file leaves out the group that works on {name}; see `rivven queue create`")
         return found
 
-    def shown(self, key: ThingKey) -> str:
+    def shown(self, key: ResourceKey) -> str:
         name, _, group = key.name.partition(" ")
         return name if name == group else f"{name} for group {group}"
 
 
-def refuse_overlaps(wanted: Mapping[ThingKey, WantedThing]) -> None:
+def refuse_overlaps(wanted: Mapping[ResourceKey, DeclaredResource]) -> None:
     """Raises ValueError if two entries describe one topic, because each run would undo the other's values."""
     described = {key: thing for key, thing in wanted.items() if key.kind == "topic"}
     for key, thing in wanted.items():
@@ -189,12 +189,14 @@ def refuse_overlaps(wanted: Mapping[ThingKey, WantedThing]) -> None:
                 )
 
 
-def _topic_key(key: ThingKey) -> ThingKey:
-    return ThingKey("topic", key.realm, key.name.partition(" ")[0])
+def _topic_key(key: ResourceKey) -> ResourceKey:
+    return ResourceKey("topic", key.realm, key.name.partition(" ")[0])
 
 
 def _topic_change(change: PlannedChange) -> PlannedChange | None:
     if change.before is None or not (new := change.differing.keys() & _OF_THE_TOPIC):
         return None
     key = _topic_key(change.key)
-    return PlannedChange(key, change.before, WantedThing(key, {name: change.after[name] for name in new}))
+    return PlannedChange(
+        key, change.before, DeclaredResource(key, {name: change.after[name] for name in new})
+    )

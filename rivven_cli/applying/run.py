@@ -18,8 +18,8 @@ from rivven_cli.applying.files import LocatedEntry
 from rivven_cli.applying.kinds import HANDLERS, SECTIONS
 from rivven_cli.applying.limits import warn_of_missing_topics
 from rivven_cli.applying.plan import ApplyPlan
-from rivven_cli.applying.things import ApplySite, Members, PlannedChange, ThingKey
-from rivven_cli.exits import CommandFailed, Exit, from_client
+from rivven_cli.applying.things import ApplySite, Members, PlannedChange, ResourceKey
+from rivven_cli.exits import CommandFailed, Exit, from_client_failure
 from rivven_cli.output import show_one, show_rows, warn
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest
@@ -36,7 +36,7 @@ _NOT_IN_FILES = {
 _SIGNS = {"create": ("+", "green"), "change": ("~", "yellow"), "delete": ("-", "red")}
 
 
-def exported(session: CliSession) -> dict[str, list[Members]]:
+def export_resources(session: CliSession) -> dict[str, list[Members]]:
     site, found = ApplySite(session), {}
     for section, handler in SECTIONS.items():
         # A root reader may be unable to list tenants, and a namespace administrator to list users.
@@ -57,12 +57,12 @@ def exported(session: CliSession) -> dict[str, list[Members]]:
         if mirrors and found.get("schemas"):
             del found["schemas"]
             warn("the file leaves out schemas, because they would take the ids that a bridge has to copy")
-    for line in _left_out(site):
+    for line in _unexportable_resources(site):
         warn(f"the file leaves out {line}")
     return {section: entries for section, entries in found.items() if entries} or {"topics": []}
 
 
-def _left_out(site: ApplySite) -> Iterator[str]:
+def _unexportable_resources(site: ApplySite) -> Iterator[str]:
     """Yields a description of each resource that an export cannot hold, if the caller may list it."""
     lists: list[tuple[Callable[[AdminApi], Iterator[Any]], str, str]] = [
         (partial(call, realm=site.namespace), text, "") for call, text in _NOT_IN_FILES.items()
@@ -89,7 +89,7 @@ def show_sets(session: CliSession, name: str | None, output: str) -> None:
     site = ApplySite(session)
     labels = rest.list_marks(site.api, realm=site.realm)
     made = [
-        (each["set"], ThingKey(*each["name"].split(":", 2))) for each in labels if each["state"] == "made"
+        (each["set"], ResourceKey(*each["name"].split(":", 2))) for each in labels if each["state"] == "made"
     ]
     if name is None:
         counts = sorted(Counter(own for own, _ in made).items())
@@ -143,7 +143,8 @@ def apply_entries(
             facts: dict[str, Any] = {"set": name, "dry_run": dry_run, "changes": rows, "unchanged": unchanged}
             facts["not_owned"] = [*map(plan.shown, plan.unowned)]
             show_one(
-                output, session.with_unheard(output, facts | {"not_pruned": [*map(plan.shown, plan.kept)]})
+                output,
+                session.with_unconfirmed_nodes(output, facts | {"not_pruned": [*map(plan.shown, plan.kept)]}),
             )
     if output == "table":
         told = [f"{counts[word]} to {word}" if dry_run else f"{counts[word]} {word}d" for word in _SIGNS]
@@ -167,7 +168,7 @@ class ApplyRunner:
         self.done = 0
         self._plan, self._revision = plan, plan.revision
         # A killed apply leaves labels in the state "claimed". If the resource exists, that apply created it.
-        self._unsaid: dict[ThingKey, str] = {
+        self._unsaid: dict[ResourceKey, str] = {
             key: "made" if key in plan.existing and key in plan.wanted else "dropped"
             for key, state in plan.marks.items()
             if state == "claimed"
@@ -175,13 +176,13 @@ class ApplyRunner:
 
     def run(self) -> None:
         plan = self._plan
-        for changes in self._requests():
+        for changes in self._change_batches():
             try:
-                self._make(changes)
+                self._apply_changes(changes)
             except ClientFailed as failure:
                 with suppress(ClientFailed):
                     self._finish()
-                failed = from_client(failure)
+                failed = from_client_failure(failure)
                 hint = (
                     f"{self.done} of {len(plan.changes)} changes were made; the same command makes the rest"
                 )
@@ -196,24 +197,26 @@ class ApplyRunner:
         notes = list(self._plan.notes.items())
         try:
             for start in range(0, len(notes), MARKS_PER_STEP_MAX):
-                self._step(dict(notes[start : start + MARKS_PER_STEP_MAX]), [])
+                self._update_ownership_labels(dict(notes[start : start + MARKS_PER_STEP_MAX]), [])
         except ClientFailed as failure:
             if failure.kind is not FailureKind.BUSY:  # The apply that has taken over stores its own.
                 warn(f"the set cannot note the users and rights that it has not created: {failure.reason}")
 
-    def _requests(self) -> Iterator[list[PlannedChange]]:
+    def _change_batches(self) -> Iterator[list[PlannedChange]]:
         for (kind, _), group in groupby(self._plan.changes, lambda change: (change.key.kind, change.action)):
             alike, size = list(group), self._plan.handlers[kind].together
             yield from (alike[start : start + size] for start in range(0, len(alike), size))
 
-    def _make(self, changes: list[PlannedChange]) -> None:
+    def _apply_changes(self, changes: list[PlannedChange]) -> None:
         plan, site = self._plan, self._plan.site
         # A resource that the operator creates inside a tenant belongs to the tenant, so it gets no label.
         new = [
             each.key for each in changes if each.before is None and not _is_inside_a_tenant(each.key, site)
         ]
         new = [key for key in new if plan.handlers[key.kind].labelled]
-        self._step(dict.fromkeys(new, "claimed"), [each.key for each in changes if each.wanted is None])
+        self._update_ownership_labels(
+            dict.fromkeys(new, "claimed"), [each.key for each in changes if each.wanted is None]
+        )
         try:
             plan.handlers[changes[0].key.kind].make(changes)
         except (Refused, NotAllowed):
@@ -225,12 +228,12 @@ class ApplyRunner:
     def _finish(self) -> None:
         try:
             if self._unsaid:
-                self._step({}, [])
+                self._update_ownership_labels({}, [])
         except ClientFailed as failure:
             if failure.kind is not FailureKind.BUSY:  # The apply that has taken over settles the claims.
                 raise
 
-    def _step(self, claims: Mapping[ThingKey, str], held: list[ThingKey]) -> None:
+    def _update_ownership_labels(self, claims: Mapping[ResourceKey, str], held: list[ResourceKey]) -> None:
         site, name = self._plan.site, self._plan.name
         if name is not None:
             marks = dict([*self._unsaid.items()][:MARKS_PER_STEP_MAX]) | dict(claims)
@@ -242,7 +245,7 @@ class ApplyRunner:
         self._unsaid = {}
 
 
-def _is_inside_a_tenant(key: ThingKey, site: ApplySite) -> bool:
+def _is_inside_a_tenant(key: ResourceKey, site: ApplySite) -> bool:
     return bool(key.realm) and not site.tenant and key.kind not in ("tenant", "namespace")
 
 

@@ -132,7 +132,7 @@ STRIMZI_KINDS: dict[str, type[StrimziTopic | StrimziUser]] = {
 }
 
 
-def declared_part(document: dict[str, Any]) -> dict[str, Any]:
+def strip_kubernetes_fields(document: dict[str, Any]) -> dict[str, Any]:
     """Returns a document without what Kubernetes adds to it, and without nulls, which Kubernetes drops."""
     found: dict[str, Any] = _without_nulls(document | {"status": None})
     if isinstance(found.get("metadata"), dict):
@@ -175,7 +175,7 @@ class StrimziReader:
             given = spec.given("partitions", "replicas", "config")
             yield "topics", TopicEntry(name=spec.topic_name or name, **given), _WHOLE
         else:
-            yield from self._user(name, spec)
+            yield from self._convert_user(name, spec)
 
     def _check(self, metadata: StrimziMetadata) -> None:
         for key, value in _LEFT_ALONE.items():
@@ -190,7 +190,7 @@ class StrimziReader:
                     ("metadata", "labels"), f"{reason}: apply the documents of one cluster at a time"
                 )
 
-    def _user(self, name: str, spec: StrimziUserSpec) -> Iterator[StrimziEntry]:
+    def _convert_user(self, name: str, spec: StrimziUserSpec) -> Iterator[StrimziEntry]:
         if name in ("", "*"):  # In an ACL, * would be everybody.
             raise EntryFault(("metadata", "name"), f"{name!r} is not the name of a user")
         login = spec.authentication
@@ -205,7 +205,7 @@ class StrimziReader:
             if login.type == "tls":
                 warn(f"apply issues no certificate: the client needs one for {name} that the broker trusts")
         for number, acl in enumerate(spec.authorization.acls if spec.authorization else ()):
-            yield "acls", _acl(name, acl, number), ("spec", "authorization", "acls", number)
+            yield "acls", _convert_acl(name, acl, number), ("spec", "authorization", "acls", number)
         if values := spec.quotas.given(*StrimziQuotas.__struct_fields__):
             yield "quotas", QuotaFileEntry(entity={"user": name}, values=values), _WHOLE
 
@@ -224,7 +224,7 @@ class StrimziReader:
         return None if secret.optional and not file.exists() else str(file)
 
 
-def _acl(user: str, acl: StrimziAcl, number: int) -> AclFileEntry:
+def _convert_acl(user: str, acl: StrimziAcl, number: int) -> AclFileEntry:
     path, resource = ("spec", "authorization", "acls", number), acl.resource
     if bool(acl.operation) == bool(acl.operations):
         raise EntryFault(path, "an ACL has either operations or operation")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rivven_cli.applying.things import ApplySite, Members, filled
+from rivven_cli.applying.things import ApplySite, Members, without_empty_values
 from rivven_cli.output import warn
 from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
 from rivven_client.formats.registry import RegistryApi
@@ -47,7 +47,7 @@ def _entry(registry: RegistryApi, subject: str) -> Members:
     for number in registry.versions(subject):
         found = registry.version(subject, number)
         version = {"version": number, "type": found["schemaType"], "schema": found["schema"]}
-        version |= filled({"references": found["references"]})
+        version |= without_empty_values({"references": found["references"]})
         for name, theirs in (("metadata", "metadata"), ("rule_set", "ruleSet")):
             # A version that names none would inherit that of the version before it.
             if theirs in found or (versions and versions[-1].get(name)):
@@ -59,4 +59,9 @@ def _entry(registry: RegistryApi, subject: str) -> Members:
         except ClientFailed as failure:  # A broker without the extra `registry` only serves its schemas.
             warn(f"version {number} of {subject} was not compared with the earlier ones: {failure.reason}")
         versions.append(version)
-    return {"subject": subject, **settings, **versions[-1], **filled({"earlier": versions[:-1]})}
+    return {
+        "subject": subject,
+        **settings,
+        **versions[-1],
+        **without_empty_values({"earlier": versions[:-1]}),
+    }

@@ -22,12 +22,12 @@ from rivven.schemas.schema import (
 from rivven_cli.applying.subject_export import SUBJECT_SETTINGS, exported_subjects, subject_settings
 from rivven_cli.applying.things import (
     ApplySite,
+    DeclaredResource,
     FileEntry,
     Handler,
     Members,
     PlannedChange,
-    ThingKey,
-    WantedThing,
+    ResourceKey,
 )
 from rivven_cli.output import warn
 from rivven_cli.schema.commands import LEVELS, plain_reason
@@ -111,11 +111,13 @@ class SubjectHandler(Handler):
     def _registry(self) -> RegistryApi:
         return self.site.session.registry
 
-    def wanted(self, entry: SubjectEntry, folder: Path) -> Iterator[WantedThing]:
+    def wanted(self, entry: SubjectEntry, folder: Path) -> Iterator[DeclaredResource]:
         subject = in_context("", entry.subject)
         if not subject.isprintable() or split_subject(subject)[1] in ("", "*", "__GLOBAL"):
             raise ValueError(f"{entry.subject!r} is not a valid name for a schema subject")
-        versions = [DeclaredVersion(subject, each, _source(each, folder)) for each in (*entry.earlier, entry)]
+        versions = [
+            DeclaredVersion(subject, each, _schema_source(each, folder)) for each in (*entry.earlier, entry)
+        ]
         if entry.compatibility is None and any(each.entry.breaking for each in versions):
             raise ValueError(
                 "the key `breaking` needs the key `compatibility`, which is the level that the subject "
@@ -123,10 +125,10 @@ class SubjectHandler(Handler):
             )
         if self._declared.setdefault(subject, versions) != versions:
             raise ValueError(f"schema {subject} is given twice; list its older versions under `earlier`")
-        members = {name: _chosen(name, value) for name, value in entry.given(*SUBJECT_SETTINGS).items()}
-        yield WantedThing(ThingKey(self.kind, self.site.namespace, subject), members)
+        members = {name: _parse_choice(name, value) for name, value in entry.given(*SUBJECT_SETTINGS).items()}
+        yield DeclaredResource(ResourceKey(self.kind, self.site.namespace, subject), members)
 
-    def present(self, keys: Collection[ThingKey] | None) -> dict[ThingKey, Members]:
+    def present(self, keys: Collection[ResourceKey] | None) -> dict[ResourceKey, Members]:
         found, existing = {}, set(self._registry.subjects(":*:"))
         for key in keys or ():
             if key.realm != self.site.namespace:
@@ -142,10 +144,10 @@ class SubjectHandler(Handler):
     def exported(self) -> list[Members]:
         return exported_subjects(self.site)
 
-    def complete(self, wanted: WantedThing, before: Members | None) -> None:
+    def complete(self, wanted: DeclaredResource, before: Members | None) -> None:
         subject = wanted.key.name
         live = self._live.get(subject, [])
-        numbers = [self._resolved(each, ()).number for each in self._declared[subject]]
+        numbers = [self._resolve_references(each, ()).number for each in self._declared[subject]]
         if None in numbers and any(numbers[numbers.index(None) :]):
             missing = f"entry {numbers.index(None) + 1} of `earlier`"
             raise ValueError(
@@ -156,7 +158,9 @@ class SubjectHandler(Handler):
             warn(f"{subject} has the file's schema as version {numbers[-1]}, and {live[-1]} stays the latest")
         wanted.members["versions"] = len(live) + numbers.count(None)
 
-    def _resolved(self, version: DeclaredVersion, chain: tuple[DeclaredVersion, ...]) -> DeclaredVersion:
+    def _resolve_references(
+        self, version: DeclaredVersion, chain: tuple[DeclaredVersion, ...]
+    ) -> DeclaredVersion:
         """Resolves the references of a declared schema version, and looks up whether the registry has that
         version already."""
         if version.targets is not None:
@@ -165,7 +169,11 @@ class SubjectHandler(Handler):
             raise ValueError(f"the schema's references form a circle, or a chain of more than {_CHAIN_MAX}")
         targets, texts = [], dict[str, str]()
         for reference in version.entry.references:
-            targets.append(target := self._resolved(self._target(version, reference), (*chain, version)))
+            targets.append(
+                target := self._resolve_references(
+                    self._referenced_version(version, reference), (*chain, version)
+                )
+            )
             if target.number and reference.version not in (None, target.number, target.entry.version):
                 raise ValueError(
                     f"the schema refers to version {reference.version}, which {target.subject} lacks"
@@ -181,7 +189,7 @@ class SubjectHandler(Handler):
                     raise
         return version
 
-    def _target(self, referrer: DeclaredVersion, reference: ReferenceEntry) -> DeclaredVersion:
+    def _referenced_version(self, referrer: DeclaredVersion, reference: ReferenceEntry) -> DeclaredVersion:
         subject, number = in_context(split_subject(referrer.subject)[0], reference.subject), reference.version
         declared, live = self._declared.get(subject, []), self._live.get(subject, [])
         if named := [each for each in declared if number in (None, each.entry.version)]:
@@ -192,7 +200,7 @@ class SubjectHandler(Handler):
             if 0 <= (index := number - max(live, default=0) - 1) < len(coming):
                 return coming[index]
         try:
-            return self._stored(subject, number or "latest")
+            return self._stored_version(subject, number or "latest")
         except ClientFailed as failure:
             if failure.kind is not FailureKind.NOT_FOUND:
                 raise
@@ -201,14 +209,14 @@ class SubjectHandler(Handler):
                 f"the schema refers to {what}, which is in no file and not in the registry"
             ) from None
 
-    def _stored(self, subject: str, number: int | str) -> DeclaredVersion:
+    def _stored_version(self, subject: str, number: int | str) -> DeclaredVersion:
         found = self._registry.version(subject, number)
         texts = tuple(self._registry.referenced(found, context_of(subject)))
         source = SchemaSource(found["schemaType"], found["schema"], texts)
         return DeclaredVersion(subject, VersionEntry(), source, found["version"], [])
 
-    def check(self, change: PlannedChange, planned: Mapping[ThingKey, PlannedChange]) -> None:
-        subject, coming = change.key.name, self._coming(change)
+    def check(self, change: PlannedChange, planned: Mapping[ResourceKey, PlannedChange]) -> None:
+        subject, coming = change.key.name, self._new_versions(change)
         settings = subject_settings(self._configs[subject])
         rights = {
             "DELETE": change.wanted is None,
@@ -228,7 +236,7 @@ class SubjectHandler(Handler):
                 # The registry can judge only against what it has now. If this apply first changes the
                 # subject's versions, references or settings, the check is made here.
                 if index or version.waits_for or rights["ALTER_CONFIGS"]:
-                    reasons = self._objections(version, coming[:index], self._settings(change))
+                    reasons = self._compatibility_problems(version, coming[:index], self._settings(change))
                 else:
                     found = self._registry.incompatibilities(subject, version.body())
                     reasons = [each for each in found if not each.startswith("{oldSchema:")]
@@ -239,7 +247,7 @@ class SubjectHandler(Handler):
                 shown = "; ".join(map(plain_reason, reasons[:5]))
                 raise ValueError(f"the subject would refuse {version.entry.file or 'the schema'}: {shown}")
 
-    def _objections(
+    def _compatibility_problems(
         self, version: DeclaredVersion, before: list[DeclaredVersion], settings: Members
     ) -> list[str]:
         """Checks a new schema version's compatibility locally.
@@ -259,7 +267,7 @@ class SubjectHandler(Handler):
             return []
         earlier: list[int | DeclaredVersion] = [*self._live.get(subject, ()), *before]
         for each in earlier if level.endswith("_TRANSITIVE") else earlier[-1:]:
-            old = (self._stored(subject, each) if isinstance(each, int) else each).source
+            old = (self._stored_version(subject, each) if isinstance(each, int) else each).source
             if old.type != new.type:
                 return [f"{new.type} cannot follow {old.type}"]
             for skipped, pair in (("FORWARD", (new, old)), ("BACKWARD", (old, new))):
@@ -269,7 +277,7 @@ class SubjectHandler(Handler):
                     return [*reasons[:4], f"level: {level}"]
         return []
 
-    def _check_deletion(self, change: PlannedChange, planned: Mapping[ThingKey, PlannedChange]) -> None:
+    def _check_deletion(self, change: PlannedChange, planned: Mapping[ResourceKey, PlannedChange]) -> None:
         registry, subject = self._registry, change.key.name
         change.needs, change.note = "schemas", "stored records can still be decoded"
         declared = (version for versions in self._declared.values() for version in versions)
@@ -284,7 +292,7 @@ class SubjectHandler(Handler):
                 raise ValueError(f"the subject would be pruned, but {referrer} refers to it")
             self._needs.setdefault(referrer, set()).add(subject)
 
-    def rank(self, key: ThingKey) -> int:
+    def rank(self, key: ResourceKey) -> int:
         if not self._ranks:
             try:
                 self._ranks = {
@@ -304,7 +312,7 @@ class SubjectHandler(Handler):
         old, new = subject_settings(self._configs[subject]), self._settings(change)
         if changed := {SUBJECT_SETTINGS[name]: value for name, value in new.items() - old.items()}:
             registry.change_setting("config", subject, changed)
-        for version in self._coming(change):
+        for version in self._new_versions(change):
             try:
                 if version.entry.breaking:
                     registry.change_setting("config", subject, {"compatibility": "NONE"})
@@ -313,7 +321,7 @@ class SubjectHandler(Handler):
                 if version.entry.breaking:
                     registry.change_setting("config", subject, {"compatibility": new["compatibility"]})
 
-    def _coming(self, change: PlannedChange) -> list[DeclaredVersion]:
+    def _new_versions(self, change: PlannedChange) -> list[DeclaredVersion]:
         return [each for each in self._declared.get(change.key.name, ()) if each.number is None]
 
     def _settings(self, change: PlannedChange) -> Members:
@@ -321,8 +329,8 @@ class SubjectHandler(Handler):
         return {name: change.after.get(name, value) for name, value in old.items()}
 
 
-def _source(entry: VersionEntry, folder: Path) -> SchemaSource:
-    type_ = None if entry.type is None else _chosen("type", entry.type)
+def _schema_source(entry: VersionEntry, folder: Path) -> SchemaSource:
+    type_ = None if entry.type is None else _parse_choice("type", entry.type)
     if entry.file and entry.schema is None:
         text, type_ = read_schema((folder / entry.file).absolute(), type_, "the key type")
         return SchemaSource(type_, text)
@@ -331,7 +339,7 @@ def _source(entry: VersionEntry, folder: Path) -> SchemaSource:
     raise ValueError("a schema needs either file, or schema with its text")
 
 
-def _chosen(name: str, given: str) -> str:
+def _parse_choice(name: str, given: str) -> str:
     if given.upper() not in _CHOICES[name]:
         raise ValueError(f"{name} must be one of {', '.join(_CHOICES[name])}")
     return given.upper()

@@ -26,16 +26,16 @@ from rivven.text import checked_region
 from rivven_cli.amounts import size_text
 from rivven_cli.applying.things import (
     Amount,
+    DeclaredResource,
     FileEntry,
     Handler,
     LoginEntry,
     Members,
     PlannedChange,
-    ThingKey,
-    WantedThing,
-    filled,
-    no_such,
-    number_of,
+    ResourceKey,
+    parse_amount,
+    unknown_name_message,
+    without_empty_values,
 )
 from rivven_cli.output import warn
 from rivven_client.admin import rest
@@ -52,10 +52,10 @@ class RealmEntry(FileEntry, frozen=True, kw_only=True):
         if self.quotas is None:
             return self.given("display_name")
         for name in self.quotas.keys() - QUOTAS.keys() - {"acls"}:
-            raise ValueError(no_such("quota", name, QUOTAS))
+            raise ValueError(unknown_name_message("quota", name, QUOTAS))
         checked = changed_quotas({}, quota_changes(self.quotas), of_tenant=of_tenant)
         return self.given("display_name") | {
-            "quotas": {key: number_of("", key, checked[key]) for key in checked}
+            "quotas": {key: parse_amount("", key, checked[key]) for key in checked}
         }
 
 
@@ -72,7 +72,7 @@ class TenantEntry(RealmEntry, frozen=True, kw_only=True):
 _TRAIL_DEFAULTS = {name: getattr(Tenant(""), name) for name in ("audit_days", "audit_bytes")}
 
 
-def _body(change: PlannedChange) -> Members:
+def _request_body(change: PlannedChange) -> Members:
     """Returns the Admin API request body that changes a tenant or namespace.
 
     A removed quota is sent as null, because the API keeps a quota that is omitted.
@@ -86,14 +86,14 @@ def _body(change: PlannedChange) -> Members:
 class TenantHandler(Handler):
     kind, section, entry = "tenant", "tenants", TenantEntry
 
-    def wanted(self, entry: TenantEntry, folder: Path) -> Iterator[WantedThing]:
+    def wanted(self, entry: TenantEntry, folder: Path) -> Iterator[DeclaredResource]:
         check_name("tenant", entry.name)
         if self.site.tenant not in ("", entry.name):
             raise ValueError(f"you are logged in to the tenant {self.site.tenant}, and cannot change another")
         members = entry.members(of_tenant=True) | entry.given("key", "key_rotation_days", "audit_days")
         if entry.audit_bytes is not None:
             size = members["audit_bytes"] = int(
-                number_of("retention.bytes", "audit_bytes", entry.audit_bytes)
+                parse_amount("retention.bytes", "audit_bytes", entry.audit_bytes)
             )
             if not TRAIL_BYTES_MIN <= size <= TRAIL_BYTES_MAX:
                 raise ValueError(
@@ -108,14 +108,14 @@ class TenantHandler(Handler):
             if (password := entry.admin.password(folder)) is None:
                 raise ValueError("the tenant's admin needs password_file or password_env")
             self.site.logins[entry.name] = entry.admin.name, password
-        yield WantedThing(ThingKey(self.kind, entry.name, entry.name), members)
+        yield DeclaredResource(ResourceKey(self.kind, entry.name, entry.name), members)
 
-    def present(self, keys: Collection[ThingKey] | None) -> dict[ThingKey, Members]:
+    def present(self, keys: Collection[ResourceKey] | None) -> dict[ResourceKey, Members]:
         api, own = self.site.api, self.site.tenant
         found = rest.list_tenants(api) if not own else [rest.get_tenant(api, own)] if keys else []
         names = ("display_name", "quotas", "networks", "key", "key_rotation_days")
         return {
-            ThingKey(self.kind, each["name"], each["name"]): {name: each[name] for name in names}
+            ResourceKey(self.kind, each["name"], each["name"]): {name: each[name] for name in names}
             | {"regions": each.get("regions", [])}
             | {name: each.get(name, default) for name, default in _TRAIL_DEFAULTS.items()}
             for each in found
@@ -127,7 +127,7 @@ class TenantHandler(Handler):
             for each in super().exported()
         ]
 
-    def check(self, change: PlannedChange, planned: Mapping[ThingKey, PlannedChange]) -> None:
+    def check(self, change: PlannedChange, planned: Mapping[ResourceKey, PlannedChange]) -> None:
         site, name, new = self.site, change.key.name, change.differing
         if site.tenant:
             raise ValueError(
@@ -157,7 +157,7 @@ class TenantHandler(Handler):
                 f"the tenant's encryption key is {change.before['key'] or 'none'}, and cannot be changed"
             )
         # Widening networks or regions removes a protection, so it needs the same flag as deleting a denial.
-        elif "networks" in new and _widens(change.before["networks"], new["networks"]):
+        elif "networks" in new and _widens_networks(change.before["networks"], new["networks"]):
             change.needs, change.note = "denials", "it lets in further addresses"
         elif (
             "regions" in new
@@ -170,9 +170,9 @@ class TenantHandler(Handler):
         [change], site = changes, self.site
         name = change.key.name
         if change.wanted is None:
-            rest.delete_tenant(site.session.patient_admin(END_SECONDS), name)
+            rest.delete_tenant(site.session.admin_with_timeout(END_SECONDS), name)
         elif change.before is not None:
-            rest.change_tenant(site.api, name, body=_body(change))
+            rest.change_tenant(site.api, name, body=_request_body(change))
         else:
             admin, password = site.logins[name]
             made = rest.create_tenant(
@@ -181,7 +181,7 @@ class TenantHandler(Handler):
             site.logins[name] = admin, password or made["password"]
 
 
-def _widens(before: list[str], after: list[str]) -> bool:
+def _widens_networks(before: list[str], after: list[str]) -> bool:
     """Whether the networks `after` admit addresses that `before` does not. An empty list admits all."""
     old = [ip_network(each) for each in before]
     inside = (
@@ -198,7 +198,7 @@ def _widens(before: list[str], after: list[str]) -> bool:
 class NamespaceHandler(Handler):
     kind, section, entry = "namespace", "namespaces", RealmEntry
 
-    def wanted(self, entry: RealmEntry, folder: Path) -> Iterator[WantedThing]:
+    def wanted(self, entry: RealmEntry, folder: Path) -> Iterator[DeclaredResource]:
         tenant, _, short = entry.name.rpartition("/")
         if not (tenant := tenant or self.site.tenant):
             raise ValueError("a namespace must be written TENANT/NAME")
@@ -207,11 +207,11 @@ class NamespaceHandler(Handler):
         check_name("tenant", tenant)
         check_name("namespace", short)
         name = f"{tenant}/{short}"
-        yield WantedThing(ThingKey(self.kind, name, name), entry.members(of_tenant=False))
+        yield DeclaredResource(ResourceKey(self.kind, name, name), entry.members(of_tenant=False))
 
-    def present(self, keys: Collection[ThingKey] | None) -> dict[ThingKey, Members]:
+    def present(self, keys: Collection[ResourceKey] | None) -> dict[ResourceKey, Members]:
         found = {
-            ThingKey(self.kind, each["name"], each["name"]): {
+            ResourceKey(self.kind, each["name"], each["name"]): {
                 "display_name": each.get("display_name", ""),
                 "quotas": each["quotas"],
             }
@@ -224,13 +224,16 @@ class NamespaceHandler(Handler):
         return found
 
     def exported(self) -> list[Members]:
-        every = ({"name": key.name, **filled(members)} for key, members in sorted(self.present(None).items()))
+        every = (
+            {"name": key.name, **without_empty_values(members)}
+            for key, members in sorted(self.present(None).items())
+        )
         return [each for each in every if len(each) > 1 or not each["name"].endswith(f"/{DEFAULT_NAMESPACE}")]
 
-    def check(self, change: PlannedChange, planned: Mapping[ThingKey, PlannedChange]) -> None:
+    def check(self, change: PlannedChange, planned: Mapping[ResourceKey, PlannedChange]) -> None:
         site, tenant = self.site, change.key.name.partition("/")[0]
         site.require(site.tenant)
-        if tenant not in self._tenants and ThingKey("tenant", tenant, tenant) not in planned:
+        if tenant not in self._tenants and ResourceKey("tenant", tenant, tenant) not in planned:
             raise ValueError(f"there is no tenant {tenant}")
         if change.wanted is None:
             if change.key.name == site.realm:
@@ -241,8 +244,8 @@ class NamespaceHandler(Handler):
         [change], site = changes, self.site
         tenant, _, short = change.key.name.partition("/")
         if change.wanted is None:
-            rest.delete_namespace(site.session.patient_admin(END_SECONDS), tenant, short)
+            rest.delete_namespace(site.session.admin_with_timeout(END_SECONDS), tenant, short)
         elif change.before is None:
             rest.create_namespace(site.api, tenant, body={"name": short, **change.after})
         else:
-            rest.change_namespace(site.api, tenant, short, body={"quotas": {}} | _body(change))
+            rest.change_namespace(site.api, tenant, short, body={"quotas": {}} | _request_body(change))

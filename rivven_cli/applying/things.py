@@ -28,7 +28,7 @@ Members = dict[str, Any]
 Amount = str | int | float
 
 
-class ThingKey(NamedTuple):
+class ResourceKey(NamedTuple):
     """Identifies one resource of `rivven apply` by its kind, its tenant or namespace (`realm`), and its name.
 
     As a string, it is the name of the label that records which apply set owns the resource.
@@ -43,13 +43,13 @@ class ThingKey(NamedTuple):
 
 
 @dataclass
-class WantedThing:
+class DeclaredResource:
     """A resource as an apply file declares it.
 
     Its `password` is kept apart from its attributes (`members`), so that no diff shows it.
     """
 
-    key: ThingKey
+    key: ResourceKey
     members: Members
     where: str = ""
     password: str | None = field(default=None, repr=False)
@@ -61,9 +61,9 @@ class WantedThing:
 class PlannedChange:
     """A change to one resource. `before` is None for a creation, and `wanted` is None for a deletion."""
 
-    key: ThingKey
+    key: ResourceKey
     before: Members | None
-    wanted: WantedThing | None
+    wanted: DeclaredResource | None
     needs: str = ""
     """The kind of resource that the user must name in --allow-delete to permit this change.
 
@@ -192,21 +192,21 @@ class Handler(ABC):
         self.site = site
 
     @abstractmethod
-    def wanted(self, entry: Any, folder: Path) -> Iterator[WantedThing]:
+    def wanted(self, entry: Any, folder: Path) -> Iterator[DeclaredResource]:
         """Yields the resources that a file entry declares, in the same form that `present` returns."""
 
     @abstractmethod
-    def present(self, keys: Collection[ThingKey] | None) -> dict[ThingKey, Members]:
+    def present(self, keys: Collection[ResourceKey] | None) -> dict[ResourceKey, Members]:
         """Returns the resources of this kind that exist in the cluster, at least those in `keys`.
 
         If `keys` is None, it returns all that can be exported.
         """
 
-    def complete(self, wanted: WantedThing, before: Members | None) -> None:  # noqa: B027 - few need it
+    def complete(self, wanted: DeclaredResource, before: Members | None) -> None:  # noqa: B027 - few need it
         """Adds to `wanted` the attributes that depend on the resource's current state, `before`."""
 
     @abstractmethod
-    def check(self, change: PlannedChange, planned: Mapping[ThingKey, PlannedChange]) -> None:
+    def check(self, change: PlannedChange, planned: Mapping[ResourceKey, PlannedChange]) -> None:
         """Validates a planned change without altering the cluster, and raises if it would fail.
 
         It also sets the change's `note`, and in `needs` whether --allow-delete is required.
@@ -226,12 +226,15 @@ class Handler(ABC):
         """
 
     def exported(self) -> list[Members]:
-        return [{"name": key.name, **filled(members)} for key, members in sorted(self.present(None).items())]
+        return [
+            {"name": key.name, **without_empty_values(members)}
+            for key, members in sorted(self.present(None).items())
+        ]
 
-    def shown(self, key: ThingKey) -> str:
+    def shown(self, key: ResourceKey) -> str:
         return key.name
 
-    def rank(self, key: ThingKey) -> int:
+    def rank(self, key: ResourceKey) -> int:
         """Returns a resource's rank among those of its kind.
 
         Lower ranks are created earlier, and deleted later.
@@ -239,11 +242,11 @@ class Handler(ABC):
         return 0
 
 
-def filled(members: Members) -> Members:
+def without_empty_values(members: Members) -> Members:
     return {name: value for name, value in members.items() if value not in (None, "", [], {})}
 
 
-def number_of(unit: str, name: str, given: Amount) -> int | float:
+def parse_amount(unit: str, name: str, given: Amount) -> int | float:
     """Parses an amount such as `1GiB` into a number, in the unit of the setting `unit`. Raises ValueError."""
     try:
         value = float(to_plain_number(unit, str(given)))
@@ -252,7 +255,7 @@ def number_of(unit: str, name: str, given: Amount) -> int | float:
         raise ValueError(f"{name}: {given!r} is not a valid amount") from None
 
 
-def no_such(what: str, name: str, known: Collection[str]) -> str:
+def unknown_name_message(what: str, name: str, known: Collection[str]) -> str:
     close = get_close_matches(name.lower(), known, 1)
     hint = f"did you mean {close[0]}?" if close else f"there are {', '.join(known)}"
     return f"there is no {what} {name[:100]!r}; {hint}"

@@ -19,17 +19,17 @@ from rivven.cluster.metadata.topic_settings import KNOWN, canonical
 from rivven.config.amounts import parse_boolean_word, to_plain_number
 from rivven.config.settings import LONG_MAX, Setting, SettingKind
 from rivven.protocol.namespaces import local, realm_of
-from rivven_cli.applying.losses import losing_settings
+from rivven_cli.applying.losses import settings_that_lose_records
 from rivven_cli.applying.things import (
     Amount,
     ApplySite,
+    DeclaredResource,
     FileEntry,
     Handler,
     Members,
     PlannedChange,
-    ThingKey,
-    WantedThing,
-    no_such,
+    ResourceKey,
+    unknown_name_message,
 )
 from rivven_cli.output import warn
 from rivven_client.admin import dry_runs, rest, topics
@@ -74,7 +74,7 @@ class TopicHandler(Handler):
         self._namespaces = {site.namespace}
         """The namespaces that are known to exist."""
 
-    def wanted(self, entry: TopicEntry, folder: Path) -> Iterator[WantedThing]:
+    def wanted(self, entry: TopicEntry, folder: Path) -> Iterator[DeclaredResource]:
         name = entry.name
         if name in RESERVED_TOPICS:
             raise ValueError("the name is reserved for one of the broker's own topics")
@@ -90,7 +90,7 @@ class TopicHandler(Handler):
             members["config"] = {key: setting_text(key, value) for key, value in entry.config.items()}
         # A `Stream` document can set only a few settings, so they are merged into those that the topic has.
         more = {"merged": isinstance(entry, StreamTopicEntry)}
-        yield WantedThing(ThingKey(self.kind, realm, name), members, more=more)
+        yield DeclaredResource(ResourceKey(self.kind, realm, name), members, more=more)
 
     def _namespace_of(self, entry: TopicEntry) -> str:
         """Returns the topic's namespace as TENANT/NAME, or "" outside tenants. Raises ValueError."""
@@ -104,7 +104,7 @@ class TopicHandler(Handler):
             raise ValueError(f"the topic is in {realm}, and you are logged in to the tenant {site.tenant}")
         return realm
 
-    def present(self, keys: Collection[ThingKey] | None) -> dict[ThingKey, Members]:
+    def present(self, keys: Collection[ResourceKey] | None) -> dict[ResourceKey, Members]:
         site, found = self.site, {}
         realms = {site.namespace} if keys is None else {key.realm for key in keys}
         if realms - self._namespaces:
@@ -112,7 +112,7 @@ class TopicHandler(Handler):
         # The operator cannot connect inside a tenant, and so learns of its topics from the metadata.
         if not site.tenant and realms != {""}:
             found, realms = (
-                {key: each for key, each in self._in_metadata().items() if key.realm},
+                {key: each for key, each in self._topics_in_metadata().items() if key.realm},
                 realms & {""},
             )
         imported = set()
@@ -122,10 +122,10 @@ class TopicHandler(Handler):
             connection = site.connection(realm)
             current_admin(connection)
             for topic in topics.list_topics(connection, internal=True):
-                key = ThingKey(self.kind, realm, topic.name)
+                key = ResourceKey(self.kind, realm, topic.name)
                 if key in keys if keys is not None else topic.name not in RESERVED_TOPICS | imported:
                     own = topics.topic_settings(connection, topic.name)[0]
-                    config = {name: own[name] for name in own if keys or not _is_the_brokers(name, realm)}
+                    config = {name: own[name] for name in own if keys or not _is_internal_topic(name, realm)}
                     found[key] = {
                         "partitions": topic.partitions,
                         "replicas": topic.replicas,
@@ -133,13 +133,13 @@ class TopicHandler(Handler):
                     }
         return found
 
-    def _in_metadata(self) -> dict[ThingKey, Members]:
+    def _topics_in_metadata(self) -> dict[ResourceKey, Members]:
         """Returns all topics from the cluster metadata, where the operator can also see those of tenants."""
         items = rest.metadata(self.site.api)["items"]
         first = (each for each in items if each["kind"] == "partition" and each["partition"] == 0)
         replicas = Counter({each["id"]: len(each["replicas"]) - len(each["removing"]) for each in first})
         return {
-            ThingKey(self.kind, realm_of(each["name"]), local(each["name"])): {
+            ResourceKey(self.kind, realm_of(each["name"]), local(each["name"])): {
                 "partitions": each["partitions"],
                 "replicas": replicas[each["id"]] or 1,
                 "config": each.get("configs", {}),
@@ -148,23 +148,23 @@ class TopicHandler(Handler):
             if each["kind"] == "topic"
         }
 
-    def complete(self, wanted: WantedThing, before: Members | None) -> None:
+    def complete(self, wanted: DeclaredResource, before: Members | None) -> None:
         if before is not None and before["replicas"] > wanted.members.get("replicas", before["replicas"]):
             with suppress(ClientFailed, KeyError):  # Kafka counts old and new replicas during a move.
-                before["replicas"] = self._in_metadata()[wanted.key]["replicas"]
+                before["replicas"] = self._topics_in_metadata()[wanted.key]["replicas"]
         if before is not None and "config" in wanted.members:
             own, merged = before["config"], wanted.more["merged"]
             kept = {name: own[name] for name in own if merged or _THROTTLE in name or "encryption." in name}
             wanted.members["config"] = kept | wanted.members["config"]
 
-    def check(self, change: PlannedChange, planned: Mapping[ThingKey, PlannedChange]) -> None:
+    def check(self, change: PlannedChange, planned: Mapping[ResourceKey, PlannedChange]) -> None:
         site, (_, realm, name) = self.site, change.key
         if realm not in self._namespaces:
             tenant, _, short = realm.partition("/")
             maker = (
-                ThingKey("tenant", tenant, tenant)
+                ResourceKey("tenant", tenant, tenant)
                 if short == "default"
-                else ThingKey("namespace", realm, realm)
+                else ResourceKey("namespace", realm, realm)
             )
             if maker not in planned or planned[maker].action != "create":
                 raise ValueError(f"there is no namespace {realm}")
@@ -175,7 +175,9 @@ class TopicHandler(Handler):
             dry_runs.delete_topic(site.connection(realm), name)
         elif change.before is not None:
             self._change(change, change.before, dry_run=True)
-            if shorter := losing_settings(site, change.key, change.before["config"], change.after["config"]):
+            if shorter := settings_that_lose_records(
+                site, change.key, change.before["config"], change.after["config"]
+            ):
                 warn(f"warning: {self.shown(change.key)} may lose records because of {', '.join(shorter)}")
         elif realm in self._namespaces:
             self._create(change, realm, dry_run=True)
@@ -247,11 +249,11 @@ class TopicHandler(Handler):
         if "partitions" in new:
             (dry_runs if dry_run else topics).add_partitions(connection, name, new["partitions"])
 
-    def shown(self, key: ThingKey) -> str:
+    def shown(self, key: ResourceKey) -> str:
         return key.name if key.realm == self.site.namespace else f"{key.realm}/{key.name}"
 
 
-def _is_the_brokers(setting: str, realm: str) -> bool:
+def _is_internal_topic(setting: str, realm: str) -> bool:
     """Whether the broker manages this topic setting itself: reassignment throttles, and a tenant's
     encryption.
     """
@@ -262,18 +264,18 @@ def setting_text(name: str, given: Amount | bool | list[str], known: Mapping[str
     if name in _GONE:
         raise ValueError(f"the topic setting {name} has no meaning in Rivven: {_GONE[name]}")
     if name not in known:
-        raise ValueError(no_such("setting", name, known))
+        raise ValueError(unknown_name_message("setting", name, known))
     given = parse_boolean_word(given) if known[name].type is SettingKind.BOOLEAN else given
     text = ",".join(given) if isinstance(given, list) else str(given)
     if known[name].type in (SettingKind.INT, SettingKind.LONG):
-        text = _as_digits(text)
+        text = _float_to_digits(text)
     try:
         return canonical(known[name], to_plain_number(name, text))
     except ValueError as error:
         raise ValueError(f"{name}: {error}") from None
 
 
-def _as_digits(text: str) -> str:
+def _float_to_digits(text: str) -> str:
     """Rewrites a whole number that Helm or another tool wrote as a float, such as 6.048e+08, in plain
     digits.
     """

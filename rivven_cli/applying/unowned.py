@@ -10,23 +10,23 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from rivven_cli.applying.things import ThingKey
+from rivven_cli.applying.things import ResourceKey
 
 NOTED_KINDS = frozenset({"user", "role", "member", "acl"})
 
 _NOTE = "listed"
 
 
-def note_of(set_name: str, key: ThingKey) -> ThingKey:
-    return ThingKey(_NOTE, key.realm, f"{set_name}:{key.kind}:{key.name}")
+def unowned_label_key(set_name: str, key: ResourceKey) -> ResourceKey:
+    return ResourceKey(_NOTE, key.realm, f"{set_name}:{key.kind}:{key.name}")
 
 
-def noted_in(labels: Iterable[ThingKey]) -> set[ThingKey]:
+def unowned_resources_in(labels: Iterable[ResourceKey]) -> set[ResourceKey]:
     """Returns the resources that have a note among a set's labels."""
     found = set()
     for label in labels:
         _, _, resource = label.name.partition(":")
         kind, _, name = resource.partition(":")
         if label.kind == _NOTE and kind in NOTED_KINDS:
-            found.add(ThingKey(kind, label.realm, name))
+            found.add(ResourceKey(kind, label.realm, name))
     return found

@@ -18,11 +18,11 @@ import click
 
 from rivven.text import cell
 from rivven_cli.amounts import AuditMoment, warn_of_empty_range
-from rivven_cli.audit.follow import following_all
-from rivven_cli.audit.remote import RemoteSearch, remote_events, say_lacking, verify_remote
-from rivven_cli.audit.tenant import download, is_tenant, list_beside, tenant_events
+from rivven_cli.audit.follow import follow_logs
+from rivven_cli.audit.remote import RemoteSearch, remote_events, verify_remote, warn_of_missing_trails
+from rivven_cli.audit.tenant import download, is_tenant, tenant_events, write_rosters
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import did_you_mean, done, output_option, show_next, show_one, show_rows, warn
+from rivven_cli.output import did_you_mean, output_option, report_done, show_next, show_one, show_rows, warn
 from rivven_cli.session import CliSession, pass_session, session_of
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed
@@ -61,7 +61,7 @@ _partial = click.option(
 _NEW_FILE = click.Path(path_type=Path, dir_okay=False)
 
 
-def _filters(command: Command) -> Command:
+def _filter_options(command: Command) -> Command:
     """Adds the options that filter audit events. Their values may use the wildcards * and ?."""
     for option in (
         click.option("--until", type=AuditMoment(), help="Before this time or this long ago."),
@@ -127,9 +127,9 @@ def verify(
     only found with --head, or by the signatures while the signing key is safe.
     """
     remote = _is_remote(remote, files, only)
-    if _of_tenant(session, files, remote):
+    if _reads_tenant_trail(session, files, remote):
         # A tenant's trail is downloaded and verified here. Retention may have removed its first lines.
-        files, whole = _fetched(session, only)
+        files, whole = _download_temporarily(session, only)
         partial = partial or not whole
     elif remote:
         if heads or keys:
@@ -139,14 +139,14 @@ def verify(
             )
         return verify_remote(session, only, output)
     trails = _trails(files)
-    wanted = [found for head in heads for found in _heads(head)]
-    results = _verified(trails, keys, wanted, not partial)
+    wanted = [found for head in heads for found in _parse_head_hashes(head)]
+    results = _verify_trails(trails, keys, wanted, not partial)
     intact = all(facts["intact"] for facts in results.values())
-    _show_verified(output, results, _left_out(trails), intact=intact)
+    _show_verification(output, results, _report_missing_trails(trails), intact=intact)
     return Exit.OK if intact else Exit.STORAGE
 
 
-def _show_verified(
+def _show_verification(
     output: str, results: dict[str, dict[str, Any]], lacks: list[dict[str, Any]], *, intact: bool
 ) -> None:
     """Prints the result of verifying each audit trail. A trail's name is shown only if there are several."""
@@ -165,7 +165,7 @@ def _show_verified(
                 click.echo()
 
 
-def _verified(
+def _verify_trails(
     trails: dict[str, list[str]], keys: tuple[Path, ...], heads: list[str], whole: bool
 ) -> dict[str, dict[str, Any]]:
     """Verifies each audit trail, and returns the results by trail.
@@ -222,7 +222,7 @@ def _verified(
 @click.option("-f", "--follow", is_flag=True, help="Go on with what is written.")
 @_remote
 @_node
-@_filters
+@_filter_options
 @output_option
 @pass_session
 def tail(
@@ -237,23 +237,25 @@ def tail(
     **filters: str | None,
 ) -> None:
     """Show the last events."""
-    conditions = _conditions(filters)
-    if (asked := _asked(session, files, remote, only, RemoteSearch(conditions, lines, follow))) is not None:
+    conditions = _filter_conditions(filters)
+    if (
+        asked := _events_from_brokers(session, files, remote, only, RemoteSearch(conditions, lines, follow))
+    ) is not None:
         for event in asked:
             _show(output, event)
         return
     from rivven_client.admin.nodes import by_time
 
-    wanted, trails = _wanted(conditions), _trails(files)
-    _left_out(trails, wanted.since, wanted.until)
+    wanted, trails = _event_filter(conditions), _trails(files)
+    _report_missing_trails(trails, wanted.since, wanted.until)
     found, ends = {}, {}
     for name, paths in trails.items():
         found[name], newest = _last_events(paths, wanted, lines)
         ends[name] = Path(name), newest
-    for event in deque(by_time(found, _label(trails)), maxlen=lines):
+    for event in deque(by_time(found, _source_field_name(trails)), maxlen=lines):
         _show(output, event)
     if follow:
-        for event in following_all(ends, _label(trails)):
+        for event in follow_logs(ends, _source_field_name(trails)):
             if wanted.matches(event):
                 _show(output, event)
 
@@ -279,7 +281,7 @@ def _last_events(paths: list[str], wanted: EventFilter, count: int) -> tuple[lis
 @click.option("--limit", type=click.IntRange(1), default=1000, show_default=True, help="Events shown.")
 @_remote
 @_node
-@_filters
+@_filter_options
 @output_option
 @pass_session
 def search(
@@ -298,11 +300,11 @@ def search(
     """
     _warn_of_open_counts(filters)
     if _is_remote(remote, files, only):
-        asked = RemoteSearch(_conditions(filters), limit, says_more=True)
-        for event in _asked(session, files, remote, only, asked) or ():
+        asked = RemoteSearch(_filter_conditions(filters), limit, says_more=True)
+        for event in _events_from_brokers(session, files, remote, only, asked) or ():
             _show(output, event)
         return
-    for number, event in enumerate(_searched(session, files, filters), 1):
+    for number, event in enumerate(_search_events(session, files, filters), 1):
         _show(output, event)
         if number >= limit:
             click.echo(f"rivven: only the first {limit} are shown; see --limit", err=True)
@@ -319,7 +321,7 @@ def search(
     default="json",
     show_default=True,
 )
-@_filters
+@_filter_options
 @pass_session
 def export(session: CliSession, /, files: tuple[Path, ...], language: str, **filters: str | None) -> None:
     """Write events as JSON lines, CSV, or JSON lines in OCSF 1.5."""
@@ -327,7 +329,7 @@ def export(session: CliSession, /, files: tuple[Path, ...], language: str, **fil
     from rivven.audit.export import csv_header, to_csv, to_ocsf
 
     _warn_of_open_counts(filters)
-    events = _searched(session, files, filters)
+    events = _search_events(session, files, filters)
     if language == "csv":
         click.echo(csv_header())
     for event in events:
@@ -382,14 +384,14 @@ def report(
             raise CommandFailed(f"{file} exists already, or is named twice", "name another file", Exit.EXISTS)
     if files:
         trails = _trails(files)
-        lines = {name: _whole_lines(paths) for name, paths in trails.items()}
-        found = shown.report_of_files(lines, _verified(trails, keys, [], not partial), *period)
+        lines = {name: _complete_lines(paths) for name, paths in trails.items()}
+        found = shown.report_of_files(lines, _verify_trails(trails, keys, [], not partial), *period)
     else:
-        found = report_of(session.patient_admin(VERIFY_SECONDS), *period)
+        found = report_of(session.admin_with_timeout(VERIFY_SECONDS), *period)
     if csv_file:
-        shown.write_new(csv_file, shown.csv_lines(found))
+        shown.write_new_file(csv_file, shown.csv_lines(found))
     if html_file:
-        shown.write_new(html_file, shown.html_lines(found))
+        shown.write_new_file(html_file, shown.html_lines(found))
     if as_json or output != "table":
         show_one("json" if as_json else output, found)
     else:
@@ -398,7 +400,7 @@ def report(
     return {"intact": Exit.OK, "broken": Exit.STORAGE}.get(found["verdict"], Exit.UNREACHABLE)
 
 
-def _whole_lines(paths: list[str]) -> Iterator[bytes]:
+def _complete_lines(paths: list[str]) -> Iterator[bytes]:
     from rivven.audit.closed_files import open_lines
     from rivven.audit.compressed import DamagedFile
     from rivven.audit.spans import lines_of
@@ -438,7 +440,7 @@ def save(
 
     Each gets a private folder in DIRECTORY, which `search` and `verify` read. Saving again extends a copy.
     """
-    from rivven_cli.audit.saving import save_disk, save_running
+    from rivven_cli.audit.saving import save_from_disk, save_from_running_node
 
     if source and only:
         raise click.UsageError("--node cannot be combined with --from: the trail says whose it is.")
@@ -451,12 +453,14 @@ def save(
     copies = []
     try:
         for copy in (
-            [save_disk(session, directory, source, key)] if source else save_running(session, directory, only)
+            [save_from_disk(session, directory, source, key)]
+            if source
+            else save_from_running_node(session, directory, only)
         ):
             copies.append(copy)
     finally:
         if copies:
-            done(output, list(map(str, copies)), {"trails": [copy._asdict() for copy in copies]})
+            report_done(output, list(map(str, copies)), {"trails": [copy._asdict() for copy in copies]})
 
 
 @audit.command("download")
@@ -465,13 +469,13 @@ def save(
 @pass_session
 def download_(session: CliSession, directory: Path, output: str) -> None:
     """Save your tenant's trail: for each node a directory with its audit.log and its public keys."""
-    made, whole = _downloaded(session, directory)
-    list_beside(made)
+    made, whole = _download_trail(session, directory)
+    write_rosters(made)
     command = f"rivven audit verify {'' if whole else '--partial '}{' '.join(map(str, made))}"
-    done(output, f"saved; check it with: {command}", {"trails": list(map(str, made)), "whole": whole})
+    report_done(output, f"saved; check it with: {command}", {"trails": list(map(str, made)), "whole": whole})
 
 
-def _of_tenant(session: CliSession, files: tuple[Path, ...], remote: bool = False) -> bool:
+def _reads_tenant_trail(session: CliSession, files: tuple[Path, ...], remote: bool = False) -> bool:
     """Whether the command should read a tenant's audit trail from the broker, instead of local files.
 
     Without --remote, the broker is asked only if the profile looks like a tenant's.
@@ -489,7 +493,7 @@ def _of_tenant(session: CliSession, files: tuple[Path, ...], remote: bool = Fals
         return False
 
 
-def _asked(
+def _events_from_brokers(
     session: CliSession,
     files: tuple[Path, ...],
     remote: bool,
@@ -497,22 +501,22 @@ def _asked(
     asked: RemoteSearch,
 ) -> Iterator[dict[str, Any]] | None:
     """Returns the newest audit events from the brokers, or None if the command should read files."""
-    if _of_tenant(session, files, _is_remote(remote, files, only)):
+    if _reads_tenant_trail(session, files, _is_remote(remote, files, only)):
         return tenant_events(session, only, asked)
     return remote_events(session, only, asked) if remote else None
 
 
-def _fetched(
+def _download_temporarily(
     session: CliSession, only: tuple[int, ...] = (), since: str = ""
 ) -> tuple[tuple[Path, ...], bool]:
     """Downloads the tenant's audit trail to a temporary directory that is deleted when the command ends."""
     from tempfile import TemporaryDirectory
 
     directory = click.get_current_context().with_resource(TemporaryDirectory(prefix="rivven-audit-"))
-    return _downloaded(session, Path(directory), only, since)
+    return _download_trail(session, Path(directory), only, since)
 
 
-def _downloaded(
+def _download_trail(
     session: CliSession, to: Path, only: tuple[int, ...] = (), since: str = ""
 ) -> tuple[tuple[Path, ...], bool]:
     try:
@@ -525,32 +529,36 @@ def _downloaded(
     return tuple(made), whole
 
 
-def _searched(
+def _search_events(
     session: CliSession, files: tuple[Path, ...], filters: dict[str, str | None]
 ) -> Iterator[dict[str, Any]]:
     """Returns the matching audit events of the given files, or of the tenant's audit log, merged by time."""
     from rivven_client.admin.nodes import by_time
 
-    wanted = _wanted(_conditions(filters))
-    if _of_tenant(session, files):
-        files = _fetched(session, since=wanted.since)[0]
+    wanted = _event_filter(_filter_conditions(filters))
+    if _reads_tenant_trail(session, files):
+        files = _download_temporarily(session, since=wanted.since)[0]
         if not files:
             return iter(())
     trails = _trails(files)
-    _left_out(trails, wanted.since, wanted.until)
-    return by_time({name: _events(paths, wanted) for name, paths in trails.items()}, _label(trails))
+    _report_missing_trails(trails, wanted.since, wanted.until)
+    return by_time(
+        {name: _read_events(paths, wanted) for name, paths in trails.items()}, _source_field_name(trails)
+    )
 
 
-def _left_out(trails: dict[str, list[str]], since: str = "", until: str = "") -> list[dict[str, Any]]:
+def _report_missing_trails(
+    trails: dict[str, list[str]], since: str = "", until: str = ""
+) -> list[dict[str, Any]]:
     """Names and returns the trails of this time that the files lack."""
-    from rivven_cli.audit.left_out import left_out
+    from rivven_cli.audit.left_out import find_missing_trails
 
-    lacks = left_out(trails, since, until)
-    say_lacking(lacks)
+    lacks = find_missing_trails(trails, since, until)
+    warn_of_missing_trails(lacks)
     return lacks
 
 
-def _events(paths: list[str], wanted: EventFilter) -> Iterator[dict[str, Any]]:
+def _read_events(paths: list[str], wanted: EventFilter) -> Iterator[dict[str, Any]]:
     from rivven.audit.event_reader import events_of
     from rivven.log.files import OsFiles
 
@@ -560,7 +568,7 @@ def _events(paths: list[str], wanted: EventFilter) -> Iterator[dict[str, Any]]:
         raise CommandFailed(str(error), "", Exit.STORAGE) from None
 
 
-def _label(trails: dict[str, list[str]]) -> str | None:
+def _source_field_name(trails: dict[str, list[str]]) -> str | None:
     """Returns the name of the field that is added to each printed event to tell which audit log it is from.
 
     None if there is only one log.
@@ -594,7 +602,7 @@ def log_paths(given: tuple[Path, ...]) -> list[str]:
     from rivven.log.files import OsFiles
 
     paths: dict[str, None] = {}
-    for path in (each for named in given or (DEFAULT_LOG,) for each in _saved_in(named) or [named]):
+    for path in (each for named in given or (DEFAULT_LOG,) for each in _saved_trails_in(named) or [named]):
         current = path / DEFAULT_LOG.name if path.is_dir() else path
         rotated = first_sequence(current.name) is not None
         found = (
@@ -609,7 +617,7 @@ def log_paths(given: tuple[Path, ...]) -> list[str]:
     return list(paths)
 
 
-def _saved_in(directory: Path) -> list[Path]:
+def _saved_trails_in(directory: Path) -> list[Path]:
     """Returns the trails in a directory that `save` or `download` has filled, unless it is a trail itself."""
     if not directory.is_dir() or any(directory.glob(f"{DEFAULT_LOG.name}*")):
         return []
@@ -617,7 +625,7 @@ def _saved_in(directory: Path) -> list[Path]:
     return sorted({path.parent for path in directory.glob(f"node-*/{DEFAULT_LOG.stem}.*")})
 
 
-def _heads(text: str) -> list[str]:
+def _parse_head_hashes(text: str) -> list[str]:
     """Returns the chain hashes of one --head value, which is a hash or the path of a file with hashes."""
     if re.fullmatch(r"[0-9a-f]{64}", text):
         return [text]
@@ -632,13 +640,13 @@ def _heads(text: str) -> list[str]:
     return found
 
 
-def _wanted(conditions: dict[str, Any]) -> EventFilter:
+def _event_filter(conditions: dict[str, Any]) -> EventFilter:
     from rivven.audit.event_reader import EventFilter
 
     return EventFilter(**conditions)
 
 
-def _conditions(filters: dict[str, str | None]) -> dict[str, str]:
+def _filter_conditions(filters: dict[str, str | None]) -> dict[str, str]:
     given = {name: value for name, value in filters.items() if value}
     if typed := given.pop("unknown_user", ""):
         if "reason" in given:

@@ -28,16 +28,16 @@ Every line is shorter than this.
 """
 
 
-def following(path: Path, last: int) -> Iterator[Event]:
+def follow_log(path: Path, last: int) -> Iterator[Event]:
     """Yields the events of an audit log after the sequence number `last`, and waits for new ones for ever.
 
     `path` is the log's current file. Raises OSError.
     """
-    return following_all({"": (path, last)}, None)
+    return follow_logs({"": (path, last)}, None)
 
 
-def following_all(logs: Mapping[str, tuple[Path, int]], label: str | None) -> Iterator[Event]:
-    """Like `following`, for several audit logs. The events of each poll are merged with `by_time`."""
+def follow_logs(logs: Mapping[str, tuple[Path, int]], label: str | None) -> Iterator[Event]:
+    """Like `follow_log`, for several audit logs. The events of each poll are merged with `by_time`."""
     from rivven_client.admin.nodes import by_time
 
     readers = {name: _poll_events(*log) for name, log in logs.items()}
@@ -49,10 +49,12 @@ def following_all(logs: Mapping[str, tuple[Path, int]], label: str | None) -> It
 
 def _poll_events(path: Path, last: int) -> Iterator[Event | None]:
     """Yields the events of one audit log as they are written, and None whenever there are no more for now."""
-    file: BinaryIO = _begin(path, last)
+    file: BinaryIO = _open_at_sequence(path, last)
     try:
         while True:
-            replaced = _replaced(path, file)  # Check before reading, so that the read reaches the final line.
+            replaced = _was_rotated(
+                path, file
+            )  # Check before reading, so that the read reaches the final line.
             for event in _read(file):
                 if event["sequence"] > last:
                     last = event["sequence"]
@@ -66,7 +68,7 @@ def _poll_events(path: Path, last: int) -> Iterator[Event | None]:
         file.close()
 
 
-def _replaced(path: Path, file: BinaryIO) -> bool:
+def _was_rotated(path: Path, file: BinaryIO) -> bool:
     """Whether the log was rotated, so that `path` no longer names the open `file`."""
     try:
         return path.stat().st_ino != os.fstat(file.fileno()).st_ino
@@ -94,36 +96,36 @@ def _read(file: BinaryIO) -> Iterator[Event]:
 def _next_file(path: Path, last: int) -> BinaryIO:
     """Returns the oldest file of an audit log whose first event comes after the sequence number `last`."""
     while True:
-        found = _after(path, last)
+        found = _file_after_sequence(path, last)
         try:
             file = _open(found)
         except FileNotFoundError:  # renamed or compressed, or its successor is not there yet
             time.sleep(FOLLOW_SECONDS)
             continue
-        if _after(path, last) == found:
+        if _file_after_sequence(path, last) == found:
             return file
         file.close()  # The log rotated meanwhile, so another file comes first.
 
 
-def _begin(path: Path, last: int) -> BinaryIO:
+def _open_at_sequence(path: Path, last: int) -> BinaryIO:
     """Opens the audit log file that holds the sequence number `last`, positioned at or before that line.
 
     The log may rotate meanwhile.
     """
     while True:
-        rotated = _rotated(path)
-        before = [found for found in rotated if _first_of(found) <= last]
+        rotated = _rotated_files(path)
+        before = [found for found in rotated if _first_sequence_of(found) <= last]
         try:
             file = _open(path)
-            if before and not _begins_by(file, last):
+            if before and not _starts_at_or_before(file, last):
                 file.close()
                 file = _open(before[-1])
         except FileNotFoundError:
-            if not _rotated(path):
+            if not _rotated_files(path):
                 raise
             time.sleep(FOLLOW_SECONDS)  # A file was just renamed or compressed.
             continue
-        if _rotated(path) == rotated:
+        if _rotated_files(path) == rotated:
             _seek_before(file, last)
             return file
         file.close()
@@ -135,7 +137,7 @@ def _open(path: Path) -> BinaryIO:
     return cast(BinaryIO, gzip.open(path)) if path.name.endswith(COMPRESSED) else path.open("rb")
 
 
-def _begins_by(file: BinaryIO, last: int) -> bool:
+def _starts_at_or_before(file: BinaryIO, last: int) -> bool:
     """Whether the next complete audit event in the file has a sequence number of at most `last`."""
     first = next(_read(file), None)
     return first is not None and first["sequence"] <= last
@@ -148,17 +150,17 @@ def _seek_before(file: BinaryIO, last: int) -> None:
     back = STEP_BACK_BYTES
     while back < end:
         file.seek(end - back)
-        if _begins_by(file, last):
+        if _starts_at_or_before(file, last):
             break
         back *= 4
     file.seek(max(0, end - back))
 
 
-def _after(path: Path, last: int) -> Path:
-    return next((found for found in _rotated(path) if _first_of(found) > last), path)
+def _file_after_sequence(path: Path, last: int) -> Path:
+    return next((found for found in _rotated_files(path) if _first_sequence_of(found) > last), path)
 
 
-def _rotated(path: Path) -> list[Path]:
+def _rotated_files(path: Path) -> list[Path]:
     """Returns the rotated files of the audit log, oldest first."""
     from rivven.audit.closed_files import closed_files
     from rivven.log.files import OsFiles
@@ -166,7 +168,7 @@ def _rotated(path: Path) -> list[Path]:
     return [Path(found) for found in closed_files(OsFiles(), str(path))]
 
 
-def _first_of(rotated: Path) -> int:
+def _first_sequence_of(rotated: Path) -> int:
     """Returns the sequence number of a rotated file's first event."""
     from rivven.audit.closed_files import first_sequence
 

@@ -43,7 +43,9 @@ def last_line(paths: list[str]) -> tuple[Numbered, bytes] | None:
     return None
 
 
-def left_out(trails: Mapping[str, list[str]], since: str = "", until: str = "") -> list[dict[str, Any]]:
+def find_missing_trails(
+    trails: Mapping[str, list[str]], since: str = "", until: str = ""
+) -> list[dict[str, Any]]:
     """Describes what these trails lack of their cluster's events in this time."""
     rosters = {log: roster for log in trails if (roster := read_roster(log))}
     newest = {each.cluster_id: each for each in sorted(rosters.values(), key=lambda each: each.index)}
@@ -55,7 +57,7 @@ def left_out(trails: Mapping[str, list[str]], since: str = "", until: str = "") 
         for listed in listing.trails:
             trail = msgspec.structs.asdict(listed)
             copies = [
-                _reach(trails[log], roster, listed)
+                _early_end_time(trails[log], roster, listed)
                 for log, roster in rosters.items()
                 if (roster.cluster_id, roster.own) == (cluster_id, listed.member)
             ]
@@ -70,7 +72,7 @@ def left_out(trails: Mapping[str, list[str]], since: str = "", until: str = "") 
     return lacks
 
 
-def _reach(paths: list[str], own: TrailRoster, listed: ListedTrail) -> str | None:
+def _early_end_time(paths: list[str], own: TrailRoster, listed: ListedTrail) -> str | None:
     """Returns the time at which the files end if the trail may have gone on, and otherwise None."""
     last = None
     with suppress(OSError):  # Whoever reads the files reports it.

@@ -43,7 +43,7 @@ class RemoteSearch(NamedTuple):
     def query(self) -> dict[str, str]:
         return {"type" if name == "event_type" else name: value for name, value in self.conditions.items()}
 
-    def say_more(self) -> None:
+    def warn_if_truncated(self) -> None:
         if self.says_more:
             warn(f"only the newest {self.limit} are shown, and older ones may match too; see --limit")
 
@@ -71,7 +71,7 @@ def remote_events(
         if rest.audit_head(admin)["next_sequence"] <= last.get(node, -1):
             del last[node]
 
-    nodes, _ = _nodes_of_the_time(
+    nodes, _ = _nodes_for_period(
         session.admin, only, asked.conditions.get("since", ""), asked.conditions.get("until", "")
     )
     searches = nodes.ask(partial(search, max(1, asked.limit)))
@@ -81,8 +81,8 @@ def remote_events(
         if found.unsearched and asked.limit:
             warn(f"older events of node {node} may be missing: {found.unsearched}")
     if len(newest) > asked.limit or any(found.more for found in searches.values()):
-        asked.say_more()
-    said, refreshed = _say_missing(nodes, set()), time.monotonic()
+        asked.warn_if_truncated()
+    said, refreshed = _warn_of_missing_nodes(nodes, set()), time.monotonic()
     if nodes.missing and not asked.follow:
         raise ClientFailed(
             "not every node's events are shown",
@@ -98,18 +98,18 @@ def remote_events(
                 nodes.ask(forget_if_replaced)
             refreshed = time.monotonic()
         yield from nodes.by_time(nodes.ask(later_events))
-        said = _say_missing(nodes, said)
+        said = _warn_of_missing_nodes(nodes, said)
 
 
 def verify_remote(session: CliSession, only: tuple[int, ...], output: str) -> int:
     """Has each node verify the hash chain of its own audit log, shows the results, and returns the exit
     code."""
-    nodes, former = _nodes_of_the_time(session.patient_admin(VERIFY_SECONDS), only)
+    nodes, former = _nodes_for_period(session.admin_with_timeout(VERIFY_SECONDS), only)
     reports = nodes.ask(lambda _, admin: rest.verify_audit(admin))
     trails = [{"node": node, "intact": not report["findings"], **report} for node, report in reports.items()]
     intact = all(trail["intact"] for trail in trails)
     if output == "table":
-        _print_verified(trails)
+        _print_verification(trails)
     else:
         missing = [
             {"node": node, "reason": failure.reason} for node, failure in sorted(nodes.missing.items())
@@ -121,13 +121,13 @@ def verify_remote(session: CliSession, only: tuple[int, ...], output: str) -> in
             warn(
                 f"node {trail['node']} has checked only its newest files; verify the others without --remote"
             )
-    _say_missing(nodes, set())
+    _warn_of_missing_nodes(nodes, set())
     if not intact:  # Damage that was found matters more than a node that could not be asked.
         return Exit.STORAGE
     return Exit.UNREACHABLE if nodes.missing else Exit.OK
 
 
-def _print_verified(trails: list[dict[str, Any]]) -> None:
+def _print_verification(trails: list[dict[str, Any]]) -> None:
     """Prints a table with each node's result of verifying its audit trail, and one with the findings."""
     show_rows("table", trails, ("node", "intact", "files", "lines", "checkpoints", "dropped_events", "head"))
     for trail in trails:
@@ -145,7 +145,7 @@ def _nodes(admin: AdminApi, only: tuple[int, ...]) -> NodeFinder:
     return NodeFinder(admin, rest.cluster_status(admin), only or None)
 
 
-def _nodes_of_the_time(
+def _nodes_for_period(
     admin: AdminApi, only: tuple[int, ...], since: str = "", until: str = ""
 ) -> tuple[NodeFinder, list[dict[str, Any]]]:
     """Finds the nodes to ask, and names and returns the trails of this time that have left the cluster.
@@ -158,24 +158,24 @@ def _nodes_of_the_time(
         nodes = _nodes(admin, only)
     except ClientFailed as failure:
         if only and failure.kind is FailureKind.NOT_FOUND:
-            say_lacking(former_trails(known_trails(_nodes(admin, ())), since, until, only))
+            warn_of_missing_trails(former_trails(known_trails(_nodes(admin, ())), since, until, only))
         raise
     trails = known_trails(nodes)
     for node in nodes_with_newer_trail(trails, until) if nodes.apis else ():
         nodes.missing.pop(node, None)
     former = former_trails(trails, since, until, only)
-    say_lacking(former)
+    warn_of_missing_trails(former)
     return nodes, former
 
 
-def say_lacking(lacks: list[dict[str, Any]]) -> None:
+def warn_of_missing_trails(lacks: list[dict[str, Any]]) -> None:
     from rivven_client.audit.missing_trails import missing_trail_text
 
     for lack in lacks:
         warn(missing_trail_text(lack))
 
 
-def _say_missing(nodes: NodeFinder, said: set[int]) -> set[int]:
+def _warn_of_missing_nodes(nodes: NodeFinder, said: set[int]) -> set[int]:
     for node in sorted(nodes.missing.keys() - said):
         failure = nodes.missing[node]
         warn(f"the audit trail of node {node} is missing: {failure.reason}")

@@ -124,7 +124,7 @@ def _local_user() -> str:
         return f"uid {os.getuid()}"
 
 
-def write_new(path: Path, lines: Iterator[str]) -> None:
+def write_new_file(path: Path, lines: Iterator[str]) -> None:
     """Writes a report to a new file that only its owner may read. Raises CommandFailed if the file exists."""
     try:
         path.touch(0o600, exist_ok=False)
@@ -134,7 +134,7 @@ def write_new(path: Path, lines: Iterator[str]) -> None:
         raise CommandFailed(f"{path}: {why_failed(error)}", "", Exit.STORAGE) from None
 
 
-def _cluster(report: Item) -> str:
+def _describe_cluster(report: Item) -> str:
     if report["cluster_id"]:
         return str(report["cluster_id"])
     if report["source"].startswith(("https://", "http://")):  # It is a tenant's report.
@@ -144,7 +144,7 @@ def _cluster(report: Item) -> str:
 
 def _summary(report: Item) -> dict[str, str]:
     return {
-        "cluster": _cluster(report),
+        "cluster": _describe_cluster(report),
         **({"tenant": report["tenant"]} if report["tenant"] else {}),
         "period": f"{report['since']} to {report['until']}",
         "author": report["author"],

@@ -78,21 +78,21 @@ class SavedCopy(NamedTuple):
         return f"{trail} is saved {reach} in {self.folder}: {self.lines} lines, verified"
 
 
-def save_running(session: CliSession, directory: Path, only: Sequence[int]) -> Iterator[SavedCopy]:
+def save_from_running_node(session: CliSession, directory: Path, only: Sequence[int]) -> Iterator[SavedCopy]:
     """Saves the trails of these running nodes, or of all. Raises CommandFailed after trying each."""
-    admin = session.patient_admin(READ_SECONDS)
+    admin = session.admin_with_timeout(READ_SECONDS)
     nodes = NodeFinder(admin, rest.cluster_status(admin), only or None)
     failures = dict(nodes.missing)
     for node, api in nodes.apis.items():
         try:
-            with _draft_in(directory) as draft:
+            with _draft_folder(directory) as draft:
                 roster = _roster_from(api)
                 own = [each for each in roster.trails if (each.node, each.state) == (node, "member")]
                 if not own:
                     raise ClientFailed("the cluster knows no audit file of it", FailureKind.NOT_FOUND)
                 _download(api, draft)
-                copy = _finish(draft, roster, own, whole=False)
-            yield _noted(session, *copy)
+                copy = _finalize_copy(draft, roster, own, whole=False)
+            yield _register_copy(session, *copy)
         except ClientFailed as failure:
             failures[node] = failure
     if failures:
@@ -103,7 +103,7 @@ def save_running(session: CliSession, directory: Path, only: Sequence[int]) -> I
         raise CommandFailed("; ".join(reasons), FROM_DISK, Exit.DENIED if denied else Exit.UNREACHABLE)
 
 
-def save_disk(session: CliSession, directory: Path, source: Path, key: Path | None) -> SavedCopy:
+def save_from_disk(session: CliSession, directory: Path, source: Path, key: Path | None) -> SavedCopy:
     """Saves the trail that is in `source`, a log or its folder. Raises CommandFailed and ClientFailed."""
     log = source / LOG if source.is_dir() else source
     key = key or log.with_name(PUBLIC_NAME)
@@ -120,24 +120,26 @@ def save_disk(session: CliSession, directory: Path, source: Path, key: Path | No
     except ClientFailed as failure:
         if beside is None:
             raise
-        with _draft_in(directory) as draft:
+        with _draft_folder(directory) as draft:
             _copy_files(str(log), key, draft)
-            copy, _ = _finish(draft, beside, _candidates(beside, beside), whole=_has_stopped(draft / LOG))
+            copy, _ = _finalize_copy(
+                draft, beside, _candidate_trails(beside, beside), whole=_has_stopped(draft / LOG)
+            )
         raise CommandFailed(
             f"a copy is in {copy.folder}, but it is not checked against the cluster's head: {failure.reason}",
             "repeat the command where the cluster can be reached, with that copy as --from",
             Exit.UNREACHABLE,
         ) from None
-    candidates = _candidates(roster, beside)
-    with _draft_in(directory) as draft:
+    candidates = _candidate_trails(roster, beside)
+    with _draft_folder(directory) as draft:
         _await_end(log, candidates)
         has_ended = _has_ended(log, candidates, running)
         # A copy that was made while its node ran lacks the later lines, whatever has become of the node.
         is_open_copy = beside is not None and beside.copy == "open"
         ended = has_ended and not is_open_copy
         _copy_files(str(log), key, draft)
-        finished = _finish(draft, roster, candidates, whole=ended or _has_stopped(draft / LOG))
-    return _noted(session, *finished)
+        finished = _finalize_copy(draft, roster, candidates, whole=ended or _has_stopped(draft / LOG))
+    return _register_copy(session, *finished)
 
 
 def _roster_from(api: AdminApi) -> TrailRoster:
@@ -156,7 +158,7 @@ def _roster_from(api: AdminApi) -> TrailRoster:
         raise ClientFailed(f"the list of trails from {api.url} is bad: {error}", FailureKind.OTHER) from None
 
 
-def _candidates(roster: TrailRoster, beside: TrailRoster | None) -> list[ListedTrail]:
+def _candidate_trails(roster: TrailRoster, beside: TrailRoster | None) -> list[ListedTrail]:
     """Returns the trails that the files may be. Without a list beside them, only a head tells."""
     if beside is None:
         return roster.trails
@@ -170,7 +172,7 @@ def _candidates(roster: TrailRoster, beside: TrailRoster | None) -> list[ListedT
 
 
 @contextmanager
-def _draft_in(directory: Path) -> Iterator[Path]:
+def _draft_folder(directory: Path) -> Iterator[Path]:
     """Makes a hidden folder for a copy, and removes it unless it was renamed."""
     draft = None
     try:
@@ -227,7 +229,7 @@ def _copy_files(log: str, key: Path, draft: Path) -> None:
         shutil.copyfileobj(source, target)
     if first := read_first(files.open(str(draft / LOG), "read")):
         begins = first.sequence
-    _set_torn_end_aside(draft)
+    _move_partial_line(draft)
     for path in closed_files(files, log):
         number = first_sequence(path) or 0
         if begins is None or number < begins:  # A later one was rotated meanwhile.
@@ -250,7 +252,7 @@ def _copy_file(source: Path, target: Path) -> None:
         shutil.copyfileobj(content, file)
 
 
-def _set_torn_end_aside(draft: Path) -> None:
+def _move_partial_line(draft: Path) -> None:
     """Moves a partial last line into a file of its own, as the node's next start would."""
     file = OsFiles().open(str(draft / LOG), "write")
     tail = read_tail(file)
@@ -304,7 +306,7 @@ def _await_end(log: Path, candidates: list[ListedTrail]) -> None:
 # -- checking and keeping ------------------------------------------------------------------------------------
 
 
-def _finish(
+def _finalize_copy(
     draft: Path, roster: TrailRoster, candidates: list[ListedTrail], *, whole: bool
 ) -> tuple[SavedCopy, dict[str, Any]]:
     """Verifies a copy and gives it its name. Returns it with the note for the cluster."""
@@ -320,7 +322,7 @@ def _finish(
         )
         raise CommandFailed(reason, "nothing was saved; check --from and the profile", Exit.NOT_FOUND)
     trail = (matching or candidates)[-1]
-    problems = _problems(report, heads)
+    problems = _verification_problems(report, heads)
     if not matching:
         problems.append(f"it lacks the line {trail.sequence}, which the cluster knows as its head")
     kind = "whole" if whole and not problems else "open"
@@ -351,7 +353,7 @@ def _with_head(roster: TrailRoster, trail: ListedTrail, sequence: int, digest: s
     )
 
 
-def _problems(report: AuditReport, heads: list[str]) -> list[str]:
+def _verification_problems(report: AuditReport, heads: list[str]) -> list[str]:
     problems = []
     for found in report.findings:
         if found.reason.startswith(LOST_LINES):  # The trail says so itself, and the copy is true.
@@ -401,7 +403,7 @@ def _rename_draft(draft: Path, trail: ListedTrail, contained: list[Path]) -> Pat
     return folder
 
 
-def _noted(session: CliSession, copy: SavedCopy, note: dict[str, Any]) -> SavedCopy:
+def _register_copy(session: CliSession, copy: SavedCopy, note: dict[str, Any]) -> SavedCopy:
     if note["member"]:  # A single node cannot be removed, and needs no note.
         try:
             rest.note_audit_copy(session.admin, body=note)

@@ -68,7 +68,7 @@ def download(
     return [directory / f"node-{node}" for node in sorted(logs)], whole
 
 
-def list_beside(folders: tuple[Path, ...]) -> None:
+def write_rosters(folders: tuple[Path, ...]) -> None:
     """Puts a list of the downloaded chains beside each, so that a search in some of them names the others."""
     import msgspec
 
@@ -103,20 +103,20 @@ def tenant_events(
     """Yields the tenant's newest matching audit events, oldest first; with `follow`, also all later ones."""
     from rivven_client.audit.search import search_trail
 
-    def of_the_nodes(found: AuditSearch) -> list[dict[str, Any]]:
+    def filter_by_node(found: AuditSearch) -> list[dict[str, Any]]:
         return [event for event in found.events if not only or event["node"] in only]
 
     found = search_trail(session.admin, asked.query, max(1, asked.limit), session.timeout_s)
     if asked.limit:
-        yield from of_the_nodes(found)
+        yield from filter_by_node(found)
         if found.unsearched:
             warn(f"older events of the tenant's trail may be missing: {found.unsearched}")
         if found.more:
-            asked.say_more()
+            asked.warn_if_truncated()
     after = -1
     while asked.follow:
         after = max(after, found.newest, *(event["offset"] for event in found.events[-1:]))
         sys.stdout.flush()
         time.sleep(FOLLOW_SECONDS)
         found = search_trail(session.admin, {**asked.query, "after": after}, math.inf, session.timeout_s)
-        yield from of_the_nodes(found)
+        yield from filter_by_node(found)

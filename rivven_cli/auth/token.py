@@ -16,10 +16,10 @@ from rivven_cli.output import (
     confirm,
     dry_run_option,
     output_option,
+    report_dry_run,
     show_one,
     show_rows,
     warn,
-    would,
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
@@ -111,8 +111,8 @@ def list_(session: CliSession, owner: str | None, creator: str | None, all_: boo
 @pass_session
 def revoke(session: CliSession, token_: str, yes: bool, dry_run: bool, output: str) -> None:
     """End a token for good; its connections are closed. The token's own text names it too."""
-    active = _active(session)
-    found = _find(active, token_)
+    active = _active_tokens(session)
+    found = _find_token(active, token_)
     if dry_run:
         show_rows(output, [_row(found)], _COLUMNS)
         return
@@ -120,11 +120,11 @@ def revoke(session: CliSession, token_: str, yes: bool, dry_run: bool, output: s
     derived = [each for each in active if each.get("derived_from") == found["id"]]
     ids = [each["id"] for each in (found, *derived)]
     change = AccessChange(session)
-    with change.ending(lambda live: live.get("token_id") in ids):
+    with change.ending_sessions(lambda live: live.get("token_id") in ids):
         rest.revoke_token(session.admin, found["id"])
     change.remaining.extend(_other_tokens(found["owner"], [each for each in active if each["id"] not in ids]))
-    lines = [f"revoked token {_named(found)}"]
-    lines += [f"the derived token {_named(each)} ends with it" for each in derived]
+    lines = [f"revoked token {_name_and_id(found)}"]
+    lines += [f"the derived token {_name_and_id(each)} ends with it" for each in derived]
     facts = {"revoked": found["id"]}
     if derived:
         facts["derived_tokens"] = ids[1:]
@@ -133,14 +133,14 @@ def revoke(session: CliSession, token_: str, yes: bool, dry_run: bool, output: s
 
 def _other_tokens(owner: str, active: list[dict[str, Any]]) -> Iterator[str]:
     """Yields a sentence about the tokens that still act as the owner, if there are any."""
-    names = [_named(each) for each in active if each["owner"] == owner]
+    names = [_name_and_id(each) for each in active if each["owner"] == owner]
     if len(names) > _NAMED:
         names[_NAMED:] = [f"and {len(names) - _NAMED} more"]
     if names:
         yield f"{owner} has other active tokens: {', '.join(names)}"
 
 
-def _named(info: dict[str, Any]) -> str:
+def _name_and_id(info: dict[str, Any]) -> str:
     return f"{info['name']} ({info['id']})"
 
 
@@ -154,20 +154,22 @@ def _named(info: dict[str, Any]) -> str:
 @pass_session
 def rotate(session: CliSession, token_: str, overlap: int, dry_run: bool, output: str) -> None:
     """Give a token a new secret and show it, this once."""
-    found = _find(_active(session), token_)
+    found = _find_token(_active_tokens(session), token_)
     body = {"overlap_ms": overlap}
     if dry_run:
         rest.rotate_token(session.admin.dry_run(), found["id"], body=body)
-        would(output, f"give up the secret of token {found['name']} ({found['id']})", {"id": found["id"]})
+        report_dry_run(
+            output, f"give up the secret of token {found['name']} ({found['id']})", {"id": found["id"]}
+        )
         return
     _show_secret(output, rest.rotate_token(session.admin, found["id"], body=body))
 
 
-def _active(session: CliSession) -> list[dict[str, Any]]:
+def _active_tokens(session: CliSession) -> list[dict[str, Any]]:
     return [token for token in rest.list_tokens(session.admin) if token["state"] == "active"]
 
 
-def _find(active: list[dict[str, Any]], wanted: str) -> dict[str, Any]:
+def _find_token(active: list[dict[str, Any]], wanted: str) -> dict[str, Any]:
     """Returns the active API token that has the given id, name or secret text.
 
     Raises CommandFailed unless there is exactly one.

@@ -14,7 +14,7 @@ import click
 from rivven.text import id_in, shell_word, span_text, visible
 from rivven_cli.amounts import AuditMoment
 from rivven_cli.authz.dry_run import replay, test
-from rivven_cli.known_names import plain_name, respelled
+from rivven_cli.known_names import normalize_principal, plain_name
 from rivven_cli.output import output_option, show_one, show_rows
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
@@ -53,7 +53,7 @@ def denials(session: CliSession, principal: str | None, since: str, by_address: 
     seconds = max(1, min(round(time.time() - AuditMoment.ms_of(since) / 1000), _KEPT_SECONDS))
     query = {"seconds": str(seconds), "by_address": str(by_address).lower()}
     if principal is not None:
-        query["principal"] = respelled(
+        query["principal"] = normalize_principal(
             session, principal if split_principal(principal)[0] else f"user:{principal}"
         )
     answer = rest.denials(session.admin, query=query)
@@ -61,7 +61,7 @@ def denials(session: CliSession, principal: str | None, since: str, by_address: 
         show_one(output, answer)
     elif answer["items"]:
         # Everything but the commands is a comment, and names are quoted there too.
-        click.echo("\n\n".join("\n".join(map(visible, _denial(each))) for each in answer["items"]))
+        click.echo("\n\n".join("\n".join(map(visible, _denial_lines(each))) for each in answer["items"]))
     else:
         click.echo(
             f"No denial in the last {span_text(seconds * 1000)}, or since the broker's start.", err=True
@@ -74,7 +74,7 @@ def denials(session: CliSession, principal: str | None, since: str, by_address: 
         raise ClientFailed(reason, FailureKind.UNREACHABLE)
 
 
-def _denial(denial: dict[str, Any]) -> Iterator[str]:
+def _denial_lines(denial: dict[str, Any]) -> Iterator[str]:
     who, advice = shell_word(denial["principal"]), denial["advice"]
     where = f" in {denial['realm']}" if "realm" in denial else ""
     times = "once" if denial["count"] == 1 else f"{denial['count']} times"
@@ -89,7 +89,7 @@ def _denial(denial: dict[str, Any]) -> Iterator[str]:
     if advice["allowed"]:
         yield "# It is allowed now."
         return
-    for purpose, operation in _choices(advice):
+    for purpose, operation in _likely_operations(advice):
         for obstacle in operation["denials"]:
             said = shell_word(f"{obstacle['engine']}: {obstacle['reason']}")
             yield f"# No grant lets it {purpose or 'do this'}. In the way: {said}"
@@ -101,7 +101,7 @@ def _denial(denial: dict[str, Any]) -> Iterator[str]:
             yield remedy["command"]
 
 
-def _choices(operation: dict[str, Any]) -> list[tuple[str, dict[str, Any]]]:
+def _likely_operations(operation: dict[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     """Returns the operations that a denied user may have wanted, each as a pair of its purpose and the
     operation.
 
@@ -144,7 +144,7 @@ def explain(
     query: list[tuple[str, str]] = [("action", action), ("resource", resource)]
     query += [("groups", plain_name(session, "Group", group)) for group in groups]
     given = {
-        "principal": principal and respelled(session, principal),
+        "principal": principal and normalize_principal(session, principal),
         "address": from_address,
         "listener": listener,
         "mechanism": mechanism,
@@ -185,7 +185,7 @@ def who_can(session: CliSession, action: str, resource: str, from_address: str |
 @pass_session
 def describe(session: CliSession, principal: str | None, output: str) -> None:
     """List what ACLs, roles and policies say about somebody; yourself by default."""
-    query = {} if principal is None else {"principal": respelled(session, principal)}
+    query = {} if principal is None else {"principal": normalize_principal(session, principal)}
     answer = rest.permissions(session.admin, query=query)
     if output != "table":
         show_one(output, answer)

@@ -73,7 +73,7 @@ def test(
     from rivven.rights.policy_tests import TestsRefused, parse_tests, run_tests
     from rivven.rights.roles import FileRoles
 
-    candidate = _candidate(policies, rbac, acls, roles, schema, no_roles=FileRoles())
+    candidate = _load_candidate(policies, rbac, acls, roles, schema, no_roles=FileRoles())
     try:
         tests = parse_tests(file.read_bytes(), str(file))
     except (OSError, TestsRefused) as error:
@@ -130,7 +130,7 @@ def replay(
     from rivven.log.files import OsFiles
     from rivven.rights.audit_replay import CANNOT_TELL, CHANGES, SAME, Replay
 
-    run = Replay(_candidate(policies, rbac, acls, roles, schema))
+    run = Replay(_load_candidate(policies, rbac, acls, roles, schema))
     wanted = EventFilter(event_type=AUTHORIZATION, since=since, root_only=True)
     unreadable = 0
     try:
@@ -138,7 +138,7 @@ def replay(
             if event.get("result") not in ("allowed", "denied"):
                 continue
             try:
-                run.take(recorded(event))
+                run.take(recorded_decision(event))
             except ValueError:
                 unreadable += 1
     except OSError as error:
@@ -174,7 +174,7 @@ def replay(
     return Exit.OK if unchanged else Exit.FAILED
 
 
-def recorded(event: Mapping[str, Any]) -> Recorded:
+def recorded_decision(event: Mapping[str, Any]) -> Recorded:
     """Returns the authorization decision that an audit event records. Raises ValueError for other events."""
     from rivven.audit.events import operation_of
     from rivven.rights.audit_replay import Recorded
@@ -201,11 +201,11 @@ def recorded(event: Mapping[str, Any]) -> Recorded:
         )
         if value is not None
     }
-    scope = _texts(details.get("scope"))
+    scope = _complete_list(details.get("scope"))
     question = Question(
         Principal(principal.kind.capitalize(), principal.name),
         Action(operation, resource_type, resource),
-        groups=_texts(details.get("groups")),
+        groups=_complete_list(details.get("groups")),
         scope=scope,
         # An event without a scope has null. A truncated scope is unknown.
         scope_known=scope is not None or ("scope" in details and details["scope"] is None),
@@ -216,14 +216,14 @@ def recorded(event: Mapping[str, Any]) -> Recorded:
     return Recorded(question, event.get("result") == "allowed", str(details.get("engine") or ""), count)
 
 
-def _texts(value: Any) -> tuple[str, ...] | None:
+def _complete_list(value: Any) -> tuple[str, ...] | None:
     """Returns an audit event's list as a tuple, or None if the value is no list or was truncated."""
     if not isinstance(value, list) or (value and _MORE.fullmatch(value[-1])):
         return None
     return tuple(value)
 
 
-def _candidate(
+def _load_candidate(
     policies: Path | None,
     rbac: Path | None,
     acls: Path | None,
@@ -245,14 +245,14 @@ def _candidate(
         raise click.UsageError("--rbac and --roles exclude each other: give one of them.")
     file = rbac or roles
     return Candidate(
-        None if policies is None else _rules(policies, schema),
-        no_roles if file is None else _roles(file),
+        None if policies is None else _load_policies(policies, schema),
+        no_roles if file is None else _load_roles(file),
         decides_by_roles=rbac is not None,
-        acls=None if acls is None else _acls(acls),
+        acls=None if acls is None else _load_acls(acls),
     )
 
 
-def _rules(policies: Path, schema: Path | None) -> CompiledPolicies:
+def _load_policies(policies: Path, schema: Path | None) -> CompiledPolicies:
     from rivven.core.extensions import how_to_install
     from rivven.rights.cedar.cedarpy_wrapper import CedarMissing
     from rivven.rights.cedar.store import read_rules
@@ -266,7 +266,7 @@ def _rules(policies: Path, schema: Path | None) -> CompiledPolicies:
         raise CommandFailed(str(refused), f"see `rivven policy check {policies}`", Exit.CONFIG) from None
 
 
-def _roles(path: Path) -> FileRoles:
+def _load_roles(path: Path) -> FileRoles:
     from rivven.rights.roles_file import RolesFileProblem, parse_roles
 
     try:
@@ -275,7 +275,7 @@ def _roles(path: Path) -> FileRoles:
         raise CommandFailed(str(error), "", Exit.CONFIG) from None
 
 
-def _acls(path: Path) -> tuple[AclBinding, ...]:
+def _load_acls(path: Path) -> tuple[AclBinding, ...]:
     from rivven.rights.acl_file import AclFileProblem, parse_rules
 
     try:

@@ -82,7 +82,7 @@ def library(signatures: Mapping[str, tuple[Any, list[Any]]]) -> ctypes.CDLL:
 _lib = library(_SIGNATURES)
 
 
-def _refreshing(source: Callable[[str], tuple[Any, ...]]) -> Any:
+def _token_refresh_callback(source: Callable[[str], tuple[Any, ...]]) -> Any:
     """Wraps a JWT source, of the form of confluent-kafka's `oauth_cb`, as librdkafka's C refresh callback."""
 
     def refresh(handle: int, _config: bytes | None, _opaque: int | None) -> None:
@@ -102,7 +102,7 @@ class _Client:
         conf = _lib.rd_kafka_conf_new()
         for name, value in {"log_level": 0, **settings}.items():
             if name == "oauth_cb":
-                self._refresh = _refreshing(value)
+                self._refresh = _token_refresh_callback(value)
                 _lib.rd_kafka_conf_set_oauthbearer_token_refresh_cb(conf, self._refresh)
                 _lib.rd_kafka_conf_enable_sasl_queue(conf, 1)
             elif _lib.rd_kafka_conf_set(conf, name.encode(), str(value).encode(), error, _ERROR_BYTES):

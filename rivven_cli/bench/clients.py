@@ -229,12 +229,12 @@ class _Pace:
             if error is not None:
                 errors.append(error)
 
-        for number, due in self._due(producer.poll):
+        for number, due in self._scheduled_sends(producer.poll):
             producer.produce(self.topic, self._value(number), on_delivery=partial(report, due=due))
-        self._finish(lambda: not producer.flush(0.1))
+        self._await_in_flight(lambda: not producer.flush(0.1))
         if errors:
             raise from_kafka_error(errors[0], self.topic)
-        return tuple(times[self._warm_up :])
+        return tuple(times[self._warm_up_count :])
 
     def received(self) -> tuple[float, ...]:
         """Returns each record's latency until a consumer received it, in milliseconds."""
@@ -252,21 +252,21 @@ class _Pace:
 
         run = uuid.uuid4().hex[:8]
         try:
-            for number, due in self._due(wait):
+            for number, due in self._scheduled_sends(wait):
                 key = f"{run}-{number}".encode()
                 expected[key] = due
                 producer.produce(self.topic, self._value(number), key=key)
             producer.flush(self.connection.timeout_s)
-            self._finish(lambda: wait(0.1))
+            self._await_in_flight(lambda: wait(0.1))
         finally:
             consumer.close()
-        return tuple(times[self._warm_up :])
+        return tuple(times[self._warm_up_count :])
 
     def _value(self, number: int) -> bytes:
         return self.records[number % len(self.records)]
 
     @property
-    def _warm_up(self) -> int:
+    def _warm_up_count(self) -> int:
         """The number of warm-up records, which are excluded from the result."""
         return int(WARM_UP_S * self.rate)
 
@@ -275,17 +275,17 @@ class _Pace:
         producer.list_topics(self.topic, self.connection.timeout_s)  # the first record need not connect
         return producer
 
-    def _due(self, wait: Callable[[float], object]) -> Iterator[tuple[int, float]]:
+    def _scheduled_sends(self, wait: Callable[[float], object]) -> Iterator[tuple[int, float]]:
         """Yields each record's index and scheduled send time, once that time has come."""
         began = time.perf_counter()
-        for number in range(self._warm_up + int(self.seconds * self.rate)):
+        for number in range(self._warm_up_count + int(self.seconds * self.rate)):
             due = began + number / self.rate
             while (left := due - time.perf_counter()) > 0:
                 wait(left if left > 0.001 else 0)  # librdkafka waits for whole milliseconds
             yield number, due
             self.progress(number)
 
-    def _finish(self, done: Callable[[], bool]) -> None:
+    def _await_in_flight(self, done: Callable[[], bool]) -> None:
         """Waits for the records in flight until `done` returns True, or raises ClientFailed on timeout."""
         deadline = time.monotonic() + self.connection.timeout_s
         while not done():

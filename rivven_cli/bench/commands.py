@@ -46,7 +46,7 @@ _size = click.option(
 )
 
 
-def _seconds(default: int, most: int = 3600) -> Callable[[Any], Any]:
+def _seconds_option(default: int, most: int = 3600) -> Callable[[Any], Any]:
     return click.option(
         "--seconds",
         type=Time("s", 0.5, most),
@@ -65,7 +65,7 @@ def bench() -> None:
 @_topic
 @_partitions
 @_size
-@_seconds(10)
+@_seconds_option(10)
 @click.option(
     "--compression",
     type=click.Choice(["none", "gzip", "snappy", "lz4", "zstd"], case_sensitive=False),
@@ -96,7 +96,7 @@ def produce(
             progress=progress.update,
         )
     method = (
-        f"one idempotent producer ({_library()}), values of {size} random letters, compression "
+        f"one idempotent producer ({_library_version()}), values of {size} random letters, compression "
         f"{compression}; records acknowledged by all replicas in {bench_clients.PARTS} parts of "
         f"{seconds / bench_clients.PARTS:g} s, after {bench_clients.WARM_UP_S:g} s"
     )
@@ -127,7 +127,8 @@ def fetch(
             bench_clients.fill(session.connection, name, size=size, count=records, progress=progress.update)
         found = bench_clients.fetch(session.connection, name, count=records, progress=progress.update)
     method = (
-        f"one consumer ({_library()}) without a group; the same records from the beginning, once to warm up "
+        f"one consumer ({_library_version()}) without a group; the same records from the beginning, "
+        "once to warm up "
         f"and then {bench_clients.PARTS} times, so from the broker's memory where they fit; from the first "
         "record's arrival to the last one's"
     )
@@ -138,7 +139,7 @@ def fetch(
 @_topic
 @_partitions
 @_size
-@_seconds(10)
+@_seconds_option(10)
 @click.option(
     "--rate",
     type=click.FloatRange(0, 10_000),
@@ -166,7 +167,8 @@ def latency(
             run(bench_clients.WARM_UP_S)
             times = [1000 * each for each in run(seconds)]
         method = (
-            f"{len(times)} records of {size} bytes ({_library()}), each sent when the one before was "
+            f"{len(times)} records of {size} bytes ({_library_version()}), each sent when "
+            "the one before was "
             f"acknowledged by all replicas, after {bench_clients.WARM_UP_S:g} s"
         )
         show_one(output, {"acknowledged_ms": _percentiles(times), "method": method})
@@ -179,7 +181,8 @@ def latency(
         )
     method = (
         f"{len(found.received_ms)} records of {size} bytes, {rate:g} a second, one at a time without linger, "
-        f"after {bench_clients.WARM_UP_S:g} s; from when each was due until this process ({_library()}) "
+        f"after {bench_clients.WARM_UP_S:g} s; from when each was due until this process "
+        f"({_library_version()}) "
         "had its acknowledgement, and then with as many others until a consumer in it had the record"
     )
     facts = {
@@ -194,7 +197,7 @@ def latency(
 @_topic
 @_partitions
 @click.option("--size", type=Size(1, 8192), default=100, show_default=True, help="Bytes of each value.")
-@_seconds(10, 300)
+@_seconds_option(10, 300)
 @click.option(
     "--connections", "count", type=click.IntRange(1), default=50, show_default=True, help="How many to open."
 )
@@ -236,7 +239,7 @@ def connections(
         "requests": len(durations),
         "requests_per_s": round(len(durations) / elapsed),
         "answered_ms": _percentiles([1000 * each for each in durations]),
-        "client_cores": _cores(output, busy / elapsed),
+        "client_cores": _format_cpu_use(output, busy / elapsed),
         "method": f"{count} connections, spread over the partitions; each sends {request}, and the next when "
         f"it has the answer, for {seconds:g} s after {WARM_UP_S:g} s",
     }
@@ -267,7 +270,7 @@ def _show(output: str, found: Throughput, method: str) -> None:
         "slowest_part": round(rates[0]),
         "fastest_part": round(rates[-1]),
         "megabytes_per_s": round(sorted(found.bytes_per_s)[len(rates) // 2] / 1e6, 1),
-        "client_cores": _cores(output, found.cores),
+        "client_cores": _format_cpu_use(output, found.cores),
         "method": method,
     }
     if output == "table":
@@ -275,7 +278,7 @@ def _show(output: str, found: Throughput, method: str) -> None:
     show_one(output, facts)
 
 
-def _cores(output: str, cores: float) -> float | str:
+def _format_cpu_use(output: str, cores: float) -> float | str:
     if output != "table":
         return round(cores, 2)
     warning = ": this client may be the limit, not the cluster" if cores > BUSY_CORES else ""
@@ -293,7 +296,7 @@ def _percentiles(values: Sequence[float]) -> dict[str, float]:
     return {**found, "max": round(ordered[-1], 3)}
 
 
-def _library() -> str:
+def _library_version() -> str:
     import confluent_kafka
 
     return f"librdkafka {confluent_kafka.libversion()[0]}"

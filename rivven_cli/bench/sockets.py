@@ -38,11 +38,11 @@ class Crowd:
     def __init__(self, settings: Mapping[str, str], topic: str, timeout_s: float = 60) -> None:
         self._topic, self._timeout_s = topic, timeout_s
         self._links: list[SocketLink] = []
-        with self._failures():
+        with self._translating_errors():
             self._dialler = SocketDialler(settings, "rivven-bench", timeout_s)
             link = self._dialler.bootstrap()
             with link.socket:
-                self._describe(link)
+                self._fetch_metadata(link)
         self._selector = selectors.DefaultSelector()
 
     def close(self) -> None:
@@ -84,7 +84,7 @@ class Crowd:
         end, active = began + seconds, len(self._links)
         gap = FETCH_WAIT_S / active if self._links[0].api is ApiKey.FETCH else 0
         due = deque((began + number * gap, link) for number, link in enumerate(self._links))
-        with self._failures():
+        with self._translating_errors():
             while active:
                 while due and due[0][0] <= (now := clock()):
                     due.popleft()[1].send(now)
@@ -98,14 +98,14 @@ class Crowd:
                     now = clock()
                     durations.append(now - link.sent_at)
                     if link.good is None or not answer.startswith(link.good, 8):
-                        link.good = self._checked(link, answer)
+                        link.good = self._check_response(link, answer)
                     if now < end:
                         link.send(now)
                     else:
                         active -= 1
         return durations
 
-    def _checked(self, link: SocketLink, answer: bytes) -> bytes:
+    def _check_response(self, link: SocketLink, answer: bytes) -> bytes:
         """Checks a broker's response, and raises the error in it, if any.
 
         Returns the bytes that every successful response repeats, so that later responses need not be decoded.
@@ -136,7 +136,7 @@ class Crowd:
             except (ValueError, OSError):
                 reason = f"{count} connections need a higher limit of open files (ulimit -n)"
                 raise ClientFailed(reason, FailureKind.INVALID) from None
-        with self._failures():
+        with self._translating_errors():
             for number in range(count):
                 link = self._dialler.connect(*self._leaders[number % len(requests)])
                 self._links.append(link)
@@ -144,7 +144,7 @@ class Crowd:
                 link.socket.setblocking(False)
                 self._selector.register(link.socket, selectors.EVENT_READ, link)
 
-    def _describe(self, link: SocketLink) -> None:
+    def _fetch_metadata(self, link: SocketLink) -> None:
         offered = link.call(ApiKey.API_VERSIONS, 0, m.ApiVersionsRequest()).api_keys
         newest = {each.api_key: each.max_version for each in offered}
         self._versions = {api: min(version, newest[api]) for api, version in _VERSIONS.items()}
@@ -160,7 +160,7 @@ class Crowd:
         self._topic_id, self._leaders = topic.topic_id, [brokers[leader] for leader in leaders]
 
     @contextmanager
-    def _failures(self) -> Iterator[None]:
+    def _translating_errors(self) -> Iterator[None]:
         try:
             yield
         except ssl.SSLCertVerificationError as error:

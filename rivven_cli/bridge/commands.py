@@ -13,13 +13,13 @@ from rivven_cli.amounts import DURATION_MS
 from rivven_cli.bridge.consents import allow, consents, revoke
 from rivven_cli.output import (
     confirm,
-    done,
     dry_run_option,
     output_option,
+    report_done,
+    report_dry_run,
     show_one,
     show_rows,
     warn,
-    would,
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
@@ -29,11 +29,13 @@ _COLUMNS = ("name", "state", "address", "into", "topics", "groups", "mirrors")
 _PARTITION_COLUMNS = ("topic", "partition", "leader", "end", "source_end", "lag", "stopped", "problem")
 
 
-def _patterns(_context: click.Context, _option: click.Parameter, given: tuple[str, ...]) -> list[str] | None:
+def _parse_patterns(
+    _context: click.Context, _option: click.Parameter, given: tuple[str, ...]
+) -> list[str] | None:
     return [word for each in given for word in map(str.strip, each.split(",")) if word] if given else None
 
 
-def _counted(found: dict[str, Any]) -> dict[str, Any]:
+def _with_mirror_count(found: dict[str, Any]) -> dict[str, Any]:
     return found | {"mirrors": len(found["mirrors"])}
 
 
@@ -45,7 +47,7 @@ _source_option = partial(
     metavar="FILE",
     help="The source's address and login, as properties of Java or librdkafka.",
 )
-_pattern_option = partial(click.option, multiple=True, metavar="PATTERN", callback=_patterns)
+_pattern_option = partial(click.option, multiple=True, metavar="PATTERN", callback=_parse_patterns)
 _topics_option = partial(
     _pattern_option, "--topics", help="Names, or patterns such as 'orders*'; repeatable."
 )
@@ -77,7 +79,7 @@ def create(session: CliSession, /, source: Path, dry_run: bool, output: str, **g
     if made["note"]:
         warn(made["note"])
     what = f"the bridge {made['name']} from cluster {made['source_cluster']} at {made['address']}"
-    done(output, f"{'would create' if dry_run else 'created'} {what}", made)
+    report_done(output, f"{'would create' if dry_run else 'created'} {what}", made)
 
 
 @bridge.command("alter")
@@ -95,7 +97,7 @@ def alter(session: CliSession, /, name: str, source: Path | None, output: str, *
     changed = rest.change_bridge(session.admin, name, body=given)
     if changed["note"]:
         warn(changed["note"])
-    done(output, f"updated the bridge {name}", changed)
+    report_done(output, f"updated the bridge {name}", changed)
 
 
 @bridge.command("list")
@@ -104,7 +106,7 @@ def alter(session: CliSession, /, name: str, source: Path | None, output: str, *
 def list_bridges(session: CliSession, output: str) -> None:
     """List the bridges into this cluster."""
     found = list(rest.list_bridges(session.admin))
-    show_rows(output, [*map(_counted, found)] if output == "table" else found, _COLUMNS)
+    show_rows(output, [*map(_with_mirror_count, found)] if output == "table" else found, _COLUMNS)
 
 
 @bridge.command("describe", short_help="Show the lag and the problems of the bridge NAME.")
@@ -127,7 +129,7 @@ def describe(session: CliSession, name: str, output: str) -> None:
         "waiting",
         "note",
     )
-    show_one(output, {key: _counted(found)[key] for key in shown if found[key] != ""})
+    show_one(output, {key: _with_mirror_count(found)[key] for key in shown if found[key] != ""})
     if found["partitions"]:
         click.echo()
         show_rows(output, found["partitions"], _PARTITION_COLUMNS)
@@ -148,7 +150,7 @@ def describe(session: CliSession, name: str, output: str) -> None:
 @pass_session
 def pause(session: CliSession, name: str, output: str) -> None:
     """Copy nothing until the bridge NAME is resumed. Its topics can be read meanwhile."""
-    done(output, f"paused the bridge {name}", rest.pause_bridge(session.admin, name))
+    report_done(output, f"paused the bridge {name}", rest.pause_bridge(session.admin, name))
 
 
 @bridge.command("resume")
@@ -160,7 +162,7 @@ def pause(session: CliSession, name: str, output: str) -> None:
 @pass_session
 def resume(session: CliSession, name: str, accept_gaps: list[str] | None, output: str) -> None:
     """Let the bridge NAME go on, and try its stopped partitions again."""
-    done(output, f"resumed the bridge {name}", bridges.resume(session.admin, name, accept_gaps or ()))
+    report_done(output, f"resumed the bridge {name}", bridges.resume(session.admin, name, accept_gaps or ()))
 
 
 @bridge.command("export")
@@ -196,13 +198,13 @@ def promote(
     """Make the topics of the bridge NAME writable once all is copied. Stop the source's producers first."""
     effects = bridges.preview_promotion(session.admin, name, force)
     warnings = effects["queue_warnings"]
-    notices = [*warnings, *_letter_notices(effects)]
+    notices = [*warnings, *_dead_letter_notices(effects)]
     for notice in notices:
         warn(notice)
     if dry_run:
         rest.promote_bridge(session.admin.dry_run(), name, force)
         lag = rest.get_bridge(session.admin, name)["lag"]
-        would(
+        report_dry_run(
             output,
             f"promote the bridge {name}, whose lag is {'unknown' if lag is None else lag}",
             {"name": name, "lag": lag, **effects},
@@ -212,7 +214,7 @@ def promote(
         confirm(f"Promote the bridge {name}?", yes)
     tell = cache(lambda text: warn(text) if text and output == "table" else None)
     found = bridges.promote(session.admin, name, force, wait_ms / 1000, tell)
-    for notice in _letter_notices(found):
+    for notice in _dead_letter_notices(found):
         if notice not in notices:  # The source has changed meanwhile.
             warn(notice)
     note = found["note"]
@@ -220,12 +222,12 @@ def promote(
         note = note.replace(f"{warning}; ", "").removesuffix(warning).removesuffix("; ")
     if note:
         warn(note)
-    done(
+    report_done(
         output, f"promoted the bridge {name}: its topics take producers", found | {"queue_warnings": warnings}
     )
 
 
-def _letter_notices(effects: dict[str, Any]) -> list[str]:
+def _dead_letter_notices(effects: dict[str, Any]) -> list[str]:
     return [
         f"the share group {group} will write its dead letters to {topic} with your rights"
         for group, topic in sorted(effects["dead_letter_topics"].items())
@@ -247,11 +249,13 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
         )
     if dry_run:
         rest.delete_bridge(session.admin.dry_run(), name)
-        would(output, f"delete the bridge {name}, and make its mirrors ordinary topics", {"name": name})
+        report_dry_run(
+            output, f"delete the bridge {name}, and make its mirrors ordinary topics", {"name": name}
+        )
         return
     confirm(f"Delete the bridge {name}? Its mirrors stay, take producers, and never follow again.", yes)
     bridges.delete(session.admin, name, session.timeout_s)
-    done(output, f"deleted the bridge {name}; its topics stay", {"name": name})
+    report_done(output, f"deleted the bridge {name}; its topics stay", {"name": name})
 
 
 def _copies_groups(session: CliSession, name: str) -> bool:

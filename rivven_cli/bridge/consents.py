@@ -12,12 +12,12 @@ from rivven_cli.amounts import DURATION_MS
 from rivven_cli.client_directory import CLIENT_FILE, check_directory, write_directory
 from rivven_cli.output import (
     confirm,
-    done,
     dry_run_option,
     output_option,
+    report_done,
+    report_dry_run,
     show_one,
     show_rows,
-    would,
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
@@ -31,7 +31,7 @@ def _row(consent: dict[str, Any]) -> dict[str, Any]:
     return consent | {"expires": f"{expires:%Y-%m-%dT%H:%M:%SZ}"}
 
 
-def _words(given: tuple[str, ...]) -> list[str]:
+def _split_at_commas(given: tuple[str, ...]) -> list[str]:
     return [word for each in given for word in map(str.strip, each.split(",")) if word]
 
 
@@ -84,8 +84,14 @@ def allow(
     """At the source: let a bridge read topics in your name, and show its token, this once."""
     if directory is not None:
         check_directory(directory)
-    body = {"name": name, "topics": _words(topics), "groups": _words(groups), "region": region, "ttl_ms": ttl}
-    made = rest.create_consent(session.admin, body=body | {"unmask": _words(unmask)})
+    body = {
+        "name": name,
+        "topics": _split_at_commas(topics),
+        "groups": _split_at_commas(groups),
+        "region": region,
+        "ttl_ms": ttl,
+    }
+    made = rest.create_consent(session.admin, body=body | {"unmask": _split_at_commas(unmask)})
     made["kafka_user"] = f"rivven-token:{made['token_id']}"
     shown = (
         "name",
@@ -127,8 +133,8 @@ def revoke(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
     """At the source: end the consent NAME, and with it the bridge's connections."""
     if dry_run:
         rest.delete_consent(session.admin.dry_run(), name)
-        would(output, f"revoke the consent {name}", {"name": name})
+        report_dry_run(output, f"revoke the consent {name}", {"name": name})
         return
     confirm(f"Revoke the consent {name}?", yes)
     ended = rest.delete_consent(session.admin, name)
-    done(output, f"revoked the consent {name}", session.with_unheard(output, ended))
+    report_done(output, f"revoked the consent {name}", session.with_unconfirmed_nodes(output, ended))

@@ -11,7 +11,15 @@ import click
 
 from rivven.text import span_text
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import confirm, done, dry_run_option, output_option, warn, would, yes_option
+from rivven_cli.output import (
+    confirm,
+    dry_run_option,
+    output_option,
+    report_done,
+    report_dry_run,
+    warn,
+    yes_option,
+)
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
 
@@ -51,9 +59,9 @@ def trust_clock(session: CliSession, node: int | None, yes: bool, dry_run: bool,
     now_ms = clocks.get(node, found["now_ms"])
     change = f"go by the clock of node {node}, which says {_date(now_ms)}"
     if abs(now_ms - own_ms) > WITNESS_MS:
-        warn(f"the clock of node {node} is {_apart(now_ms - own_ms)} this machine's")
+        warn(f"the clock of node {node} is {_describe_offset(now_ms - own_ms)} this machine's")
     if dry_run:
-        would(output, change, found | {"node_id": node, "now_ms": now_ms})
+        report_dry_run(output, change, found | {"node_id": node, "now_ms": now_ms})
         return
     confirm(f"Shall the nodes {change}? What has expired by then is deleted for good.", yes)
     found = rest.trust_clock(session.admin, body={"node_id": node})
@@ -62,7 +70,7 @@ def trust_clock(session: CliSession, node: int | None, yes: bool, dry_run: bool,
             warn(f"node {each['id']} did not answer, and was not told")
     held = any(each["doubt"] for each in found["nodes"])
     message = f"the nodes {change}" if held else "no node held anything back, so nothing has changed"
-    done(output, message, found | {"dry_run": False})
+    report_done(output, message, found | {"dry_run": False})
 
 
 def clock_advice(nodes: list[dict[str, Any]], leader: int | None) -> Iterator[tuple[str, str]]:
@@ -73,9 +81,9 @@ def clock_advice(nodes: list[dict[str, Any]], leader: int | None) -> Iterator[tu
         if abs(offset) > CLOCKS_APART_MS:
             wrong, other = number, "the majority's" if len(machines) > 2 else f"that of node {leader}"
             # Two machines are compared with the controller, so its own leap would blame the other.
-            if len(machines) == 2 and leader in machines and _leaped(machines[leader], -offset):
+            if len(machines) == 2 and leader in machines and _has_clock_jumped(machines[leader], -offset):
                 wrong, offset, other = leader, -offset, f"that of node {number}"
-            yield f"the clock of node {wrong} is {_apart(offset)} {other}", "set all by NTP"
+            yield f"the clock of node {wrong} is {_describe_offset(offset)} {other}", "set all by NTP"
         if leap := clock.get("leap_ms"):
             way, ago = "ahead" if leap > 0 else "back", span_text(clock["leap_age_seconds"] * 1000)
             yield (
@@ -98,12 +106,12 @@ def clock_advice(nodes: list[dict[str, Any]], leader: int | None) -> Iterator[tu
         )
 
 
-def _leaped(node: dict[str, Any], by_ms: int) -> bool:
+def _has_clock_jumped(node: dict[str, Any], by_ms: int) -> bool:
     leap_ms: int = (node.get("clock") or {}).get("leap_ms", 0)
     return abs(leap_ms - by_ms) < abs(by_ms) / 2
 
 
-def _apart(ms: int) -> str:
+def _describe_offset(ms: int) -> str:
     return f"{span_text(abs(ms))} {'ahead of' if ms > 0 else 'behind'}"
 
 

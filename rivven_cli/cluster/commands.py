@@ -14,13 +14,28 @@ from rivven_cli.cluster.rebalance import rebalance, throttle_option
 from rivven_cli.cluster.restarts import check_restart
 from rivven_cli.cluster.secrets import advice_for_removal, check_secret, prepare_secret, rotate_shared, secret
 from rivven_cli.cluster.shrink import shrink
-from rivven_cli.cluster.status import fetch, listed, node_in, status, watch, within_option
-from rivven_cli.cluster.trails import held_trails, save_option, save_trails, warn_of_trails
+from rivven_cli.cluster.status import (
+    fetch_status,
+    find_node,
+    format_count,
+    poll_status,
+    status,
+    within_option,
+)
+from rivven_cli.cluster.trails import remaining_trails_text, save_option, save_trails, warn_of_trails
 from rivven_cli.cluster.unclean import elect_uncleanly
 from rivven_cli.commands.remote import restore
 from rivven_cli.completing import topics
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import confirm, done, dry_run_option, output_option, show_one, show_rows, yes_option
+from rivven_cli.output import (
+    confirm,
+    dry_run_option,
+    output_option,
+    report_done,
+    show_one,
+    show_rows,
+    yes_option,
+)
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
@@ -80,10 +95,10 @@ def admit(
     session: CliSession, node: int, fingerprint: str | None, yes: bool, dry_run: bool, output: str
 ) -> None:
     """Approve a node that waits to join. It can then read all metadata and change it."""
-    found = fetch(session)
+    found = fetch_status(session)
     # A rejected node is not listed. The cluster knows its key, and refuses any other.
     rejected = fingerprint is not None and all(each["id"] != node for each in found["nodes"])
-    waiting = {"state": "waiting"} if rejected else node_in(found, node)
+    waiting = {"state": "waiting"} if rejected else find_node(found, node)
     if waiting["state"] != "waiting":
         raise CommandFailed(
             f"node {node} does not wait to join the cluster: it is {waiting['state']}", "", Exit.REFUSED
@@ -93,7 +108,7 @@ def admit(
         confirm(f"Node {node} at {waiting['address']} has the key {key}. Does its log show the same?", yes)
     rest.admit_node(session.admin, node, body={"fingerprint": key, "dry_run": dry_run})
     facts = {"node": node, "fingerprint": key, "admitted": not dry_run}
-    done(output, f"node {node} {_is(dry_run)} admitted with the key {key}", facts)
+    report_done(output, f"node {node} {_is_or_are(dry_run)} admitted with the key {key}", facts)
 
 
 @cluster.command()
@@ -126,43 +141,45 @@ def drain(
         raise click.UsageError("--within cannot be combined with --undo or --no-wait.")
     if undo and throttle is not None:
         raise click.UsageError("--throttle cannot be combined with --undo.")
-    found = fetch(session)
-    copies = _with_further(found, node)["copies"]
+    found = fetch_status(session)
+    copies = _with_sibling_replicas(found, node)["copies"]
     rate = {} if throttle is None else {"throttle": throttle}
     rest.drain_node(session.admin, node, body={"draining": not undo, "dry_run": dry_run, **rate})
     if not undo:
         warn_of_lost_racks(found, {node})
     if undo:
-        message = _undone(session, found, node, dry_run=dry_run)
+        message = _describe_cancelled_drain(session, found, node, dry_run=dry_run)
     elif dry_run or no_wait:
-        message = f"node {node} {_is(dry_run)} draining; {copies} replicas have to move"
+        message = f"node {node} {_is_or_are(dry_run)} draining; {copies} replicas have to move"
     else:
         _wait_until_empty(session, node, copies, within)
-        copies, message = 0, f"node {node} is empty{held_trails(session, node)}"
-    done(output, message, {"node": node, "draining": not undo, "copies": copies, "dry_run": dry_run})
+        copies, message = 0, f"node {node} is empty{remaining_trails_text(session, node)}"
+    report_done(output, message, {"node": node, "draining": not undo, "copies": copies, "dry_run": dry_run})
 
 
-def _with_further(found: dict[str, Any], node: int) -> dict[str, Any]:
+def _with_sibling_replicas(found: dict[str, Any], node: int) -> dict[str, Any]:
     """Returns a node's status, with the replicas of the other broker processes on its machine added.
 
     Those processes are drained together with the node.
     """
     meant = [each for each in found["nodes"] if node in (each["id"], each.get("beside"))]
-    own = node_in(found, node)
+    own = find_node(found, node)
     counts = own.keys() & {"copies", "stranded", "leaving", "leaving_by_drain"}
     return own | {key: sum(each[key] for each in meant) for key in counts}
 
 
-def _undone(session: CliSession, before: dict[str, Any], node: int, *, dry_run: bool) -> str:
+def _describe_cancelled_drain(
+    session: CliSession, before: dict[str, Any], node: int, *, dry_run: bool
+) -> str:
     """Returns what the end of a drain has left on the node, as the cluster's status shows it."""
-    own = _with_further(before if dry_run else fetch(session), node)
+    own = _with_sibling_replicas(before if dry_run else fetch_status(session), node)
     if own["draining"] and not dry_run:
         raise CommandFailed(
             f"node {node} is still draining: it is a surplus process, or somebody has drained it again",
             "see `rivven cluster status`",
             Exit.REFUSED,
         )
-    message = f"node {node} {_is(dry_run)} in use again"
+    message = f"node {node} {_is_or_are(dry_run)} in use again"
     if "leaving" in own:  # An older broker does not say.
         leaving = own["leaving"] - own["leaving_by_drain"]
         message += f", and {'would keep' if dry_run else 'keeps'} {own['copies'] - leaving} replicas"
@@ -173,8 +190,8 @@ def _undone(session: CliSession, before: dict[str, Any], node: int, *, dry_run: 
 
 def _wait_until_empty(session: CliSession, node: int, copies: int, within: float | None) -> None:
     with Progress("replicas moved") as progress:
-        for found in watch(session, within):
-            own = _with_further(found, node)
+        for found in poll_status(session, within):
+            own = _with_sibling_replicas(found, node)
             progress.update(max(0, copies - own["copies"]), copies)
             if not own["draining"]:
                 raise CommandFailed(f"somebody has cancelled the draining of node {node}")
@@ -182,7 +199,8 @@ def _wait_until_empty(session: CliSession, node: int, copies: int, within: float
                 return
             if own["stranded"] >= own["copies"]:
                 raise CommandFailed(
-                    f"no node can take these replicas of node {node} now: {listed(**found['stranded'])}",
+                    f"no node can take these replicas of node {node} now: "
+                    f"{format_count(**found['stranded'])}",
                     f"they move once you add or start a node; or: rivven cluster drain {node} --undo",
                     Exit.REFUSED,
                 )
@@ -215,7 +233,7 @@ def remove(
             unsaved = save_trails(session, [node], trail_folder)
         rest.remove_node(session.admin, node, body={"force": force})
     facts = {"node": node, "removed": not dry_run} | ({"warnings": unsaved} if unsaved else {})
-    done(output, [f"node {node} {_is(dry_run)} removed", *advice], facts)
+    report_done(output, [f"node {node} {_is_or_are(dry_run)} removed", *advice], facts)
 
 
 @cluster.command()
@@ -234,8 +252,8 @@ def replace(session: CliSession, node: int, force: bool, yes: bool, dry_run: boo
             f"Give up the disk of node {node}{', with all records that only it has' if force else ''}?", yes
         )
         rest.replace_node(session.admin, node, body={"force": force})
-    message = f"node {node} {_is(dry_run)} replaced; it can then be started with `rivven cluster join`"
-    done(
+    message = f"node {node} {_is_or_are(dry_run)} replaced; it can then be started with `rivven cluster join`"
+    report_done(
         output, message, {"node": node, "replaced": not dry_run} | ({"warnings": unsaved} if unsaved else {})
     )
 
@@ -251,8 +269,8 @@ def upgrade(session: CliSession, yes: bool, dry_run: bool, output: str) -> None:
     if levels["before"] != levels["after"] and not dry_run:
         confirm(f"Raise the level to {levels['after']}? It cannot be lowered again.", yes)
         levels = rest.upgrade_cluster(session.admin)
-    message = f"the cluster {_is(dry_run)} at level {levels['after']}, the newest that all nodes know"
-    done(output, message, levels)
+    message = f"the cluster {_is_or_are(dry_run)} at level {levels['after']}, the newest that all nodes know"
+    report_done(output, message, levels)
 
 
 @cluster.command()
@@ -283,9 +301,9 @@ def elect(
     message = f"{counts['elected']} partitions {'would have' if dry_run else 'have'} a new leader"
     if counts["impossible"]:
         message += f"; for {counts['impossible']} the node that should lead is not available"
-    done(output, message, counts)
+    report_done(output, message, counts)
     return Exit.REFUSED if counts["impossible"] else Exit.OK
 
 
-def _is(dry_run: bool) -> str:
+def _is_or_are(dry_run: bool) -> str:
     return "would be" if dry_run else "is"

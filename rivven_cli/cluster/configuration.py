@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from rivven_cli.cluster.restarts import newer_node
+from rivven_cli.cluster.restarts import find_upgraded_node
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
@@ -20,5 +20,5 @@ def config_problems(session: CliSession) -> list[Problem] | None:
     except ClientFailed as failure:
         if failure.kind is not FailureKind.NOT_FOUND:
             raise
-    newer = newer_node(session.admin)
+    newer = find_upgraded_node(session.admin)
     return None if newer is None else list(rest.config_check(newer)["problems"])

@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING
 import click
 
 from rivven_cli.amounts import Time
-from rivven_cli.cluster.status import listed
+from rivven_cli.cluster.status import format_count
 from rivven_cli.commands.server import processes_option, ready_file_option, serve, start_failures
-from rivven_cli.data_directory import data_dir_option, load_with_data
+from rivven_cli.data_directory import data_dir_option, load_config_and_data_dir
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import confirm, done, dry_run_option, output_option, yes_option
+from rivven_cli.output import confirm, dry_run_option, output_option, report_done, yes_option
 
 if TYPE_CHECKING:
     from rivven.config.models import Config
@@ -62,7 +62,7 @@ def join(
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="HOST:PORT") from None
     gc.disable()  # The server turns it on again once it has started.
-    config = _of_node(config_path, data_dir)
+    config = _load_node_config(config_path, data_dir)
     assert config.cluster is not None
     section = config.cluster.model_copy(update={"join": [*addresses, *config.cluster.join]})
     joining = config.model_copy(update={"cluster": section})
@@ -84,7 +84,7 @@ def recover(config_path: Path, data_dir: Path | None, yes: bool, dry_run: bool, 
     """
     from rivven.app.engine import require_engine
 
-    config = _of_node(config_path, data_dir)
+    config = _load_node_config(config_path, data_dir)
     with start_failures():
         require_engine()
         from rivven.app import cluster_setup
@@ -94,7 +94,7 @@ def recover(config_path: Path, data_dir: Path | None, yes: bool, dry_run: bool, 
             node=config.node.id,
             index=found.last_index,
             others=found.other_nodes,
-            offline=listed(len(found.without_synced_copy), found.without_synced_copy),
+            offline=format_count(len(found.without_synced_copy), found.without_synced_copy),
         )
         click.echo(losses, err=not dry_run or output != "table")
         message = "nothing was changed"
@@ -108,7 +108,7 @@ def recover(config_path: Path, data_dir: Path | None, yes: bool, dry_run: bool, 
         "other_nodes": found.other_nodes,
         "without_synced_copy": found.without_synced_copy,
     }
-    done(output, message, facts)
+    report_done(output, message, facts)
 
 
 @click.command()
@@ -144,8 +144,8 @@ def dev(nodes: int | None, port: int, data_dir: Path, restart_after: float) -> N
         run_nodes(directories, lines, restart_after)
 
 
-def _of_node(path: Path, data_dir: Path | None) -> Config:
-    config = load_with_data(path, data_dir)
+def _load_node_config(path: Path, data_dir: Path | None) -> Config:
+    config = load_config_and_data_dir(path, data_dir)
     if config.cluster is None:
         hint = "add cluster.listener and cluster.secret, and give each node its own node.id"
         raise CommandFailed(f"the configuration file {path} has no section cluster", hint, Exit.CONFIG)

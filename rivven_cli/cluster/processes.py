@@ -56,10 +56,10 @@ class _Node:
         if code is None:
             if not self.ready and self._ready_file.exists():
                 self.ready = True
-                self._say(f"serves, as process {self.process.pid}")
+                self._print_event(f"serves, as process {self.process.pid}")
         elif self._ended_at is None:
             self._ended_at = time.monotonic()
-            self._say(
+            self._print_event(
                 f"ended with code {code}" if code > 0 else f"ended; it starts again in {restart_after:g} s"
             )
         elif code <= 0 and time.monotonic() >= self._ended_at + restart_after:
@@ -81,11 +81,11 @@ class _Node:
                     repeated = now < self._said.get(event, 0) + 2  # Several nodes log the same event.
                     if not repeated and (logger == "rivven.cluster" or level in ("WARNING", "ERROR")):
                         self._said[event] = now
-                        self._say(event)
+                        self._print_event(event)
                 case _:
-                    self._say(text)
+                    self._print_event(text)
 
-    def _say(self, event: str) -> None:
+    def _print_event(self, event: str) -> None:
         click.echo(f"{time.strftime('%H:%M:%S')}  {self._directory.name}  {event}")
 
 

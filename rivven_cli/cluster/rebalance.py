@@ -9,9 +9,9 @@ from typing import Any
 import click
 
 from rivven_cli.amounts import Size
-from rivven_cli.cluster.status import Status, is_passing, listed, watch, within_option
+from rivven_cli.cluster.status import Status, format_count, is_retriable, poll_status, within_option
 from rivven_cli.exits import Exit
-from rivven_cli.output import confirm, done, dry_run_option, output_option, show_rows, warn, yes_option
+from rivven_cli.output import confirm, dry_run_option, output_option, report_done, show_rows, warn, yes_option
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
@@ -68,20 +68,20 @@ def rebalance(
         show_rows(output, shown, tuple(shown[0]))
     if plan and not dry_run:
         confirm(f"Move {len(plan)} partitions?", yes)
-    found = next(watch(session, within))
+    found = next(poll_status(session, within))
     running = found["moving"]["count"] if found["clustered"] else 0
     if not dry_run and found["clustered"]:
-        left = _Rebalance(session, plan, at_once, throttle).carry_out(within)
+        left = _Rebalance(session, plan, at_once, throttle).run_moves(within)
     if left:
-        warn(f"not moved: {listed(len(left), left)}; see `rivven cluster status`, then run this again")
+        warn(f"not moved: {format_count(len(left), left)}; see `rivven cluster status`, then run this again")
     facts = {"moves": shown, "moved": not dry_run, "left": left, "under_way": running}
-    done(output, _outcome(plan, running, left, dry_run=dry_run), facts)
+    report_done(output, _describe_outcome(plan, running, left, dry_run=dry_run), facts)
     return Exit.REFUSED if left else Exit.OK
 
 
-def _outcome(plan: list[Any], running: int, left: list[str], *, dry_run: bool) -> str:
+def _describe_outcome(plan: list[Any], running: int, left: list[str], *, dry_run: bool) -> str:
     """Describes a rebalance. `running` is the number of moves that were under way before it."""
-    planned = set(map(_name, plan))
+    planned = set(map(_partition_name, plan))
     parts = []
     if plan:
         moved = len(planned.difference(left))
@@ -95,7 +95,7 @@ def _outcome(plan: list[Any], running: int, left: list[str], *, dry_run: bool) -
 
 
 def _plan(session: CliSession) -> Any:
-    admin = session.patient_admin(120)
+    admin = session.admin_with_timeout(120)
     for _ in range(PLAN_ATTEMPTS - 1):
         try:
             return rest.plan_rebalance(admin)
@@ -105,7 +105,7 @@ def _plan(session: CliSession) -> Any:
     return rest.plan_rebalance(admin)
 
 
-def _name(move: Any) -> str:
+def _partition_name(move: Any) -> str:
     return f"{move['topic']}-{move['partition']}"
 
 
@@ -123,34 +123,36 @@ class _Rebalance:
         self._rate_is_set = throttle is None
         self._idle_since: float | None = None
 
-    def carry_out(self, within: float | None) -> list[str]:
+    def run_moves(self, within: float | None) -> list[str]:
         """Runs the rebalance plan's moves, and returns the names of the partitions whose move has not
         finished, also of those that were moving before.
         """
         with Progress("partitions moved") as progress:
-            for found in watch(self._session, within):
+            for found in poll_status(self._session, within):
                 unfinished = len(self._waiting) + found["moving"]["count"]
                 progress.update(max(0, len(self._plan) - unfinished), len(self._plan))
                 try:
-                    if self._step(found):
-                        rest.elect_leaders(self._session.patient_admin(120))
-                        undone = self._undone()
+                    if self._start_ready_moves(found):
+                        rest.elect_leaders(self._session.admin_with_timeout(120))
+                        undone = self._cancelled_moves()
                         break
                 except ClientFailed as failure:
-                    if not is_passing(failure):
+                    if not is_retriable(failure):
                         raise
-        return sorted({*found["moving"]["names"], *undone, *self._refused, *map(_name, self._waiting)})
+        return sorted(
+            {*found["moving"]["names"], *undone, *self._refused, *map(_partition_name, self._waiting)}
+        )
 
-    def _undone(self) -> list[str]:
+    def _cancelled_moves(self) -> list[str]:
         """Returns the begun moves whose targets have changed since, as by a cancellation or a drain."""
         names: list[str] = []
         for start in range(0, len(self._begun), CHECKED_AT_ONCE):
             some = self._begun[start : start + CHECKED_AT_ONCE]
-            if not self._have_their_targets(some):
-                names += [_name(move) for move in some if not self._have_their_targets([move])]
+            if not self._targets_unchanged(some):
+                names += [_partition_name(move) for move in some if not self._targets_unchanged([move])]
         return names
 
-    def _have_their_targets(self, moves: list[Any]) -> bool:
+    def _targets_unchanged(self, moves: list[Any]) -> bool:
         # The cluster refuses a move whose partition has neither the replicas `before` nor those `after`.
         items = [move | {"before": move["after"]} for move in moves]
         try:
@@ -161,7 +163,7 @@ class _Rebalance:
             return False
         return True
 
-    def _step(self, found: Status) -> bool:
+    def _start_ready_moves(self, found: Status) -> bool:
         """Starts the moves that can start. Returns whether there is nothing more to wait for."""
         if not self._rate_is_set:
             rest.rebalance(self._session.admin, body={"items": [], **self._rate})
@@ -172,14 +174,14 @@ class _Rebalance:
         running = moving - found.get("stalled", {}).get("count", 0)
         some = list(filter(_can_begin(found), self._waiting))[: max(0, self._at_once - running)]
         if some:
-            self._begin(some)
+            self._start_moves(some)
         if some or running:
             self._idle_since = None
             return False
         self._idle_since = self._idle_since or time.monotonic()
         return time.monotonic() - self._idle_since >= RETURN_SECONDS
 
-    def _begin(self, moves: list[Any]) -> None:
+    def _start_moves(self, moves: list[Any]) -> None:
         """Starts the moves, and skips any that a concurrent change has made invalid."""
         try:
             rest.rebalance(self._session.admin, body={"items": moves, **self._rate})
@@ -188,10 +190,10 @@ class _Rebalance:
                 raise
             if len(moves) > 1:
                 for move in moves:
-                    self._begin([move])
+                    self._start_moves([move])
                 return
-            warn(f"{_name(moves[0])} is left out: {failure.reason}")
-            self._refused.append(_name(moves[0]))
+            warn(f"{_partition_name(moves[0])} is left out: {failure.reason}")
+            self._refused.append(_partition_name(moves[0]))
         else:
             self._begun += moves
         for move in moves:

@@ -32,11 +32,11 @@ FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 2.0, 30.0
 _WITHOUT_OBJECTION = ("would_start", "unsupported", "down")
 
 
-def objects(node: Verdict) -> bool:
+def blocks_restart(node: Verdict) -> bool:
     return node["verdict"] not in _WITHOUT_OBJECTION
 
 
-def objections(node: Verdict) -> Iterator[tuple[str, str]]:
+def restart_objections(node: Verdict) -> Iterator[tuple[str, str]]:
     """Yields each thing that speaks against a node's restart, with what to do."""
     name = f"node {node['id']}"
     if node["verdict"] == "checking":
@@ -51,20 +51,20 @@ def objections(node: Verdict) -> Iterator[tuple[str, str]]:
         yield f"{opening}: {problem['reason']}", problem["hint"]
 
 
-def verdicts(session: CliSession, check: str, max_age: float = 0.0) -> list[Verdict]:
+def fetch_restart_verdicts(session: CliSession, check: str, max_age: float = 0.0) -> list[Verdict]:
     """Asks once for all nodes' verdicts. There are none if all nodes are too old. Raises ClientFailed."""
     query = {"check": check, "wait_secs": f"{WAIT_SECONDS:g}", "max_age_secs": f"{max_age:.3f}"}
-    api = session.admin if check == "latest" else session.patient_admin(WAIT_SECONDS + 10)
+    api = session.admin if check == "latest" else session.admin_with_timeout(WAIT_SECONDS + 10)
     try:
         return list(rest.restart_check(api, query=query)["nodes"])
     except ClientFailed as failure:
         if failure.kind is not FailureKind.NOT_FOUND:
             raise
-    newer = newer_node(api)
+    newer = find_upgraded_node(api)
     return [] if newer is None else list(rest.restart_check(newer, query=query)["nodes"])
 
 
-def newer_node(api: AdminApi) -> AdminApi | None:
+def find_upgraded_node(api: AdminApi) -> AdminApi | None:
     """During an upgrade the node that answers may lack the route, and an upgraded one has it."""
     from rivven_client.admin.nodes import NodeFinder
 
@@ -80,7 +80,7 @@ def fresh_verdicts(session: CliSession) -> list[Verdict]:
     """Has every node check now, and waits for the verdicts. Raises ClientFailed."""
     began, waited = time.monotonic(), 0.0
     while True:
-        nodes = verdicts(session, "fresh", waited)
+        nodes = fetch_restart_verdicts(session, "fresh", waited)
         waited = time.monotonic() - began
         if waited > CHECK_SECONDS or not any(node["verdict"] == "checking" for node in nodes):
             return nodes
@@ -96,7 +96,7 @@ class RestartGuard:
         self._pause = FIRST_PAUSE_SECONDS
         self.nodes: list[Verdict] = []
 
-    def passes(self) -> bool:
+    def allows_restart(self) -> bool:
         """Asks the nodes, unless they have just objected. Raises ClientFailed."""
         now = time.monotonic()
         if now < self._next_at:
@@ -104,19 +104,19 @@ class RestartGuard:
         if self._asked_at is None:
             self._asked_at = now
         asked_at, self._asked_at = self._asked_at, None
-        self.nodes = verdicts(self._session, "recent", now - asked_at)
+        self.nodes = fetch_restart_verdicts(self._session, "recent", now - asked_at)
         if any(node["verdict"] == "checking" for node in self.nodes):
             self._asked_at = asked_at
-        elif any(map(objects, self.nodes)):
+        elif any(map(blocks_restart, self.nodes)):
             # Each check calls the key provider, which may be struggling.
             self._next_at = time.monotonic() + self._pause
             self._pause = min(2 * self._pause, LONGEST_PAUSE_SECONDS)
-        return not any(map(objects, self.nodes))
+        return not any(map(blocks_restart, self.nodes))
 
     def objection(self) -> tuple[str, str] | None:
         """The first thing that the last answer held against a restart, and what to do."""
         for node in self.nodes:
-            for problem, step in objections(node):
+            for problem, step in restart_objections(node):
                 return problem, f"{step}; to go on regardless, add --no-restart-check"
         return None
 
@@ -134,10 +134,10 @@ def check_restart(session: CliSession, output: str) -> None:
         raise CommandFailed("this broker's version cannot tell", "upgrade it", Exit.REFUSED)
     if output == "table":
         show_rows(output, nodes, ("id", "verdict"))
-        for problem, step in (each for node in nodes for each in objections(node)):
+        for problem, step in (each for node in nodes for each in restart_objections(node)):
             click.echo(f"\n{visible(problem)}\n  next: {visible(step)}")
     else:
         show_one(output, {"nodes": nodes})
-    if objecting := [str(node["id"]) for node in nodes if objects(node)]:
+    if objecting := [str(node["id"]) for node in nodes if blocks_restart(node)]:
         reason = f"do not restart node{'s' if objecting[1:] else ''} {', '.join(objecting)}"
         raise CommandFailed(reason, "mend what is named above while the broker runs", Exit.CLUSTER)

@@ -17,15 +17,15 @@ from typing import Any
 import click
 
 from rivven_cli.amounts import Time
-from rivven_cli.cluster.status import fetch, is_passing
+from rivven_cli.cluster.status import fetch_status, is_retriable
 from rivven_cli.data_directory import load_config
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import (
     Command,
     confirm,
-    done,
     dry_run_option,
     output_option,
+    report_done,
     show_one,
     show_rows,
     yes_option,
@@ -42,7 +42,7 @@ _FILE = click.Path(path_type=Path, dir_okay=False)
 _TOO_OLD = ("this broker's version lacks this command", "upgrade all nodes first", Exit.REFUSED)
 
 
-def _id_in(path: Path) -> str:
+def _secret_id_in_file(path: Path) -> str:
     """The id of the cluster secret in a file. Raises ValueError."""
     from rivven.config.secrets import SecretReference
     from rivven.peers.secret import Secret
@@ -56,7 +56,7 @@ def _secret_id(_context: click.Context, _option: click.Parameter, given: str | N
     if not os.path.exists(given):  # It may be the secret itself, so it is not repeated.
         raise click.BadParameter("it is neither a file nor the id of a secret, which has 16 hex digits.")
     try:
-        return _id_in(Path(given))
+        return _secret_id_in_file(Path(given))
     except ValueError as error:
         raise click.BadParameter(f"{error}.") from None
 
@@ -73,10 +73,10 @@ def secret(id_of: str | None, output: str) -> None:
     from rivven.peers.secret import Secret, new_secret
 
     if id_of is not None:
-        done(output, id_of, {"id": id_of})
+        report_done(output, id_of, {"id": id_of})
         return
     made = new_secret()
-    done(output, made, {"secret": made, "id": Secret(made).id})
+    report_done(output, made, {"secret": made, "id": Secret(made).id})
 
 
 @click.command("prepare-secret")
@@ -102,15 +102,17 @@ def prepare_secret(config_path: Path, old: Path, new: Path, output: str) -> None
         raise click.UsageError("--old and --new must be different files.")
     named = [each.path for each in (cluster.secret, cluster.accepted_secret) if each and each.path]
     for path in (old, new):
-        _check_free(path, named)
+        _check_path_unused(path, named)
     made = new_secret()
-    _write_like(cluster.secret.path, old, in_use)
-    _write_like(cluster.secret.path, new, made)
+    _write_with_same_owner(cluster.secret.path, old, in_use)
+    _write_with_same_owner(cluster.secret.path, new, made)
     facts = {"old": str(old), "old_id": ids[0], "new": str(new), "new_id": Secret(made).id}
-    done(output, [f"{old} has the secret in use, {ids[0]}", f"{new} has a new one, {facts['new_id']}"], facts)
+    report_done(
+        output, [f"{old} has the secret in use, {ids[0]}", f"{new} has a new one, {facts['new_id']}"], facts
+    )
 
 
-def _check_free(path: Path, named: list[Path]) -> None:
+def _check_path_unused(path: Path, named: list[Path]) -> None:
     """Raises CommandFailed unless the file is missing, or is left over from an earlier rotation."""
     if not os.path.exists(path):
         return
@@ -118,13 +120,13 @@ def _check_free(path: Path, named: list[Path]) -> None:
         hint = "finish the last rotation, or choose another name"
         raise CommandFailed(f"{path} is in use: the node's configuration names it", hint, Exit.REFUSED)
     try:
-        _id_in(path)
+        _secret_id_in_file(path)
     except ValueError:
         hint = "choose another name, or delete it"
         raise CommandFailed(f"{path} exists, and holds no cluster secret", hint, Exit.EXISTS) from None
 
 
-def _write_like(model: Path | None, path: Path, text: str) -> None:
+def _write_with_same_owner(model: Path | None, path: Path, text: str) -> None:
     """Writes a private file that the node can read, because it has the owner and the group of `model`."""
     from rivven.core.private_files import write_private
 
@@ -160,7 +162,9 @@ def check_secret(
             "make a new one with `rivven cluster prepare-secret`",
             Exit.REFUSED,
         )
-    found = _wait_for_proof(session, {"uses": uses} | ({"accepts": accepts} if accepts else {}), within)
+    found = _wait_for_secret_check(
+        session, {"uses": uses} | ({"accepts": accepts} if accepts else {}), within
+    )
     nodes = found["nodes"]
     if output != "table":
         show_one(output, found)
@@ -171,14 +175,14 @@ def check_secret(
         if found["proven"]:
             lines = [f"all {len(nodes)} members use {uses}, and accept {accepts or 'no other secret'}"]
             lines += [f"{refuses} admits nobody, now or after a restart"] if refuses else []
-        done(output, ["", *lines], {})
+        report_done(output, ["", *lines], {})
     if not found["proven"]:
         failed = [node["id"] for node in nodes if node["verdict"] != "proven"]
         hint = "do not go on; correct what is named above, and check again"
         raise CommandFailed(f"the secrets of nodes {failed} are not proven", hint, Exit.CLUSTER)
 
 
-def _wait_for_proof(session: CliSession, query: dict[str, str], within: float) -> dict[str, Any]:
+def _wait_for_secret_check(session: CliSession, query: dict[str, str], within: float) -> dict[str, Any]:
     """Returns the first answer that is a proof, or the last one. Raises ClientFailed and CommandFailed."""
     deadline = time.monotonic() + within
     while True:
@@ -189,7 +193,7 @@ def _wait_for_proof(session: CliSession, query: dict[str, str], within: float) -
         except ClientFailed as failure:
             if failure.kind is FailureKind.NOT_FOUND:
                 raise CommandFailed(*_TOO_OLD) from None
-            if not is_passing(failure) or time.monotonic() >= deadline:
+            if not is_retriable(failure) or time.monotonic() >= deadline:
                 raise
         time.sleep(PAUSE_SECONDS)
 
@@ -215,7 +219,7 @@ def rotate_shared(
 
     Rotate the cluster's secret first. Ends with code 9 unless all nodes have confirmed each new secret.
     """
-    api = session.patient_admin(ROTATION_SECONDS)
+    api = session.admin_with_timeout(ROTATION_SECONDS)
     body = {"leaked": leaked, "also": list(also), "force": force}
     try:
         found = rest.rotate_shared_secrets(api, body=body | {"dry_run": True})
@@ -224,10 +228,10 @@ def rotate_shared(
             raise CommandFailed(*_TOO_OLD) from None
         raise
     if not dry_run and not found["obstacles"]:
-        confirm(_question(found), yes)
+        confirm(_confirmation_question(found), yes)
         found = rest.rotate_shared_secrets(api, body=body)
     if dry_run or not found["obstacles"]:
-        done(output, list(_lines(found)), found)
+        report_done(output, list(_rotation_lines(found)), found)
     if found["obstacles"]:
         reason = f"nothing {'would be' if dry_run else 'was'} rotated: {'; '.join(found['obstacles'])}"
         hint = "rotate the cluster's secret up to its last check, and name the former one with --leaked"
@@ -237,7 +241,7 @@ def rotate_shared(
         raise CommandFailed(reason, "correct what is named above, and run this again", Exit.UNFINISHED)
 
 
-def _question(plan: dict[str, Any]) -> str:
+def _confirmation_question(plan: dict[str, Any]) -> str:
     rotated = [each for each in plan["secrets"] if each["state"] in ("rotated", "old_key_kept")]
     question = f"Rotate {', '.join(each['name'] for each in rotated)}?"
     costs = [f"The cost for {each['name']}: {each['cost']}." for each in rotated]
@@ -246,7 +250,7 @@ def _question(plan: dict[str, Any]) -> str:
     return " ".join([*costs, question])
 
 
-def _lines(found: dict[str, Any]) -> Iterator[str]:
+def _rotation_lines(found: dict[str, Any]) -> Iterator[str]:
     rotated = "would be rotated" if found["dry_run"] else f"rotated on nodes {found['nodes']}"
     states = {
         "rotated": rotated,
@@ -276,7 +280,7 @@ def advice_for_removal(session: CliSession) -> list[str]:
     """What to print once a node is removed. It names the cluster's secret by its id, if a node tells it."""
     ids: set[str] = set()
     with suppress(ClientFailed):
-        ids = {each for node in fetch(session)["nodes"] for each in node["secret_ids"] or ()}
+        ids = {each for node in fetch_status(session)["nodes"] for each in node["secret_ids"] or ()}
     return [
         "A removed node's disk still has the cluster's secret and the shared ones. If others may get at it:",
         "  1. rotate the cluster's secret, beginning with `rivven cluster prepare-secret`",

@@ -9,10 +9,10 @@ import click
 
 from rivven_cli.cluster.racks import warn_of_lost_racks
 from rivven_cli.cluster.secrets import advice_for_removal
-from rivven_cli.cluster.status import Status, listed, watch, within_option
+from rivven_cli.cluster.status import Status, format_count, poll_status, within_option
 from rivven_cli.cluster.trails import save_option, save_trails, warn_of_trails
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import confirm, done, dry_run_option, output_option, yes_option
+from rivven_cli.output import confirm, dry_run_option, output_option, report_done, yes_option
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
 from rivven_client.admin.nodes import members
@@ -52,22 +52,22 @@ def shrink(
 ) -> None:
     """Drain the nodes with higher ids than N, and remove them once all are empty."""
     if if_installed and not _has_address(session.admin_url):
-        done(output, f"nothing is installed at {session.admin_url}", {"nodes": [], "removed": False})
+        report_done(output, f"nothing is installed at {session.admin_url}", {"nodes": [], "removed": False})
         return
     if if_exists is not None and _is_missing(if_exists):
         message = f"no node has a higher id than {last}, because there is no {if_exists}"
-        done(output, message, {"nodes": [], "removed": False})
+        report_done(output, message, {"nodes": [], "removed": False})
         return
     ids: list[int] = []
     marked: set[int] = set()
     unsaved: list[str] = []
-    for found in watch(session, within):
-        leaving = [node for node in found["nodes"] if found["clustered"] and _machine(node) > last]
+    for found in poll_status(session, within):
+        leaving = [node for node in found["nodes"] if found["clustered"] and _machine_id(node) > last]
         if not leaving:
             break
         staying = [node for node in found["nodes"] if node not in leaving and node["version"]]
         if not ids:
-            _check_room(found, staying)
+            _check_remaining_nodes(found, staying)
             ids = [node["id"] for node in leaving]
             warn_of_lost_racks(found, set(ids))
             if not trail_folder:
@@ -81,14 +81,14 @@ def shrink(
                 with_disk = list(members({"nodes": leaving}))
                 if trail_folder and with_disk and not unsaved and all(map(_is_drained, leaving)):
                     unsaved = save_trails(session, with_disk, trail_folder)
-                _go_on(session, found, leaving, marked)
+                _take_next_step(session, found, leaving, marked)
         except ClientFailed as failure:
             if failure.kind not in _PASSING and failure.code != "BROKER_ID_NOT_REGISTERED":
                 raise
     message = f"nodes {ids} {'would be' if dry_run else 'are'} drained and removed"
     facts = {"nodes": ids, "removed": bool(ids) and not dry_run} | ({"warnings": unsaved} if unsaved else {})
     advice = advice_for_removal(session) if facts["removed"] else []
-    done(output, [message, *advice] if ids else f"no node has a higher id than {last}", facts)
+    report_done(output, [message, *advice] if ids else f"no node has a higher id than {last}", facts)
 
 
 def _is_missing(file: Path) -> bool:
@@ -116,7 +116,7 @@ def _has_address(url: str | None) -> bool:
     return True
 
 
-def _machine(node: dict[str, Any]) -> int:
+def _machine_id(node: dict[str, Any]) -> int:
     return int(node["id"] if node.get("beside") is None else node["beside"])
 
 
@@ -124,21 +124,23 @@ def _is_drained(node: dict[str, Any]) -> bool:
     return bool(node["draining"] and not node["copies"])
 
 
-def _check_room(found: Status, staying: list[dict[str, Any]]) -> None:
-    machines = len({_machine(node) for node in staying if not node["draining"]})
+def _check_remaining_nodes(found: Status, staying: list[dict[str, Any]]) -> None:
+    machines = len({_machine_id(node) for node in staying if not node["draining"]})
     if not machines:
         raise CommandFailed("no node would stay in the cluster", "see `rivven cluster status`", Exit.REFUSED)
     # An older broker omits `replicas_max`. The drain then finds the replicas stranded.
     if (most := found.get("replicas_max", 0)) > machines:
         raise CommandFailed(
             f"only {machines} nodes would stay, and topics have {most} replicas: "
-            + listed(**found["most_copies"]),
+            + format_count(**found["most_copies"]),
             f"keep {most} nodes, or first: rivven topic alter NAME --replication-factor {machines}",
             Exit.REFUSED,
         )
 
 
-def _go_on(session: CliSession, found: Status, leaving: list[dict[str, Any]], marked: set[int]) -> None:
+def _take_next_step(
+    session: CliSession, found: Status, leaving: list[dict[str, Any]], marked: set[int]
+) -> None:
     """Takes the next step of shrinking the cluster: drains the leaving nodes, or removes one.
 
     All of them drain at once, so that no replica moves to another leaving node. If replicas have no node to
@@ -157,7 +159,7 @@ def _go_on(session: CliSession, found: Status, leaving: list[dict[str, Any]], ma
             if node["id"] in marked:
                 rest.drain_node(session.admin, node["id"], body={"draining": False})
         raise CommandFailed(
-            f"these partitions have no leader, or no node to go to: {listed(**found['stranded'])}",
+            f"these partitions have no leader, or no node to go to: {format_count(**found['stranded'])}",
             "the drains that this run began are undone; see `rivven cluster status`",
             Exit.REFUSED,
         )

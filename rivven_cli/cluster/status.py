@@ -1,4 +1,4 @@
-"""`rivven cluster status`: the nodes, what is wrong and what to do. Other commands wait with `watch`."""
+"""`rivven cluster status`: the nodes, what is wrong and what to do. Other commands use `poll_status`."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from rivven_cli.amounts import Time
 from rivven_cli.cluster.clocks import clock_advice
 from rivven_cli.cluster.configuration import Problem, config_problems
 from rivven_cli.cluster.rack_losses import has_enough_racks, rack_advice
-from rivven_cli.cluster.restarts import RestartGuard, Verdict, objections, verdicts
-from rivven_cli.cluster.unlike_secrets import LOCKOUT_CURE, with_another_secret
+from rivven_cli.cluster.restarts import RestartGuard, Verdict, fetch_restart_verdicts, restart_objections
+from rivven_cli.cluster.unlike_secrets import LOCKOUT_CURE, nodes_with_other_secret
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import output_option, show_one, show_rows
 from rivven_cli.session import CliSession, pass_session
@@ -145,12 +145,12 @@ def status(
     if nodes is not None and not wait:
         raise click.UsageError("--nodes can only be used with --wait.")
     guard = RestartGuard(session) if wait and not no_restart_check else None
-    found = _whole(session, nodes or 1, within, guard) if wait else fetch(session)
-    others = _others(session, found)
+    found = _wait_until_healthy(session, nodes or 1, within, guard) if wait else fetch_status(session)
+    others = _query_unreachable_nodes(session, found)
     restarts = _latest_verdicts(session) if guard is None else guard.nodes
     found["nodes"] = [_with_verdict(_with_own_disk(node, others), restarts) for node in found["nodes"]]
     # These come first, because much of the other advice is to restart a node.
-    problems = [each for node in restarts for each in objections(node)]
+    problems = [each for node in restarts for each in restart_objections(node)]
     would_start = bool(restarts) and not problems
     problems += advice(found, others)
     # --wait does not wait for the rest: the cure is a rolling restart, which needs --wait between its steps.
@@ -208,34 +208,38 @@ def _summary(found: Status) -> dict[str, Any]:
     if found.get("bears_losses") is not None:
         facts["bears_losses"] = found["bears_losses"]
         if found["bear_fewer"]["count"]:
-            facts["topics_that_bear_fewer"] = listed(**found["bear_fewer"])
+            facts["topics_that_bear_fewer"] = format_count(**found["bear_fewer"])
     if (balance := found.get("balance")) and balance["state"] != "off":
         facts["balance"] = balance["state"]
     return facts
 
 
-def _whole(session: CliSession, nodes: int, within: float | None, guard: RestartGuard | None) -> Status:
+def _wait_until_healthy(
+    session: CliSession, nodes: int, within: float | None, guard: RestartGuard | None
+) -> Status:
     """Waits until the cluster is whole, and the `guard` has no objection."""
 
-    def is_whole(seen: Status) -> bool:
+    def is_healthy(seen: Status) -> bool:
         return bool(seen["whole"]) and sum(node["state"] == "up" for node in seen["nodes"]) >= nodes
 
-    def passes(guard: RestartGuard) -> bool:
+    def guard_allows_restart(guard: RestartGuard) -> bool:
         try:
             # A check takes a while, in which a node may go down.
-            return guard.passes() and is_whole(fetch(session))
+            return guard.allows_restart() and is_healthy(fetch_status(session))
         except ClientFailed as failure:
-            if not is_passing(failure):
+            if not is_retriable(failure):
                 raise
             return False
 
-    polled = watch(session, within, None if guard is None else guard.objection)
-    return next(seen for seen in polled if is_whole(seen) and (guard is None or passes(guard)))
+    polled = poll_status(session, within, None if guard is None else guard.objection)
+    return next(
+        seen for seen in polled if is_healthy(seen) and (guard is None or guard_allows_restart(guard))
+    )
 
 
 def _latest_verdicts(session: CliSession) -> list[Verdict]:
     with suppress(ClientFailed):  # A node that isolation has stopped still gives its status.
-        return verdicts(session, "latest")
+        return fetch_restart_verdicts(session, "latest")
     return []
 
 
@@ -245,14 +249,14 @@ def _with_verdict(node: Status, restarts: list[Verdict]) -> Status:
     return node | {"restart": found and {key: value for key, value in found.items() if key != "id"}}
 
 
-def fetch(session: CliSession) -> Status:
+def fetch_status(session: CliSession) -> Status:
     found: Status = rest.cluster_status(session.admin)
     if "nodes" not in found:
         raise CommandFailed("this broker's version does not support clusters", "upgrade it", Exit.REFUSED)
     return found
 
 
-def _others(session: CliSession, found: Status) -> NodeFinder | None:
+def _query_unreachable_nodes(session: CliSession, found: Status) -> NodeFinder | None:
     """Asks the nodes that the answering node cannot reach for their own status.
 
     Only they know whether they run and have a quorum.
@@ -276,28 +280,28 @@ def _with_own_disk(node: dict[str, Any], others: NodeFinder | None) -> dict[str,
     own: Status = next(
         (each for each in others.statuses[node["id"]]["nodes"] if each["id"] == node["id"]), {}
     )
-    if not (_stalls(own) or others.statuses[node["id"]]["quorum"]):
+    if not (_is_disk_stalling(own) or others.statuses[node["id"]]["quorum"]):
         return node  # The node is cut off, whatever its disk does.
     return node | {key: own[key] for key in ("disk", "sync_ms") if key in own}
 
 
-def _stalls(node: dict[str, Any]) -> bool:
+def _is_disk_stalling(node: dict[str, Any]) -> bool:
     return (node.get("sync_ms") or 0) >= STALLING_MS
 
 
-def node_in(found: Status, node_id: int) -> dict[str, Any]:
+def find_node(found: Status, node_id: int) -> dict[str, Any]:
     for node in found["nodes"]:
         if node["id"] == node_id:
             return dict(node)
     raise CommandFailed(f"there is no node {node_id}", "see `rivven cluster status`", Exit.NOT_FOUND)
 
 
-def is_passing(failure: ClientFailed) -> bool:
+def is_retriable(failure: ClientFailed) -> bool:
     """Whether the failure may be transient: caused by a restart, an election or a slow node."""
     return failure.kind in _NO_ANSWER or failure.code == FailureCode.TLS_CLOSED
 
 
-def watch(
+def poll_status(
     session: CliSession, within: float | None, objection: Callable[[], tuple[str, str] | None] | None = None
 ) -> Iterator[Status]:
     """Polls the cluster's status and yields each answer, also across restarts and elections.
@@ -309,9 +313,9 @@ def watch(
     while True:
         asked, hint = time.monotonic(), "see `rivven cluster status`"
         try:
-            found = fetch(session)
+            found = fetch_status(session)
         except ClientFailed as failure:
-            if not is_passing(failure):
+            if not is_retriable(failure):
                 raise
             reason = failure.reason
         else:
@@ -352,18 +356,18 @@ def advice(found: Status, others: NodeFinder | None = None) -> Iterator[tuple[st
     for number, node in lagging.items():
         problem, step = _OF_DISKS[node["disk"]]
         yield problem.format(id=number, seconds=node["sync_ms"] / 1000), step
-    stalled = [node["id"] for node in nodes if _stalls(node)]
+    stalled = [node["id"] for node in nodes if _is_disk_stalling(node)]
     if not found["clustered"]:
         if not found["whole"] and nodes[0].get("disk") != "hanging" and not nodes[0].get("loading"):
             yield "the data directory or a partition is offline", "see the broker's log"
-        yield from _loading(nodes)
+        yield from _loading_advice(nodes)
         yield from full
         yield from clock_advice(nodes, found["leader"])
         yield "this is a single node", "to grow it, add the section cluster to its configuration"
         return
-    locked_out = with_another_secret(found, {} if others is None else others.statuses)
+    locked_out = nodes_with_other_secret(found, {} if others is None else others.statuses)
     if not found["quorum"]:
-        yield _without_quorum(found, others, stalled, locked_out)
+        yield _lost_quorum_advice(found, others, stalled, locked_out)
         if others is not None and any(seen["quorum"] for seen in others.statuses.values()):
             yield from full
             return  # A node that is cut off has a stale view, so advise no repairs from it.
@@ -386,18 +390,21 @@ def advice(found: Status, others: NodeFinder | None = None) -> Iterator[tuple[st
         if key == "bear_fewer" and found["level"] < FOLLOWING_LEVEL and len(found.get("voters", ())) > 3:
             step = f"for internal topics: rivven cluster upgrade; for others, {step}"
         if found.get(key, {}).get("count") and not repeats:
-            yield f"{problem}: {listed(**found[key])}", step.format(voters=len(found.get("voters", ())))
-    yield from _loading(nodes)
+            yield (
+                f"{problem}: {format_count(**found[key])}",
+                step.format(voters=len(found.get("voters", ()))),
+            )
+    yield from _loading_advice(nodes)
     if (balance := found.get("balance")) and balance["state"] in _OF_BALANCING:
         yield (
             f"automatic balancing is {balance['state']}: {balance['reason']}",
             _OF_BALANCING[balance["state"]],
         )
-    yield from rack_advice(found, listed)
-    yield from _upkeep(nodes, found["level"])
+    yield from rack_advice(found, format_count)
+    yield from _maintenance_advice(nodes, found["level"])
 
 
-def _loading(nodes: list[Status]) -> Iterator[tuple[str, str]]:
+def _loading_advice(nodes: list[Status]) -> Iterator[tuple[str, str]]:
     for node in nodes:
         if count := node.get("loading"):
             yield (
@@ -406,7 +413,7 @@ def _loading(nodes: list[Status]) -> Iterator[tuple[str, str]]:
             )
 
 
-def _without_quorum(
+def _lost_quorum_advice(
     found: Status, others: NodeFinder | None, stalled: list[int], locked_out: list[int]
 ) -> tuple[str, str]:
     """Returns the problem and advice for a lost quorum. Recovery beside a live majority would split the
@@ -425,7 +432,7 @@ def _without_quorum(
             cause, cure = "it is cut off", "mend its network"
         return (
             f"node {own} has no quorum because {cause}, and its view is outdated;"
-            f" the cluster goes on with {_named(majority)}",
+            f" the cluster goes on with {_format_nodes(majority)}",
             f"{cure}, and meanwhile ask another: rivven --admin-url {url} cluster status",
         )
     # A node that refuses the login or the certificate is running, so it does not count as silent.
@@ -435,31 +442,31 @@ def _without_quorum(
         running = sorted(set(voters).difference(silent))
         if locked_out:
             return (
-                f"{problem}; its cluster secret differs from that of {_named(locked_out)}",
+                f"{problem}; its cluster secret differs from that of {_format_nodes(locked_out)}",
                 "give all nodes the same cluster.secret, and restart those that change",
             )
         if 2 * len(set(running).difference(stalled)) <= len(voters):
             return (
                 f"{problem}; most voters run, but too many wait for their disks",
-                f"mend the disk of {_named(stalled)}",
+                f"mend the disk of {_format_nodes(stalled)}",
             )
         return (
-            f"{problem}; most voters run ({_named(running)}),"
+            f"{problem}; most voters run ({_format_nodes(running)}),"
             " but are cut off from each other or hold an election",
             "mend the network between their cluster listeners; see their logs",
         )
     return (
-        f"{problem}; no answer comes from {_named(silent)} either",
+        f"{problem}; no answer comes from {_format_nodes(silent)} either",
         "see on their machines whether they run, and start them or mend the network;"
         " only if most voters are lost for good: rivven cluster recover",
     )
 
 
-def _named(nodes: list[int]) -> str:
+def _format_nodes(nodes: list[int]) -> str:
     return f"node{'s' if len(nodes) != 1 else ''} {', '.join(map(str, nodes))}"
 
 
-def _upkeep(nodes: list[dict[str, Any]], level: int) -> Iterator[tuple[str, str]]:
+def _maintenance_advice(nodes: list[dict[str, Any]], level: int) -> Iterator[tuple[str, str]]:
     """Yields what an operator should tidy up in the cluster, each with the next step."""
     members = [node for node in nodes if node["version"]]
     # A node that runs beside another shares its machine, and would be lost with it.
@@ -488,7 +495,7 @@ def _upkeep(nodes: list[dict[str, Any]], level: int) -> Iterator[tuple[str, str]
         yield "the running nodes accept two secrets", "go on with the next step of the rotation"
 
 
-def listed(count: int, names: list[str]) -> str:
+def format_count(count: int, names: list[str]) -> str:
     """Formats a count with the first few names, as in `7 (a, b, ...)`."""
     shown = names[:NAMES_SHOWN]
     return f"{count} ({', '.join(shown)}{', ...' if count > len(shown) else ''})" if shown else str(count)

@@ -21,7 +21,7 @@ save_option = click.option(
 )
 
 
-def unsaved_trails(session: CliSession, nodes: Sequence[int]) -> list[str]:
+def unsaved_trail_warnings(session: CliSession, nodes: Sequence[int]) -> list[str]:
     """Returns a warning for each of these nodes whose disk has audit lines that are not saved."""
     try:
         trails = rest.audit_trails(session.admin)["items"]
@@ -34,17 +34,17 @@ def unsaved_trails(session: CliSession, nodes: Sequence[int]) -> list[str]:
     ]
 
 
-def held_trails(session: CliSession, node: int) -> str:
+def remaining_trails_text(session: CliSession, node: int) -> str:
     """Returns the rest of the sentence that calls a drained node empty."""
     removal = f"next: rivven cluster remove {node}"
-    if unsaved_trails(session, [node]):
+    if unsaved_trail_warnings(session, [node]):
         return f" but for its audit trail; {removal} --save-trail DIR"
     return f"; {removal}"
 
 
 def warn_of_trails(session: CliSession, nodes: Sequence[int]) -> list[str]:
     """Warns of the audit lines that would leave with these nodes, and returns the warnings."""
-    warnings = unsaved_trails(session, nodes)
+    warnings = unsaved_trail_warnings(session, nodes)
     for warning in warnings:
         warn(f"warning: {warning}")
     if warnings:
@@ -54,10 +54,10 @@ def warn_of_trails(session: CliSession, nodes: Sequence[int]) -> list[str]:
 
 def save_trails(session: CliSession, nodes: Sequence[int], folder: Path) -> list[str]:
     """Saves the trails of running nodes, and returns the warnings of what remains. Raises CommandFailed."""
-    from rivven_cli.audit.saving import FROM_DISK, save_running
+    from rivven_cli.audit.saving import FROM_DISK, save_from_running_node
 
     warnings = []
-    for copy in save_running(session, folder, nodes):
+    for copy in save_from_running_node(session, folder, nodes):
         warn(str(copy))
         warnings.append(f"only the disk of node {copy.node} has its audit trail after {copy.until}")
         warn(f"warning: {warnings[-1]}")

@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import confirm, done, show_rows
+from rivven_cli.output import confirm, report_done, show_rows
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest
 
@@ -17,15 +17,15 @@ PARTITIONS_PER_REQUEST = 100
 
 def elect_uncleanly(session: CliSession, topic: str | None, yes: bool, dry_run: bool, output: str) -> int:
     """Runs the command for one topic, or for all. Returns its exit code."""
-    items = _planned(session, topic)
+    items = _plan_elections(session, topic)
     if items and output == "table":
         rows = [row for item in items for row in _rows(item)]
         show_rows(output, rows, ("partition", "node", "log", "outcome"))
         click.echo()
     possible = [item for item in items if item["leader"] is not None]
     if possible and not dry_run:
-        confirm(_question(possible), yes)
-        items = [item for item in items if item["leader"] is None] + _elected(session, possible)
+        confirm(_confirmation_question(possible), yes)
+        items = [item for item in items if item["leader"] is None] + _run_elections(session, possible)
     won = [item for item in items if item["leader"] is not None]
     refused = [item for item in items if item["leader"] is None]
     lines = [f"{len(won)} partitions {'would have' if dry_run else 'have'} a new leader"]
@@ -33,13 +33,13 @@ def elect_uncleanly(session: CliSession, topic: str | None, yes: bool, dry_run: 
         lines[0] += f": {_winners(won)}"
     by_reason: defaultdict[str, list[str]] = defaultdict(list)
     for item in refused:
-        by_reason[item["refusal"]].append(_name(item))
-    lines += [f"{_some_of(names)}: {why}" for why, names in by_reason.items()]
-    done(output, lines, {"elected": len(won), "impossible": len(refused), "items": items})
+        by_reason[item["refusal"]].append(_partition_name(item))
+    lines += [f"{_abbreviate_names(names)}: {why}" for why, names in by_reason.items()]
+    report_done(output, lines, {"elected": len(won), "impossible": len(refused), "items": items})
     return Exit.REFUSED if refused else Exit.OK
 
 
-def _planned(session: CliSession, topic: str | None) -> list[dict[str, Any]]:
+def _plan_elections(session: CliSession, topic: str | None) -> list[dict[str, Any]]:
     answer = rest.elect_leaders(session.admin, body={"topic": topic, "unclean": True, "dry_run": True})
     if "items" not in answer and answer["elected"] + answer["impossible"]:
         raise CommandFailed(
@@ -50,7 +50,7 @@ def _planned(session: CliSession, topic: str | None) -> list[dict[str, Any]]:
     return list(answer.get("items", ()))
 
 
-def _elected(session: CliSession, planned: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def _run_elections(session: CliSession, planned: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Carries out the plans. The node refuses each one that is no longer what it would plan now."""
     by_topic: defaultdict[str, list[dict[str, Any]]] = defaultdict(list)
     for item in planned:
@@ -64,22 +64,27 @@ def _elected(session: CliSession, planned: list[dict[str, Any]]) -> list[dict[st
     return items
 
 
-def _name(item: dict[str, Any]) -> str:
+def _partition_name(item: dict[str, Any]) -> str:
     return f"{item['topic']}-{item['partition']}"
 
 
-def _some_of(names: list[str]) -> str:
+def _abbreviate_names(names: list[str]) -> str:
     return ", ".join(names[:3]) + (f" and {len(names) - 3} more" if len(names) > 3 else "")
 
 
 def _rows(item: dict[str, Any]) -> list[dict[str, Any]]:
     return [
-        {"partition": _name(item), "node": each["node"], "log": _log(each), "outcome": _outcome(item, each)}
+        {
+            "partition": _partition_name(item),
+            "node": each["node"],
+            "log": _describe_log(each),
+            "outcome": _describe_outcome(item, each),
+        }
         for each in item["replicas"]
     ]
 
 
-def _log(replica: dict[str, Any]) -> str:
+def _describe_log(replica: dict[str, Any]) -> str:
     if replica["state"] != "compared":
         state = "no answer" if replica["state"] == "silent" else replica["state"]
         return f"{state}, was in sync" if replica["in_sync"] else str(state)
@@ -88,7 +93,7 @@ def _log(replica: dict[str, Any]) -> str:
     return f"offsets {replica['start']} to {replica['end'] - 1}, epoch {replica['epoch']}"
 
 
-def _outcome(item: dict[str, Any], replica: dict[str, Any]) -> str:
+def _describe_outcome(item: dict[str, Any], replica: dict[str, Any]) -> str:
     if item["leader"] is None:
         return "unchanged"
     if replica["node"] == item["leader"]:
@@ -107,12 +112,12 @@ def _is_unknown(replica: dict[str, Any]) -> bool:
 def _winners(items: list[dict[str, Any]]) -> str:
     parts = []
     for node in sorted({item["leader"] for item in items}):
-        names = [_name(item) for item in items if item["leader"] == node]
-        parts.append(f"node {node} for {_some_of(names)}")
+        names = [_partition_name(item) for item in items if item["leader"] == node]
+        parts.append(f"node {node} for {_abbreviate_names(names)}")
     return "; ".join(parts)
 
 
-def _question(items: list[dict[str, Any]]) -> str:
+def _confirmation_question(items: list[dict[str, Any]]) -> str:
     losers = [each for item in items for each in item["replicas"] if each["node"] != item["leader"]]
     sentences = []
     for node in sorted({each["node"] for each in losers}):

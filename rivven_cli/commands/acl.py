@@ -15,12 +15,12 @@ from rivven_cli.actions import (
     parse_principal,
     parse_resource,
     types_by_operation,
-    types_of_all,
+    wildcard_resource_types,
 )
-from rivven_cli.known_names import other_spellings, respelled, warn_of_acls
+from rivven_cli.known_names import normalize_principal, other_spellings, warn_of_acls
 from rivven_cli.output import confirm, dry_run_option, output_option, show_rows, warn, yes_option
 from rivven_cli.session import CliSession, pass_session
-from rivven_cli.unheard import ALONE_SECONDS, revoking
+from rivven_cli.unheard import ALONE_SECONDS, confirming_revocation
 from rivven_client.failures import ClientFailed
 from rivven_shared.names import never_matches
 from rivven_shared.names.hosts import check_host, host_key, is_range
@@ -89,8 +89,8 @@ def create(
         raise click.UsageError("--principal, --resource and --action are needed.")
     if allow is None:
         raise click.UsageError("Give --allow or --deny.")
-    principal = respelled(session, parse_principal(principal))
-    rules = rules_of_words(principal, resource, actions, allow, pattern, host)
+    principal = normalize_principal(session, parse_principal(principal))
+    rules = rules_from_arguments(principal, resource, actions, allow, pattern, host)
     doubt = next(filter(None, (rule.doubt() for rule in rules)), "")
     # Whoever asks for a literal star gets it, as from Kafka's tools.
     if doubt and not (pattern == "literal" and re.fullmatch(r"(?i)topic:[\w.-]+\*", resource)):
@@ -104,10 +104,10 @@ def create(
         dry_runs.change_rules(session.connection)
         if is_range(host):
             require_address_ranges(session.connection)
-        existing = _find(session, [asdict(rule) for rule in rules], host)
+        existing = _find_acls(session, [asdict(rule) for rule in rules], host)
         rules = [rule for rule in rules if rule not in existing]
     else:
-        with nullcontext() if allow else revoking(session):
+        with nullcontext() if allow else confirming_revocation(session):
             create_rules(session.connection, rules, doubtful=True)
     if doubt:
         click.echo(f"warning: {doubt}: the ACL never matches", err=True)
@@ -136,10 +136,10 @@ def list_(
     """List the ACLs, all or those that match."""
     if all_matching and resource is None:
         raise click.UsageError("--all-matching needs --resource.")
-    filters = _filters(_as_stored(session, principal), resource, None)
+    filters = _filters(_stored_principal(session, principal), resource, None)
     if all_matching:
         filters = [{**acl_filter, "pattern": "match"} for acl_filter in filters]
-    show_rows(output, [asdict(rule) for rule in _find(session, filters, host)], _COLUMNS)
+    show_rows(output, [asdict(rule) for rule in _find_acls(session, filters, host)], _COLUMNS)
     _warn_of_other_spellings(session, filters, host)
 
 
@@ -171,12 +171,12 @@ def delete(
         raise click.UsageError("Give --principal or --resource, so that not every ACL is removed.")
     from rivven_client.admin.security import delete_rules
 
-    filters = _filters(_as_stored(session, principal), resource, pattern)
+    filters = _filters(_stored_principal(session, principal), resource, pattern)
     if allow is not None:
         filters = [{**acl_filter, "permission": "allow" if allow else "deny"} for acl_filter in filters]
     if actions:
-        filters = [narrowed for action in actions for narrowed in _for_action(filters, action)]
-    found = _find(session, filters, host)
+        filters = [narrowed for action in actions for narrowed in _narrow_to_action(filters, action)]
+    found = _find_acls(session, filters, host)
     _warn_of_other_spellings(session, filters, host)
     rows = [asdict(rule) for rule in found]
     if dry_run:
@@ -192,7 +192,7 @@ def delete(
         show_rows("table", rows, _COLUMNS)
     confirm(f"Remove {len(found)} ACLs?", yes)
     # Delete only the ACLs that were shown: the user has not confirmed any added since.
-    with revoking(session):
+    with confirming_revocation(session):
         removed = delete_rules(session.connection, [asdict(rule) for rule in found])
     if output != "table" or yes:
         show_rows(output, [asdict(rule) for rule in removed], _COLUMNS)
@@ -208,7 +208,9 @@ def _warn_of_other_spellings(session: CliSession, filters: list[dict[str, str]],
     if "=" not in principal:
         return
     of_anybody = [{key: each[key] for key in each.keys() - {"principal"}} for each in filters]
-    for other in other_spellings(principal, (rule.principal for rule in _find(session, of_anybody, host))):
+    for other in other_spellings(
+        principal, (rule.principal for rule in _find_acls(session, of_anybody, host))
+    ):
         warn(f"warning: this leaves out the ACLs of the same subject that are stored for {other}")
 
 
@@ -228,7 +230,7 @@ def _warn_of_other_sources(session: CliSession, removed: list[Rule]) -> None:
         warn(f"not all other sources of access were checked: {failure.reason}")
 
 
-def rules_of_words(
+def rules_from_arguments(
     principal: str, resource: str, actions: tuple[str, ...], allow: bool, pattern: str | None, host: str
 ) -> list[Rule]:
     from rivven_client.admin.security import Rule
@@ -238,7 +240,7 @@ def rules_of_words(
     rules: dict[Rule, None] = {}
     for action in actions:
         for kind, name, how in resources:
-            if len(resources) > 1 and kind not in types_of_all(action):
+            if len(resources) > 1 and kind not in wildcard_resource_types(action):
                 continue
             blank = Rule(principal, host, kind, name, how, "", permission)
             rules.update(
@@ -247,12 +249,16 @@ def rules_of_words(
     return list(rules)
 
 
-def _as_stored(session: CliSession, principal: str | None) -> str | None:
+def _stored_principal(session: CliSession, principal: str | None) -> str | None:
     """Reads a principal as `acl create` does, unless ACLs have this very text: they must stay removable."""
     if principal is None or "=" not in principal:
         return principal
     written = parse_principal(principal)
-    return written if _find(session, [{"principal": written}], None) else respelled(session, written)
+    return (
+        written
+        if _find_acls(session, [{"principal": written}], None)
+        else normalize_principal(session, written)
+    )
 
 
 def _filters(principal: str | None, resource: str | None, pattern: str | None) -> list[dict[str, str]]:
@@ -265,10 +271,10 @@ def _filters(principal: str | None, resource: str | None, pattern: str | None) -
     ]
 
 
-def _for_action(filters: list[dict[str, str]], action: str) -> list[dict[str, str]]:
+def _narrow_to_action(filters: list[dict[str, str]], action: str) -> list[dict[str, str]]:
     """Narrows filters to the ACLs that `acl create` makes for an action."""
     if len(filters) > 1:
-        filters = [each for each in filters if each["resource_type"] in types_of_all(action)]
+        filters = [each for each in filters if each["resource_type"] in wildcard_resource_types(action)]
     narrowed = []
     for acl_filter in filters:
         kind = acl_filter.get("resource_type")
@@ -280,7 +286,7 @@ def _for_action(filters: list[dict[str, str]], action: str) -> list[dict[str, st
     return narrowed
 
 
-def _find(session: CliSession, filters: list[dict[str, str]], host: str | None) -> list[Rule]:
+def _find_acls(session: CliSession, filters: list[dict[str, str]], host: str | None) -> list[Rule]:
     """Lists ACLs. The host is compared here, because Kafka's filters know only the stored spelling."""
     from rivven_client.admin.security import list_rules
 

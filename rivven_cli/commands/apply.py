@@ -13,7 +13,9 @@ from rivven_cli.session import CliSession, pass_session
 GUARDED = ("topics", "tenants", "namespaces", "masks", "denials", "bridges", "schemas")
 
 
-def _guarded(_context: click.Context, _option: click.Parameter, given: tuple[str, ...]) -> set[str]:
+def _parse_allow_delete(
+    _context: click.Context, _option: click.Parameter, given: tuple[str, ...]
+) -> set[str]:
     kinds = {word.strip().lower().removesuffix("s") + "s" for each in given for word in each.split(",")}
     if not kinds <= set(GUARDED):
         raise click.BadParameter(
@@ -48,7 +50,7 @@ def _guarded(_context: click.Context, _option: click.Parameter, given: tuple[str
     "allowed",
     multiple=True,
     metavar="KIND",
-    callback=_guarded,
+    callback=_parse_allow_delete,
     help=f"Let {', '.join(GUARDED)} go, or be weakened; repeatable.",
 )
 @dry_run_option
@@ -93,6 +95,6 @@ def apply(
 @pass_session
 def export(session: CliSession, output: str) -> None:
     """Print a file for `rivven apply` with all that there is, except passwords."""
-    from rivven_cli.applying.run import exported
+    from rivven_cli.applying.run import export_resources
 
-    show_one(output, exported(session))
+    show_one(output, export_resources(session))

@@ -11,7 +11,15 @@ import click
 from rivven.text import visible
 from rivven_cli.amounts import DURATION_MS
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import confirm, done, dry_run_option, output_option, show_rows, would, yes_option
+from rivven_cli.output import (
+    confirm,
+    dry_run_option,
+    output_option,
+    report_done,
+    report_dry_run,
+    show_rows,
+    yes_option,
+)
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
 
@@ -36,7 +44,7 @@ def create(session: CliSession, name: str, ttl_ms: int, partitions: int | None, 
 
     topic = TOPIC_PREFIX + name
     create_topic(session.connection, topic, partitions, cache_settings(ttl_ms), validate_only=False)
-    done(output, f"cache {name} created", {"cache": name, "topic": topic, "ttl_ms": ttl_ms})
+    report_done(output, f"cache {name} created", {"cache": name, "topic": topic, "ttl_ms": ttl_ms})
 
 
 @cache.command("list")
@@ -70,11 +78,13 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
         from rivven_client.admin import dry_runs
 
         records = dry_runs.delete_topic(session.connection, TOPIC_PREFIX + name)[1]
-        would(output, f"delete cache {name} with {records} records", {"cache": name, "records": records})
+        report_dry_run(
+            output, f"delete cache {name} with {records} records", {"cache": name, "records": records}
+        )
         return
     confirm(f"Delete cache {name} with all its entries?", yes)
     delete_topic(session.connection, TOPIC_PREFIX + name)
-    done(output, f"cache {name} deleted", {"cache": name, "deleted": True})
+    report_done(output, f"cache {name} deleted", {"cache": name, "deleted": True})
 
 
 @cache.command("get")
@@ -91,7 +101,7 @@ def get(session: CliSession, name: str, key: str, output: str) -> None:
         raise CommandFailed("this key has no value in the cache", code=Exit.NOT_FOUND)
     text = value.decode(errors="backslashreplace")
     if output != "table":
-        done(
+        report_done(
             output, "", {"cache": name, "key": key, "value": text, "value_base64": b64encode(value).decode()}
         )
     elif sys.stdout.isatty():
@@ -114,7 +124,7 @@ def put(session: CliSession, name: str, key: str, value: str | None, ttl: int | 
     query = None if ttl is None else {"ttl": f"{ttl}ms"}
     content = sys.stdin.buffer.read() if value is None else os.fsencode(value)
     rest.put_cache_entry(session.admin, *entry_names(name, key), body=content, query=query)
-    done(output, f"{len(content)} bytes stored", {"cache": name, "key": key, "bytes": len(content)})
+    report_done(output, f"{len(content)} bytes stored", {"cache": name, "key": key, "bytes": len(content)})
 
 
 @cache.command("remove")
@@ -129,7 +139,7 @@ def remove(session: CliSession, name: str, key: str, dry_run: bool, output: str)
 
     if dry_run:
         rest.delete_cache_entry(session.admin.dry_run(), *entry_names(name, key))
-        would(output, f"remove the value of {key}, if it has one", {"cache": name, "key": key})
+        report_dry_run(output, f"remove the value of {key}, if it has one", {"cache": name, "key": key})
         return
     rest.delete_cache_entry(session.admin, *entry_names(name, key))
-    done(output, "removed", {"cache": name, "key": key, "removed": True})
+    report_done(output, "removed", {"cache": name, "key": key, "removed": True})

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from rivven_cli.data_directory import has_data, load_config, load_with_data
-from rivven_cli.exits import CommandFailed, Exit, complain
+from rivven_cli.data_directory import has_data, load_config, load_config_and_data_dir
+from rivven_cli.exits import CommandFailed, Exit, print_error
 from rivven_cli.output import output_option, show_one, warn
 
 if TYPE_CHECKING:
@@ -39,10 +39,10 @@ def check(file: Path | None, dev: bool, keys_only: bool, output: str) -> None:
     from rivven.config.start_warnings import start_warnings
 
     if file is not None and file.suffix == ".properties":
-        _advise(file)
+        _advise_on_properties(file)
     loaded = load_config(file, dev)
     if not keys_only:
-        _check_start(loaded if has_data(loaded.data_dir) else load_with_data(file, None, dev=dev))
+        _check_start(loaded if has_data(loaded.data_dir) else load_config_and_data_dir(file, None, dev=dev))
     for warning in (*loaded.authorization.warnings(), *start_warnings(loaded)):
         warn(warning)
     facts = {
@@ -62,7 +62,7 @@ def describe(file: Path | None, dev: bool, output: str) -> None:
     """Show the configuration in force: FILE, RIVVEN_* variables and defaults. Secrets stay references."""
     data: dict[str, Any] = load_config(file, dev).model_dump(mode="json", by_alias=True)
     if output == "table":
-        for key, value in _flat(data):
+        for key, value in _flatten_config(data):
             click.echo(f"{key} = {value}")
     else:
         show_one(output, data)
@@ -105,7 +105,7 @@ def _print_file(name: str, output: str) -> None:
         show_one(output, {"name": file.name, "text": text})
 
 
-def _advise(file: Path) -> None:
+def _advise_on_properties(file: Path) -> None:
     """If the file is a Kafka properties file, prints advice for each setting and raises CommandFailed."""
     from rivven.config.broker_settings import BROKER_SETTINGS
     from rivven.config.server_properties import unknown_setting_advice
@@ -132,20 +132,24 @@ def _check_start(loaded: Config) -> None:
     *others, last = [None, *start_problems(loaded)]
     for failure in others:
         if failure is not None:
-            complain(f"rivven: {failure.reason}")
+            print_error(f"rivven: {failure.reason}")
     if last is not None:
         raise CommandFailed(last.reason, last.hint, Exit.CONFIG)
 
 
-def _flat(value: Any, path: str = "") -> list[tuple[str, str]]:
+def _flatten_config(value: Any, path: str = "") -> list[tuple[str, str]]:
     """Turns a nested configuration into rows of a dotted key and its value as text."""
     # An empty mapping or list still gets a row, with an empty value, so that its key is shown.
     if isinstance(value, dict) and value:
         return [
-            row for key, inner in value.items() for row in _flat(inner, f"{path}.{key}" if path else str(key))
+            row
+            for key, inner in value.items()
+            for row in _flatten_config(inner, f"{path}.{key}" if path else str(key))
         ]
     if isinstance(value, list) and value and isinstance(value[0], dict):
-        return [row for index, inner in enumerate(value) for row in _flat(inner, f"{path}[{index}]")]
+        return [
+            row for index, inner in enumerate(value) for row in _flatten_config(inner, f"{path}[{index}]")
+        ]
     if isinstance(value, bool):  # Spelled as in YAML, not as in Python.
         return [(path, "true" if value else "false")]
     if isinstance(value, list):

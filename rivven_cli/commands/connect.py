@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import done
+from rivven_cli.output import report_done
 from rivven_cli.session import CliSession, pass_session
 
 if TYPE_CHECKING:
@@ -54,7 +54,7 @@ def _check(session: CliSession, config: ConnectConfig) -> None:
         admin = error
     failed = []
     for part, result, text in check_runner(config, admin):
-        done("table", f"{result:<8} {part}: {text}", {})
+        report_done("table", f"{result:<8} {part}: {text}", {})
         failed += [part] if result == "failed" else []
     if failed:
         raise CommandFailed(f"the check has failed for: {', '.join(dict.fromkeys(failed))}")

@@ -12,7 +12,7 @@ import click
 
 from rivven_cli.client_directory import write_directory
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import done, output_option, warn
+from rivven_cli.output import output_option, report_done, warn
 from rivven_cli.passwords import generated_password
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
@@ -60,7 +60,7 @@ def demo(session: CliSession, force: bool, output: str) -> None:
         )
     directory = Path("rivven-demo") if development is None else development / "demo"
     with Admin(given=operator, timeout_s=session.timeout_s) as admin:
-        existing = _existing(admin)
+        existing = _existing_resources(admin)
         repeated = any(role["description"] == OWNERSHIP_LABEL for role in admin.roles())
         if existing and not repeated and not force:
             reason = f"the demo's names are in use: {', '.join(sorted(existing))}"
@@ -75,7 +75,7 @@ def demo(session: CliSession, force: bool, output: str) -> None:
         _fill_tenant(name, read_properties(files[name]), session.timeout_s)
     console = f"{operator.admin_url.partition(',')[0]}/console"
     facts = {"console": console, "logins": {name: str(file) for name, file in files.items()}}
-    done(output, _next_steps(files, console), facts)
+    report_done(output, _next_steps(files, console), facts)
 
 
 def _development_directory(profile: Profile) -> Path | None:
@@ -88,7 +88,7 @@ def _development_directory(profile: Profile) -> Path | None:
     return None
 
 
-def _existing(admin: Admin) -> set[str]:
+def _existing_resources(admin: Admin) -> set[str]:
     """Returns those of the demo's resources that the broker has, as `KIND NAME`."""
     readers = {f"demo-{name}" for name in READERS}
     found = {

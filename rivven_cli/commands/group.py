@@ -10,23 +10,23 @@ from typing import TYPE_CHECKING, Any, get_args
 
 import click
 
-from rivven_cli.amounts import Instant, plain_settings, say_moment
+from rivven_cli.amounts import Instant, convert_setting_units, print_parsed_time
 from rivven_cli.completing import groups
 from rivven_cli.completing import topics as topics_known
 from rivven_cli.every_node import EveryNode
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import (
     confirm,
-    done,
     dry_run_option,
-    named,
     output_option,
+    report_done,
     show_one,
     show_rows,
     warn,
+    with_name_field,
     yes_option,
 )
-from rivven_cli.pairs import name_values
+from rivven_cli.pairs import parse_name_values
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
@@ -73,8 +73,8 @@ def list_(session: CliSession, streams: bool, output: str) -> None:
         except ClientFailed as failure:
             warn(f"share and streams groups are not listed: {failure.reason}")
         rows = [asdict(each) for each in sorted(found, key=lambda each: each.group)]
-    show_rows(output, [named(row, "group") for row in rows], ("group", "state", "kind"))
-    nodes.report_gaps()
+    show_rows(output, [with_name_field(row, "group") for row in rows], ("group", "state", "kind"))
+    nodes.report_missing_nodes()
 
 
 @group.command("describe")
@@ -97,7 +97,7 @@ def describe(session: CliSession, name: str, streams: bool, all_settings: bool, 
         if all_settings or failure.kind not in (FailureKind.DENIED, FailureKind.INVALID):
             raise
     try:
-        facts, members, offsets = (_streams_group if streams else _any_group)(session, name)
+        facts, members, offsets = (_describe_streams_group if streams else _describe_group)(session, name)
     except ClientFailed as failure:
         if failure.kind is not FailureKind.NOT_FOUND or not settings:
             raise
@@ -158,7 +158,7 @@ def alter(
     """Change a group's settings, also before it exists; what is not named stays."""
     from rivven_client.admin.groups import alter_group, group_settings
 
-    changes = plain_settings(name_values(settings, "--set"))
+    changes = convert_setting_units(parse_name_values(settings, "--set"))
     if not changes and not removed:
         raise click.UsageError("Nothing to change: give --set or --unset.")
     alter_group(session.connection, name, changes, removed, validate_only=dry_run)
@@ -172,7 +172,7 @@ def alter(
         ]
         show_rows(output, rows, ("setting", "before", "after"))
         return
-    done(output, f"group {name} changed", {"group": name, "set": changes, "unset": list(removed)})
+    report_done(output, f"group {name} changed", {"group": name, "set": changes, "unset": list(removed)})
 
 
 def _warn_if_unusable(session: CliSession, topic: str) -> None:
@@ -268,7 +268,7 @@ def reset_offsets(
     if shift_by is not None:
         targets = shifted_offsets(connection, name, wanted, shift_by)
     elif to_time is not None:
-        say_moment("--to-time", to_time, future="the group skips what it has not read")
+        print_parsed_time("--to-time", to_time, future="the group skips what it has not read")
         targets = target_offsets(connection, wanted, to="time", value=to_time)
         if targets == target_offsets(connection, wanted, to="latest"):
             warn("the range is empty: no record is that new, so the group goes to the end")
@@ -316,7 +316,7 @@ def delete(session: CliSession, names: tuple[str, ...], yes: bool, dry_run: bool
     confirm(f"Delete {', '.join(names)} with all committed offsets?", yes)
     for name in names:
         delete_group(session.connection, name)
-    done(output, f"deleted {', '.join(names)}", {"deleted": list(names)})
+    report_done(output, f"deleted {', '.join(names)}", {"deleted": list(names)})
 
 
 @group.command("redrive")
@@ -387,37 +387,39 @@ def _deferred_stops() -> list[int]:
     """
     stops: list[int] = []
 
-    def note(number: int, _frame: object) -> None:
+    def on_signal(number: int, _frame: object) -> None:
         stops.append(number)
         signal.signal(number, signal.SIG_DFL)
 
-    signal.signal(signal.SIGINT, note)
-    signal.signal(signal.SIGTERM, note)
+    signal.signal(signal.SIGINT, on_signal)
+    signal.signal(signal.SIGTERM, on_signal)
     return stops
 
 
-def _any_group(session: CliSession, name: str) -> tuple[_Row, list[_Row], list[_Row]]:
+def _describe_group(session: CliSession, name: str) -> tuple[_Row, list[_Row], list[_Row]]:
     from rivven_client.admin.groups import describe_group
 
     info = describe_group(session.connection, name)
     facts = {key: getattr(info, key) for key in ("group", "kind", "state", "assignor", "coordinator")}
     if info.kind == "share":
         facts["jobs"] = info.jobs and asdict(info.jobs)
-    return facts, _members(info), _offsets(info.offsets)
+    return facts, _member_rows(info), _offset_rows(info.offsets)
 
 
-def _streams_group(session: CliSession, name: str) -> tuple[_Row, list[_Row], list[_Row]]:
+def _describe_streams_group(session: CliSession, name: str) -> tuple[_Row, list[_Row], list[_Row]]:
     from rivven_client.admin.groups import offsets_with_ends
 
-    found = EveryNode(session, "streams-groups").at_owner(lambda admin: rest.get_streams_group(admin, name))
+    found = EveryNode(session, "streams-groups").ask_responsible_node(
+        lambda admin: rest.get_streams_group(admin, name)
+    )
     for member in found["members"]:
         for role in ("active", "standby"):
             member[role] = [f"{key}_{index}" for key, own in sorted(member[role].items()) for index in own]
     facts = {"group": name, "state": found["state"].lower()}
-    return facts, found["members"], _offsets(offsets_with_ends(session.connection, name))
+    return facts, found["members"], _offset_rows(offsets_with_ends(session.connection, name))
 
 
-def _members(info: GroupInfo) -> list[dict[str, Any]]:
+def _member_rows(info: GroupInfo) -> list[dict[str, Any]]:
     return [
         {
             "member": member.member,
@@ -429,7 +431,7 @@ def _members(info: GroupInfo) -> list[dict[str, Any]]:
     ]
 
 
-def _offsets(offsets: tuple[OffsetInfo, ...]) -> list[dict[str, Any]]:
+def _offset_rows(offsets: tuple[OffsetInfo, ...]) -> list[dict[str, Any]]:
     return [
         {
             "topic": offset.topic,

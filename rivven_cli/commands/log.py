@@ -12,17 +12,17 @@ import click
 
 from rivven_cli.data_directory import has_data
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.file_ownership import hand_back_at_the_end
+from rivven_cli.file_ownership import restore_ownership_at_exit
 from rivven_cli.output import (
     confirm,
-    done,
     dry_run_option,
     output_option,
+    report_done,
+    report_dry_run,
     show_one,
     show_rows,
     text_or_base64,
     warn,
-    would,
     yes_option,
 )
 from rivven_cli.progress import Progress
@@ -61,7 +61,7 @@ def verify(path: Path, output: str) -> int:
 
     try:
         with Progress("segments", wanted=output == "table") as progress:
-            report = verify_log(_counting(path, progress), str(_with_data_directory(path)))
+            report = verify_log(_files_with_progress(path, progress), str(_with_data_directory(path)))
         if path.is_dir():
             for directory in (str(path), *process_directories(OsFiles(), str(path))):
                 if damage := metadata_damage(OsFiles(), directory):
@@ -71,7 +71,7 @@ def verify(path: Path, output: str) -> int:
     except DirectoryRefused as error:
         raise CommandFailed(error.message, error.hint, Exit.DATA_DIRECTORY) from None
     except (OSError, ValueError) as error:
-        raise CommandFailed(_reason(error, path), "", Exit.STORAGE) from None
+        raise CommandFailed(_error_reason(error, path), "", Exit.STORAGE) from None
     facts = {
         "damaged": report.damaged,
         "partitions": report.partitions,
@@ -99,7 +99,7 @@ def _with_data_directory(path: Path) -> Path:
     return absolute if "partitions" in absolute.parts[-3:-1] and "partitions" not in path.parts else path
 
 
-def _counting(path: Path, progress: Progress) -> Files:
+def _files_with_progress(path: Path, progress: Progress) -> Files:
     """Returns a file system that reports each opened segment below `path` to `progress`."""
     from rivven.log.files import OsFiles
 
@@ -152,8 +152,8 @@ def repair(
     from rivven.log.offline.repair import Repair
     from rivven.log.segment_scan import BatchDamaged
 
-    _name_further(path)
-    hand_back_at_the_end(next(filter(has_data, (path, *path.resolve().parents[:3])), path))
+    _warn_of_other_processes(path)
+    restore_ownership_at_exit(next(filter(has_data, (path, *path.resolve().parents[:3])), path))
     if position is not None and path.suffix != ".log":
         raise click.UsageError("--position can only be used with a .log file.")
     try:
@@ -165,15 +165,15 @@ def repair(
             risky = _risky_steps(facts)
             # Only the risky steps need a confirmation: a start would replay the write-ahead log as well.
             steps = [*_harmless_steps(found), *risky]
-            remaining = _beyond_repair(found, path)
+            remaining = _unrepairable_damage(found, path)
             if not steps:
                 if remaining:
                     _fail_with(remaining)
-                done(output, "Nothing is damaged or missing.", facts)
+                report_done(output, "Nothing is damaged or missing.", facts)
                 return Exit.OK
             _show_losses(output, found, facts, remaining)
             if dry_run:
-                would(output, ", ".join(steps), facts)
+                report_dry_run(output, ", ".join(steps), facts)
                 return Exit.OK
             if risky:
                 confirm(f"{', '.join(steps).capitalize()}?", yes)
@@ -181,7 +181,9 @@ def repair(
             if remove_cut:
                 found.remove_cut_files()
             only_replayed = not risky and not found.to_recover
-            done(output, _outcome(facts, only_replayed=only_replayed, complete=not remaining), facts)
+            report_done(
+                output, _describe_outcome(facts, only_replayed=only_replayed, complete=not remaining), facts
+            )
             return Exit.STORAGE if found.still_refused else Exit.OK
     except DirectoryLocked as error:
         raise CommandFailed(str(error), "stop the broker first", Exit.DATA_DIRECTORY) from None
@@ -190,7 +192,7 @@ def repair(
             f"{path}: {error}", "rivven log dump shows where batches begin", Exit.STORAGE
         ) from None
     except (OSError, ValueError, RivvenError) as error:
-        reason = error.message if isinstance(error, RivvenError) else _reason(error, path)
+        reason = error.message if isinstance(error, RivvenError) else _error_reason(error, path)
         raise CommandFailed(reason, "", Exit.STORAGE) from None
 
 
@@ -205,7 +207,7 @@ def _show_losses(output: str, found: Repair, facts: dict[str, Any], remaining: l
         warn("in a cluster, give up only what no other replica has: a start copies a damaged one anew")
 
 
-def _name_further(path: Path) -> None:
+def _warn_of_other_processes(path: Path) -> None:
     from rivven.log.files import OsFiles
     from rivven.log.offline.verify import process_directories
 
@@ -225,7 +227,7 @@ class _Remaining(NamedTuple):
     hint: str
 
 
-def _beyond_repair(found: Repair, path: Path) -> list[_Remaining]:
+def _unrepairable_damage(found: Repair, path: Path) -> list[_Remaining]:
     from rivven.app.metadata_check import metadata_damage
     from rivven.log.files import OsFiles
 
@@ -331,7 +333,7 @@ def _risky_steps(facts: dict[str, Any]) -> list[str]:
     return steps
 
 
-def _outcome(facts: dict[str, Any], *, only_replayed: bool, complete: bool) -> str:
+def _describe_outcome(facts: dict[str, Any], *, only_replayed: bool, complete: bool) -> str:
     if not complete and not facts["offline_replicas"]:
         return "Done, except for what the warnings name."
     if only_replayed:
@@ -367,23 +369,23 @@ def dump(paths: tuple[Path, ...], records: bool, output: str) -> int:
         try:
             segment = Path(os.path.abspath(path))
             if (partitions := segment.parent.parent) not in views:
-                views[partitions] = _replayed(segment)
+                views[partitions] = _files_after_replay(segment)
             if (view := views[partitions]) is not None and view.wal is not None:
                 damaged = damaged or bool(view.wal.damage)
                 if lacking := view.wal_only_bytes(str(segment)):
                     warn(f"{path}: {lacking} bytes are only in the write-ahead log, and are shown from there")
             for batch in dump_segment(view or OsFiles(), str(segment if view else path), records=records):
                 damaged = damaged or not batch.crc_matches
-                _print(output, {"file": str(path), **_batch(batch, records)})
+                _print(output, {"file": str(path), **_batch_fields(batch, records)})
         except BatchDamaged as error:  # The remaining files are still printed.
             damaged = True
             click.echo(f"rivven: {path}: position {error.position}: {error.reason}", err=True)
         except OSError as error:
-            raise CommandFailed(_reason(error, path), "", Exit.STORAGE) from None
+            raise CommandFailed(_error_reason(error, path), "", Exit.STORAGE) from None
     return Exit.STORAGE if damaged else Exit.OK
 
 
-def _replayed(segment: Path) -> ReplayedFiles | None:
+def _files_after_replay(segment: Path) -> ReplayedFiles | None:
     """Returns the segment's data directory as it would be after replaying its write-ahead log, or None."""
     from rivven.log.files import OsFiles
     from rivven.log.framed_file import FormatTooNew
@@ -421,7 +423,7 @@ def _print(output: str, facts: dict[str, Any]) -> None:
         click.echo("    " + "  ".join(f"{name}={value!r}" for name, value in record.items()))
 
 
-def _batch(batch: DumpedBatch, records: bool) -> dict[str, Any]:
+def _batch_fields(batch: DumpedBatch, records: bool) -> dict[str, Any]:
     header = batch.header
     facts: dict[str, Any] = {
         "position": batch.position,
@@ -445,12 +447,12 @@ def _batch(batch: DumpedBatch, records: bool) -> dict[str, Any]:
         facts["marker"] = "commit" if batch.marker.commit else "abort"
         facts["coordinator_epoch"] = batch.marker.coordinator_epoch
     if records:
-        facts["record_list"] = [_record(record) for record in batch.records]
+        facts["record_list"] = [_record_fields(record) for record in batch.records]
         facts["unreadable"] = batch.unreadable
     return facts
 
 
-def _record(record: Record) -> dict[str, Any]:
+def _record_fields(record: Record) -> dict[str, Any]:
     return {
         "offset": record.offset,
         "timestamp_ms": record.timestamp,
@@ -465,7 +467,7 @@ def _codec(codec: int) -> str:
     return names[codec] if codec < len(names) else f"unknown ({codec})"
 
 
-def _reason(error: OSError | ValueError, path: Path) -> str:
+def _error_reason(error: OSError | ValueError, path: Path) -> str:
     return (
         f"{error.filename or path}: {why_failed(error)}"
         if isinstance(error, OSError) and error.strerror

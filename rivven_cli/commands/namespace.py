@@ -6,15 +6,15 @@ import click
 
 from rivven_cli.output import (
     confirm,
-    done,
     dry_run_option,
     output_option,
+    report_done,
+    report_dry_run,
     show_one,
     show_rows,
-    would,
     yes_option,
 )
-from rivven_cli.pairs import name_values
+from rivven_cli.pairs import parse_name_values
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
 
@@ -31,15 +31,15 @@ remove_quota_option = click.option(
 _name_argument = click.argument("name", metavar="TENANT/NAMESPACE")
 
 
-def given_quotas(quotas: tuple[str, ...], removed: tuple[str, ...] = ()) -> dict[str, str | None]:
+def parse_quota_changes(quotas: tuple[str, ...], removed: tuple[str, ...] = ()) -> dict[str, str | None]:
     """Returns the quota changes of --quota and --remove-quota, with None for a removal. Raises UsageError."""
-    given = name_values(quotas, "--quota")
+    given = parse_name_values(quotas, "--quota")
     if both := given.keys() & set(removed):
         raise click.UsageError(f"The quota {min(both)} is both set and removed.")
     return {**given, **dict.fromkeys(removed)}
 
 
-def holdings(used: dict[str, int]) -> str:
+def describe_contents(used: dict[str, int]) -> str:
     """Formats how many namespaces, topics and users a deletion would remove, as in `3 topics, 2 users`."""
     return ", ".join(f"{used[kind]} {kind}" for kind in ("namespaces", "topics", "users") if kind in used)
 
@@ -58,7 +58,11 @@ def create(session: CliSession, name: str, quotas: tuple[str, ...], output: str)
     """Create a namespace. Its clients log in as USER@TENANT/NAMESPACE."""
     from rivven_client.admin.tenants import create_namespace
 
-    done(output, f"namespace {name} created", create_namespace(session.admin, name, given_quotas(quotas)))
+    report_done(
+        output,
+        f"namespace {name} created",
+        create_namespace(session.admin, name, parse_quota_changes(quotas)),
+    )
 
 
 @namespace.command("list")
@@ -98,9 +102,9 @@ def alter(
     if not quotas and not removed:
         raise click.UsageError("Give --quota or --remove-quota.")
     changed = rest.change_namespace(
-        session.admin, *namespace_parts(name), body={"quotas": given_quotas(quotas, removed)}
+        session.admin, *namespace_parts(name), body={"quotas": parse_quota_changes(quotas, removed)}
     )
-    done(output, f"namespace {name} changed", changed)
+    report_done(output, f"namespace {name} changed", changed)
 
 
 @namespace.command("delete")
@@ -117,8 +121,10 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
     if dry_run:
         rest.delete_namespace(session.admin.dry_run(), *parts)
         used = rest.get_namespace(session.admin, *parts)["used"]
-        would(output, f"delete namespace {name} with {holdings(used)}", {"name": name, "used": used})
+        report_dry_run(
+            output, f"delete namespace {name} with {describe_contents(used)}", {"name": name, "used": used}
+        )
         return
     confirm(f"Delete namespace {name} with all its topics?", yes)
-    rest.delete_namespace(session.patient_admin(END_SECONDS), *parts)
-    done(output, f"namespace {name} deleted", {"name": name})
+    rest.delete_namespace(session.admin_with_timeout(END_SECONDS), *parts)
+    report_done(output, f"namespace {name} deleted", {"name": name})

@@ -9,7 +9,7 @@ import click
 
 from rivven.core.actions import BUILT_IN_ROLES
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.known_names import names_in
+from rivven_cli.known_names import parse_known_names
 from rivven_cli.output import output_option, show_one, show_rows
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
@@ -53,7 +53,7 @@ def check(
     from rivven.rights.cedar.policies import load_policies, load_schema
     from rivven.rights.cedar.validated_policies import PoliciesRefused
 
-    known = _known(session, rbac, live)
+    known = _known_names(session, rbac, live)
     try:
         book = load_policies(directory, load_schema(schema))
     except CedarMissing as error:
@@ -109,14 +109,20 @@ def list_(session: CliSession, output: str) -> None:
     show_rows(output, rows, ("id", "effect", "file", "line"))
 
 
-def _known(session: CliSession, rbac: Path | None, live: bool) -> KnownNames:
-    known = names_in(rest.known_names(session.admin)) if live else KnownNames(roles=tuple(BUILT_IN_ROLES))
+def _known_names(session: CliSession, rbac: Path | None, live: bool) -> KnownNames:
+    known = (
+        parse_known_names(rest.known_names(session.admin))
+        if live
+        else KnownNames(roles=tuple(BUILT_IN_ROLES))
+    )
     if rbac is None:
         return known
-    return replace(known, roles={*known.roles, *_roles(rbac)}, complete={*known.complete, "Role"})
+    return replace(
+        known, roles={*known.roles, *_role_names_in_file(rbac)}, complete={*known.complete, "Role"}
+    )
 
 
-def _roles(path: Path) -> frozenset[str]:
+def _role_names_in_file(path: Path) -> frozenset[str]:
     from rivven.rights.roles_file import RolesFileProblem, parse_roles
 
     try:

@@ -7,11 +7,20 @@ from pathlib import Path
 
 import click
 
-from rivven_cli.amounts import plain_settings
+from rivven_cli.amounts import convert_setting_units
 from rivven_cli.completing import profiles
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import confirm, done, dry_run_option, output_option, show_rows, warn, would, yes_option
-from rivven_cli.pairs import name_values
+from rivven_cli.output import (
+    confirm,
+    dry_run_option,
+    output_option,
+    report_done,
+    report_dry_run,
+    show_rows,
+    warn,
+    yes_option,
+)
+from rivven_cli.pairs import parse_name_values
 from rivven_cli.passwords import ask_password, read_password
 from rivven_cli.session import CliSession, pass_session
 
@@ -95,8 +104,10 @@ def create(
         "ssl.key.location": key,
         "admin.url": admin_url or session.admin_url,
     }
-    settings, secrets = _from_file(source)
-    settings |= {setting: str(value) for setting, value in given.items() if value} | _others(others)
+    settings, secrets = _read_properties(source)
+    settings |= {setting: str(value) for setting, value in given.items() if value} | _parse_set_options(
+        others
+    )
     if not settings.get("bootstrap.servers"):
         raise click.UsageError("Name the brokers with --bootstrap-server HOST:PORT.")
     by_password = user is not None or password_file is not None or password_env is not None
@@ -116,13 +127,13 @@ def create(
             settings[setting] = reference
     store_profile(path, name, settings, default=use)
     if "admin.url" not in settings and "" not in (admin_url, session.admin_url):
-        settings |= _admin_api(path, name, session.timeout_s)
+        settings |= _discover_admin_url(path, name, session.timeout_s)
         store_profile(path, name, settings)
     facts = {"profile": name, "default": use, "file": str(path), "settings": settings}
-    done(output, f"profile {name} stored; check it with: rivven --profile {name} doctor", facts)
+    report_done(output, f"profile {name} stored; check it with: rivven --profile {name} doctor", facts)
 
 
-def _admin_api(path: Path, name: str, timeout_s: float) -> dict[str, str]:
+def _discover_admin_url(path: Path, name: str, timeout_s: float) -> dict[str, str]:
     """Discovers `admin.url` for a stored profile. A failure only warns, because the broker may be down."""
     from rivven_client.admin.discovery import find_admin_url
     from rivven_client.failures import ClientFailed
@@ -144,8 +155,8 @@ def use_(name: str, output: str) -> None:
     """Make a profile the default one."""
     from rivven_client.stored_profiles import choose_default
 
-    choose_default(_file_with(name), name)
-    done(output, f"{name} is the default profile", {"default": name})
+    choose_default(_require_profile_file(name), name)
+    report_done(output, f"{name} is the default profile", {"default": name})
 
 
 @profile.command("delete")
@@ -157,13 +168,13 @@ def delete(name: str, yes: bool, dry_run: bool, output: str) -> None:
     """Delete a profile, and the secrets that `create` has stored for it. Files that you named stay."""
     from rivven_client.stored_profiles import delete_profile
 
-    path = _file_with(name)
+    path = _require_profile_file(name)
     if dry_run:
-        would(output, f"delete the profile {name} with its stored secrets", {"name": name})
+        report_dry_run(output, f"delete the profile {name} with its stored secrets", {"name": name})
         return
     confirm(f"Delete the profile {name} with its stored secrets?", yes)
     delete_profile(path, name)
-    done(output, f"profile {name} deleted", {"deleted": name})
+    report_done(output, f"profile {name} deleted", {"deleted": name})
 
 
 @profile.command("list")
@@ -192,7 +203,7 @@ def _path() -> Path:
     return profiles_path(os.environ)
 
 
-def _file_with(name: str) -> Path:
+def _require_profile_file(name: str) -> Path:
     """Returns the path of the profiles file. Raises CommandFailed if it has no profile `name`."""
     from rivven_client.stored_profiles import stored_profiles
 
@@ -204,7 +215,7 @@ def _file_with(name: str) -> Path:
     return path
 
 
-def _from_file(source: Path | None) -> tuple[dict[str, str], dict[str, str]]:
+def _read_properties(source: Path | None) -> tuple[dict[str, str], dict[str, str]]:
     """Reads a properties file. Returns its plain settings, and the secrets and PEMs to store separately."""
     from rivven_client.profile import SECRETS, TOKEN_URL, read_properties
 
@@ -238,10 +249,10 @@ def _use_token_file(file: Path, settings: dict[str, str], secrets: dict[str, str
     settings[TOKEN_URL] = file.absolute().as_uri()
 
 
-def _others(texts: tuple[str, ...]) -> dict[str, str]:
+def _parse_set_options(texts: tuple[str, ...]) -> dict[str, str]:
     from rivven_client.profile import SECRETS
 
-    found = plain_settings(name_values(texts, "--set"))
+    found = convert_setting_units(parse_name_values(texts, "--set"))
     for key in SECRETS & found.keys():
         if not found[key].startswith(("file:", "env:")):
             raise click.UsageError(f"--set {key} takes file:PATH or env:NAME: others can read arguments.")

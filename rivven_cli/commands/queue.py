@@ -6,9 +6,9 @@ from dataclasses import asdict
 
 import click
 
-from rivven_cli.amounts import plain_settings
-from rivven_cli.output import done, dry_run_option, output_option, warn
-from rivven_cli.pairs import name_values
+from rivven_cli.amounts import convert_setting_units
+from rivven_cli.output import dry_run_option, output_option, report_done, warn
+from rivven_cli.pairs import parse_name_values
 from rivven_cli.session import CliSession, pass_session
 
 
@@ -63,7 +63,7 @@ def create(
         group=group,
         partitions=partitions,
         copies=replication_factor,
-        settings=plain_settings(name_values(settings, "--set")),
+        settings=convert_setting_units(parse_name_values(settings, "--set")),
         of_group={MASKED: "refuse"} if refuse_masked else None,
         dry_run=dry_run,
     )
@@ -72,7 +72,7 @@ def create(
     lines += [
         f"{change} {key}={value} for group {report.group}" for key, value in report.new_group_settings.items()
     ]
-    done(
+    report_done(
         output, lines or f"queue {name} exists already", {"name": name, **asdict(report), "dry_run": dry_run}
     )
     if report.not_applied:

@@ -7,9 +7,17 @@ from typing import Any
 
 import click
 
-from rivven_cli.amounts import plain_settings
-from rivven_cli.known_names import plain_name, respelled
-from rivven_cli.output import done, dry_run_option, output_option, readable, show_rows, warn, would
+from rivven_cli.amounts import convert_setting_units
+from rivven_cli.known_names import normalize_principal, plain_name
+from rivven_cli.output import (
+    dry_run_option,
+    format_field,
+    output_option,
+    report_done,
+    report_dry_run,
+    show_rows,
+    warn,
+)
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed
@@ -46,8 +54,8 @@ def quota() -> None:
 def alter(session: CliSession, /, values: tuple[str, ...], output: str, **entity: str | None) -> None:
     """Set quotas: producer_byte_rate, consumer_byte_rate, request_percentage, controller_mutation_rate,
     connection_creation_rate. A byte rate may be written as 10MiB."""
-    numbers = dict[str, float | None](map(_value, values))
-    _alter(session, _meant(session, _named(entity)), numbers, "set", output)
+    numbers = dict[str, float | None](map(_parse_quota, values))
+    _alter(session, _normalize_entity(session, _entity_from_options(entity)), numbers, "set", output)
 
 
 @quota.command("delete")
@@ -60,13 +68,13 @@ def delete(
     session: CliSession, /, names: tuple[str, ...], dry_run: bool, output: str, **entity: str | None
 ) -> None:
     """Delete quotas."""
-    written, values = _named(entity), dict.fromkeys(names)
-    named = _meant(session, written)
+    written, values = _entity_from_options(entity), dict.fromkeys(names)
+    named = _normalize_entity(session, written)
     if named != written and any(each["entity"] == written for each in rest.list_quotas(session.admin)):
         named = written  # It was stored with the wrong spelling.
     if dry_run:
         rest.change_quota(session.admin.dry_run(), named, values)
-        would(output, f"delete {', '.join(names)}", {"entity": named, "values": values})
+        report_dry_run(output, f"delete {', '.join(names)}", {"entity": named, "values": values})
         return
     before = None
     with suppress(ClientFailed):  # Only the warning needs it.
@@ -85,7 +93,7 @@ def list_(session: CliSession, output: str) -> None:
         {
             "entity": quota["key"],
             "quota": name,
-            "value": readable(name, value, exact=True) if output == "table" else value,
+            "value": format_field(name, value, exact=True) if output == "table" else value,
         }
         for quota in rest.list_quotas(session.admin)
         for name, value in quota["values"].items()
@@ -102,32 +110,34 @@ def _alter(
 ) -> str:
     """Returns the entity's key."""
     answer = rest.change_quota(session.admin, entity, values)
-    done(output, f"{', '.join(values)} {verb} for {answer['key']}", answer)
+    report_done(output, f"{', '.join(values)} {verb} for {answer['key']}", answer)
     for why in answer.get("warnings", ()):
         warn(f"warning: the quota matches nothing: {why}")
     return str(answer["key"])
 
 
-def _meant(session: CliSession, entity: dict[str, str | None]) -> dict[str, str | None]:
+def _normalize_entity(session: CliSession, entity: dict[str, str | None]) -> dict[str, str | None]:
     """Reads a user and a topic also as `acl create` takes them."""
     meant = dict(entity)
     if user := entity.get("user"):
-        meant["user"] = respelled(session, f"User:{plain_name(session, 'User', user)}").removeprefix("User:")
+        meant["user"] = normalize_principal(
+            session, f"User:{plain_name(session, 'User', user)}"
+        ).removeprefix("User:")
     if topic := entity.get("topic"):
         meant["topic"] = without_type("topic", topic)
     return meant
 
 
-def _named(options: dict[str, str | None]) -> dict[str, str | None]:
+def _entity_from_options(options: dict[str, str | None]) -> dict[str, str | None]:
     given = {name.replace("_", "-"): value for name, value in options.items() if value is not None}
     if not given:
         raise click.UsageError("Say whom the quota is for: --user, --client-id, --ip or --topic.")
     return {name: None if value == DEFAULT else value for name, value in given.items()}
 
 
-def _value(text: str) -> tuple[str, float]:
+def _parse_quota(text: str) -> tuple[str, float]:
     name, _, number = text.partition("=")
     try:
-        return name, float(plain_settings({name: number})[name])
+        return name, float(convert_setting_units({name: number})[name])
     except ValueError:
         raise click.UsageError(f"A quota is written NAME=NUMBER, not {text!r}.") from None

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from rivven_cli.effects import AccessChange, role_sources
-from rivven_cli.output import done, dry_run_option, output_option, show_one, show_rows, would
+from rivven_cli.output import dry_run_option, output_option, report_done, report_dry_run, show_one, show_rows
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
 
@@ -50,7 +50,9 @@ def rbac() -> None:
 def create(session: CliSession, role: str, action: str, object_: str, output: str) -> None:
     """Create a policy: rivven rbac create role:shipping stream.subscribe stream:acme/prod/orders."""
     _api(session).add(role, action, object_)
-    done(output, f"{role} has {action} on {object_}", {"subject": role, "action": action, "object": object_})
+    report_done(
+        output, f"{role} has {action} on {object_}", {"subject": role, "action": action, "object": object_}
+    )
 
 
 @rbac.command("delete")
@@ -64,7 +66,7 @@ def delete(session: CliSession, role: str, action: str, object_: str, dry_run: b
     """Delete a policy. The role keeps its members."""
     if dry_run:
         _api(session, dry_run=True).remove(role, action, object_)
-        would(
+        report_dry_run(
             output,
             f"take {action} on {object_} from {role}",
             {"subject": role, "action": action, "object": object_},
@@ -72,7 +74,7 @@ def delete(session: CliSession, role: str, action: str, object_: str, dry_run: b
         return
     effect = AccessChange(session)
     # Asked first, while the policy still counts among the role's rights.
-    effect.look_up(partial(role_sources, effect.asking, role.partition(":")[2], "remaining"))
+    effect.add_remaining_access(partial(role_sources, effect.asking, role.partition(":")[2], "remaining"))
     _api(session).remove(role, action, object_)
     facts = {"subject": role, "action": action, "object": object_}
     effect.report(output, f"removed {action} on {object_} from {role}", facts)
@@ -100,7 +102,7 @@ def grant(session: CliSession, role: str, members: tuple[str, ...], output: str)
     api = _api(session)
     for member in members:
         api.assign(role, member)
-    done(output, f"assigned {role} to {', '.join(members)}", {"role": role, "assigned": list(members)})
+    report_done(output, f"assigned {role} to {', '.join(members)}", {"role": role, "assigned": list(members)})
 
 
 @rbac.command("revoke")
@@ -115,12 +117,16 @@ def revoke(session: CliSession, role: str, members: tuple[str, ...], dry_run: bo
     for member in members:
         api.unassign(role, member)
     if dry_run:
-        would(output, f"take {role} from {', '.join(members)}", {"role": role, "members": list(members)})
+        report_dry_run(
+            output, f"take {role} from {', '.join(members)}", {"role": role, "members": list(members)}
+        )
         return
     effect = AccessChange(session)
     for member in members:
         named = f"user:{member[2:]}" if member.startswith("p:") else member
-        effect.look_up(partial(role_sources, effect.asking, role.partition(":")[2], "remaining", named))
+        effect.add_remaining_access(
+            partial(role_sources, effect.asking, role.partition(":")[2], "remaining", named)
+        )
     facts = {"role": role, "unassigned": list(members)}
     effect.report(output, f"took {role} from {', '.join(members)}", facts)
 

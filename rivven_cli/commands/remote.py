@@ -11,9 +11,9 @@ from typing import Any
 import click
 
 from rivven_cli.commands.server import start_failures
-from rivven_cli.data_directory import data_dir_option, load_config, load_with_data
+from rivven_cli.data_directory import data_dir_option, load_config, load_config_and_data_dir
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import done, dry_run_option, output_option, show_one, show_rows, warn
+from rivven_cli.output import dry_run_option, output_option, report_done, show_one, show_rows, warn
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
 from rivven_client.failure_codes import FailureCode
@@ -62,7 +62,7 @@ def status(session: CliSession, path: Path | None, output: str) -> None:
         from rivven_client.admin.remote_storage import ANSWER_SECONDS
 
         with _needing_a_bucket():
-            found = rest.remote_status(session.patient_admin(ANSWER_SECONDS))
+            found = rest.remote_status(session.admin_with_timeout(ANSWER_SECONDS))
     else:
         from rivven.features.tiered_storage.backup.restore import offline_status
 
@@ -119,11 +119,11 @@ def verify(session: CliSession, topic: str | None, quick: bool, output: str) -> 
     from rivven_client.admin.remote_storage import ANSWER_SECONDS, verify_bucket
 
     with _needing_a_bucket():
-        found = verify_bucket(session.patient_admin(ANSWER_SECONDS), topic, quick)
+        found = verify_bucket(session.admin_with_timeout(ANSWER_SECONDS), topic, quick)
     findings = found["findings"]
     if findings and output == "table":
         show_rows(output, findings, ("problem", "key", "topic", "detail"))
-    done(output, f"{found['objects']} objects with {found['bytes']} bytes were checked", found)
+    report_done(output, f"{found['objects']} objects with {found['bytes']} bytes were checked", found)
     if count := found["unauthenticated"]:
         warn(f"this node has no key for the signatures of {count} manifests; ask a node with their replicas")
     if damaged := sum(each["problem"] != "unknown" for each in findings):
@@ -159,7 +159,7 @@ def restore(
     """Fill an empty data directory from the backup in the bucket, to found the cluster again."""
     from rivven.features.tiered_storage.backup import restore
 
-    config = load_with_data(path, data_dir)
+    config = load_config_and_data_dir(path, data_dir)
     with start_failures():
         found = restore.restore(config, restore.RestoreOptions(dry_run, force, keyrings, without))
     until, others = _time(found["complete_ms"]), ", ".join(map(str, found["other_nodes"]))
@@ -178,4 +178,4 @@ def restore(
     message = f"cluster {found['cluster_id']} with {found['topics']} topics {verb} restored"
     message += f", complete until {until}" if until else ", from a backup that was never complete"
     steps = f"start this node, then let nodes {others} join or remove them" if others else "start this node"
-    done(output, f"{message}; {'nothing was changed' if dry_run else steps}", found)
+    report_done(output, f"{message}; {'nothing was changed' if dry_run else steps}", found)

@@ -12,16 +12,16 @@ from typing import Any
 
 import click
 
-from rivven_cli.amounts import Instant, say_moment
+from rivven_cli.amounts import Instant, print_parsed_time
 from rivven_cli.output import (
     confirm,
-    done,
     dry_run_option,
     output_option,
+    report_done,
+    report_dry_run,
     show_one,
     show_rows,
     warn,
-    would,
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
@@ -87,20 +87,24 @@ def create(
     times = {}
     facts: dict[str, Any]
     if issued_before is not None:
-        say_moment("--issued-before", issued_before, future="new JWTs are refused too until then")
+        print_parsed_time("--issued-before", issued_before, future="new JWTs are refused too until then")
         times["issued_before_ms"] = issued_before
     if forget_after is not None:
-        say_moment("--forget-after", forget_after, past="the revocation may be forgotten at once")
+        print_parsed_time("--forget-after", forget_after, past="the revocation may be forgotten at once")
         times["forget_after_ms"] = forget_after
     change = AccessChange(session)
     effect = _RevocationEffect(change.asking, {"kind": kind, "value": value, "issuer": issuer or "", **times})
-    change.look_up(effect.find)
+    change.add_remaining_access(effect.find)
     if dry_run:
         create_revocation(session.admin.dry_run(), kind, value, issuer=issuer or "", reason=reason, **times)
         facts = {"kind": kind, "value": value, **times, "dry_run": True}
         lines = [f"would revoke the {kind} {value}"]
     else:
-        with change.ending(lambda live: live["id"] in effect.sessions) if effect.answered else nullcontext():
+        with (
+            change.ending_sessions(lambda live: live["id"] in effect.sessions)
+            if effect.answered
+            else nullcontext()
+        ):
             facts = create_revocation(session.admin, kind, value, issuer=issuer or "", reason=reason, **times)
         lines = []
         if output == "table":
@@ -176,11 +180,11 @@ def delete(session: CliSession, key: str, yes: bool, dry_run: bool, output: str)
 
     if dry_run:
         delete_revocation(session.admin.dry_run(), key)
-        would(output, f"let the credential of revocation {key} count again", {"id": key})
+        report_dry_run(output, f"let the credential of revocation {key} count again", {"id": key})
         return
     confirm(f"Let the credential of revocation {key} count again?", yes)
     delete_revocation(session.admin, key)
-    done(output, f"revocation {key} removed", {"removed": key})
+    report_done(output, f"revocation {key} removed", {"removed": key})
 
 
 def _fingerprint(file: Path) -> str:

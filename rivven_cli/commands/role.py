@@ -11,16 +11,16 @@ import click
 from rivven_cli.actions import RESOURCE_TYPES
 from rivven_cli.effects import AccessChange, role_sources, sources_in
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.known_names import known_names, other_spellings, respelled
+from rivven_cli.known_names import known_names, normalize_principal, other_spellings
 from rivven_cli.output import (
     confirm,
-    done,
     dry_run_option,
     output_option,
+    report_done,
+    report_dry_run,
     show_one,
     show_rows,
     warn,
-    would,
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
@@ -65,7 +65,7 @@ def create(
     """Create a role: rivven role create shipping --permission 'topic:orders-*:consume'."""
     if not permissions:
         raise click.UsageError("Give at least one --permission.")
-    body = {"description": description, "permissions": [_permission(text) for text in permissions]}
+    body = {"description": description, "permissions": [_parse_permission(text) for text in permissions]}
     what = "created"
     effect = AccessChange(session)
     try:
@@ -73,9 +73,9 @@ def create(
     except ClientFailed as failure:
         if not replace_ or failure.kind is not FailureKind.EXISTS:
             raise
-        with _defined_elsewhere():
+        with _translating_conflicts():
             answer = rest.put_role(session.admin, name, body=body)
-        effect.look_up(partial(sources_in, answer, "remaining"))
+        effect.add_remaining_access(partial(sources_in, answer, "remaining"))
         what = "changed"
     for reference in answer.get("references", ()):
         warn(f"already applies to role {name}: {reference}")
@@ -90,7 +90,7 @@ def create(
 def list_(session: CliSession, output: str) -> None:
     """List roles and where they are defined."""
     rows = [
-        {**role, "permissions": [_text(permission) for permission in role["permissions"]]}
+        {**role, "permissions": [_format_permission(permission) for permission in role["permissions"]]}
         for role in rest.list_roles(session.admin)
     ]
     show_rows(output, rows, ("name", "source", "permissions", "description"))
@@ -104,7 +104,7 @@ def describe(session: CliSession, name: str, output: str) -> None:
     """Show a role and who has it."""
     found = rest.get_role(session.admin, name)
     members = [member["member"] for member in rest.list_members(session.admin, name)]
-    permissions = [_text(permission) for permission in found["permissions"]]
+    permissions = [_format_permission(permission) for permission in found["permissions"]]
     show_one(output, {**found, "permissions": permissions, "members": members})
 
 
@@ -124,15 +124,21 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
             )
         members = [member["member"] for member in rest.list_members(session.admin, name)]
         facts = {"role": name, "members": members}
-        done(output, f"role {name} would go, and be taken from {', '.join(members) or 'nobody'}", facts)
+        report_done(
+            output, f"role {name} would go, and be taken from {', '.join(members) or 'nobody'}", facts
+        )
         return
     confirm(f"Delete role {name} and take it from everybody?", yes)
     effect = AccessChange(session)
-    effect.look_up(partial(role_sources, effect.asking, name, "remaining"))  # Afterwards it has no members.
-    with _defined_elsewhere():
+    effect.add_remaining_access(
+        partial(role_sources, effect.asking, name, "remaining")
+    )  # Afterwards it has no members.
+    with _translating_conflicts():
         rest.delete_role(session.admin, name)
     stays = f"stays, and would apply to a new role {name}"
-    effect.look_up(lambda: [f"{stays}: {each}" for each in role_sources(effect.asking, name, "references")])
+    effect.add_remaining_access(
+        lambda: [f"{stays}: {each}" for each in role_sources(effect.asking, name, "references")]
+    )
     effect.report(output, f"deleted role {name}", {"deleted": name})
 
 
@@ -144,7 +150,7 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
 def grant(session: CliSession, name: str, members: tuple[str, ...], output: str) -> None:
     """Give users and groups a role."""
     changed = _add_members(session, name, members)
-    done(output, f"granted {name} to {', '.join(changed) or 'nobody new'}", {"granted": changed})
+    report_done(output, f"granted {name} to {', '.join(changed) or 'nobody new'}", {"granted": changed})
 
 
 def _warn_of_tokens(session: CliSession, members: list[str]) -> None:
@@ -164,7 +170,7 @@ def _warn_of_tokens(session: CliSession, members: list[str]) -> None:
 def _add_members(session: CliSession, name: str, members: tuple[str, ...]) -> list[str]:
     """Returns the new members. A role may carry a denial, which a misspelt member would escape unnoticed."""
     known = known_names(session)  # Afterwards, the grant would vouch for its own spelling.
-    meant = [respelled(session, each) for each in members]
+    meant = [normalize_principal(session, each) for each in members]
     changed: list[str] = rest.add_members(session.admin, name, meant)["changed"]
     for unknown in filter(None, map(known.misspelt, meant)):
         warn(f"warning: {unknown.told()}")
@@ -180,54 +186,56 @@ def _add_members(session: CliSession, name: str, members: tuple[str, ...]) -> li
 @pass_session
 def revoke(session: CliSession, name: str, members: tuple[str, ...], dry_run: bool, output: str) -> None:
     """Take a role from users and groups. Their connections stay; their next request is decided anew."""
-    members = tuple(_as_stored(session, name, member) for member in members)
+    members = tuple(_stored_member(session, name, member) for member in members)
     if dry_run:
-        with _defined_elsewhere():
+        with _translating_conflicts():
             for member in members:
                 rest.remove_member(session.admin.dry_run(), name, member)
-        would(output, f"take {name} from {', '.join(members)}", {"role": name, "members": list(members)})
+        report_dry_run(
+            output, f"take {name} from {', '.join(members)}", {"role": name, "members": list(members)}
+        )
         return
     effect = AccessChange(session)
     changed: list[str] = []
     try:
         for member in members:
-            with _defined_elsewhere():
+            with _translating_conflicts():
                 answer = rest.remove_member(session.admin, name, member)
             changed += answer["changed"]
             if len(members) == 1:
-                effect.look_up(partial(sources_in, answer, "remaining"))
+                effect.add_remaining_access(partial(sources_in, answer, "remaining"))
     except ClientFailed:
         if changed:
             warn(f"{name} was revoked only from {', '.join(changed)}")
         raise
     if len(members) > 1:  # One may have had the role through another, so only the last state counts.
         for member in changed:
-            effect.look_up(partial(role_sources, effect.asking, name, "remaining", member))
+            effect.add_remaining_access(partial(role_sources, effect.asking, name, "remaining", member))
     if subjects := [member for member in changed if "=" in member]:
-        effect.look_up(partial(_still_members, effect.asking, name, subjects))
+        effect.add_remaining_access(partial(_remaining_member_warnings, effect.asking, name, subjects))
     effect.report(output, f"revoked {name} from {', '.join(changed)}", {"revoked": changed})
 
 
-def _still_members(session: CliSession, name: str, subjects: list[str]) -> Iterator[str]:
+def _remaining_member_warnings(session: CliSession, name: str, subjects: list[str]) -> Iterator[str]:
     stored = [each["member"] for each in rest.list_members(session.admin, name)]
     for subject in subjects:
         for other in other_spellings(subject, stored):
             yield f"the same subject is still a member of {name}, as {other}"
 
 
-def _as_stored(session: CliSession, name: str, member: str) -> str:
+def _stored_member(session: CliSession, name: str, member: str) -> str:
     """Reads a member as `role grant` does, unless the role has this very text: that must stay removable."""
     if "=" not in member:
         return member
     with suppress(ClientFailed):  # A deleted role has no list, but can still be revoked.
         members = {split_principal(each["member"]) for each in rest.list_members(session.admin, name)}
         if split_principal(member) not in members:
-            return respelled(session, member)
+            return normalize_principal(session, member)
     return member
 
 
 @contextmanager
-def _defined_elsewhere() -> Iterator[None]:
+def _translating_conflicts() -> Iterator[None]:
     """A conflict here is about the source of a role or member, and not about a name that is taken."""
     try:
         yield
@@ -237,7 +245,7 @@ def _defined_elsewhere() -> Iterator[None]:
         raise
 
 
-def _permission(text: str) -> dict[str, object]:
+def _parse_permission(text: str) -> dict[str, object]:
     resource, colon, actions = text.rpartition(":")
     if not colon or not resource or not actions:
         raise click.UsageError(f"A permission is written RESOURCE:ACTION,ACTION, not {text!r}.")
@@ -247,7 +255,7 @@ def _permission(text: str) -> dict[str, object]:
     return {"resource": resource, "actions": actions.split(",")}
 
 
-def _text(permission: dict[str, object]) -> str:
+def _format_permission(permission: dict[str, object]) -> str:
     actions = permission["actions"]
     assert isinstance(actions, list)
     return f"{permission['resource']}:{','.join(actions)}"

@@ -14,12 +14,12 @@ import click
 
 from rivven_cli.data_directory import (
     UNIT_CONFIG,
-    config_problems,
     data_dir_option,
-    load_with_data,
+    load_config_and_data_dir,
+    translating_config_errors,
 )
-from rivven_cli.exits import CommandFailed, Exit, complain
-from rivven_cli.output import done, output_option, show_one, warn
+from rivven_cli.exits import CommandFailed, Exit, print_error
+from rivven_cli.output import output_option, report_done, show_one, warn
 
 if TYPE_CHECKING:
     from rivven.app.config_source import ConfigOrigin
@@ -97,8 +97,8 @@ def server(
     if config_path == UNIT_CONFIG and not os.path.lexists(config_path):
         # This is the image's own command, and what somebody sees who has just changed the image's name.
         for warning in _kafka_variable_warnings():
-            complain(f"rivven: {warning}")
-        complain(
+            print_error(f"rivven: {warning}")
+        print_error(
             "rivven: a new development broker in a container needs no file: set RIVVEN_DEV_HOST to its name"
         )
     config = _configuration(config_path, dev, data_dir, port, serves=True)
@@ -122,7 +122,7 @@ def _serve_in_container(
             f"remove {given}, or the file",
             Exit.CONFIG,
         )
-    with config_problems():
+    with translating_config_errors():
         profile = container_profile(os.environ, data_dir)
 
     def make_files() -> None:
@@ -160,7 +160,7 @@ def serve(
     config = with_process_count(config, processes)
     if source is not None:
         source = source._replace(processes=processes)
-    with config_problems():
+    with translating_config_errors():
         changes = ConfigChanges(config, source)
     handler = configure_logging(config.logging.format, config.logging.level)
     if config.insecure_warning:
@@ -270,13 +270,13 @@ def _report_reload(found: ReloadAnswer, pid: int, output: str) -> None:
         if of_config:
             warn(of_config)
         for line in others:
-            complain(visible(f"rivven: refused: {line}"))
+            print_error(visible(f"rivven: refused: {line}"))
         hint = "for these files the broker goes on with what was in force before, but its next start may fail"
         raise CommandFailed(f"the broker refused to reload: {last}", hint, Exit.CONFIG)
     message = "The broker uses its files as they are now."
     if of_config:
         message = f"The watched files are reloaded. {of_config}"
-    done(output, message, {"pid": pid, "needs_restart": found.restart})
+    report_done(output, message, {"pid": pid, "needs_restart": found.restart})
 
 
 @server.command("health")
@@ -295,7 +295,7 @@ def health(pid: int, output: str) -> None:
     health_file = os.environ.get("RIVVEN_HEALTH_FILE")
     if not health_file:
         raise click.UsageError("Set RIVVEN_HEALTH_FILE for the broker and this command, as the image does.")
-    done(output, check_health(Path(health_file), pid), {"healthy": True})
+    report_done(output, check_health(Path(health_file), pid), {"healthy": True})
 
 
 @contextmanager
@@ -314,4 +314,4 @@ def _configuration(
 ) -> Config:
     if path is None and not dev and data_dir is None:
         raise click.UsageError("Give --config FILE, or --dev for a development server.")
-    return load_with_data(path, data_dir, dev=dev, dev_port=dev_port, serves=serves)
+    return load_config_and_data_dir(path, data_dir, dev=dev, dev_port=dev_port, serves=serves)

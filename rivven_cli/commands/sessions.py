@@ -9,7 +9,7 @@ import click
 
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.live_sessions import LiveSessions
-from rivven_cli.output import confirm, done, dry_run_option, output_option, show_rows, warn, yes_option
+from rivven_cli.output import confirm, dry_run_option, output_option, report_done, show_rows, warn, yes_option
 from rivven_cli.session import CliSession, pass_session
 from rivven_shared.names import without_type
 from rivven_shared.names.principals import denial_key
@@ -29,9 +29,11 @@ def session() -> None:
 def list_(session: CliSession, principal: str | None, output: str) -> None:
     """List who is connected, how they authenticated and until when."""
     everywhere = LiveSessions(session)
-    rows = [_row(live) for live in everywhere.fetch() if principal is None or _is_of(live, principal)]
+    rows = [
+        _row(live) for live in everywhere.fetch() if principal is None or _matches_filter(live, principal)
+    ]
     show_rows(output, rows, _COLUMNS)
-    everywhere.report_gaps()
+    everywhere.report_missing_nodes()
 
 
 @session.command("delete")
@@ -53,18 +55,18 @@ def delete(
     chosen, everywhere = list(ids), LiveSessions(session)
     if principal is not None:
         name = _principal(principal)
-        found = [live for live in everywhere.fetch() if _is_of(live, principal)]
+        found = [live for live in everywhere.fetch() if _matches_filter(live, principal)]
         chosen = [live["id"] for live in found]
         tenants = sorted({live.get("realm", "").partition("/")[0] or "the root" for live in found})
         if len(tenants) > 1:
             warn(f"warning: these are different users of that name, in {', '.join(tenants)}; ids select one")
         if not chosen:
-            everywhere.report_gaps()
+            everywhere.report_missing_nodes()
             raise CommandFailed(f"the principal {name} has no session", "", Exit.NOT_FOUND)
     if dry_run:
         rows = [_row(live) for live in everywhere.fetch() if live["id"] in chosen]
         show_rows(output, rows, _COLUMNS)
-        everywhere.report_gaps()
+        everywhere.report_missing_nodes()
         return
     confirm(f"End {len(chosen)} session{'s' if len(chosen) != 1 else ''}?", yes)
     for live in chosen:
@@ -74,17 +76,17 @@ def delete(
             # A principal's session may have ended by itself meanwhile, which counts as success.
             if failure.kind is not FailureKind.NOT_FOUND or principal is None:
                 raise
-    done(output, f"{len(chosen)} sessions ended", {"ended": chosen})
+    report_done(output, f"{len(chosen)} sessions ended", {"ended": chosen})
     if output == "table":
         click.echo("rivven: their credentials stay valid, so the clients can connect again", err=True)
-    everywhere.report_gaps()
+    everywhere.report_missing_nodes()
 
 
 def _row(live: dict[str, Any]) -> dict[str, Any]:
     return {**live, "connected": _time(live["connected_at_ms"]), "expires": _time(live["expires_at_ms"])}
 
 
-def _is_of(live: dict[str, Any], principal: str) -> bool:
+def _matches_filter(live: dict[str, Any], principal: str) -> bool:
     return denial_key(live["principal"]) == denial_key(_principal(principal))
 
 

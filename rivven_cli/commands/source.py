@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from rivven_cli.output import done, dry_run_option, output_option, show_rows, would
+from rivven_cli.output import dry_run_option, output_option, report_done, report_dry_run, show_rows
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import sources
 
@@ -39,10 +39,10 @@ def delete(session: CliSession, name: str, dry_run: bool, output: str) -> None:
     """Take the retired source NAME off the list and out of the metrics. Its slot and topics stay."""
     if dry_run:
         sources.forget_source(session.admin.dry_run(), name)
-        would(output, f"take the source {name} off the list", {"name": name})
+        report_dry_run(output, f"take the source {name} off the list", {"name": name})
         return
     sources.forget_source(session.admin, name)
-    done(output, f"forgot the source {name}", {"name": name})
+    report_done(output, f"forgot the source {name}", {"name": name})
 
 
 def _progress(row: Mapping[str, Any]) -> str | None:

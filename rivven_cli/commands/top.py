@@ -16,7 +16,7 @@ import click
 from rivven.text import cell
 from rivven_cli.amounts import Time
 from rivven_cli.live_sessions import LiveSessions
-from rivven_cli.output import output_option, readable, show_next, show_rows, warn
+from rivven_cli.output import format_field, output_option, show_next, show_rows, warn
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.failures import ClientFailed, NotAllowed
 
@@ -53,19 +53,19 @@ def top(session: CliSession, interval: float, count: int | None, internal: bool,
 
     Connections are known to Rivven's Admin API only. With -o json each view is one line.
     """
-    views = partial(_views, session, interval, count, internal)
+    views = partial(_poll_views, session, interval, count, internal)
     if output != "table":
         for view in views(warn):
             show_next(output, view)
             sys.stdout.flush()
     elif sys.stdout.isatty():
-        _live(views)
+        _show_live(views)
     else:
         for view in views(warn):
             _print(view)
 
 
-def _views(
+def _poll_views(
     session: CliSession, interval: float, count: int | None, internal: bool, report: Callable[[str], None]
 ) -> Iterator[dict[str, Any]]:
     """Yields a view for each interval. Once the cluster has answered, an outage is only reported."""
@@ -73,7 +73,7 @@ def _views(
 
     before, shown = sample_cluster(session.connection, internal=internal), 0
     while count is None or shown < count:
-        if _asked_to_end(interval):
+        if _wait_for_quit_key(interval):
             return
         try:
             with session.connection.operation():
@@ -122,26 +122,28 @@ def _print(view: dict[str, Any]) -> None:
         if view[name] is None:
             click.echo(f"{name}: {view['connections_unknown']}")
         else:
-            show_rows("table", [_rounded(row) for row in view[name]], columns)
+            show_rows("table", [_round_floats(row) for row in view[name]], columns)
     click.echo()
 
 
-def _live(views: Callable[[Callable[[str], None]], Iterator[dict[str, Any]]]) -> None:
+def _show_live(views: Callable[[Callable[[str], None]], Iterator[dict[str, Any]]]) -> None:
     from rich.console import Console
     from rich.live import Live
     from rich.text import Text
 
     console = Console()
-    with _keys_at_once(), Live(console=console, screen=True, auto_refresh=False) as screen:
+    with _unbuffered_keyboard(), Live(console=console, screen=True, auto_refresh=False) as screen:
         screen.update("looking ...", refresh=True)
         try:
             for view in views(lambda reason: screen.update(Text(cell(reason)), refresh=True)):
-                screen.update(_drawn(view, max(3, (console.height - _AROUND_TABLES) // 3)), refresh=True)
+                screen.update(
+                    _render_view(view, max(3, (console.height - _AROUND_TABLES) // 3)), refresh=True
+                )
         except KeyboardInterrupt:
             return  # Ctrl-C is the usual way to end the command.
 
 
-def _drawn(view: dict[str, Any], rows_max: int) -> Group:
+def _render_view(view: dict[str, Any], rows_max: int) -> Group:
     from rich.console import Group
     from rich.table import Table
     from rich.text import Text
@@ -159,7 +161,7 @@ def _drawn(view: dict[str, Any], rows_max: int) -> Group:
                 no_wrap=True,
             )
         for row in view[name][:rows_max]:
-            table.add_row(*(Text(cell(_text(readable(column, row[column])))) for column in columns))
+            table.add_row(*(Text(cell(_text(format_field(column, row[column])))) for column in columns))
         parts.append(table)
     return Group(*parts)
 
@@ -173,12 +175,12 @@ def _text(value: Any) -> str:
     return f"{value:,.0f}" if isinstance(value, int | float) else str(value)
 
 
-def _rounded(row: dict[str, Any]) -> dict[str, Any]:
+def _round_floats(row: dict[str, Any]) -> dict[str, Any]:
     return {name: round(value) if isinstance(value, float) else value for name, value in row.items()}
 
 
 @contextmanager
-def _keys_at_once() -> Iterator[None]:
+def _unbuffered_keyboard() -> Iterator[None]:
     """Puts the terminal in cbreak mode, so that key presses arrive at once and are not echoed."""
     if not sys.stdin.isatty():
         yield
@@ -194,7 +196,7 @@ def _keys_at_once() -> Iterator[None]:
         termios.tcsetattr(sys.stdin, termios.TCSADRAIN, before)
 
 
-def _asked_to_end(seconds: float) -> bool:
+def _wait_for_quit_key(seconds: float) -> bool:
     """Waits up to `seconds`, and returns whether the user pressed q."""
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
         time.sleep(seconds)

@@ -10,23 +10,23 @@ from typing import Any
 
 import click
 
-from rivven_cli.amounts import Instant, plain_settings, say_moment
+from rivven_cli.amounts import Instant, convert_setting_units, print_parsed_time
 from rivven_cli.completing import topics
-from rivven_cli.exits import CommandFailed, from_client
+from rivven_cli.exits import CommandFailed, from_client_failure
 from rivven_cli.output import (
     confirm,
     did_you_mean,
-    done,
     dry_run_option,
-    named,
     output_option,
+    report_done,
+    report_dry_run,
     show_one,
     show_rows,
     warn,
-    would,
+    with_name_field,
     yes_option,
 )
-from rivven_cli.pairs import name_values
+from rivven_cli.pairs import parse_name_values
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
@@ -90,7 +90,7 @@ def create(
     """Create topics with the same settings. One that is refused does not stop the others."""
     from rivven_client.admin.topics import create_topic
 
-    config = plain_settings(name_values(settings, "--set"))
+    config = convert_setting_units(parse_name_values(settings, "--set"))
     made, failures = [], []
     for each in dict.fromkeys((name, *more)):
         try:
@@ -111,7 +111,7 @@ def create(
         show_rows(output, made, ())
     else:
         for facts in made:
-            done(
+            report_done(
                 output, f"topic {facts['topic']} {'could be created' if validate_only else 'created'}", facts
             )
     for earlier in failures[:-1]:
@@ -145,7 +145,9 @@ def _list_deleted(session: CliSession, output: str) -> None:
         for name in ("deleted", "until"):
             row[name] = time_text(row[f"{name}_ms"])
     show_rows(
-        output, [named(row, "topic") for row in rows], ("topic", "id", "partitions", "deleted", "until")
+        output,
+        [with_name_field(row, "topic") for row in rows],
+        ("topic", "id", "partitions", "deleted", "until"),
     )
 
 
@@ -163,12 +165,18 @@ def describe(session: CliSession, name: str, all_settings: bool, output: str) ->
     partitions: list[dict[str, Any]] = [asdict(part) for part in info.partitions]
     columns = ["partition", "leader", "replicas", "in_sync", "earliest", "latest"]
     if info.all_settings.get("remote.storage.enable") == "true":
-        starts = _local_starts(session, name)
+        starts = _local_start_offsets(session, name)
         partitions = [part | {"local": starts.get(part["partition"], -1)} for part in partitions]
         columns.insert(-1, "local")
     if output != "table":
         show_one(
-            output, {"name": info.name, "id": info.id, "partitions": _plain(partitions), "settings": settings}
+            output,
+            {
+                "name": info.name,
+                "id": info.id,
+                "partitions": _tuples_to_lists(partitions),
+                "settings": settings,
+            },
         )
         return
     show_one(
@@ -178,7 +186,7 @@ def describe(session: CliSession, name: str, all_settings: bool, output: str) ->
     show_rows(output, partitions, columns)
 
 
-def _local_starts(session: CliSession, name: str) -> dict[int, int]:
+def _local_start_offsets(session: CliSession, name: str) -> dict[int, int]:
     """Returns each partition's local log start offset from the Admin API, or `{}` if that is unavailable."""
     from rivven_client.failures import ClientFailed
     from rivven_client.profile import ProfileError
@@ -230,7 +238,7 @@ def alter(
     """Change a topic's settings or its number of replicas; what is not named stays."""
     from rivven_client.admin.topics import alter_topic
 
-    changes = plain_settings(name_values(settings, "--set"))
+    changes = convert_setting_units(parse_name_values(settings, "--set"))
     if replicas is not None:
         if changes or removed:
             raise click.UsageError("--replication-factor cannot be combined with --set or --unset.")
@@ -250,7 +258,7 @@ def alter(
         return
     with _suggesting_settings(session, name):
         alter_topic(session.connection, name, changes, removed)
-    done(output, f"topic {name} changed", {"topic": name, "set": changes, "unset": list(removed)})
+    report_done(output, f"topic {name} changed", {"topic": name, "set": changes, "unset": list(removed)})
 
 
 def _warn_of_unknown_settings(session: CliSession, name: str, removed: tuple[str, ...]) -> None:
@@ -272,7 +280,7 @@ def _suggesting_settings(session: CliSession, name: str) -> Iterator[None]:
         if refused is None:
             raise
         hint = f"check the setting's name{did_you_mean(refused[1], _setting_names(session, name))}"
-        raise CommandFailed(failure.reason, hint, from_client(failure).code) from None
+        raise CommandFailed(failure.reason, hint, from_client_failure(failure).code) from None
 
 
 def _setting_names(session: CliSession, name: str) -> list[str]:
@@ -287,14 +295,14 @@ def _setting_names(session: CliSession, name: str) -> list[str]:
 
 def _alter_replicas(session: CliSession, name: str, replicas: int | str, dry_run: bool, output: str) -> None:
     body = {"replicas": replicas, "dry_run": dry_run}
-    moves = rest.change_replicas(session.patient_admin(120), name, body=body)["items"]
+    moves = rest.change_replicas(session.admin_with_timeout(120), name, body=body)["items"]
     if dry_run:
         show_rows(output, moves, ("partition", "before", "after"))
         return
     message = f"{len(moves)} partitions of {name} change their replicas; see `rivven cluster status --wait`"
     if replicas == "auto":
         message = f"the replicas of {name} follow the number of voters; see `rivven cluster status --wait`"
-    done(output, message, {"topic": name, "replicas": replicas, "moves": moves})
+    report_done(output, message, {"topic": name, "replicas": replicas, "moves": moves})
 
 
 @topic.command("delete")
@@ -329,7 +337,7 @@ def delete(session: CliSession, names: tuple[str, ...], yes: bool, dry_run: bool
         else [row for row in undo.soft_deleted_topics(session, names) or () if row not in earlier]
     )
     facts = {"deleted": list(names), **({"kept": restorable} if restorable else {})}
-    done(output, [f"deleted {', '.join(names)}", *map(undo.how_to_undo, restorable)], facts)
+    report_done(output, [f"deleted {', '.join(names)}", *map(undo.how_to_undo, restorable)], facts)
 
 
 @topic.command("restore")
@@ -364,10 +372,10 @@ def purge(
 
     if dry_run:
         rest.purge_topic(session.admin.dry_run(), name, topic_id)
-        would(output, f"purge the deleted topic {name}", {"topic": name})
+        report_dry_run(output, f"purge the deleted topic {name}", {"topic": name})
         return
     confirm(f"Purge the deleted topic {name}? It cannot be restored afterwards.", yes)
-    done(output, f"purged {name}", {"topic": name, "ids": purge_topic(session.admin, name, topic_id)})
+    report_done(output, f"purged {name}", {"topic": name, "ids": purge_topic(session.admin, name, topic_id)})
 
 
 def _warn_of_readers(session: CliSession, names: tuple[str, ...]) -> None:
@@ -425,7 +433,7 @@ def trim(
     if sum((offset is not None, before is not None, everything)) != 1:
         raise click.UsageError("Give exactly one of --offset, --before and --all.")
     if before is not None:
-        say_moment("--before", before, future="even the newest records go")
+        print_parsed_time("--before", before, future="even the newest records go")
     plan = delete_records.plan_trim(session.connection, name, partitions, offset, before)
     if before is not None and all(each.after == each.before for each in plan):
         warn(f"the range is empty: {name} begins with no record before that time")
@@ -467,10 +475,10 @@ def add_partitions(session: CliSession, name: str, total: int, dry_run: bool, ou
 
         now = dry_runs.add_partitions(session.connection, name, total)
         facts = {"topic": name, "before": now, "after": total}
-        done(output, f"topic {name} would have {total} partitions instead of {now}", facts)
+        report_done(output, f"topic {name} would have {total} partitions instead of {now}", facts)
         return
     add(session.connection, name, total)
-    done(output, f"topic {name} has {total} partitions", {"topic": name, "partitions": total})
+    report_done(output, f"topic {name} has {total} partitions", {"topic": name, "partitions": total})
 
 
 @topic.command("export")
@@ -488,7 +496,7 @@ def export(session: CliSession, name: str, to: str, unmask: tuple[str, ...], out
     """Let another namespace import a topic and read it."""
     body = {"topic": name, "to": to} | ({"unmask": list(unmask)} if unmask else {})
     made = rest.create_export(session.admin, body=body)
-    done(output, f"topic {name} is exported to {to}", session.with_unheard(output, made))
+    report_done(output, f"topic {name} is exported to {to}", session.with_unconfirmed_nodes(output, made))
 
 
 @topic.command("unexport")
@@ -503,11 +511,11 @@ def unexport(session: CliSession, name: str, to: str, dry_run: bool, output: str
 
     if dry_run:
         withdraw_export(session.admin.dry_run(), name, to)
-        would(output, f"withdraw the export of {name} to {to}", {"topic": name, "to": to})
+        report_dry_run(output, f"withdraw the export of {name} to {to}", {"topic": name, "to": to})
         return
     withdraw_export(session.admin, name, to)
-    facts = session.with_unheard(output, {"topic": name, "to": to})
-    done(output, f"the export of {name} to {to} is withdrawn", facts)
+    facts = session.with_unconfirmed_nodes(output, {"topic": name, "to": to})
+    report_done(output, f"the export of {name} to {to} is withdrawn", facts)
 
 
 @topic.command("exports")
@@ -526,7 +534,7 @@ def exports(session: CliSession, output: str) -> None:
 def import_(session: CliSession, source: str, alias: str | None, output: str) -> None:
     """Give a topic that is exported to this namespace a name in it."""
     made = rest.create_import(session.admin, source, alias)
-    done(output, f"{source} is imported as {made['alias']}", made)
+    report_done(output, f"{source} is imported as {made['alias']}", made)
 
 
 @topic.command("unimport")
@@ -538,10 +546,12 @@ def unimport(session: CliSession, name: str, dry_run: bool, output: str) -> None
     """Withdraw an import. The topic stays with its owner."""
     if dry_run:
         rest.delete_import(session.admin.dry_run(), name)
-        would(output, f"withdraw the import {name}", {"alias": name})
+        report_dry_run(output, f"withdraw the import {name}", {"alias": name})
         return
     rest.delete_import(session.admin, name)
-    done(output, f"the import {name} is withdrawn", session.with_unheard(output, {"alias": name}))
+    report_done(
+        output, f"the import {name} is withdrawn", session.with_unconfirmed_nodes(output, {"alias": name})
+    )
 
 
 @topic.command("imports")
@@ -552,7 +562,7 @@ def imports(session: CliSession, output: str) -> None:
     show_rows(output, list(rest.list_imports(session.admin)), ("alias", "source", "readable"))
 
 
-def _plain(partitions: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def _tuples_to_lists(partitions: list[dict[str, Any]]) -> list[dict[str, Any]]:
     return [
         {key: list(value) if isinstance(value, tuple) else value for key, value in p.items()}
         for p in partitions

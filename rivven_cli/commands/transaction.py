@@ -10,9 +10,9 @@ from rivven_cli.amounts import DURATION_MS
 from rivven_cli.every_node import EveryNode
 from rivven_cli.output import (
     confirm,
-    done,
     dry_run_option,
     output_option,
+    report_done,
     show_one,
     show_rows,
     yes_option,
@@ -44,7 +44,7 @@ def list_(session: CliSession, idle_too: bool, output: str) -> None:
     ]
     rows.sort(key=lambda row: (-(row["open_for_ms"] or 0), row["id"]))
     show_rows(output, rows, ("id", "state", "producer_id", "producer_epoch", "open_for_ms", "timeout_ms"))
-    nodes.report_gaps()
+    nodes.report_missing_nodes()
 
 
 @transaction.command("describe")
@@ -53,7 +53,7 @@ def list_(session: CliSession, idle_too: bool, output: str) -> None:
 @pass_session
 def describe(session: CliSession, name: str, output: str) -> None:
     """Show the state, producer and partitions of a transactional id."""
-    facts = _described(session, name)
+    facts = _fetch_transaction(session, name)
     if output == "table":
         facts["partitions"] = [
             f"{topic}-{index}" for topic, own in facts["partitions"].items() for index in own
@@ -70,17 +70,17 @@ def describe(session: CliSession, name: str, output: str) -> None:
 def abort(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
     """Abort an ongoing transaction. Its producer is fenced, and has to start again."""
     if dry_run:
-        state = _described(session, name)["state"]
+        state = _fetch_transaction(session, name)["state"]
         if state != "Ongoing":
             raise ClientFailed(
                 f"the transaction is in the state {state}, and only an Ongoing one can be aborted",
                 FailureKind.EXISTS,
             )
-        done(output, f"would abort the transaction of {name}", {"aborted": name, "dry_run": True})
+        report_done(output, f"would abort the transaction of {name}", {"aborted": name, "dry_run": True})
         return
     confirm(f"Abort the transaction of {name}?", yes)
-    EveryNode(session, "transactions").at_owner(lambda admin: rest.abort_transaction(admin, name))
-    done(output, f"transaction of {name} aborted", {"aborted": name})
+    EveryNode(session, "transactions").ask_responsible_node(lambda admin: rest.abort_transaction(admin, name))
+    report_done(output, f"transaction of {name} aborted", {"aborted": name})
 
 
 @transaction.command("delete")
@@ -108,21 +108,23 @@ def delete(
     elif not name or prefix is not None or unused_for is not None:
         raise click.UsageError("give either an ID, or --prefix with or without --unused-for")
     elif dry_run:
-        if _described(session, name)["open_for_ms"] is not None:
+        if _fetch_transaction(session, name)["open_for_ms"] is not None:
             raise ClientFailed(
                 "the transactional id has an open transaction: abort that first", FailureKind.EXISTS
             )
-        done(output, f"would delete the transactional id {name}", {"deleted": name, "dry_run": True})
+        report_done(output, f"would delete the transactional id {name}", {"deleted": name, "dry_run": True})
     else:
         confirm(f"Delete the transactional id {name}?", yes)
-        EveryNode(session, "transactions").at_owner(lambda admin: rest.delete_transaction(admin, name))
-        done(output, f"transactional id {name} deleted", {"deleted": name})
+        EveryNode(session, "transactions").ask_responsible_node(
+            lambda admin: rest.delete_transaction(admin, name)
+        )
+        report_done(output, f"transactional id {name} deleted", {"deleted": name})
 
 
 def _delete_many(session: CliSession, body: dict[str, Any], output: str) -> None:
     total = {"deleted": 0, "kept": 0}
 
-    def at_node(admin: AdminApi) -> None:
+    def delete_at_node(admin: AdminApi) -> None:
         answer = {"more": True}
         while answer["more"]:
             answer = rest.delete_transactions(admin, body=body)
@@ -130,11 +132,15 @@ def _delete_many(session: CliSession, body: dict[str, Any], output: str) -> None
         total["kept"] += answer["kept"]
 
     nodes = EveryNode(session, "transactions")
-    nodes.answers(at_node)
+    nodes.answers(delete_at_node)
     verb, facts = ("would delete", {"dry_run": True}) if body["dry_run"] else ("deleted", {})
-    done(output, f"{verb} {total['deleted']} transactional ids; {total['kept']} are in use", total | facts)
-    nodes.report_gaps()
+    report_done(
+        output, f"{verb} {total['deleted']} transactional ids; {total['kept']} are in use", total | facts
+    )
+    nodes.report_missing_nodes()
 
 
-def _described(session: CliSession, name: str) -> Any:
-    return EveryNode(session, "transactions").at_owner(lambda admin: rest.get_transaction(admin, name))
+def _fetch_transaction(session: CliSession, name: str) -> Any:
+    return EveryNode(session, "transactions").ask_responsible_node(
+        lambda admin: rest.get_transaction(admin, name)
+    )

@@ -10,22 +10,22 @@ from typing import Any
 import click
 
 from rivven_cli.effects import AccessChange, sources_in
-from rivven_cli.exits import CommandFailed, Exit, from_client
+from rivven_cli.exits import CommandFailed, Exit, from_client_failure
 from rivven_cli.known_names import existing_user, plain_name
 from rivven_cli.output import (
     confirm,
-    done,
     dry_run_option,
     output_option,
+    report_done,
+    report_dry_run,
     show_one,
     show_rows,
     warn,
-    would,
     yes_option,
 )
 from rivven_cli.passwords import generated_password, password_file_option, typed_password
 from rivven_cli.session import CliSession, pass_session
-from rivven_cli.unheard import revoking
+from rivven_cli.unheard import confirming_revocation
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed
 from rivven_shared.names import without_type
@@ -80,7 +80,7 @@ def create(
 ) -> None:
     """Create a user, and name the ACLs and roles that already apply. Without any, it may do nothing."""
     name = plain_name(session, "User", name)
-    groups = _plain_groups(session, groups)
+    groups = _plain_group_names(session, groups)
     password = _password(password_file, generate)
     exists = _exists(session, name)
     if exists and not replace_:
@@ -91,7 +91,7 @@ def create(
         _check_admin_api(session)
     effect = AccessChange(session)
     with _replacing_password(session, effect, name, password) if exists else nullcontext():
-        facts = _put(session, name, password, generate, mechanisms, iterations)
+        facts = _store_credentials(session, name, password, generate, mechanisms, iterations)
     try:
         if groups:
             facts["groups"] = _alter(session, name, {"add_groups": list(groups)})["groups"]
@@ -102,7 +102,7 @@ def create(
         raise CommandFailed(
             f"the groups of user {name} are not set: {failure.reason}",
             f"rivven user groups {name} {added}",
-            from_client(failure).code,
+            from_client_failure(failure).code,
         ) from None
     effect.report(output, f"user {name} created", facts)
     _warn_of_rights(session, name, with_tokens=not exists)
@@ -136,11 +136,11 @@ def passwd(
         from rivven_client.admin import dry_runs
 
         dry_runs.change_rules(session.connection)  # A new password needs the same right as changing ACLs.
-        would(output, f"replace the password of user {name}, and end its sessions", {"user": name})
+        report_dry_run(output, f"replace the password of user {name}, and end its sessions", {"user": name})
         return
     effect = AccessChange(session)
     with _replacing_password(session, effect, name, password):
-        facts = _put(session, name, password, generate, mechanisms, iterations)
+        facts = _store_credentials(session, name, password, generate, mechanisms, iterations)
     effect.report(output, f"password of user {name} changed", facts)
 
 
@@ -180,7 +180,7 @@ def describe(session: CliSession, name: str, output: str) -> None:
 def enable(session: CliSession, name: str, output: str) -> None:
     """Let a disabled user log in again."""
     name = existing_user(session, name)
-    done(output, f"user {name} enabled", _alter(session, name, {"enabled": True}))
+    report_done(output, f"user {name} enabled", _alter(session, name, {"enabled": True}))
 
 
 @user.command("disable")
@@ -193,13 +193,13 @@ def disable(session: CliSession, name: str, dry_run: bool, output: str) -> None:
     name = existing_user(session, name)
     if dry_run:
         _dry_run(session, name, {"enabled": False})
-        would(output, f"disable user {name}, and end its sessions", {"name": name})
+        report_dry_run(output, f"disable user {name}, and end its sessions", {"name": name})
         return
     effect = AccessChange(session)
-    with effect.ending_user(name, ALL_LOGINS):
+    with effect.ending_user_sessions(name, ALL_LOGINS):
         changed = _alter(session, name, {"enabled": False})
     if not session.logs_in_as(name):
-        _note(effect, name, tokens="still valid")
+        _note_remaining_rights(effect, name, tokens="still valid")
     effect.report(output, f"user {name} disabled", changed)
 
 
@@ -215,12 +215,12 @@ def demote(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
     name = existing_user(session, name)
     if dry_run:
         _dry_run(session, name, {"super_user": False})
-        would(output, f"leave user {name} only what ACLs and roles allow", {"name": name})
+        report_dry_run(output, f"leave user {name} only what ACLs and roles allow", {"name": name})
         return
     confirm(f"Take everything from super user {name} that no ACL or role gives it?", yes)
     changed = _alter(session, name, {"super_user": False})
     effect = AccessChange(session)
-    _note(effect, name, rights=f"still applies to user {name}")
+    _note_remaining_rights(effect, name, rights=f"still applies to user {name}")
     effect.report(output, f"user {name} may do what ACLs, roles and authorization.super_users say", changed)
 
 
@@ -236,9 +236,9 @@ def groups(
 ) -> None:
     """Change the groups of a user. Its sessions end, and clients log in again."""
     name = existing_user(session, name)
-    add = _plain_groups(session, add)
+    add = _plain_group_names(session, add)
     # An older version may have stored a group with its prefix.
-    prefixed = _groups_without(session, name, tuple(group for group in remove if ":" in group))
+    prefixed = _groups_lacking_user(session, name, tuple(group for group in remove if ":" in group))
     remove = tuple(without_type("group", group) if group in prefixed else group for group in remove)
     if not add and not remove:
         raise click.UsageError("Give --add or --remove.")
@@ -246,17 +246,17 @@ def groups(
     if dry_run:
         _dry_run(session, name, change)
         steps = [*(f"join {group}" for group in add), *(f"leave {group}" for group in remove)]
-        would(output, f"let user {name} {', '.join(steps)}", {"name": name, **change})
+        report_dry_run(output, f"let user {name} {', '.join(steps)}", {"name": name, **change})
         return
     effect = AccessChange(session)
-    strange = _groups_without(session, name, remove)
+    strange = _groups_lacking_user(session, name, remove)
     leaves = bool(set(remove) - strange)
-    with effect.ending_user(name, ALL_LOGINS) if leaves else nullcontext():
+    with effect.ending_user_sessions(name, ALL_LOGINS) if leaves else nullcontext():
         changed = _alter(session, name, change)
     for group in sorted(strange):
         warn(f"user {name} was not in the group {group}")
     if leaves:
-        _note(effect, name, rights=f"still applies to user {name}")
+        _note_remaining_rights(effect, name, rights=f"still applies to user {name}")
     effect.report(output, f"groups of user {name}: {', '.join(changed['groups']) or 'none'}", changed)
 
 
@@ -278,16 +278,18 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
             raise CommandFailed(f"there is no user {name}", "see `rivven user list`", Exit.NOT_FOUND)
         rules = len(list_rules(session.connection, [{"principal": f"User:{name}"}]))
         text = f"user {name} would go with its roles; {rules} ACLs that name it would stay"
-        done(output, text, {"user": name, "rules_left": rules})
+        report_done(output, text, {"user": name, "rules_left": rules})
         return
     confirm(f"Delete user {name}?", yes)
     from rivven_client.admin.security import delete_user
 
     effect = AccessChange(session)
-    with effect.ending_user(name, ALL_LOGINS), revoking(session, name):
+    with effect.ending_user_sessions(name, ALL_LOGINS), confirming_revocation(session, name):
         delete_user(session.connection, name)
     if not session.logs_in_as(name):
-        _note(effect, name, references=f"stays, and would apply to a new user {name}", tokens="still valid")
+        _note_remaining_rights(
+            effect, name, references=f"stays, and would apply to a new user {name}", tokens="still valid"
+        )
     effect.report(output, f"deleted user {name}", {"deleted": name})
 
 
@@ -295,12 +297,14 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
 def _replacing_password(
     session: CliSession, effect: AccessChange, name: str, password: str
 ) -> Iterator[None]:
-    _note(effect, name, tokens="not ended by a new password")  # First, in case it is the caller's password.
-    with effect.ending_user(name, ["password"]), revoking(session, name, password):
+    _note_remaining_rights(
+        effect, name, tokens="not ended by a new password"
+    )  # First, in case it is the caller's password.
+    with effect.ending_user_sessions(name, ["password"]), confirming_revocation(session, name, password):
         yield
 
 
-def _note(effect: AccessChange, name: str, **openings: str) -> None:
+def _note_remaining_rights(effect: AccessChange, name: str, **openings: str) -> None:
     """Notes lists of `GET /v1/users/NAME/rights` as remaining. Each keyword is one, with its first words."""
 
     def lines() -> Iterator[str]:
@@ -308,14 +312,14 @@ def _note(effect: AccessChange, name: str, **openings: str) -> None:
         for key, opening in openings.items():
             yield from (f"{opening}: {line}" for line in sources_in(found, key))
 
-    effect.look_up(lines)
+    effect.add_remaining_access(lines)
 
 
-def _plain_groups(session: CliSession, groups: tuple[str, ...]) -> tuple[str, ...]:
+def _plain_group_names(session: CliSession, groups: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(plain_name(session, "Group", group) for group in groups)
 
 
-def _groups_without(session: CliSession, name: str, groups: tuple[str, ...]) -> set[str]:
+def _groups_lacking_user(session: CliSession, name: str, groups: tuple[str, ...]) -> set[str]:
     """Those of the groups that the user is known not to be in."""
     if groups:
         with suppress(ClientFailed):  # The change itself says what is wrong.
@@ -329,7 +333,7 @@ def _password(file: Path | None, generate: bool) -> str:
     return generated_password() if generate else typed_password(file)
 
 
-def _put(
+def _store_credentials(
     session: CliSession,
     name: str,
     password: str,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from rivven_cli.output import done, output_option
+from rivven_cli.output import output_option, report_done
 
 
 @click.command()
@@ -18,4 +18,4 @@ def version(output: str) -> None:
 
     engine = next((found.version for found in metadata.distributions(name="rivven-raft")), None)
     facts = {"version": __version__, "python": platform.python_version(), "engine": engine}
-    done(output, f"rivven {__version__}", facts)
+    report_done(output, f"rivven {__version__}", facts)

@@ -14,12 +14,12 @@ import click
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import (
     confirm,
-    done,
     dry_run_option,
     output_option,
+    report_done,
+    report_dry_run,
     show_one,
     show_rows,
-    would,
 )
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
@@ -39,7 +39,7 @@ def wasm() -> None:
 
 
 @contextmanager
-def _about(file: Path | str) -> Iterator[None]:
+def _translating_file_errors(file: Path | str) -> Iterator[None]:
     from rivven_shared.wasm_signatures import SignatureRefused
 
     try:
@@ -68,14 +68,16 @@ def keygen(name: Path, output: str) -> None:
     if public_file.exists():
         raise CommandFailed(f"{public_file}: File exists", code=Exit.EXISTS)
     with (
-        _about(key_file),
+        _translating_file_errors(key_file),
         open(os.open(key_file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as stream,
     ):
         stream.write(signatures.private_pem(private))
-    with _about(public_file):
+    with _translating_file_errors(public_file):
         public_file.write_text(signatures.public_pem(public))
     facts = {"key_id": signatures.key_id(public), "key": str(key_file), "public_key": str(public_file)}
-    done(output, f"made the key {facts['key_id']}: keep {key_file} secret, and hand out {public_file}", facts)
+    report_done(
+        output, f"made the key {facts['key_id']}: keep {key_file} secret, and hand out {public_file}", facts
+    )
 
 
 @wasm.command("sign")
@@ -100,11 +102,11 @@ def sign(
     from rivven_shared import wasm_signatures as signatures
 
     password = read_password(key_password_file, secret_in).encode() if key_password_file else None
-    with _about(key):
+    with _translating_file_errors(key):
         private = signatures.private_key(_read(key, KEY_BYTES_MAX), password)
-    with _about(file):
+    with _translating_file_errors(file):
         data = signatures.sign_module(_read(file, signatures.FILE_BYTES_MAX), private, name, version)
-    with _about(to or file):
+    with _translating_file_errors(to or file):
         target = file_to_replace(to or file, may_create=True)
         partial = target.with_name(f".{target.name}.{os.getpid()}")
         try:
@@ -117,7 +119,7 @@ def sign(
             partial.unlink(missing_ok=True)
     signed = signatures.verify_vendor(signatures.split(data), [signatures.public_of(private)])
     facts = {"name": name, "version": version, "sha256": signed.sha256, "vendor": signed.vendor}
-    done(output, f"signed {to or file} as {name}/{version} with the key {signed.vendor}", facts)
+    report_done(output, f"signed {to or file} as {name}/{version} with the key {signed.vendor}", facts)
 
 
 @wasm.command("trust")
@@ -129,10 +131,12 @@ def trust(session: CliSession, file: Path, name: str | None, output: str) -> Non
     """Trust the vendor whose public key is in FILE."""
     from rivven_shared.wasm_signatures import public_key, public_pem
 
-    with _about(file):  # A private key that is given by mistake must not leave this machine.
+    with _translating_file_errors(
+        file
+    ):  # A private key that is given by mistake must not leave this machine.
         pem = public_pem(public_key(_read(file, KEY_BYTES_MAX)))
     made = rest.trust_vendor(session.admin, pem, file.stem[:100] if name is None else name)
-    done(output, f"the vendor's key {made['key_id']} is trusted", made)
+    report_done(output, f"the vendor's key {made['key_id']} is trusted", made)
 
 
 @wasm.command("distrust")
@@ -144,11 +148,13 @@ def distrust(session: CliSession, key_id: str, dry_run: bool, output: str) -> No
     """Stop trusting a vendor. Transforms with its modules stop."""
     if dry_run:
         rest.delete_vendor(session.admin.dry_run(), key_id)
-        would(output, f"stop trusting the vendor's key {key_id}", {"key_id": key_id})
+        report_dry_run(output, f"stop trusting the vendor's key {key_id}", {"key_id": key_id})
         return
     rest.delete_vendor(session.admin, key_id)
-    done(
-        output, f"the vendor's key {key_id} is not trusted", session.with_unheard(output, {"key_id": key_id})
+    report_done(
+        output,
+        f"the vendor's key {key_id} is not trusted",
+        session.with_unconfirmed_nodes(output, {"key_id": key_id}),
     )
 
 
@@ -168,8 +174,8 @@ def import_(session: CliSession, file: BinaryIO, output: str) -> None:
     """Import a module. The broker verifies the vendor's signature, and the cluster countersigns."""
     from rivven_client.admin.wasm import IMPORT_SECONDS, SENT_BYTES_MAX
 
-    made = rest.import_module(session.patient_admin(IMPORT_SECONDS), body=file.read(SENT_BYTES_MAX))
-    done(output, f"imported {made['name']}/{made['version']} with the SHA-256 {made['sha256']}", made)
+    made = rest.import_module(session.admin_with_timeout(IMPORT_SECONDS), body=file.read(SENT_BYTES_MAX))
+    report_done(output, f"imported {made['name']}/{made['version']} with the SHA-256 {made['sha256']}", made)
 
 
 @wasm.command("list")
@@ -195,10 +201,10 @@ def delete(session: CliSession, name: str, version: int, dry_run: bool, output: 
     """Delete a module that no transform uses. It can be imported again."""
     if dry_run:
         rest.delete_module(session.admin.dry_run(), name, version)
-        would(output, f"delete {name}/{version}", {"name": name, "version": version})
+        report_dry_run(output, f"delete {name}/{version}", {"name": name, "version": version})
         return
     rest.delete_module(session.admin, name, version)
-    done(output, f"removed {name}/{version}", {"name": name, "version": version})
+    report_done(output, f"removed {name}/{version}", {"name": name, "version": version})
 
 
 @wasm.command("revoke")
@@ -220,13 +226,15 @@ def revoke(
     if dry_run:
         for each in digests:
             rest.revoke_module(session.admin.dry_run(), each, reason)
-        would(output, f"revoke {', '.join(digests)} for ever", {"sha256": digests})
+        report_dry_run(output, f"revoke {', '.join(digests)} for ever", {"sha256": digests})
         return
     if len(digests) > 1:
         confirm(f"Revoke all {len(digests)} versions of {module} for ever?", yes)
     made = [rest.revoke_module(session.admin, each, reason) for each in digests]
     names = [name for each in made for name in each["modules"] or [each["sha256"]]]
-    done(output, f"revoked {', '.join(names)}", session.with_unheard(output, {"revocations": made}))
+    report_done(
+        output, f"revoked {', '.join(names)}", session.with_unconfirmed_nodes(output, {"revocations": made})
+    )
 
 
 @wasm.command("key")
@@ -238,7 +246,7 @@ def key_(session: CliSession, output: str) -> None:
 
     found = rest.wasm_key(session.admin)
     if output == "table":
-        with _about(session.admin.url):
+        with _translating_file_errors(session.admin.url):
             click.echo(public_pem(public_key(found["pem"])), nl=False)
     else:
         show_one(output, found)

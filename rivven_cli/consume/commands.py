@@ -15,7 +15,7 @@ from rivven.text import json_shown, json_text, visible
 from rivven_cli import completing
 from rivven_cli.amounts import Instant
 from rivven_cli.consume.record_format import RecordFormat
-from rivven_cli.consume.stopping import closed_at_any_end
+from rivven_cli.consume.stopping import closing_on_signal
 from rivven_cli.exits import CommandFailed
 from rivven_cli.output import output_option, show_next, text_or_base64, warn
 from rivven_cli.progress import Progress
@@ -103,8 +103,8 @@ def consume(
         )
     if form is not None and (keys or headers or output != "table"):
         raise click.UsageError("--format cannot be combined with -o, --keys or --headers.")
-    show = _shower(output, form, keys, headers)
-    wanted = _pattern(grep)
+    show = _record_printer(output, form, keys, headers)
+    wanted = _compile_grep_pattern(grep)
     start = _start(from_beginning, offset, since)
     decoder = None
     if decode or (decode is None and sys.stdout.isatty() and output == "table" and form is None):
@@ -127,13 +127,13 @@ def consume(
     )
     shown = 0
     progress = Progress("records", wanted=not sys.stdout.isatty())
-    with closed_at_any_end(reader, commits=group is not None), ExitStack() as ending:
+    with closing_on_signal(reader, commits=group is not None), ExitStack() as ending:
         ending.callback(progress.end)
         for stored in reader:
             _warn_of_lost_headers(stored)
             record, ids = (stored, _NO_IDS) if decoder is None else decoder(stored, parts)
-            if wanted is None or _has(record, wanted):
-                _show_at_once(show, record, ids)
+            if wanted is None or _record_matches(record, wanted):
+                _show_and_flush(show, record, ids)
                 shown += 1
                 progress.update(shown, count)
             reader.mark_processed()
@@ -143,7 +143,7 @@ def consume(
                 break
 
 
-def _show_at_once(show: Callable[[Received, Ids], None], record: Received, ids: Ids) -> None:
+def _show_and_flush(show: Callable[[Received, Ids], None], record: Received, ids: Ids) -> None:
     """Shows a record and flushes it, also into a pipe. Only then may a group commit it."""
     try:
         show(record, ids)
@@ -175,7 +175,9 @@ def _start(from_beginning: bool, offset: int | None, since: int | None) -> Start
     return Start("latest")
 
 
-def _shower(output: str, form: str | None, keys: bool, headers: bool) -> Callable[[Received, Ids], None]:
+def _record_printer(
+    output: str, form: str | None, keys: bool, headers: bool
+) -> Callable[[Received, Ids], None]:
     """Returns the function that prints a consumed record in the chosen output format."""
     if form is not None:
         made = RecordFormat(form, escaped=sys.stdout.isatty())
@@ -183,14 +185,14 @@ def _shower(output: str, form: str | None, keys: bool, headers: bool) -> Callabl
     if output == "table":
         return lambda record, _: _write_line(record, keys, headers)
     return lambda record, ids: (
-        _show_decoded(output, record, ids) if ids else show_next(output, _facts(record))
+        _show_decoded(output, record, ids) if ids else show_next(output, _record_fields(record))
     )
 
 
 def _show_decoded(output: str, record: Received, ids: Ids) -> None:
     """Prints a record with its decoded key or value as JSON, not as a string, followed by the schema id."""
     members = {}
-    for name, value in _facts(record).items():
+    for name, value in _record_fields(record).items():
         members[name] = value if name in ids else json_text(value)
         if name in ids:
             members[f"{name}_schema_id"] = json_text(ids[name])
@@ -198,7 +200,7 @@ def _show_decoded(output: str, record: Received, ids: Ids) -> None:
     click.echo(json_shown(line)) if output == "json" else show_next(output, json.loads(line))
 
 
-def _pattern(text: str | None) -> re.Pattern[bytes] | None:
+def _compile_grep_pattern(text: str | None) -> re.Pattern[bytes] | None:
     """Compiles the --grep pattern as a bytes regex, because records need not be text."""
     try:
         return None if text is None else re.compile(text.encode())
@@ -206,7 +208,7 @@ def _pattern(text: str | None) -> re.Pattern[bytes] | None:
         raise click.UsageError(f"--grep: {text!r} is not a valid regular expression: {error}.") from None
 
 
-def _has(record: Received, wanted: re.Pattern[bytes]) -> bool:
+def _record_matches(record: Received, wanted: re.Pattern[bytes]) -> bool:
     return bool(wanted.search(record.value or b"") or wanted.search(record.key or b""))
 
 
@@ -227,7 +229,7 @@ def _write(content: bytes) -> None:
         content = content[sys.stdout.buffer.write(content) :]
 
 
-def _facts(record: Received) -> dict[str, Any]:
+def _record_fields(record: Received) -> dict[str, Any]:
     """Returns all fields of a consumed record, for JSON or YAML output.
 
     Bytes that are not UTF-8 are given in base64, under NAME_base64.

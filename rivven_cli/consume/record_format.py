@@ -39,12 +39,12 @@ class RecordFormat:
     Raises UsageError."""
 
     def __init__(self, text: str, *, escaped: bool) -> None:
-        self._parts = [self._part(found, escaped) for found in _TOKEN.finditer(text)]
+        self._parts = [self._compile_token(found, escaped) for found in _TOKEN.finditer(text)]
 
     def __call__(self, record: Received) -> bytes:
         return b"".join(part if isinstance(part, bytes) else part(record) for part in self._parts)
 
-    def _part(self, found: re.Match[str], escaped: bool) -> Part:
+    def _compile_token(self, found: re.Match[str], escaped: bool) -> Part:
         field_name, hexadecimal, decimal, escape, text = found.groups()
         if field_name is None:
             if hexadecimal or decimal:
@@ -57,10 +57,10 @@ class RecordFormat:
             raise click.UsageError(
                 f"--format knows no %{field_name}; there are %{', %'.join(_FIELDS)} and %%."
             )
-        return _escaping(field) if escaped and field_name in _UNTRUSTED_FIELDS else field
+        return _with_escapes(field) if escaped and field_name in _UNTRUSTED_FIELDS else field
 
 
-def _escaping(field: Callable[[Received], bytes]) -> Callable[[Received], bytes]:
+def _with_escapes(field: Callable[[Received], bytes]) -> Callable[[Received], bytes]:
     return lambda record: visible(field(record).decode(errors="backslashreplace")).encode()
 
 

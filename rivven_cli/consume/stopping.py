@@ -21,7 +21,7 @@ _ENDING = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 
 
 @contextmanager
-def closed_at_any_end(reader: RecordReader, *, commits: bool) -> Iterator[None]:
+def closing_on_signal(reader: RecordReader, *, commits: bool) -> Iterator[None]:
     """Closes the reader after the block. If it `commits`, a signal has its usual effect only afterwards."""
     if not commits or threading.current_thread() is not threading.main_thread():
         with closing(reader):

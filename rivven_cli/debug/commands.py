@@ -10,7 +10,7 @@ import click
 
 from rivven_cli.amounts import Time
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import done, output_option, show_rows, warn
+from rivven_cli.output import output_option, report_done, show_rows, warn
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
 
@@ -60,7 +60,7 @@ def bundle(session: CliSession, file: str | None, nodes: tuple[int, ...], output
             warn(f"node {node['id']}: {problem}")
     if file != "-":
         caution = "It has no secrets or records, but names users, tenants, topics, groups and addresses."
-        done(output, [f"wrote {file}", caution], {"file": file, **summary})
+        report_done(output, [f"wrote {file}", caution], {"file": file, **summary})
 
 
 @debug.group("log-level")
@@ -74,7 +74,7 @@ def log_level() -> None:
 @pass_session
 def list_(session: CliSession, nodes: tuple[int, ...], output: str) -> None:
     """List the loggers of each node with their levels."""
-    _levels(session, nodes, None, (), output)
+    _change_and_show_levels(session, nodes, None, (), output)
 
 
 @log_level.command("alter")
@@ -99,7 +99,9 @@ def alter(
 ) -> None:
     """Set a log level, by default of the root logger on all nodes."""
     loggers = loggers or ("root",)
-    _levels(session, nodes, {"level": level, "loggers": loggers, "duration_ms": duration_ms}, loggers, output)
+    _change_and_show_levels(
+        session, nodes, {"level": level, "loggers": loggers, "duration_ms": duration_ms}, loggers, output
+    )
 
 
 @log_level.command("reset")
@@ -109,10 +111,10 @@ def alter(
 @pass_session
 def reset(session: CliSession, loggers: tuple[str, ...], nodes: tuple[int, ...], output: str) -> None:
     """Take changes back, by default of all loggers on all nodes."""
-    _levels(session, nodes, {"level": None, "loggers": loggers}, loggers or ("root",), output)
+    _change_and_show_levels(session, nodes, {"level": None, "loggers": loggers}, loggers or ("root",), output)
 
 
-def _levels(
+def _change_and_show_levels(
     session: CliSession,
     nodes: tuple[int, ...],
     change: Mapping[str, Any] | None,

@@ -18,14 +18,14 @@ from rivven_cli.completing import topics
 from rivven_cli.doctor.disk import disk_findings
 from rivven_cli.doctor.expiries import expiry_findings
 from rivven_cli.doctor.findings import FAILED, SKIPPED, WARNING, CheckFinding, CheckReport
-from rivven_cli.doctor.network import ServerAddress, examine, parse_servers, speaks_tls
-from rivven_cli.doctor.other_cluster import other_cluster_findings, refused_elsewhere
+from rivven_cli.doctor.network import ServerAddress, check_server, parse_servers, speaks_tls
+from rivven_cli.doctor.other_cluster import other_cluster_findings, refused_login_findings
 from rivven_cli.doctor.restarts import restart_findings
 from rivven_cli.doctor.revocations import check_revocations
 from rivven_cli.doctor.rules import check_rules
 from rivven_cli.doctor.tokens import token_findings
 from rivven_cli.doctor.trail import space_findings, trail_findings
-from rivven_cli.exits import Exit, from_client
+from rivven_cli.exits import Exit, from_client_failure
 from rivven_cli.hints import login_hint
 from rivven_cli.output import output_option
 from rivven_cli.session import CliSession, pass_session
@@ -74,8 +74,8 @@ def doctor(session: CliSession, topic: str | None, output: str) -> int:
     settings = {name: value for name, value in profile.settings.items() if name not in ids}
     connection.profile = replace(profile, settings=settings)
     report = CheckReport(output)
-    if _servers(connection, report) and _cluster(connection, report):
-        _record(connection, topic, report)
+    if _check_bootstrap_servers(connection, report) and _check_cluster(connection, report):
+        _check_test_record(connection, topic, report)
         if ids:
             from rivven_cli.doctor.ids import id_findings
 
@@ -103,19 +103,19 @@ def _find_nodes(session: CliSession) -> NodeFinder:
     return NodeFinder(session.admin, rest.cluster_status(session.admin))
 
 
-def _servers(connection: Connection, report: CheckReport) -> bool:
+def _check_bootstrap_servers(connection: Connection, report: CheckReport) -> bool:
     """Checks the profile's bootstrap servers, and returns whether at least one can be reached."""
     usable = False
     for server in parse_servers(connection.profile.servers):
         found = [
             report.add(finding)
-            for finding in examine(server, connection.profile.settings, connection.timeout_s)
+            for finding in check_server(server, connection.profile.settings, connection.timeout_s)
         ]
         usable = usable or found[-1].result != FAILED
     return usable
 
 
-def _cluster(connection: Connection, report: CheckReport) -> bool:
+def _check_cluster(connection: Connection, report: CheckReport) -> bool:
     """Log in, ask for the metadata, and look whether the brokers it names can be reached from here."""
     settings = connection.profile.settings
     mechanism = settings.get("sasl.mechanism", settings.get("sasl.mechanisms"))
@@ -125,10 +125,12 @@ def _cluster(connection: Connection, report: CheckReport) -> bool:
     except ClientFailed as failure:
         # librdkafka drops the bootstrap address once it knows advertised ones, often before our response.
         named = [server for address in sorted(connection.unreached) for server in parse_servers(address)]
-        usable = [_advertised(connection, server, report) for server in named]
+        usable = [_check_advertised_address(connection, server, report) for server in named]
         if all(usable):
             login = f"{who} with {mechanism}" if who else "without a user"
-            for finding in refused_elsewhere(connection, failure) or [_no_login(connection, failure, login)]:
+            for finding in refused_login_findings(connection, failure) or [
+                _login_failure_finding(connection, failure, login)
+            ]:
                 report.add(finding)
         return False
     if who:
@@ -145,7 +147,9 @@ def _cluster(connection: Connection, report: CheckReport) -> bool:
         )
     shared = shared_addresses({key: [str(server)] for key, server in brokers.items()})
     # Every address is tried and reported, also after one has failed.
-    usable = [_advertised(connection, server, report) for server in sorted(set(brokers.values()))]
+    usable = [
+        _check_advertised_address(connection, server, report) for server in sorted(set(brokers.values()))
+    ]
     for each in shared:
         report.add(
             CheckFinding("broker", each.address, FAILED, each.problem, SHARED_ADDRESS_CURE, Exit.UNREACHABLE)
@@ -158,21 +162,23 @@ def _cluster(connection: Connection, report: CheckReport) -> bool:
     return not foreign
 
 
-def _advertised(connection: Connection, server: ServerAddress, report: CheckReport) -> bool:
+def _check_advertised_address(connection: Connection, server: ServerAddress, report: CheckReport) -> bool:
     """Returns whether an advertised broker address works. Clients switch to it after bootstrap."""
     if server in parse_servers(connection.profile.servers):
         return True
-    last = [*examine(server, connection.profile.settings, connection.timeout_s)][-1]
+    last = [*check_server(server, connection.profile.settings, connection.timeout_s)][-1]
     if last.result != FAILED:
         report.add(CheckFinding("broker", str(server), last.result, last.found, last.cure))
         return True
     report.add(
-        CheckFinding("broker", str(server), FAILED, last.found, _advertised_cure(server, last), last.code)
+        CheckFinding(
+            "broker", str(server), FAILED, last.found, _advertised_address_hint(server, last), last.code
+        )
     )
     return False
 
 
-def _advertised_cure(server: ServerAddress, failed: CheckFinding) -> str:
+def _advertised_address_hint(server: ServerAddress, failed: CheckFinding) -> str:
     """Explains where an address comes from that nobody has typed, and names the setting."""
     cure = (
         "the bootstrap server answers, but sends clients on to this address: set the advertised listeners"
@@ -186,7 +192,7 @@ def _advertised_cure(server: ServerAddress, failed: CheckFinding) -> str:
     return f"{cure}. If the address is right: {failed.cure}"
 
 
-def _no_login(connection: Connection, failure: ClientFailed, who: str) -> CheckFinding:
+def _login_failure_finding(connection: Connection, failure: ClientFailed, who: str) -> CheckFinding:
     protocol = connection.profile.settings.get("security.protocol", "PLAINTEXT").upper()
     cure = next((cure for words, cure in _CURES.items() if words in failure.reason), "")
     if cure:
@@ -201,10 +207,10 @@ def _no_login(connection: Connection, failure: ClientFailed, who: str) -> CheckF
         first = parse_servers(connection.profile.servers)[0]
         if not protocol.endswith("SSL") and speaks_tls(first, connection.timeout_s):
             cure = "this port speaks TLS: set security.protocol=SASL_SSL, or SSL without a user"
-    return CheckFinding("login", who, FAILED, failure.reason, cure, from_client(failure).code)
+    return CheckFinding("login", who, FAILED, failure.reason, cure, from_client_failure(failure).code)
 
 
-def _record(connection: Connection, topic: str | None, report: CheckReport) -> None:
+def _check_test_record(connection: Connection, topic: str | None, report: CheckReport) -> None:
     """Produces and consumes one test record, in `topic` or else in a temporary topic."""
     from rivven_client.admin.own_rights import is_allowed
     from rivven_client.admin.topics import create_topic, partition_numbers
@@ -213,7 +219,7 @@ def _record(connection: Connection, topic: str | None, report: CheckReport) -> N
         try:
             partition_numbers(connection, topic)  # This look-up does not auto-create the topic.
         except ClientFailed as failure:
-            report.add(_refused(topic, failure, FAILED))
+            report.add(_failure_finding(topic, failure, FAILED))
             return
         _round_trip(connection, topic, report, refusal=FAILED)
         return
@@ -223,7 +229,7 @@ def _record(connection: Connection, topic: str | None, report: CheckReport) -> N
             raise ClientFailed("the user may not create a topic for the test", FailureKind.DENIED)
         create_topic(connection, made, 1, {"message.timestamp.type": "LogAppendTime"}, validate_only=False)
     except ClientFailed as failure:
-        report.add(_refused("a topic for a test", failure, SKIPPED))
+        report.add(_failure_finding("a topic for a test", failure, SKIPPED))
         return
     try:
         _round_trip(connection, made, report, refusal=SKIPPED)
@@ -260,7 +266,7 @@ def _round_trip(connection: Connection, topic: str, report: CheckReport, refusal
         finally:
             reader.close()
     except ClientFailed as failure:
-        report.add(_refused(f"to {topic} and back", failure, refusal))
+        report.add(_failure_finding(f"to {topic} and back", failure, refusal))
         return
     if received is None or received.value != value:
         cure = "does something delete or change records there?"
@@ -269,10 +275,10 @@ def _round_trip(connection: Connection, topic: str, report: CheckReport, refusal
         )
         return
     report.add(CheckFinding("record", f"to {topic} and back", found="the same"))
-    report.add(_clock(connection, topic, received.timestamp_ms, before, after))
+    report.add(_check_clock(connection, topic, received.timestamp_ms, before, after))
 
 
-def _refused(tried: str, failure: ClientFailed, refusal: str) -> CheckFinding:
+def _failure_finding(tried: str, failure: ClientFailed, refusal: str) -> CheckFinding:
     """Turns a failure to produce or consume the test record into a check result.
 
     If access was denied, the result is `refusal`, which is FAILED only when the user named the topic with
@@ -283,11 +289,11 @@ def _refused(tried: str, failure: ClientFailed, refusal: str) -> CheckFinding:
         cure = needed if refusal == FAILED else "name one for the test with --topic"
         return CheckFinding("record", tried, refusal, failure.reason, cure, Exit.DENIED)
     return CheckFinding(
-        "record", tried, FAILED, failure.reason, failure.kind.value, from_client(failure).code
+        "record", tried, FAILED, failure.reason, failure.kind.value, from_client_failure(failure).code
     )
 
 
-def _clock(connection: Connection, topic: str, stamp: int, before: int, after: int) -> CheckFinding:
+def _check_clock(connection: Connection, topic: str, stamp: int, before: int, after: int) -> CheckFinding:
     """Checks the broker's clock: `stamp` is its time for a record sent between `before` and `after`."""
     from rivven_client.admin.own_rights import visible_settings
 

@@ -56,8 +56,8 @@ def findings_of(report: Mapping[str, Any]) -> Iterator[CheckFinding]:
     for kind, items in due.items():
         what, cure = _KINDS.get(kind, (kind, ""))
         for item in items[:_SHOWN]:
-            found = f"{_when(item)}; from then on, {item['effect']}"
-            yield CheckFinding("expiry", _named(item), WARNING, found, cure)
+            found = f"{_describe_expiry(item)}; from then on, {item['effect']}"
+            yield CheckFinding("expiry", _describe_item(item), WARNING, found, cure)
         if len(items) > _SHOWN:
             more = f"{len(items) - _SHOWN} more end soon"
             yield CheckFinding("expiry", what, WARNING, more, "see the console, or GET /v1/expiries")
@@ -65,10 +65,10 @@ def findings_of(report: Mapping[str, Any]) -> Iterator[CheckFinding]:
         yield CheckFinding("expiry", f"node {each['node_id']}", SKIPPED, each["reason"])
     if not due and report["items"]:
         first = report["items"][0]
-        yield CheckFinding("expiry", f"next is the {_named(first)}", found=_when(first))
+        yield CheckFinding("expiry", f"next is the {_describe_item(first)}", found=_describe_expiry(first))
 
 
-def _named(item: Mapping[str, Any]) -> str:
+def _describe_item(item: Mapping[str, Any]) -> str:
     what, _ = _KINDS.get(item["kind"], (item["kind"], ""))
     subject = item["subject"] or item["tenant"]
     nodes = ", ".join(map(str, item["node_ids"]))
@@ -76,6 +76,6 @@ def _named(item: Mapping[str, Any]) -> str:
     return f"{what} {subject}, {where}" if subject else f"{what}, {where}"
 
 
-def _when(item: Mapping[str, Any]) -> str:
+def _describe_expiry(item: Mapping[str, Any]) -> str:
     moment = datetime.fromtimestamp(item["ends_at_ms"] // 1000, UTC)
     return f"{'expired' if item['state'] == 'ended' else 'expires'} {moment:%Y-%m-%d %H:%M} UTC"

@@ -53,10 +53,10 @@ def id_findings(connection: Connection, ids: Mapping[str, str]) -> Iterator[Chec
             )
             continue
         try:
-            allowed = _tried(connection, use, name)
+            allowed = _may_use_id(connection, use, name)
         except (OSError, ValueError, ProtocolError, ClientFailed):  # Such as with OAUTHBEARER.
             try:
-                allowed = _asked(connection, *need)
+                allowed = _is_allowed(connection, *need)
             except ClientFailed as failure:
                 found = f"with this login only the Admin API can tell: {failure.reason}"
                 yield CheckFinding(use.check, tried, SKIPPED, found, "give --admin-url")
@@ -69,7 +69,7 @@ def id_findings(connection: Connection, ids: Mapping[str, str]) -> Iterator[Chec
             yield CheckFinding(use.check, tried, FAILED, f"the user may not {use.words}", cure, Exit.DENIED)
 
 
-def _tried(connection: Connection, use: _IdUse, name: str) -> bool:
+def _may_use_id(connection: Connection, use: _IdUse, name: str) -> bool:
     """Whether the user may use this group or transactional id, as a harmless request for it shows.
 
     Any node checks authorization first, even if it is not the coordinator.
@@ -87,7 +87,7 @@ def _tried(connection: Connection, use: _IdUse, name: str) -> bool:
     return answer.error_code not in _DENIED
 
 
-def _asked(connection: Connection, action: str, resource: str) -> bool:
+def _is_allowed(connection: Connection, action: str, resource: str) -> bool:
     profile, timeout_s = connection.profile, connection.timeout_s
     api = AdminApi(
         replace(profile, admin_url=profile.admin_url or find_admin_url(profile, timeout_s)), timeout_s

@@ -55,7 +55,9 @@ def parse_servers(servers: str) -> list[ServerAddress]:
     return found
 
 
-def examine(server: ServerAddress, settings: Mapping[str, str], timeout_s: float) -> Iterator[CheckFinding]:
+def check_server(
+    server: ServerAddress, settings: Mapping[str, str], timeout_s: float
+) -> Iterator[CheckFinding]:
     """Checks one server's DNS name, TCP port and, if configured, TLS.
 
     It stops at the first check that fails.
@@ -72,12 +74,12 @@ def examine(server: ServerAddress, settings: Mapping[str, str], timeout_s: float
     began = time.monotonic()
     try:
         with socket.create_connection(server, timeout_s):
-            yield CheckFinding("port", str(server), found=f"answers after {_ms(began)} ms")
+            yield CheckFinding("port", str(server), found=f"answers after {_elapsed_ms(began)} ms")
     except OSError as error:
-        yield _unanswered(server, error)
+        yield _connect_failure_finding(server, error)
         return
     if settings.get("security.protocol", "").upper().endswith("SSL"):
-        yield _tls(server, settings, timeout_s)
+        yield _check_tls(server, settings, timeout_s)
 
 
 def speaks_tls(server: ServerAddress, timeout_s: float) -> bool:
@@ -89,7 +91,7 @@ def speaks_tls(server: ServerAddress, timeout_s: float) -> bool:
     return True
 
 
-def _unanswered(server: ServerAddress, error: OSError) -> CheckFinding:
+def _connect_failure_finding(server: ServerAddress, error: OSError) -> CheckFinding:
     if isinstance(error, ConnectionRefusedError):
         reason, cure = "nothing listens there", "is the broker running, and is this its port?"
     elif isinstance(error, TimeoutError):
@@ -99,7 +101,7 @@ def _unanswered(server: ServerAddress, error: OSError) -> CheckFinding:
     return CheckFinding("port", str(server), FAILED, reason, cure, Exit.UNREACHABLE)
 
 
-def _tls(server: ServerAddress, settings: Mapping[str, str], timeout_s: float) -> CheckFinding:
+def _check_tls(server: ServerAddress, settings: Mapping[str, str], timeout_s: float) -> CheckFinding:
     from rivven_client.tls_handshake import shake_hands, tls_context
 
     if settings.get("enable.ssl.certificate.verification", "true").lower() == "false":
@@ -114,10 +116,10 @@ def _tls(server: ServerAddress, settings: Mapping[str, str], timeout_s: float) -
     try:
         shown = shake_hands(server.host, server.port, context, timeout_s)
     except ssl.SSLCertVerificationError as error:
-        reason, cure = _refused(server, error, timeout_s)
+        reason, cure = _explain_certificate_failure(server, error, timeout_s)
         return CheckFinding("tls", str(server), FAILED, reason, cure, Exit.AUTHENTICATION)
     except OSError as error:
-        reason, cure = _ended(error)
+        reason, cure = _explain_handshake_failure(error)
         return CheckFinding("tls", str(server), FAILED, reason, cure, Exit.AUTHENTICATION)
     text = f"{shown.version}, certificates until {shown.ends:%Y-%m-%d}"
     if shown.ends - datetime.now(UTC) < min(
@@ -129,7 +131,7 @@ def _tls(server: ServerAddress, settings: Mapping[str, str], timeout_s: float) -
     return CheckFinding("tls", str(server), found=text)
 
 
-def _ended(error: OSError) -> tuple[str, str]:
+def _explain_handshake_failure(error: OSError) -> tuple[str, str]:
     """Returns the reason and the remedy for a TLS handshake failure other than certificate verification."""
     reason = getattr(error, "reason", None) or str(error)
     if "ALERT" in reason:
@@ -144,7 +146,9 @@ def _ended(error: OSError) -> tuple[str, str]:
     return "the server does not speak TLS", cure
 
 
-def _refused(server: ServerAddress, error: ssl.SSLCertVerificationError, timeout_s: float) -> tuple[str, str]:
+def _explain_certificate_failure(
+    server: ServerAddress, error: ssl.SSLCertVerificationError, timeout_s: float
+) -> tuple[str, str]:
     """Fetches the certificate that failed verification, and returns the reason and the remedy."""
     shown = x509.load_pem_x509_certificate(ssl.get_server_certificate(server, timeout=timeout_s).encode())
     if error.verify_code in _UNKNOWN_AUTHORITY:
@@ -155,7 +159,8 @@ def _refused(server: ServerAddress, error: ssl.SSLCertVerificationError, timeout
         )
     if error.verify_code in _OTHER_NAME:
         return (
-            f"the certificate is for {', '.join(_names(shown)) or 'nobody'}, not for {server.host}",
+            f"the certificate is for {', '.join(_certificate_names(shown)) or 'nobody'},"
+            f" not for {server.host}",
             "connect to one of its names, or have one issued for this one",
         )
     if shown.not_valid_after_utc < datetime.now(UTC):
@@ -167,7 +172,7 @@ def _refused(server: ServerAddress, error: ssl.SSLCertVerificationError, timeout
     return error.verify_message, "`rivven tls inspect` tells more about certificate files"
 
 
-def _names(certificate: x509.Certificate) -> list[str]:
+def _certificate_names(certificate: x509.Certificate) -> list[str]:
 
     try:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -176,5 +181,5 @@ def _names(certificate: x509.Certificate) -> list[str]:
     return [*names.get_values_for_type(x509.DNSName), *map(str, names.get_values_for_type(x509.IPAddress))]
 
 
-def _ms(began: float) -> int:
+def _elapsed_ms(began: float) -> int:
     return round(1000 * (time.monotonic() - began))

@@ -23,7 +23,7 @@ _CURE = (
 _REFUSES_LOGIN = "it refuses the login that the bootstrap server accepts, so it may belong to another cluster"
 
 
-def refused_elsewhere(connection: Connection, failure: ClientFailed) -> list[CheckFinding]:
+def refused_login_findings(connection: Connection, failure: ClientFailed) -> list[CheckFinding]:
     """Returns failures if a login was refused at advertised addresses, which only a login has revealed."""
     if failure.kind is not FailureKind.AUTHENTICATION:
         return []

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from rivven_cli.cluster.restarts import Verdict, fresh_verdicts, objections
+from rivven_cli.cluster.restarts import Verdict, fresh_verdicts, restart_objections
 from rivven_cli.doctor.configuration import config_findings
 from rivven_cli.doctor.findings import FAILED, SKIPPED, WARNING, CheckFinding
 from rivven_cli.exits import Exit
@@ -34,16 +34,16 @@ def restart_findings(session: CliSession) -> Iterator[CheckFinding]:
     if not nodes:
         yield CheckFinding("restart", "the nodes", SKIPPED, "their version does not tell")
     for node in nodes:
-        yield from _of_node(node)
+        yield from _node_findings(node)
     yield from config_findings(session)  # It takes the same right.
 
 
-def _of_node(node: Verdict) -> Iterator[CheckFinding]:
+def _node_findings(node: Verdict) -> Iterator[CheckFinding]:
     tried = f"node {node['id']}"
     if node["verdict"] == "would_start":
         yield CheckFinding("restart", tried, found="would start again")
     elif node["verdict"] in _NOT_ASKED:
         yield CheckFinding("restart", tried, SKIPPED, _NOT_ASKED[node["verdict"]])
     result = FAILED if node["verdict"] == "would_fail" else WARNING
-    for problem, step in objections(node):
+    for problem, step in restart_objections(node):
         yield CheckFinding("restart", tried, result, problem, step, Exit.CLUSTER)

@@ -7,7 +7,7 @@ from contextlib import suppress
 from itertools import islice
 
 from rivven_cli.doctor.findings import SKIPPED, WARNING, CheckFinding, CheckReport
-from rivven_cli.known_names import about_acl, ask_for_names, names_by_kafka, names_in
+from rivven_cli.known_names import acl_warnings, ask_for_names, names_by_kafka, parse_known_names
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest
 from rivven_client.admin.security import allowed_on_cluster, list_rules
@@ -35,16 +35,18 @@ def check_rules(session: CliSession, report: CheckReport) -> None:
     if AclOperation.DESCRIBE not in allowed:
         return
     known = _known_names(session, report)
-    kinds = [("ACLs", _acls(session, known), "create what was meant, then `rivven acl delete` this one")]
+    kinds = [
+        ("ACLs", _check_acls(session, known), "create what was meant, then `rivven acl delete` this one")
+    ]
     if session.connection.profile.admin_url:
         kinds.append(
-            ("roles", _roles(session, known), "correct the role, or `rivven role revoke` the member")
+            ("roles", _check_roles(session, known), "correct the role, or `rivven role revoke` the member")
         )
-        kinds.append(("tokens", _scopes(session, known), "make a token with the scope that was meant"))
-        kinds.append(("policies", _policies(session), "correct the policy's file"))
+        kinds.append(("tokens", _check_scopes(session, known), "make a token with the scope that was meant"))
+        kinds.append(("policies", _check_policies(session), "correct the policy's file"))
         if AclOperation.DESCRIBE_CONFIGS in allowed:
             kinds.append(
-                ("quotas", _quotas(session, known), "set what was meant, then `rivven quota delete`")
+                ("quotas", _check_quotas(session, known), "set what was meant, then `rivven quota delete`")
             )
     for what, rules, cure in kinds:
         doubted = ((rule, doubt) for rule, doubt in rules if doubt)
@@ -66,7 +68,7 @@ def _known_names(session: CliSession, report: CheckReport) -> KnownNames:
             answer = ask_for_names(session)
             for warning in answer["warnings"]:
                 report.add(CheckFinding("rules", "names", WARNING, warning))
-            return names_in(answer)
+            return parse_known_names(answer)
     return names_by_kafka(session)
 
 
@@ -81,17 +83,17 @@ def _misspelt(known: KnownNames, principal: str) -> list[str]:
     return [unknown.told()] if unknown else []
 
 
-def _acls(session: CliSession, known: KnownNames) -> Doubted:
+def _check_acls(session: CliSession, known: KnownNames) -> Doubted:
     for rule in list_rules(session.connection, [{}]):
         resource = f"{rule.resource_type}:{rule.resource}{'*' if rule.pattern == 'prefixed' else ''}"
-        unknown = about_acl(known, rule) if rule.permission == "deny" else _misspelt(known, rule.principal)
+        unknown = acl_warnings(known, rule) if rule.permission == "deny" else _misspelt(known, rule.principal)
         yield (
             f"ACL {rule.permission} {rule.principal} {rule.operation} {resource}",
             _finding(rule.doubt(), unknown),
         )
 
 
-def _roles(session: CliSession, known: KnownNames) -> Doubted:
+def _check_roles(session: CliSession, known: KnownNames) -> Doubted:
     from rivven_cli.applying.things import ApplySite
 
     site = ApplySite(session)
@@ -106,8 +108,8 @@ def _roles(session: CliSession, known: KnownNames) -> Doubted:
             yield f"member {each['member']} of role {role['name']}", finding
 
 
-def _scopes(session: CliSession, known: KnownNames) -> Doubted:
-    if _in_a_tenant(session):  # Its tokens may name the roles of another namespace.
+def _check_scopes(session: CliSession, known: KnownNames) -> Doubted:
+    if _is_in_tenant(session):  # Its tokens may name the roles of another namespace.
         known = KnownNames(roles=known.roles)
     for token in rest.list_tokens(session.admin):
         if token["state"] != "active":
@@ -119,18 +121,18 @@ def _scopes(session: CliSession, known: KnownNames) -> Doubted:
             )
 
 
-def _quotas(session: CliSession, known: KnownNames) -> Doubted:
+def _check_quotas(session: CliSession, known: KnownNames) -> Doubted:
     for quota in rest.list_quotas(session.admin):
         yield f"quota {quota['key']}", _finding("", known.about_quota(quota["entity"]))
 
 
-def _policies(session: CliSession) -> Doubted:
-    if _in_a_tenant(session):
+def _check_policies(session: CliSession) -> Doubted:
+    if _is_in_tenant(session):
         return
     for policy in rest.list_policies(session.admin):
         for warning in policy.get("warnings", ()):
             yield f"policy {policy['id']} ({policy['file']}:{policy['line']})", warning
 
 
-def _in_a_tenant(session: CliSession) -> bool:
+def _is_in_tenant(session: CliSession) -> bool:
     return bool(session.admin.realm or rest.whoami(session.admin).get("tenant"))

@@ -41,7 +41,7 @@ def space_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) ->
     if not is_allowed(session.connection, "describe", "cluster"):
         return  # Asking anyway would leave a denial in the trail.
     if is_allowed(session.connection, "alter", "cluster"):
-        yield from _share_findings(session, find_nodes)
+        yield from _fair_share_findings(session, find_nodes)
     try:
         heads = find_nodes().ask(lambda _, admin: rest.audit_head(admin))
     except ClientFailed:
@@ -57,12 +57,12 @@ def space_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) ->
             )
 
 
-def _share_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) -> Iterator[CheckFinding]:
+def _fair_share_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) -> Iterator[CheckFinding]:
     try:
         if session.may_be_a_tenant and is_tenant(session):
-            by_node = {"": _low_shares(0, session.admin)}
+            by_node = {"": _low_fair_shares(0, session.admin)}
         else:
-            by_node = {f"node {node}: ": low for node, low in find_nodes().ask(_low_shares).items()}
+            by_node = {f"node {node}: ": low for node, low in find_nodes().ask(_low_fair_shares).items()}
     except ClientFailed:
         return  # Other checks name a node that does not answer.
     for where, shares in by_node.items():
@@ -76,7 +76,7 @@ def _share_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) -
             yield CheckFinding("audit", "shares of the audit trail", WARNING, found, cure)
 
 
-def _low_shares(_node: int, admin: AdminApi) -> list[dict[str, Any]]:
+def _low_fair_shares(_node: int, admin: AdminApi) -> list[dict[str, Any]]:
     try:
         return list(rest.audit_shares(admin)["items"])
     except ClientFailed as failure:

@@ -17,13 +17,13 @@ from rivven_cli.erase.records import reading_progress, records
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import (
     confirm,
-    done,
     dry_run_option,
     output_option,
+    report_done,
+    report_dry_run,
     show_one,
     show_rows,
     warn,
-    would,
     yes_option,
 )
 from rivven_cli.progress import Progress
@@ -59,7 +59,7 @@ erase.add_command(records)
 erase.add_command(reapply)
 
 
-def _shown(order: _Order) -> dict[str, Any]:
+def _order_fields(order: _Order) -> dict[str, Any]:
     times = {name: order[f"{name}_ms"] for name in ("requested", "starts", "finished")}
     return {
         **{name: order[name] for name in ("id", "state", "records")},
@@ -108,7 +108,7 @@ def list_orders(session: CliSession, output: str) -> None:
     """List the orders, with their states."""
     orders = list(rest.list_erasures(session.admin))
     columns = ("id", "state", "records", "topics", "ticket", "principal", "starts")
-    show_rows(output, list(map(_shown, orders)) if output == "table" else orders, columns)
+    show_rows(output, list(map(_order_fields, orders)) if output == "table" else orders, columns)
 
 
 @erase.command("describe")
@@ -137,7 +137,7 @@ def describe(session: CliSession, order: str, wait: bool, output: str) -> int:
                 if failure.kind not in (FailureKind.UNREACHABLE, FailureKind.TIMEOUT):
                     raise
                 found = {**found, "problems": [failure.reason]}
-    show_one(output, _shown(found) if output == "table" else found)
+    show_one(output, _order_fields(found) if output == "table" else found)
     if output == "table":
         if caveats := found.get("caveats"):
             _show_lines("searched", caveats["places"])
@@ -170,14 +170,16 @@ def cancel(session: CliSession, order: str, abandon: bool, yes: bool, dry_run: b
     """Cancel an order during its wait."""
     if dry_run:
         rest.cancel_erasure(session.admin.dry_run(), order, abandon)
-        would(output, f"cancel order {order}", {"id": order})
+        report_dry_run(output, f"cancel order {order}", {"id": order})
         return
     if abandon:
         confirm(
             f"Abandon order {order}? Its records may stay on some replicas, and it gets no certificate.", yes
         )
     found = rest.cancel_erasure(session.admin, order, abandon)
-    done(output, f"order {order} is {'cancelled' if found['state'] == 'cancelled' else 'abandoned'}", found)
+    report_done(
+        output, f"order {order} is {'cancelled' if found['state'] == 'cancelled' else 'abandoned'}", found
+    )
 
 
 @erase.command("tombstones")
@@ -213,7 +215,7 @@ def tombstones(
     due = sum(row["due"] for row in rows)
     _show_keys(rows, output, named=people is not None)
     if dry_run:
-        would(output, f"write {due:,} tombstones", {"topics": rows})
+        report_dry_run(output, f"write {due:,} tombstones", {"topics": rows})
         return Exit.OK
     if due or any(row["newer"] for row in rows):
         confirm(
@@ -231,7 +233,7 @@ def tombstones(
         lines.append(
             "the certificate comes when they are compacted away, after the topic's delete.retention.ms"
         )
-    done(output, lines, {"order": found, "topics": rows})
+    report_done(output, lines, {"order": found, "topics": rows})
     return Exit.UNFINISHED if unfinished else Exit.OK
 
 
@@ -273,7 +275,9 @@ def certificate(session: CliSession, order: str, file: Path, output: str) -> Non
             opened.write(content)
     except FileExistsError:
         raise CommandFailed(f"{file} exists already", "name another file", Exit.EXISTS) from None
-    done(output, f"the certificate of order {order} is {file}", {"id": order, "certificate": str(file)})
+    report_done(
+        output, f"the certificate of order {order} is {file}", {"id": order, "certificate": str(file)}
+    )
 
 
 @erase.command("export-public-key")
@@ -283,7 +287,7 @@ def export_public_key(session: CliSession, output: str) -> None:
     """Print the public key that checks the certificates of orders (PEM)."""
     found = rest.erasure_key(session.admin)
     if output == "table":
-        done(output, found["pem"].splitlines(), found)
+        report_done(output, found["pem"].splitlines(), found)
     else:
         show_one(output, found)
 

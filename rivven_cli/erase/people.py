@@ -118,7 +118,7 @@ def named_people(
             return [identifier]
         name = "standard input" if given == "@-" else given[1:]
         if name not in lists:  # Several options may name standard input.
-            lists[name] = _lines_in(_content_of(given[1:]), name)
+            lists[name] = _identifiers_by_line(_read_file(given[1:]), name)
             _warn_of_titles(lists[name], name)
         return list(lists[name].values())
 
@@ -169,7 +169,7 @@ def payloads_of(keyring: Path | None, topics: Sequence[str]) -> Payloads | None:
     return Payloads(keyring_at(keyring), plain=topics)  # The search takes whatever fields were sealed.
 
 
-def _content_of(name: str) -> bytes:
+def _read_file(name: str) -> bytes:
     try:
         if name == "-":
             content = sys.stdin.buffer.read(LIST_BYTES_MAX + 1)
@@ -183,10 +183,10 @@ def _content_of(name: str) -> bytes:
 
 
 def identifiers_in(content: bytes, name: str) -> list[str]:
-    return list(_lines_in(content, name).values())
+    return list(_identifiers_by_line(content, name).values())
 
 
-def _lines_in(content: bytes, name: str) -> dict[int, str]:
+def _identifiers_by_line(content: bytes, name: str) -> dict[int, str]:
     """Reads a file that lists people to erase, and returns the identifier on each line by its number.
 
     Raises UsageError for a line that may not be meant as an identifier, unless it is quoted.

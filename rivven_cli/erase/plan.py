@@ -32,7 +32,7 @@ def show_plan(
 
     Returns the same plan for JSON output.
     """
-    facts = _facts(plan, named)
+    facts = _plan_fields(plan, named)
     if show_matches:
         facts["matches"] = [each._asdict() | {"found_by": list(each.found_by)} for each in plan.matches()]
     if output == "table":
@@ -54,7 +54,7 @@ def show_plan(
     return facts
 
 
-def _facts(plan: ErasureFindings, named: NamedPeople) -> dict[str, Any]:
+def _plan_fields(plan: ErasureFindings, named: NamedPeople) -> dict[str, Any]:
     topics = [
         {
             "topic": each.topic,
@@ -110,7 +110,7 @@ def _remarks(plan: ErasureFindings, facts: dict[str, Any]) -> Iterator[str]:
         for option in facts["options_not_found"]:
             yield f"nothing was found for {option}"
     for each in facts["not_found"]:
-        yield f"nothing was found for these lines of {each['list']}: {_ranges(each['lines'])}"
+        yield f"nothing was found for these lines of {each['list']}: {_format_ranges(each['lines'])}"
     for topic in facts["topics"]:
         for each in topic["reasons"]:
             first = f"{topic['topic']}-{each['partition']}@{each['offset']}"
@@ -121,7 +121,7 @@ def _remarks(plan: ErasureFindings, facts: dict[str, Any]) -> Iterator[str]:
         yield "tombstones follow after the wait; they hold the key until they are compacted away"
 
 
-def _ranges(numbers: Sequence[int]) -> str:
+def _format_ranges(numbers: Sequence[int]) -> str:
     """Writes ascending numbers as "1, 4-9"."""
     ranges = []
     for _, pairs in groupby(enumerate(numbers), key=lambda pair: pair[1] - pair[0]):

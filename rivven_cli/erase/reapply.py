@@ -8,9 +8,18 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from rivven.text import shell_word, visible
-from rivven_cli.erase.records import next_steps, reading_progress, when_erased
+from rivven_cli.erase.records import describe_erasure_wait, next_steps, reading_progress
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import confirm, done, dry_run_option, output_option, show_rows, warn, would, yes_option
+from rivven_cli.output import (
+    confirm,
+    dry_run_option,
+    output_option,
+    report_done,
+    report_dry_run,
+    show_rows,
+    warn,
+    yes_option,
+)
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.erasure.offset_verdicts import OffsetVerdict
 from rivven_client.failure_codes import FailureCode
@@ -88,18 +97,18 @@ def reapply(
             progress=progress,
         ).run()
     facts = _show_plan(plan, output)
-    _warn_of_the_rest(plan, no_writes_since_restore)
+    _warn_of_unapplied(plan, no_writes_since_restore)
     code = Exit.OK if plan.proved else Exit.UNFINISHED
     if not plan.needs_orders:
-        done(output, "nothing is ordered", facts | ({"dry_run": True} if dry_run else {}))
+        report_done(output, "nothing is ordered", facts | ({"dry_run": True} if dry_run else {}))
         return code
-    _try_orders(session, plan, dry_run)
+    _dry_run_orders(session, plan, dry_run)
     change = f"{plan.records:,} records"
     if expired := sum(each.verdicts[OffsetVerdict.EXPIRED] for each in plan.certificates):
         change += f" and the remains of {expired:,} expired ones"
-    change += f" {when_erased(session)}"
+    change += f" {describe_erasure_wait(session)}"
     if dry_run:
-        would(output, f"erase {change}", facts)
+        report_dry_run(output, f"erase {change}", facts)
         return code
     confirm(f"Erase {change}? Nobody can bring them back then.", yes)
     try:
@@ -107,11 +116,11 @@ def reapply(
     except KeyboardInterrupt:
         warn("some orders may be placed; run this again to place the others")
         raise
-    done(output, [line for order in orders for line in next_steps(order)], facts | {"orders": orders})
+    report_done(output, [line for order in orders for line in next_steps(order)], facts | {"orders": orders})
     return code
 
 
-def _try_orders(session: CliSession, plan: Reapplication, dry_run: bool) -> None:
+def _dry_run_orders(session: CliSession, plan: Reapplication, dry_run: bool) -> None:
     """Asks the broker whether it would accept all orders. In a dry run, a refusal is only a warning."""
     from rivven_client.erasure.calls import validate_repeated_orders
 
@@ -184,7 +193,7 @@ def _show_plan(plan: Reapplication, output: str) -> dict[str, Any]:
     }
 
 
-def _warn_of_the_rest(plan: Reapplication, no_writes_since_restore: bool) -> None:
+def _warn_of_unapplied(plan: Reapplication, no_writes_since_restore: bool) -> None:
     for warning in plan.warnings:
         warn(warning)
     for topic in plan.unread_letter_topics:

@@ -16,11 +16,11 @@ from rivven_cli.erase.plan import show_plan
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import (
     confirm,
-    done,
     dry_run_option,
     output_option,
+    report_done,
+    report_dry_run,
     warn,
-    would,
     yes_option,
 )
 from rivven_cli.progress import Progress
@@ -89,7 +89,7 @@ def records(
         payloads=payloads_of(keyring, topics),
         context=context,
     )
-    allowed = _tried(session, search.plan, ticket, dry_run)
+    allowed = _dry_run_orders(session, search.plan, ticket, dry_run)
     with reading_progress() as progress:
         plan = search.run(progress)
     facts = show_plan(plan, named, output, show_matches=show_matches)
@@ -97,23 +97,25 @@ def records(
         reason = f"{plan.undecodable_records:,} records could not be searched, and may be of these people"
         hint = "leave them with --undecodable keep, or erase all of them with --undecodable erase"
         if not dry_run:
-            done(output, "nothing is ordered", facts)
+            report_done(output, "nothing is ordered", facts)
             raise CommandFailed(reason, hint, Exit.REFUSED)
         warn(f"an order would be refused: {reason}; {hint}")
     if not plan.records and not even_if_empty:
-        done(output, "nothing matches, so nothing is ordered", facts | ({"dry_run": True} if dry_run else {}))
+        report_done(
+            output, "nothing matches, so nothing is ordered", facts | ({"dry_run": True} if dry_run else {})
+        )
         return
     if allowed:  # The search may have added dead-letter topics.
-        _tried(session, plan, ticket, dry_run)
-    change = f"{plan.records:,} records {when_erased(session)}"
+        _dry_run_orders(session, plan, ticket, dry_run)
+    change = f"{plan.records:,} records {describe_erasure_wait(session)}"
     if dry_run:
-        would(output, f"erase {change}", facts)
+        report_dry_run(output, f"erase {change}", facts)
         return
     confirm(f"Erase {change}? Nobody can bring them back then.", yes)
-    _order(session, plan, ticket, output, facts)
+    _submit_orders(session, plan, ticket, output, facts)
 
 
-def when_erased(session: CliSession) -> str:
+def describe_erasure_wait(session: CliSession) -> str:
     from rivven_client.jobs.queues import broker_setting
 
     wait_ms = broker_setting(session.connection, "erasure.wait.ms")
@@ -122,7 +124,7 @@ def when_erased(session: CliSession) -> str:
     return f"after a wait of {span_text(int(wait_ms))}" if int(wait_ms) else "at once"
 
 
-def _order(
+def _submit_orders(
     session: CliSession, plan: ErasureFindings, ticket: str, output: str, facts: dict[str, Any]
 ) -> None:
     from rivven_client.erasure.calls import order_with_late_copies
@@ -142,7 +144,7 @@ def _order(
             "a listed job that fails meanwhile gets a dead letter without a copy; if you cancel, run"
             " `rivven group redrive` before retention removes the job"
         )
-    done(output, lines, facts | {"records": plan.records, "warnings": plan.warnings, "orders": orders})
+    report_done(output, lines, facts | {"records": plan.records, "warnings": plan.warnings, "orders": orders})
 
 
 def next_steps(order: dict[str, Any]) -> list[str]:
@@ -159,7 +161,7 @@ def next_steps(order: dict[str, Any]) -> list[str]:
     return lines
 
 
-def _tried(session: CliSession, plan: ErasureFindings, ticket: str, dry_run: bool) -> bool:
+def _dry_run_orders(session: CliSession, plan: ErasureFindings, ticket: str, dry_run: bool) -> bool:
     """Asks the broker whether it would accept the planned erasure orders.
 
     In a dry run, a refusal is only a warning.

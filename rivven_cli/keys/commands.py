@@ -13,9 +13,9 @@ import click
 
 from rivven.text import visible
 from rivven_cli.amounts import size_text
-from rivven_cli.certificates import free_file, save_certificate, write_certificate
+from rivven_cli.certificates import require_unused_path, save_certificate, write_certificate
 from rivven_cli.completing import topics
-from rivven_cli.data_directory import data_dir_option, load_with_data
+from rivven_cli.data_directory import data_dir_option, load_config_and_data_dir
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.keys.follow import follow_reencryption
 from rivven_cli.keys.move import move
@@ -23,12 +23,12 @@ from rivven_cli.keys.passphrase import passphrase
 from rivven_cli.keys.plain import reencrypt_plain
 from rivven_cli.output import (
     confirm,
-    done,
     dry_run_option,
     output_option,
+    report_done,
+    report_dry_run,
     show_one,
     show_rows,
-    would,
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
@@ -109,7 +109,7 @@ def init(config_path: Path, data_dir: Path | None, output: str) -> None:
     Nothing that exists is replaced: where there are keys already it refuses. A broker that starts with
     encryption on does the same by itself.
     """
-    config = load_with_data(config_path, data_dir)
+    config = load_config_and_data_dir(config_path, data_dir)
     from rivven.app.key_setup import make_keys
     from rivven.core.start_failures import StartFailed
 
@@ -177,19 +177,19 @@ def rotate(session: CliSession, name: str, signing: str | None, secret: str | No
         message = f"{secret}: a new key is in effect"
         if made["key_id"]:
             message += f", {made['key_id']}; {made['kept']} older ones are kept for tokens made before"
-        done(output, message, made)
+        report_done(output, message, made)
         return
     if signing is not None:
         made = rest.rotate_signing_key(session.admin, signing)
         message = f"{signing}: signed with key {made['key_id']} from now on; old public keys are kept"
-        done(output, message, made)
+        report_done(output, message, made)
         return
-    made = rest.rotate_key(session.patient_admin(LONG_SECONDS), name)
+    made = rest.rotate_key(session.admin_with_timeout(LONG_SECONDS), name)
     was = f"was {made['previous_key_id']}" if made["previous_key_id"] else "the first of its name"
     lines = [f"new key {made['key_id']} ({was}). {made['effect']}"]
     if made["older_topic_keys"]:
         lines.append(f"{made['older_topic_keys']} topic keys wait for `rivven keys rewrap`.")
-    done(output, lines, made)
+    report_done(output, lines, made)
 
 
 @keys.command("rewrap")
@@ -197,13 +197,13 @@ def rotate(session: CliSession, name: str, signing: str | None, secret: str | No
 @pass_session
 def rewrap(session: CliSession, output: str) -> None:
     """Wrap every topic key under the newest key-encryption key; no data is rewritten."""
-    made = rest.rewrap_keys(session.patient_admin(LONG_SECONDS))
+    made = rest.rewrap_keys(session.admin_with_timeout(LONG_SECONDS))
     lines = [f"{made['rewrapped']} keys rewrapped, {made['unchanged']} were up to date"]
     if made["retirable"]:
         lines.append(f"not needed here any more: {', '.join(made['retirable'])}")
     if made["warning"]:
         lines.append(made["warning"])
-    done(output, lines, made)
+    report_done(output, lines, made)
 
 
 keys.add_command(move)
@@ -229,9 +229,9 @@ def reencrypt(session: CliSession, topic: str | None, plain: bool, follow: bool,
     if follow:
         return follow_reencryption(session, topic, output)
     if started["finished"]:
-        done(output, f"{topic}: everything is under the newest topic key", started)
+        report_done(output, f"{topic}: everything is under the newest topic key", started)
     else:
-        done(output, f"{topic}: {started['left_bytes']} bytes to rewrite, in the background", started)
+        report_done(output, f"{topic}: {started['left_bytes']} bytes to rewrite, in the background", started)
     return Exit.OK
 
 
@@ -249,11 +249,11 @@ def start_over(session: CliSession, topic: str, yes: bool, dry_run: bool, output
     """
     if dry_run:
         rest.start_over(session.admin.dry_run(), topic)
-        would(output, f"give up the records of {topic} whose keys are lost", {"topic": topic})
+        report_dry_run(output, f"give up the records of {topic} whose keys are lost", {"topic": topic})
         return
     confirm(f"Give up the records of {topic} whose keys are lost?", yes)
-    made = rest.start_over(session.patient_admin(LONG_SECONDS), topic)
-    done(output, f"{topic}: written under key {made['topic_key']}. {made['effect']}", made)
+    made = rest.start_over(session.admin_with_timeout(LONG_SECONDS), topic)
+    report_done(output, f"{topic}: written under key {made['topic_key']}. {made['effect']}", made)
 
 
 @keys.command("shred")
@@ -285,17 +285,17 @@ def shred(
     that is still kept gets a certificate of its own, which is written beside the first.
     """
     body = {"topic": topic, "accept_plaintext_history": accept}
-    target = free_file(file or Path(f"erasure-{topic}.json"))
+    target = require_unused_path(file or Path(f"erasure-{topic}.json"))
     if dry_run:
-        rest.shred(session.patient_admin(LONG_SECONDS).dry_run(), body=body)
-        would(output, f"shred {topic}, and all deleted topics of that name", {"topic": topic})
+        rest.shred(session.admin_with_timeout(LONG_SECONDS).dry_run(), body=body)
+        report_dry_run(output, f"shred {topic}, and all deleted topics of that name", {"topic": topic})
         return
     confirm(
         f"Shred {topic}, and all deleted topics of that name? Nobody can bring them back, and older copies"
         " of the key store become useless.",
         yes,
     )
-    certificate = rest.shred(session.patient_admin(LONG_SECONDS), body=body)
+    certificate = rest.shred(session.admin_with_timeout(LONG_SECONDS), body=body)
 
     def fetch(certificate_id: str) -> Any:
         return rest.get_erasure_certificate(session.admin, certificate_id)
@@ -311,7 +311,7 @@ def certificates(session: CliSession, output: str) -> None:
 
     A pending one is completed by another, once the provider confirms that the last key is destroyed.
     """
-    rows = list(rest.list_erasure_certificates(session.patient_admin(LONG_SECONDS)))
+    rows = list(rest.list_erasure_certificates(session.admin_with_timeout(LONG_SECONDS)))
     show_rows(output, rows, ("id", "topic", "state", "finished_at", "completes", "problem"))
 
 
@@ -325,7 +325,7 @@ def certificate(session: CliSession, id_: str, file: Path, output: str) -> None:
     if file.exists():
         raise CommandFailed(f"{file} exists already", "name another file", Exit.EXISTS)
     write_certificate(file, rest.get_erasure_certificate(session.admin, id_))
-    done(output, f"certificate {id_} written to {file}", {"id": id_, "certificate": str(file)})
+    report_done(output, f"certificate {id_} written to {file}", {"id": id_, "certificate": str(file)})
 
 
 @keys.command("verify-certificate")

@@ -6,7 +6,7 @@ import time
 from typing import Any
 
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import done
+from rivven_cli.output import report_done
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest
 
@@ -15,11 +15,15 @@ POLL_SECONDS = 0.5
 
 def follow_reencryption(session: CliSession, topic: str, output: str) -> int:
     """Waits for the end of the re-encryption, and prints the result."""
-    done(output, f"{topic}: everything is under the newest topic key", wait_for(session, topic, output))
+    report_done(
+        output,
+        f"{topic}: everything is under the newest topic key",
+        wait_for_reencryption(session, topic, output),
+    )
     return Exit.OK
 
 
-def wait_for(session: CliSession, topic: str, output: str) -> dict[str, Any]:
+def wait_for_reencryption(session: CliSession, topic: str, output: str) -> dict[str, Any]:
     """Polls until the re-encryption ends, with a progress bar on a terminal. Returns its last progress."""
     from rich.console import Console
     from rich.progress import Progress

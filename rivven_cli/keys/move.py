@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from rivven_cli.exits import Exit
-from rivven_cli.output import done, dry_run_option, output_option
+from rivven_cli.output import dry_run_option, output_option, report_done
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
 
@@ -29,24 +29,24 @@ def move(session: CliSession, dry_run: bool, output: str) -> int:
     storage.encryption.previous. No restart is needed. Ends with code 9 while a node, an erasure or the backup
     in the bucket still needs the old provider; run it again then.
     """
-    admin = session.patient_admin(MOVE_SECONDS)
+    admin = session.admin_with_timeout(MOVE_SECONDS)
     result = rest.move_keys(admin.dry_run() if dry_run else admin)
     nodes: list[NodeMove] = result["nodes"]
-    lines = [_line(node, dry_run) for node in nodes]
+    lines = [_describe_node(node, dry_run) for node in nodes]
     if dry_run:
-        done(output, lines, {**result, "dry_run": True})
+        report_done(output, lines, {**result, "dry_run": True})
         return Exit.UNFINISHED if any(node["problem"] for node in nodes) else Exit.OK
     lines.append("These still need the old provider:")
-    lines += [f"- {text}" for text in dict.fromkeys(_needs(nodes))]
+    lines += [f"- {text}" for text in dict.fromkeys(_users_of_old_provider(nodes))]
     if result["finished"]:
         lines.append("Back up the keys anew, and remove storage.encryption.previous.")
     else:
         lines.append("Keep storage.encryption.previous, and run this command again.")
-    done(output, lines, result)
+    report_done(output, lines, result)
     return Exit.OK if result["finished"] else Exit.UNFINISHED
 
 
-def _line(node: NodeMove, dry_run: bool) -> str:
+def _describe_node(node: NodeMove, dry_run: bool) -> str:
     name = f"node {node['node']}"
     if node["problem"]:
         return f"{name} is not moved: {node['problem']}"
@@ -58,7 +58,7 @@ def _line(node: NodeMove, dry_run: bool) -> str:
     return f"{name}: {node['moved']} keys moved {way}, {node['unchanged']} were there; all open there"
 
 
-def _needs(nodes: list[NodeMove]) -> Iterator[str]:
+def _users_of_old_provider(nodes: list[NodeMove]) -> Iterator[str]:
     for node in nodes:
         if node["problem"]:
             yield f"node {node['node']}"

@@ -9,9 +9,9 @@ from typing import Any
 
 import click
 
-from rivven_cli.data_directory import data_dir_option, load_with_data
+from rivven_cli.data_directory import data_dir_option, load_config_and_data_dir
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import done, output_option
+from rivven_cli.output import output_option, report_done
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
 from rivven_shared.file_owners import why_failed
@@ -58,24 +58,26 @@ def passphrase(
     until the command has succeeded.
     """
     if config_path is not None:
-        keyrings = _of_stopped_broker(config_path, data_dir, old_file, remove)
+        keyrings = _seal_stopped_broker(config_path, data_dir, old_file, remove)
     elif data_dir is not None or old_file is not None:
         raise click.UsageError("--data-dir and --old-passphrase-file are for a stopped broker: add --config.")
     else:
-        answer = rest.take_over_passphrase(session.patient_admin(ANSWER_SECONDS), body={"remove": remove})
+        answer = rest.take_over_passphrase(
+            session.admin_with_timeout(ANSWER_SECONDS), body={"remove": remove}
+        )
         keyrings = answer["items"]
-    lines = [_line(keyring) for keyring in keyrings if not keyring["problem"]]
+    lines = [_describe_keyring(keyring) for keyring in keyrings if not keyring["problem"]]
     if any(keyring["changed"] for keyring in keyrings):
         lines.append(BACKUPS)
     if lines or output != "table":
-        done(output, lines, {"items": keyrings})
+        report_done(output, lines, {"items": keyrings})
     _require_all(keyrings, remove)
 
 
-def _of_stopped_broker(
+def _seal_stopped_broker(
     config_path: Path, data_dir: Path | None, old_file: Path | None, remove: bool
 ) -> list[dict[str, Any]]:
-    config = load_with_data(config_path, data_dir)
+    config = load_config_and_data_dir(config_path, data_dir)
     from dataclasses import asdict
 
     from rivven.app.stopped_passphrase import seal_keyrings
@@ -102,7 +104,7 @@ def _old_passphrase(file: Path | None) -> str:
     return typed
 
 
-def _line(keyring: dict[str, Any]) -> str:
+def _describe_keyring(keyring: dict[str, Any]) -> str:
     state = f"sealed with {keyring['passphrase']}" if keyring["passphrase"] else "without a passphrase"
     change = f"is now {state}, and has opened afresh" if keyring["changed"] else f"was already {state}"
     return f"node {keyring['node']}: {keyring['keyring']} {change}"

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.keys.follow import wait_for
-from rivven_cli.output import done
+from rivven_cli.keys.follow import wait_for_reencryption
+from rivven_cli.output import report_done
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest
 
@@ -19,9 +19,9 @@ def reencrypt_plain(session: CliSession, follow: bool, output: str) -> int:
         lines = [
             f"{each['topic']}: {each['left_bytes']} bytes to rewrite, in the background" for each in started
         ]
-        done(output, lines, {"items": started})
+        report_done(output, lines, {"items": started})
         return Exit.OK
-    finished = [wait_for(session, name, output) for name in names]
+    finished = [wait_for_reencryption(session, name, output) for name in names]
     lines = [f"{name}: everything is under the newest topic key" for name in names]
     topics = list(rest.list_topic_keys(session.admin))
     if unencrypted := [topic["topic"] for topic in topics if not topic["encrypted"]]:
@@ -34,7 +34,7 @@ def reencrypt_plain(session: CliSession, follow: bool, output: str) -> int:
     ]
     if not doubts:
         lines.append("no encrypted topic has plain data")
-    done(output, lines, {"items": finished, "unencrypted": unencrypted})
+    report_done(output, lines, {"items": finished, "unencrypted": unencrypted})
     if doubts:
         raise CommandFailed(
             f"plain data may be left in {len(doubts)} topics, such as {doubts[0]}",

@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any, cast
 import click
 
 from rivven_cli.completing import topics
-from rivven_cli.exits import CommandFailed, from_client
-from rivven_cli.output import done, output_option, warn
-from rivven_cli.produce.documents import csv_rows, json_values, with_notice
+from rivven_cli.exits import CommandFailed, from_client_failure
+from rivven_cli.output import output_option, report_done, warn
+from rivven_cli.produce.documents import csv_rows, json_values, with_format_warning
 from rivven_cli.produce.json_records import record_from_json
 from rivven_cli.produce.lines import blocks_of_lines, chunks_of_text, with_warnings
 from rivven_cli.produce.stopping import ProduceStopped, StopRequest, outcome_of_stop
@@ -121,50 +121,54 @@ def produce(
     encoders, chosen = _encoders(session, topic, as_json, **schemas)
     blocks: Iterator[list[Record]]
     if encoders is None:
-        records_of = _from_lines(_encoded(key), key_separator, target_partition, pairs)
+        records_of = _line_record_maker(_encode_optional(key), key_separator, target_partition, pairs)
         blocks = map(records_of, source.blocks())
     elif as_json:
-        blocks = _line_by_line(
-            source, _from_json(target_partition, keep_partitions, encoders), each_file=chosen
+        blocks = _records_per_line(
+            source, _json_record_maker(target_partition, keep_partitions, encoders), each_file=chosen
         )
     else:
-        made = _by_schema(_encoded(key), key_separator, target_partition, pairs, encoders)
-        blocks = _line_by_line(source, made, each_file=True)
+        make_record = _schema_record_maker(
+            _encode_optional(key), key_separator, target_partition, pairs, encoders
+        )
+        blocks = _records_per_line(source, make_record, each_file=True)
     if tombstone:
         own_key = (
-            _encoded(key) if encoders is None else encoders.encoded("key", _encoded(key), pairs, "--key")
+            _encode_optional(key)
+            if encoders is None
+            else encoders.encoded("key", _encode_optional(key), pairs, "--key")
         )
         blocks = iter([[record(None, own_key, partition=target_partition, headers=pairs)]])
     _write(session, topic, blocks, compression, output)
 
 
-def _explained(session: CliSession, topic: str, failure: ClientFailed) -> CommandFailed:
+def _with_produce_hint(session: CliSession, topic: str, failure: ClientFailed) -> CommandFailed:
     """Returns an error with a hint that fits producing."""
     if failure.code == "MSG_SIZE_TOO_LARGE":
-        return _too_large(session, topic, failure)
+        return _too_large_error(session, topic, failure)
     if failure.code == "_UNKNOWN_PARTITION":
         with suppress(ClientFailed):
             return _no_such_partition(session, topic, failure)
     if failure.kind is FailureKind.TIMEOUT and failure.code != FailureCode.ADVERTISED_UNREACHABLE:
-        return _timed_out(session, failure)
+        return _timeout_error(session, failure)
     if failure.code == "INVALID_RECORD":
         # librdkafka drops the broker's text, which names the rule and the field.
         hint = (
             f"a compacted topic needs keys; `rivven rules test --topic {topic} --value V` names a broken rule"
         )
-        return CommandFailed(failure.reason, hint, from_client(failure).code)
-    general = from_client(failure)
+        return CommandFailed(failure.reason, hint, from_client_failure(failure).code)
+    general = from_client_failure(failure)
     hint = session.hint_for(failure, click.get_current_context())
     return CommandFailed(general.reason, hint or general.hint, general.code)
 
 
-def _timed_out(session: CliSession, failure: ClientFailed) -> CommandFailed:
+def _timeout_error(session: CliSession, failure: ClientFailed) -> CommandFailed:
     """Returns an error whose hint says that the outcome is open: the records may still be on their way."""
     hint = (
         "some of the records may be stored, so look before you send them again; "
         f"on a slow link, wait longer with `rivven --timeout SECONDS` (now {session.timeout_s:g})"
     )
-    return CommandFailed(failure.reason, hint, from_client(failure).code)
+    return CommandFailed(failure.reason, hint, from_client_failure(failure).code)
 
 
 def _no_such_partition(session: CliSession, topic: str, failure: ClientFailed) -> CommandFailed:
@@ -173,10 +177,10 @@ def _no_such_partition(session: CliSession, topic: str, failure: ClientFailed) -
 
     last = max(partition_numbers(session.connection, topic))
     hint = f"{topic} has the partitions 0 to {last}" if last else f"{topic} has only partition 0"
-    return CommandFailed(failure.reason, hint, from_client(failure).code)
+    return CommandFailed(failure.reason, hint, from_client_failure(failure).code)
 
 
-def _too_large(session: CliSession, topic: str, failure: ClientFailed) -> CommandFailed:
+def _too_large_error(session: CliSession, topic: str, failure: ClientFailed) -> CommandFailed:
     """Returns a "too large" error that names the topic's limit, since librdkafka drops the broker's text."""
     from rivven_client.admin.own_rights import visible_settings
 
@@ -186,7 +190,7 @@ def _too_large(session: CliSession, topic: str, failure: ClientFailed) -> Comman
     except (ClientFailed, KeyError):  # The user may write, but not read the settings.
         reason = failure.reason
     hint = f"raise it with `rivven topic alter {topic} --set max.message.bytes=SIZE`, or use --compression"
-    return CommandFailed(reason, hint, from_client(failure).code)
+    return CommandFailed(reason, hint, from_client_failure(failure).code)
 
 
 def _write(
@@ -207,14 +211,14 @@ def _write(
             _write_blocks(writer, stop.interruptible(blocks))
         except ClientFailed as failure:
             outcome = outcome_of_stop(writer, failure)
-            failed = _explained(session, topic, failure)
+            failed = _with_produce_hint(session, topic, failure)
             raise CommandFailed(f"{failed.reason}; {outcome}", failed.hint, failed.code) from None
         except ProduceStopped as request:
             raise CommandFailed(f"interrupted; {outcome_of_stop(writer)}", code=request.exit_code) from None
     facts = {"topic": topic, "records": writer.acknowledged}
     if writer.last is not None:
         facts |= {"partition": writer.last[0], "offset": writer.last[1]}
-    done(output, _sentence(topic, writer.acknowledged, writer.last), facts)
+    report_done(output, _result_message(topic, writer.acknowledged, writer.last), facts)
 
 
 def _write_blocks(writer: BulkWriter, blocks: Iterator[list[Record]]) -> None:
@@ -281,11 +285,13 @@ def records_of_files(files: tuple[Path, ...], as_json: bool, separator: str | No
         raise click.UsageError("--key-separator must not be empty, and cannot be combined with --json.")
     source = _Input((), files, "lines")
     if as_json:
-        made = partial(record_from_json, partition=ANY_PARTITION, keep_partition=False, warn=cache(warn))
-        return _line_by_line(source, made, each_file=True)
+        make_record = partial(
+            record_from_json, partition=ANY_PARTITION, keep_partition=False, warn=cache(warn)
+        )
+        return _records_per_line(source, make_record, each_file=True)
     if separator is None:
         return ([record(line) for line in lines] for lines in source.blocks())
-    return map(_from_lines(None, separator, ANY_PARTITION, []), source.blocks())
+    return map(_line_record_maker(None, separator, ANY_PARTITION, []), source.blocks())
 
 
 @dataclass(frozen=True)
@@ -329,10 +335,10 @@ class _Input:
         lines = blocks_of_lines(stream)
         if self.form == "csv":
             return csv_rows(lines, name)
-        return lines if self.form else with_notice(lines, name, keyed=self.keyed)
+        return lines if self.form else with_format_warning(lines, name, keyed=self.keyed)
 
 
-def _line_by_line(
+def _records_per_line(
     source: _Input, made: Callable[[bytes, str], Record], *, each_file: bool
 ) -> Iterator[list[Record]]:
     """Yields blocks of records, one record for each input line that is not blank.
@@ -357,31 +363,31 @@ def _line_by_line(
                 raise
             except (ClientFailed, CommandFailed) as error:
                 yield records
-                failed = from_client(error) if isinstance(error, ClientFailed) else error
+                failed = from_client_failure(error) if isinstance(error, ClientFailed) else error
                 raise _NoSchema(f"{what} {number}: {failed.reason}", failed.hint, failed.code) from None
             yield records
 
 
-def _by_schema(
+def _schema_record_maker(
     key: bytes | None, separator: str | None, partition: int, headers: list[Any], encoders: RecordEncoders
 ) -> Callable[[bytes, str], Record]:
     from rivven_client.producer.bulk import record
 
-    between = None if separator is None else _without_escapes(separator).encode()
+    between = None if separator is None else _expand_escapes(separator).encode()
 
-    def made(line: bytes, where: str) -> Record:
+    def make_record(line: bytes, where: str) -> Record:
         if between is not None and between not in line:
             raise click.UsageError(f"{where} has no key separator {between.decode()!r}.")
-        written, own_key = (line, key) if between is None else _split(line, between)
+        written, own_key = (line, key) if between is None else _split_key_and_value(line, between)
         value = encoders.encoded("value", written, headers, where)
         return record(
             value, encoders.encoded("key", own_key, headers, where), partition=partition, headers=headers
         )
 
-    return made
+    return make_record
 
 
-def _from_lines(
+def _line_record_maker(
     key: bytes | None, separator: str | None, partition: int, headers: list[tuple[str, bytes]]
 ) -> Callable[[list[bytes]], list[Record]]:
     """Return the function that makes a record of a line.
@@ -394,16 +400,16 @@ def _from_lines(
         return lambda lines: [(line, key, partition) for line in lines]
     from rivven_client.producer.bulk import record
 
-    between = None if separator is None else _without_escapes(separator).encode()
+    between = None if separator is None else _expand_escapes(separator).encode()
 
-    def made(line: bytes) -> Record:
-        value, own_key = (line, key) if between is None else _split(line, between)
+    def make_record(line: bytes) -> Record:
+        value, own_key = (line, key) if between is None else _split_key_and_value(line, between)
         return record(value, own_key, partition=partition, headers=headers)
 
-    return lambda lines: list(map(made, lines))
+    return lambda lines: list(map(make_record, lines))
 
 
-def _from_json(
+def _json_record_maker(
     partition: int, keep_partitions: bool, encoders: RecordEncoders
 ) -> Callable[[bytes, str], Record]:
     return partial(
@@ -415,7 +421,7 @@ def _from_json(
     )
 
 
-def _sentence(topic: str, count: int, last: tuple[int, int] | None) -> str:
+def _result_message(topic: str, count: int, last: tuple[int, int] | None) -> str:
     if last is None:
         return "nothing to write"
     if count == 1:
@@ -433,7 +439,7 @@ def _headers(texts: tuple[str, ...]) -> list[tuple[str, bytes]]:
     return pairs
 
 
-def _split(line: bytes, separator: bytes) -> tuple[bytes, bytes]:
+def _split_key_and_value(line: bytes, separator: bytes) -> tuple[bytes, bytes]:
     """Splits a line at its first key separator, and returns `(value, key)`."""
     key, found, value = line.partition(separator)
     if not found:
@@ -444,7 +450,7 @@ def _split(line: bytes, separator: bytes) -> tuple[bytes, bytes]:
 _ESCAPES = {"t": "\t", "n": "\n", "r": "\r", "0": "\0", "\\": "\\"}
 
 
-def _without_escapes(text: str) -> str:
+def _expand_escapes(text: str) -> str:
     """Expands backslash escapes, such as that for a tab, which a shell passes on literally."""
     return re.sub(
         r"\\(?:([tnr0\\])|x([0-9A-Fa-f]{2}))",
@@ -453,5 +459,5 @@ def _without_escapes(text: str) -> str:
     )
 
 
-def _encoded(text: str | None) -> bytes | None:
+def _encode_optional(text: str | None) -> bytes | None:
     return None if text is None else text.encode()

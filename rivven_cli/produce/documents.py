@@ -27,7 +27,7 @@ _SEPARATOR_LINE = re.compile(r'"?sep=(.)"?')
 _DECODER = json.JSONDecoder(parse_int=str, parse_float=str)
 
 
-def with_notice(blocks: Iterator[list[bytes]], name: str, *, keyed: bool) -> Iterator[list[bytes]]:
+def with_format_warning(blocks: Iterator[list[bytes]], name: str, *, keyed: bool) -> Iterator[list[bytes]]:
     """Passes the lines through, and warns first if they begin like JSON or, unless `keyed`, like CSV."""
     head: list[str] = []
     held: list[list[bytes]] = []
@@ -37,17 +37,17 @@ def with_notice(blocks: Iterator[list[bytes]], name: str, *, keyed: bool) -> Ite
         held.append(lines)
         if filled and len(head) == 1:  # The second line tells more, unless the input pauses first.
             continue
-        if _warned(head, name, keyed) or len(head) > 1:
+        if _warn_of_format(head, name, keyed) or len(head) > 1:
             break
         yield from held
         held = []
     else:
-        _warned(head, name, keyed)
+        _warn_of_format(head, name, keyed)
     yield from held
     yield from blocks
 
 
-def _warned(head: list[str], name: str, keyed: bool) -> bool:
+def _warn_of_format(head: list[str], name: str, keyed: bool) -> bool:
     notice = head and (_json_notice(head) or (not keyed and _csv_notice(head, name)))
     if notice:
         warn(f"{name} {notice}; --input-format lines keeps the lines without this warning")
@@ -75,7 +75,7 @@ def _json_notice(head: list[str]) -> str:
 def _csv_notice(head: list[str], name: str) -> str:
     if not (name.lower().endswith((".csv", ".tsv")) or _SEPARATOR_LINE.fullmatch(head[0])):
         try:
-            columns, *rows = csv.reader(head, delimiter=_separator(head[0]))
+            columns, *rows = csv.reader(head, delimiter=_guess_separator(head[0]))
         except csv.Error:
             return ""
         named = len(set(columns)) == len(columns) > 1 and all(map(_COLUMN.fullmatch, filter(None, columns)))
@@ -87,7 +87,7 @@ def _csv_notice(head: list[str], name: str) -> str:
     )
 
 
-def _separator(header: str) -> str:
+def _guess_separator(header: str) -> str:
     return max("\t;,|", key=re.sub(r'"[^"]*"', "", header).count)
 
 
@@ -192,7 +192,7 @@ class _Table:
             return None
         if not self.separator:
             told = _SEPARATOR_LINE.fullmatch(line)
-            self.separator = told[1] if told else _separator(line)
+            self.separator = told[1] if told else _guess_separator(line)
             if told:
                 return None
         self.size = len(line) + 1 + (self.size if self.begun else 0)
@@ -208,9 +208,9 @@ class _Table:
                 return None
             raise
         self.begun = []
-        return self._object(cells) if any(cells) else None
+        return self._row_to_json(cells) if any(cells) else None
 
-    def _object(self, cells: list[str]) -> bytes | None:
+    def _row_to_json(self, cells: list[str]) -> bytes | None:
         if not self.columns:
             self.columns = [cell.strip() for cell in cells]
             names = list(filter(None, self.columns))

@@ -46,7 +46,7 @@ def record_from_json(
     A key or value that is not a JSON string is written verbatim. Raises UsageError, with a message that
     begins with `where`.
     """
-    found = _parsed(line, where)
+    found = _parse_json_line(line, where)
     if not isinstance(found, _Object) or not found.keys() & {"value", "value_base64"}:
         raise click.UsageError(
             f"{where} is not a record: it has neither value nor value_base64; {_AS_VALUE}."
@@ -60,25 +60,25 @@ def record_from_json(
     for header in headers:
         _check_names(header, _HEADER_FIELDS, f"{where}: a header")
     if keep_partition and "partition" in found:
-        partition = _whole(found, "partition", where)
+        partition = _integer_field(found, "partition", where)
     if not all(name in found for name in _ORIGIN):  # `consume` adds all three, so these are the user's own.
         for name in _ORIGIN:
             if name in found and not (name == "partition" and keep_partition):
                 remedy = "use --keep-partitions" if name == "partition" else _AS_VALUE
                 warn(f"the field {name} is not written: {remedy}")
     has_time = found.get("timestamp_ms") not in (None, -1)
-    timestamp = _whole(found, "timestamp_ms", where) if has_time else 0
+    timestamp = _integer_field(found, "timestamp_ms", where) if has_time else 0
     if has_time and not timestamp:
         warn("timestamp_ms 0 cannot be written: such records get the present time")
-    value, key = _bytes(found, "value", where), _bytes(found, "key", where)
-    pairs = [(header["name"], _bytes(header, "value", where)) for header in headers]
+    value, key = _bytes_field(found, "value", where), _bytes_field(found, "key", where)
+    pairs = [(header["name"], _bytes_field(header, "value", where)) for header in headers]
     if encoders is not None:
         value = encoders.encoded("value", value, pairs, where, found.get("value_schema_id"))
         key = encoders.encoded("key", key, pairs, where, found.get("key_schema_id"))
     return record(value, key, partition=partition, timestamp=timestamp, headers=pairs or None)
 
 
-def _parsed(line: bytes, where: str) -> Any:
+def _parse_json_line(line: bytes, where: str) -> Any:
     try:
         text = line.decode("utf-8-sig")
         found = json.loads(text, object_pairs_hook=_Object)
@@ -86,7 +86,7 @@ def _parsed(line: bytes, where: str) -> Any:
             for name in ("key", "value"):
                 decoded = name in found and found.get(f"{name}_schema_id") is not None
                 if decoded or not isinstance(found.get(name), str | None):
-                    found[name] = _as_written(text, name)
+                    found[name] = _raw_json_field(text, name)
     except UnicodeDecodeError:
         raise click.UsageError(f"{where} is not JSON: save the text as UTF-8.") from None
     except (ValueError, RecursionError):
@@ -94,7 +94,7 @@ def _parsed(line: bytes, where: str) -> Any:
     return found
 
 
-def _as_written(text: str, name: str) -> str:
+def _raw_json_field(text: str, name: str) -> str:
     """Returns a field's raw JSON text, since re-encoding could lose a number's digits. Raises ValueError."""
     import msgspec
 
@@ -114,7 +114,7 @@ def _check_names(found: _Object, known: tuple[str, ...], where: str) -> None:
             raise click.UsageError(f"{where} has both {name} and {name}_base64: keep one.")
 
 
-def _bytes(found: dict[str, Any], name: str, where: str) -> bytes | None:
+def _bytes_field(found: dict[str, Any], name: str, where: str) -> bytes | None:
     try:
         if f"{name}_base64" in found:
             return base64.b64decode(found[f"{name}_base64"], validate=True)
@@ -124,7 +124,7 @@ def _bytes(found: dict[str, Any], name: str, where: str) -> bytes | None:
         raise click.UsageError(f"{where}: {name} must be a text or null, and {name}_base64 base64.") from None
 
 
-def _whole(found: dict[str, Any], name: str, where: str) -> int:
+def _integer_field(found: dict[str, Any], name: str, where: str) -> int:
     value = found[name]
     if type(value) is not int or not 0 <= value < 1 << 63:
         raise click.UsageError(f"{where}: {name} must be a whole number.")

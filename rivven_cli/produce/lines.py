@@ -85,7 +85,7 @@ def blocks_of_lines(stream: BufferedIOBase) -> Iterator[list[bytes]]:
         if lines:
             lines[0] = b"".join((*begun, lines[0]))
             begun, has_line_feed = [], True
-            yield _without_returns(lines) if b"\r" in content or lines[0].endswith(b"\r") else lines
+            yield _strip_carriage_returns(lines) if b"\r" in content or lines[0].endswith(b"\r") else lines
         begun.append(rest)
         if sum(map(len, begun)) > LINE_BYTES_MAX:
             raise click.UsageError(
@@ -96,7 +96,7 @@ def blocks_of_lines(stream: BufferedIOBase) -> Iterator[list[bytes]]:
         yield [rest] if has_line_feed or b"\0" in rest or not _is_utf8(rest) else rest.split(b"\r")
 
 
-def _without_returns(lines: list[bytes]) -> list[bytes]:
+def _strip_carriage_returns(lines: list[bytes]) -> list[bytes]:
     return [line.removesuffix(b"\r") for line in lines]
 
 
@@ -111,16 +111,16 @@ def chunks_of_text(stream: BufferedIOBase) -> Iterator[bytes]:
     for mark, encoding in _WIDE_MARKS.items():
         if first.startswith(mark):
             click.echo(f"the text is {encoding}: its records are written as UTF-8", err=True)
-            yield from _recoded(first, stream, encoding)
+            yield from _recode_to_utf8(first, stream, encoding)
             return
     if not first:
         return
     if text := first.removeprefix(codecs.BOM_UTF8):
         yield text
-    yield from _reads(stream)
+    yield from _read_chunks(stream)
 
 
-def _reads(stream: BufferedIOBase) -> Iterator[bytes]:
+def _read_chunks(stream: BufferedIOBase) -> Iterator[bytes]:
     """Yield the chunks of the stream, and one empty chunk whenever it pauses."""
     while True:
         if _is_slow(stream):
@@ -138,10 +138,10 @@ def _is_slow(stream: BufferedIOBase) -> bool:
         return False
 
 
-def _recoded(first: bytes, stream: BufferedIOBase, encoding: str) -> Iterator[bytes]:
+def _recode_to_utf8(first: bytes, stream: BufferedIOBase, encoding: str) -> Iterator[bytes]:
     decoder = codecs.getincrementaldecoder(encoding)()
     try:
-        for content in chain([first], _reads(stream)):
+        for content in chain([first], _read_chunks(stream)):
             yield decoder.decode(content).encode()
         yield decoder.decode(b"", final=True).encode()
     except UnicodeError:

@@ -51,14 +51,14 @@ class StopRequest:
         for number in (signal.SIGINT, signal.SIGTERM):
             if signal.getsignal(number) is not signal.SIG_IGN:
                 with suppress(ValueError):  # Only the main thread gets signals.
-                    self._before[number] = signal.signal(number, self._note)
+                    self._before[number] = signal.signal(number, self._on_signal)
         return self
 
     def __exit__(self, *_: object) -> None:
         for number, handler in self._before.items():
             signal.signal(number, handler)
 
-    def _note(self, number: int, _frame: object) -> None:
+    def _on_signal(self, number: int, _frame: object) -> None:
         self._number = number
         if self._is_reading:
             self._is_reading = False

@@ -95,7 +95,7 @@ def query(
     progress = Progress("offsets")
     engine = QueryEngine(session.connection, memory_limit, progress.bar)
     try:
-        with _ending_cleanly(), progress, _destination(file) as stream, closing(engine):
+        with _signals_as_interrupts(), progress, _open_destination(file) as stream, closing(engine):
             engine.start(sql, (), TableOptions(since, until, latest_per_key, raw, context), each)
             write(engine, _batches(engine, progress if stream.isatty() else None), stream)
     except WrongArgument as wrong:
@@ -117,7 +117,7 @@ def _batches(engine: QueryEngine, progress: Progress | None) -> Iterator[Any]:
 
 
 @contextmanager
-def _ending_cleanly() -> Iterator[None]:
+def _signals_as_interrupts() -> Iterator[None]:
     """Treats SIGTERM and SIGHUP as Ctrl-C, since their default would leave records on the disk."""
     numbers = signal.SIGTERM, signal.SIGHUP
     before = {n: handler for n in numbers if (handler := signal.getsignal(n)) is not signal.SIG_IGN}
@@ -133,7 +133,7 @@ def _ending_cleanly() -> Iterator[None]:
 
 
 @contextmanager
-def _destination(file: Path | None) -> Iterator[IO[bytes]]:
+def _open_destination(file: Path | None) -> Iterator[IO[bytes]]:
     try:
         if file is None:
             yield sys.stdout.buffer

@@ -26,7 +26,7 @@ def _rows(batch: pa.RecordBatch) -> Iterator[tuple[Any, ...]]:
     return zip(*(column.to_pylist() for column in batch.columns), strict=True)
 
 
-def _table(engine: QueryEngine, batches: Batches, stream: IO[bytes]) -> None:
+def _write_table(engine: QueryEngine, batches: Batches, stream: IO[bytes]) -> None:
     """Writes the result as a text table, batch by batch. A column may widen, but never narrows."""
     rows, widths = [list(map(cell, engine.schema.names))], [0] * len(engine.schema)
     for batch in batches:
@@ -37,7 +37,7 @@ def _table(engine: QueryEngine, batches: Batches, stream: IO[bytes]) -> None:
     stream.write("".join(f"{line}\n" for line in table_lines(rows, widths)).encode())
 
 
-def _csv(engine: QueryEngine, batches: Batches, stream: IO[bytes]) -> None:
+def _write_csv(engine: QueryEngine, batches: Batches, stream: IO[bytes]) -> None:
     """Writes the result as CSV, and guards cells that a spreadsheet would take for formulas.
 
     A negative number is no formula, so only other columns are guarded.
@@ -53,7 +53,7 @@ def _csv_cell(text: str | None, numeric: bool) -> str:
     return "" if text is None else text if numeric or text.isalnum() else csv_line([text]) or '""'
 
 
-def _objects(batch: pa.RecordBatch) -> str:
+def _json_objects(batch: pa.RecordBatch) -> str:
     """Renders a batch of query rows as JSON objects, separated by commas.
 
     NaN and Infinity become strings, because JSON has no numbers for them.
@@ -70,22 +70,22 @@ def _objects(batch: pa.RecordBatch) -> str:
     return text
 
 
-def _json(_engine: QueryEngine, batches: Batches, stream: IO[bytes]) -> None:
+def _write_json(_engine: QueryEngine, batches: Batches, stream: IO[bytes]) -> None:
     before = "["
     for batch in filter(len, batches):
-        stream.write(f"{before}\n{json_shown(_objects(batch))}".encode())
+        stream.write(f"{before}\n{json_shown(_json_objects(batch))}".encode())
         before = ","
     stream.write(b"[]\n" if before == "[" else b"\n]\n")
 
 
-def _yaml(_engine: QueryEngine, batches: Batches, stream: IO[bytes]) -> None:
+def _write_yaml(_engine: QueryEngine, batches: Batches, stream: IO[bytes]) -> None:
     written = 0
     for batch in filter(len, batches):
-        written += stream.write(yaml_text(json.loads(f"[{_objects(batch)}]")).encode())
+        written += stream.write(yaml_text(json.loads(f"[{_json_objects(batch)}]")).encode())
     stream.write(b"" if written else b"[]\n")
 
 
-def _parquet(engine: QueryEngine, batches: Batches, stream: IO[bytes]) -> None:
+def _write_parquet(engine: QueryEngine, batches: Batches, stream: IO[bytes]) -> None:
     from pyarrow.parquet import ParquetWriter
 
     sink = SimpleNamespace(write=stream.write, closed=False)
@@ -106,10 +106,10 @@ def _parquet(engine: QueryEngine, batches: Batches, stream: IO[bytes]) -> None:
 
 
 WRITERS: dict[str, tuple[str, Callable[[QueryEngine, Batches, IO[bytes]], None]]] = {
-    "table": ("{}::VARCHAR", _table),
-    "csv": ("{}::VARCHAR", _csv),
-    "json": ("to_json({})", _json),
-    "yaml": ("to_json({})", _yaml),
-    "parquet": ("", _parquet),
+    "table": ("{}::VARCHAR", _write_table),
+    "csv": ("{}::VARCHAR", _write_csv),
+    "json": ("to_json({})", _write_json),
+    "yaml": ("to_json({})", _write_yaml),
+    "parquet": ("", _write_parquet),
 }
 """For each format, the expression by which DuckDB renders a column, and the writer."""

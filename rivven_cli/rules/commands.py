@@ -16,9 +16,9 @@ import click
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import (
     confirm,
-    done,
     dry_run_option,
     output_option,
+    report_done,
     show_one,
     show_rows,
     warn,
@@ -128,7 +128,7 @@ def _change(
 ) -> None:
     try:
         if not (dry_run or yes or "*" in lift) and sys.stdin.isatty():
-            revision, lift = _ask_before_lifting(send, revision, lift)
+            revision, lift = _confirm_mask_removal(send, revision, lift)
         answer = send(revision, lift, dry_run)
     except ClientFailed as failure:
         if (lacking := _feature_that_node_lacks(failure)) is None:
@@ -143,10 +143,10 @@ def _change(
         message = f"revision {answer['revision']} stays in force; dry run: {_summary(answer) or 'no change'}"
     else:
         message = f"revision {answer['revision']} is in force: {_summary(answer) or 'no rule has changed'}"
-    done(output, message, session.with_unheard(output, answer))
+    report_done(output, message, session.with_unconfirmed_nodes(output, answer))
 
 
-def _ask_before_lifting(
+def _confirm_mask_removal(
     send: _Send, revision: int | None, lift: Sequence[str]
 ) -> tuple[int | None, Sequence[str]]:
     """Tries a change of the data rules in a dry run, and asks the user to confirm if it would remove masks.
@@ -287,7 +287,7 @@ def test(
     if not answer["records"]:
         warn(f"{topic} has no record to try; give one with --value")
     decoder = SchemaDecoder(session, "", asked_for=False)
-    rows = [_dry_run_row(each, partial(_readable, decoder, topic)) for each in answer["records"]]
+    rows = [_dry_run_row(each, partial(_decode_record, decoder, topic)) for each in answer["records"]]
     columns = ("partition", "offset", "key", "headers", "value", "on_write")
     show_rows(output, rows, [name for name in columns if any(row[name] not in (None, {}) for row in rows)])
 
@@ -306,18 +306,18 @@ def _dry_run_row(record: Mapping[str, Any], readable: Callable[[Any], dict[str, 
     return row
 
 
-def _readable(decoder: SchemaDecoder, topic: str, shown: Mapping[str, Any]) -> dict[str, Any]:
+def _decode_record(decoder: SchemaDecoder, topic: str, shown: Mapping[str, Any]) -> dict[str, Any]:
     """Returns a record's key, headers and value as text, decoded by schema where they carry a schema id."""
     from rivven_client.consumer.record_reader import Received
 
-    headers = tuple((each["name"], _part(each, "value")) for each in shown["headers"])
-    record = Received(topic, 0, 0, -1, _part(shown, "key"), _part(shown, "value"), headers)
+    headers = tuple((each["name"], _field_bytes(each, "value")) for each in shown["headers"])
+    record = Received(topic, 0, 0, -1, _field_bytes(shown, "key"), _field_bytes(shown, "value"), headers)
     record, _ = decoder(record, ("key", "value"))
     texts = {name: _text(value) for name, value in headers}
     return {"key": _text(record.key), "headers": texts, "value": _text(record.value)}
 
 
-def _part(shown: Mapping[str, Any], name: str) -> bytes | None:
+def _field_bytes(shown: Mapping[str, Any], name: str) -> bytes | None:
     text, encoded = shown[name], shown[f"{name}_base64"]
     return base64.b64decode(encoded) if encoded is not None else None if text is None else text.encode()
 

@@ -18,14 +18,14 @@ from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import (
     Command,
     confirm,
-    done,
     dry_run_option,
-    named,
     output_option,
+    report_done,
+    report_dry_run,
     show_one,
     show_rows,
     warn,
-    would,
+    with_name_field,
     yes_option,
 )
 from rivven_cli.schema.files import read_schema
@@ -92,9 +92,9 @@ schema.add_command(import_)
 @pass_session
 def list_(session: CliSession, prefix: str, deleted: bool, context: str, output: str) -> None:
     """List subjects with their latest version."""
-    found = session.registry.newest(_named(context, prefix) or None, deleted=deleted)
+    found = session.registry.newest(_qualified_subject(context, prefix) or None, deleted=deleted)
     rows = sorted(map(_summary, found), key=lambda row: row["subject"])
-    show_rows(output, [named(row, "subject") for row in rows], ("subject", "type", "version", "id"))
+    show_rows(output, [with_name_field(row, "subject") for row in rows], ("subject", "type", "version", "id"))
 
 
 @schema.command()
@@ -105,7 +105,7 @@ def list_(session: CliSession, prefix: str, deleted: bool, context: str, output:
 @pass_session
 def versions(session: CliSession, subject: str, deleted: bool, context: str, output: str) -> None:
     """List the versions of a subject."""
-    registry, subject = session.registry, _named(context, subject)
+    registry, subject = session.registry, _qualified_subject(context, subject)
     numbers = registry.versions(subject, deleted=deleted)
     rows = [_summary(registry.version(subject, number, deleted=deleted)) for number in numbers]
     show_rows(output, rows, ("version", "id", "type", "references"))
@@ -140,17 +140,19 @@ def describe(
 ) -> None:
     """Print a schema."""
     if subject is not None and schema_id is None:
-        found = session.registry.version(_named(context, subject), version or "latest", deleted=deleted)
+        found = session.registry.version(
+            _qualified_subject(context, subject), version or "latest", deleted=deleted
+        )
     elif subject is None and version is None and schema_id is not None:
         wanted = _schema_id(schema_id)
-        found = session.registry.by_id(wanted, _named(context, ""))
+        found = session.registry.by_id(wanted, _qualified_subject(context, ""))
         found |= {"id": wanted} if isinstance(wanted, int) else {}
     else:
         raise click.UsageError("Give either SUBJECT, perhaps with --version, or --id.")
     if output != "table":
         show_one(output, _summary(found) | {"schema": found["schema"]})
     elif sys.stdout.isatty():
-        _print_lines(_lines(found))
+        _print_lines(_schema_lines(found))
     else:
         click.echo(found["schema"].encode(), nl=not found["schema"].endswith("\n"))
 
@@ -171,13 +173,15 @@ def create(
     output: str,
 ) -> None:
     """Add FILE to SUBJECT as its next version, unless the subject has that schema already."""
-    subject = _named(context, subject)
-    body = _body(session, subject, file, type_, references)
+    subject = _qualified_subject(context, subject)
+    body = _request_body(session, subject, file, type_, references)
     found = session.registry.register(subject, body, normalize=normalize)
     if "version" not in found:
         found = session.registry.look_up(subject, body, normalize=normalize)
     facts = _summary(body | found | {"subject": subject})
-    done(output, f"{subject} has this schema as version {found['version']}, with the id {found['id']}", facts)
+    report_done(
+        output, f"{subject} has this schema as version {found['version']}, with the id {found['id']}", facts
+    )
 
 
 @schema.command()
@@ -200,8 +204,8 @@ def check(
     output: str,
 ) -> None:
     """Say whether SUBJECT would take FILE, and change nothing. Exits with 16 if it would not."""
-    subject = _named(context, subject)
-    body = _body(session, subject, file, type_, references)
+    subject = _qualified_subject(context, subject)
+    body = _request_body(session, subject, file, type_, references)
     reasons = session.registry.incompatibilities(subject, body, version, normalize=normalize)
     if missing := _missing_subject(session, subject):
         if must_exist:
@@ -248,7 +252,7 @@ def diff(
     session: CliSession, subject: str, old: int | None, new: int | None, context: str, output: str
 ) -> None:
     """Show how two versions differ: by default the latest and the one before it."""
-    registry, subject = session.registry, _named(context, subject)
+    registry, subject = session.registry, _qualified_subject(context, subject)
     if old is None or new is None:
         numbers = registry.versions(subject)
         if old is None and len(numbers) < 2:
@@ -260,7 +264,7 @@ def diff(
     texts = []
     for number in (old, new):
         found = registry.version(subject, number, deleted=True)
-        texts.append([f"reference {each}" for each in _summary(found)["references"]] + _lines(found))
+        texts.append([f"reference {each}" for each in _summary(found)["references"]] + _schema_lines(found))
     names = f"{subject} version {old}", f"{subject} version {new}"
     lines = list(difflib.unified_diff(texts[0], texts[1], *names, lineterm=""))
     if output == "table":
@@ -289,11 +293,11 @@ def delete(
     output: str,
 ) -> None:
     """Delete a subject, or one version. Stored records can still be decoded, unless it is --permanent."""
-    subject = _named(context, subject)
+    subject = _qualified_subject(context, subject)
     what = (subject if version is None else f"version {version} of {subject}") + (" for good" * permanent)
     if dry_run:
         numbers = session.registry.dry_run().remove(subject, version, permanent=permanent)
-        would(
+        report_dry_run(
             output,
             f"delete {what} (versions: {', '.join(map(str, numbers))})",
             {"subject": subject, "versions": numbers, "permanent": permanent},
@@ -301,7 +305,7 @@ def delete(
         return
     confirm(f"Delete {what}?", yes)
     removed = session.registry.remove(subject, version, permanent=permanent)
-    done(output, f"deleted {what}", {"subject": subject, "versions": removed, "permanent": permanent})
+    report_done(output, f"deleted {what}", {"subject": subject, "versions": removed, "permanent": permanent})
 
 
 @schema.command()
@@ -327,8 +331,8 @@ def compatibility(
 ) -> None:
     """Show or set what a new version must be compatible with: for SUBJECT, or for all."""
     given = {"compatibility": level, "compatibilityPolicy": policy}
-    subject = _scope(context, subject)
-    found = _setting(session.registry, "config", subject, given, reset)
+    subject = _optional_subject(context, subject)
+    found = _apply_setting(session.registry, "config", subject, given, reset)
     if level or policy:
         _warn_of_missing_subject(session, subject)
     facts = {
@@ -356,8 +360,8 @@ def mode(
     output: str,
 ) -> None:
     """Show or set whether schemas may be registered: for SUBJECT, or for all."""
-    subject = _scope(context, subject)
-    found = _setting(session.registry, "mode", subject, {"mode": wanted}, reset, force)
+    subject = _optional_subject(context, subject)
+    found = _apply_setting(session.registry, "mode", subject, {"mode": wanted}, reset, force)
     if wanted and wanted != "IMPORT":  # An import begins with a subject that has no version.
         _warn_of_missing_subject(session, subject)
     show_one(output, {"subject": subject, "mode": found["mode"]})
@@ -372,7 +376,7 @@ def _warn_of_missing_subject(session: CliSession, subject: str | None) -> None:
             warn(f"warning: the setting is stored, but so far {missing}")
 
 
-def _setting(
+def _apply_setting(
     registry: RegistryApi,
     kind: str,
     subject: str | None,
@@ -400,20 +404,20 @@ def plain_reason(reason: str) -> str:
     return reason
 
 
-def _named(context: str, subject: str) -> str:
+def _qualified_subject(context: str, subject: str) -> str:
     from rivven_client.formats.registry import in_context
 
     return in_context(context, subject)
 
 
-def _scope(context: str, subject: str | None) -> str | None:
+def _optional_subject(context: str, subject: str | None) -> str | None:
     """Returns a schema subject's full name, with its context.
 
     It refuses an empty name, as from an unset shell variable, which would mean the whole registry.
     """
     if subject == "":
         raise click.UsageError("SUBJECT must not be empty.")
-    return _named(context, subject or "") or None
+    return _qualified_subject(context, subject or "") or None
 
 
 def _schema_id(text: str) -> int | UUID:
@@ -423,7 +427,7 @@ def _schema_id(text: str) -> int | UUID:
         raise click.UsageError(f"--id wants a number or a GUID, not {text!r}.") from None
 
 
-def _body(
+def _request_body(
     session: CliSession, subject: str, file: Path, type_: str | None, references: tuple[str, ...]
 ) -> dict[str, Any]:
     from rivven_client.formats.registry import context_of, schema_body
@@ -436,7 +440,7 @@ def _body(
             raise click.UsageError(f"--reference wants NAME=SUBJECT or NAME=SUBJECT:VERSION, not {given!r}.")
         name, other, version = parts.groups()
         if version in (None, "latest"):
-            version = session.registry.version(_named(context_of(subject), other))["version"]
+            version = session.registry.version(_qualified_subject(context_of(subject), other))["version"]
         found.append({"name": name, "subject": other, "version": int(version)})
     return schema_body(text, type_, found)
 
@@ -447,7 +451,7 @@ def _summary(found: dict[str, Any]) -> dict[str, Any]:
     return facts | {"type": found["schemaType"], "references": references}
 
 
-def _lines(found: dict[str, Any]) -> list[str]:
+def _schema_lines(found: dict[str, Any]) -> list[str]:
     """Returns a schema's lines for display. JSON is pretty-printed without changing its numbers."""
     import msgspec
 

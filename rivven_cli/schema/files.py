@@ -26,7 +26,7 @@ _MARKS = {
 
 def read_schema(file: Path, given_type: str | None, option: str = "--type") -> tuple[str, str]:
     """Returns the text and the schema type of a file; `-` is standard input. Raises UsageError."""
-    text = _text(file)
+    text = _read_text(file)
     if given_type is not None:
         return text, given_type.upper()
     found = _TYPES.get(file.suffix.lower())
@@ -37,7 +37,7 @@ def read_schema(file: Path, given_type: str | None, option: str = "--type") -> t
     return text, found
 
 
-def _text(file: Path) -> str:
+def _read_text(file: Path) -> str:
     """Reads a schema file with line endings normalized, so that it is the same schema on every system."""
     try:
         if str(file) == "-":

@@ -8,8 +8,8 @@ from urllib.parse import urlsplit
 
 import click
 
-from rivven_cli.exits import CommandFailed, Exit, from_client
-from rivven_cli.output import done, output_option, warn
+from rivven_cli.exits import CommandFailed, Exit, from_client_failure
+from rivven_cli.output import output_option, report_done, warn
 from rivven_cli.passwords import read_password
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.failures import ClientFailed
@@ -52,7 +52,7 @@ def import_(
     from rivven_client.admin.registry_import import ForeignRegistry, plan_import, run_import
 
     files = {"ssl.ca.location": from_ca, "ssl.certificate.location": from_certificate}
-    source = _source(url, from_user, from_password_file, from_token_file, files)
+    source = _source_profile(url, from_user, from_password_file, from_token_file, files)
     plan = plan_import(ForeignRegistry(source, _SOURCE_SECONDS), session.registry, keep_settings)
     if plan.conflicts:
         _list(plan.conflicts)
@@ -66,7 +66,7 @@ def import_(
         refused = [] if dry_run else run_import(plan, session.registry)
     except ClientFailed as failure:
         hint = "Run the command again. It resumes, and ends the mode IMPORT if that has stayed."
-        raise CommandFailed(failure.reason, hint, from_client(failure).code) from None
+        raise CommandFailed(failure.reason, hint, from_client_failure(failure).code) from None
     if refused:
         _list(refused)
         hint = "All else is copied. Mend these in the source, and run the command again."
@@ -86,10 +86,10 @@ def import_(
     message = "{copied} of {versions} versions in {subjects} subjects, and {settings} settings.".format(
         **facts
     )
-    done(output, ("Would copy " if dry_run else "Copied ") + message, facts)
+    report_done(output, ("Would copy " if dry_run else "Copied ") + message, facts)
 
 
-def _source(
+def _source_profile(
     url: str, user: str | None, password: Path | None, token: Path | None, files: dict[str, str | None]
 ) -> Profile:
     """Builds the profile of the source registry. It inherits nothing from the target's profile."""

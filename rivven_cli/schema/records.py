@@ -45,7 +45,7 @@ class _FetchedSchema(NamedTuple):
     format: SchemaFormat
 
 
-def _fetched(session: CliSession, subject: str, found: dict[str, Any]) -> _FetchedSchema:
+def _fetch_references(session: CliSession, subject: str, found: dict[str, Any]) -> _FetchedSchema:
     """Fetches a schema's references and format. Raises ClientFailed, or CommandFailed for a missing extra."""
     from rivven.schemas.schema import MissingExtra, SchemaSource, format_of
     from rivven_client.formats.registry import context_of
@@ -83,13 +83,13 @@ class SchemaDecoder:
         """
         ids: dict[str, int | str] = {}
         for part in parts:
-            if (found := self._decoded(record, part)) is not None:
+            if (found := self._decode_part(record, part)) is not None:
                 content: dict[str, Any] = {part: found.json.encode(errors="backslashreplace")}
                 record = replace(record, **content)
                 ids[part] = found.schema_id if isinstance(found.schema_id, int) else str(found.schema_id)
         return record, ids
 
-    def _decoded(self, record: Received, part: str) -> _DecodedPart | None:
+    def _decode_part(self, record: Received, part: str) -> _DecodedPart | None:
         content = record.key if part == "key" else record.value
         found = None if content is None else split_id(content, record.headers, part)
         if found is None:
@@ -99,7 +99,7 @@ class SchemaDecoder:
         schema_id, payload = found
         if schema_id == 0:  # Small 8-byte integers, which are common keys, look like schema id 0.
             return None
-        schema = self._patiently(_subject(self._context, record.topic, part), schema_id)
+        schema = self._schema_or_outage(_subject(self._context, record.topic, part), schema_id)
         if isinstance(schema, str):
             self._warn_once(f"{record.topic}: {part}s are shown raw: {schema}")
             return None
@@ -113,7 +113,7 @@ class SchemaDecoder:
                 return _DecodedPart(schema_id, msgspec.json.format(payload, indent=0).decode())
         return _DecodedPart(schema_id, json.dumps(value, ensure_ascii=False))
 
-    def _patiently(self, subject: str, schema_id: SchemaId) -> _FetchedSchema | str:
+    def _schema_or_outage(self, subject: str, schema_id: SchemaId) -> _FetchedSchema | str:
         try:
             return self._schema(subject, schema_id)
         except TimeoutError:
@@ -127,7 +127,7 @@ class SchemaDecoder:
         if time.monotonic() < self._ask_at:
             raise TimeoutError
         try:
-            return _fetched(self._session, subject, self._session.registry.by_id(schema_id, subject))
+            return _fetch_references(self._session, subject, self._session.registry.by_id(schema_id, subject))
         except (Refused, NotAllowed) as failure:
             if failure.kind not in (FailureKind.NOT_FOUND, FailureKind.DENIED, FailureKind.INVALID):
                 raise
@@ -159,7 +159,7 @@ class RecordEncoders:
         subject = in_context(self._context, subject or f"{self._topic}-{part}")
         found = self._session.registry.version(subject, version or "latest")
         self._chosen[part] = _encoder(
-            _fetched(self._session, subject, found), encode_schema_id(found["id"]), part
+            _fetch_references(self._session, subject, found), encode_schema_id(found["id"]), part
         )
 
     def encoded(
@@ -172,7 +172,7 @@ class RecordEncoders:
         encode = self._chosen.get(part)
         if written is None or (encode is None and named_id is None):
             return written
-        encode = encode or self._by_id(part, _named_id(named_id, f"{where}: {part}_schema_id"))
+        encode = encode or self._by_id(part, _parse_schema_id(named_id, f"{where}: {part}_schema_id"))
         headers[:] = [header for header in headers if header[0] != id_header(part)]
         return encode(written, where)
 
@@ -180,11 +180,13 @@ class RecordEncoders:
         subject = _subject(self._context, self._topic, part)
         found = self._session.registry.by_id(schema_id, subject)
         return _encoder(
-            _fetched(self._session, subject, found), encode_schema_id(found.get("id", schema_id)), part
+            _fetch_references(self._session, subject, found),
+            encode_schema_id(found.get("id", schema_id)),
+            part,
         )
 
 
-def _named_id(given: Any, where: str) -> SchemaId:
+def _parse_schema_id(given: Any, where: str) -> SchemaId:
     if type(given) is int and 0 <= given < 1 << 31:
         return given
     try:

@@ -12,19 +12,24 @@ import click
 
 from rivven_cli.amounts import Size, Time
 from rivven_cli.client_directory import check_directory, client_directory_option, write_directory
-from rivven_cli.commands.namespace import given_quotas, holdings, quota_option, remove_quota_option
+from rivven_cli.commands.namespace import (
+    describe_contents,
+    parse_quota_changes,
+    quota_option,
+    remove_quota_option,
+)
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import (
     confirm,
-    done,
     dry_run_option,
+    format_field,
     output_option,
     quota_name,
-    readable,
+    report_done,
+    report_dry_run,
     show_one,
     show_rows,
     warn,
-    would,
     yes_option,
 )
 from rivven_cli.passwords import password_file_option, read_password
@@ -122,12 +127,12 @@ def create(
     """
     from rivven_client.admin.tenants import trail_limits
 
-    body = {"name": name, "invite": invite, "quotas": given_quotas(quotas), "networks": list(networks)}
+    body = {"name": name, "invite": invite, "quotas": parse_quota_changes(quotas), "networks": list(networks)}
     body |= {"key": key, "key_rotation_days": key_rotation_days, "display_name": display_name or ""}
     body |= {"regions": list(regions)} if regions else {}
     body |= trail_limits(audit_days, audit_bytes)
     try:
-        made = _let_in(
+        made = _set_administrators(
             session, name, lambda named: rest.create_tenant(session.admin, body=body | named), output, admins
         )
     except ClientFailed as failure:
@@ -177,8 +182,8 @@ def usage(session: CliSession, name: str, output: str) -> None:
         {
             "name": each["name"],
             "what": quota_name(what),
-            "used": readable(what, each["used"].get(what)),
-            "quota": readable(what, each["quotas"].get(what), exact=True),
+            "used": format_field(what, each["used"].get(what)),
+            "quota": format_field(what, each["quotas"].get(what), exact=True),
         }
         for each in (found, *found.get("namespaces", ()))
         for what in each["used"] | each["quotas"]
@@ -222,7 +227,7 @@ def alter(
     if regions and any_region:
         raise click.UsageError("--region and --any-region exclude each other.")
     body = {
-        "quotas": given_quotas(quotas, removed) or None,
+        "quotas": parse_quota_changes(quotas, removed) or None,
         "key_rotation_days": key_rotation_days,
         "networks": list(networks) if networks or any_network else None,
         "regions": list(regions) if regions or any_region else None,
@@ -232,7 +237,7 @@ def alter(
     }
     if not (body := {field: value for field, value in body.items() if value is not None}):
         raise click.UsageError("Name something to change, such as --quota topics=100.")
-    done(output, f"tenant {name} changed", rest.change_tenant(session.admin, name, body=body))
+    report_done(output, f"tenant {name} changed", rest.change_tenant(session.admin, name, body=body))
 
 
 @tenant.command("suspend")
@@ -245,10 +250,10 @@ def suspend(session: CliSession, name: str, yes: bool, dry_run: bool, output: st
     """Keep all of a tenant's clients out. Their sessions end, and its data stays."""
     if dry_run:
         rest.suspend_tenant(session.admin.dry_run(), name)
-        would(output, f"suspend tenant {name}, and end its sessions", {"name": name})
+        report_dry_run(output, f"suspend tenant {name}, and end its sessions", {"name": name})
         return
     _confirm_on_a_terminal(f"End all sessions of tenant {name}?", yes)
-    done(output, f"tenant {name} suspended", rest.suspend_tenant(session.admin, name))
+    report_done(output, f"tenant {name} suspended", rest.suspend_tenant(session.admin, name))
 
 
 @tenant.command("resume")
@@ -257,7 +262,7 @@ def suspend(session: CliSession, name: str, yes: bool, dry_run: bool, output: st
 @pass_session
 def resume(session: CliSession, name: str, output: str) -> None:
     """Let a suspended tenant's clients in again."""
-    done(output, f"tenant {name} resumed", rest.resume_tenant(session.admin, name))
+    report_done(output, f"tenant {name} resumed", rest.resume_tenant(session.admin, name))
 
 
 @tenant.command("recover-admin")
@@ -275,7 +280,7 @@ def recover_admin(
     The user is made, or is enabled and gets a new password.
     """
     _confirm_on_a_terminal(f"Make a way into tenant {name}?", yes)
-    _let_in(
+    _set_administrators(
         session,
         name,
         lambda named: rest.recover_admin(session.admin, name, body=named | {"invite": invite}),
@@ -301,7 +306,9 @@ def initialize(session: CliSession, /, name: str, invitation_file: Path, output:
     from rivven_client.admin.tenants import initialize_tenant
 
     token, connection = read_password(invitation_file).strip(), session.connection
-    _let_in(session, name, lambda named: initialize_tenant(connection, name, token, named), output, admins)
+    _set_administrators(
+        session, name, lambda named: initialize_tenant(connection, name, token, named), output, admins
+    )
 
 
 @tenant.command("rotate-key")
@@ -314,10 +321,12 @@ def rotate_key(session: CliSession, name: str, now: bool, dry_run: bool, output:
     """Sign a tenant's exchanged tokens with its next key."""
     if dry_run:
         rest.rotate_tenant_key(session.admin.dry_run(), name, now)
-        would(output, f"rotate the key of tenant {name}{', and end its tokens' * now}", {"name": name})
+        report_dry_run(
+            output, f"rotate the key of tenant {name}{', and end its tokens' * now}", {"name": name}
+        )
         return
     made = rest.rotate_tenant_key(session.admin, name, now)
-    done(output, f"tenant {name} signs with the key {made['kid']}", made)
+    report_done(output, f"tenant {name} signs with the key {made['kid']}", made)
 
 
 tenant.add_command(issuer)
@@ -341,21 +350,21 @@ def erase(session: CliSession, name: str, file: Path | None, yes: bool, dry_run:
 
     Its offsets, users and rules are only deleted. An erasure that has begun goes on after a crash.
     """
-    from rivven_cli.certificates import free_file, save_certificate
+    from rivven_cli.certificates import require_unused_path, save_certificate
     from rivven_client.admin.tenants import END_SECONDS
 
-    target = free_file(file or Path(f"erasure-{name}.json"))
+    target = require_unused_path(file or Path(f"erasure-{name}.json"))
     if dry_run:
         rest.erase_tenant(session.admin.dry_run(), name)
         used = rest.get_tenant(session.admin, name)["used"]
-        would(
+        report_dry_run(
             output,
-            f"erase tenant {name} with {holdings(used)}, and destroy its key",
+            f"erase tenant {name} with {describe_contents(used)}, and destroy its key",
             {"name": name, "used": used},
         )
         return
     confirm(f"Erase tenant {name}? Nobody can bring its records back, not even from a backup.", yes)
-    certificate = rest.erase_tenant(session.patient_admin(END_SECONDS), name)
+    certificate = rest.erase_tenant(session.admin_with_timeout(END_SECONDS), name)
     save_certificate(output, certificate, target, f"tenant {name} is erased", {"tenant": name})
 
 
@@ -372,11 +381,13 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
     if dry_run:
         rest.delete_tenant(session.admin.dry_run(), name)
         used = rest.get_tenant(session.admin, name)["used"]
-        would(output, f"delete tenant {name} with {holdings(used)}", {"name": name, "used": used})
+        report_dry_run(
+            output, f"delete tenant {name} with {describe_contents(used)}", {"name": name, "used": used}
+        )
         return
     confirm(f"Delete tenant {name} with all its topics and users?", yes)
-    rest.delete_tenant(session.patient_admin(END_SECONDS), name)
-    done(output, f"tenant {name} deleted", {"name": name})
+    rest.delete_tenant(session.admin_with_timeout(END_SECONDS), name)
+    report_done(output, f"tenant {name} deleted", {"name": name})
 
 
 def _confirm_on_a_terminal(question: str, yes: bool) -> None:
@@ -390,7 +401,7 @@ def _confirm_on_a_terminal(question: str, yes: bool) -> None:
         warn("warning: going on unconfirmed, since there is no terminal; add --yes to confirm")
 
 
-def _admins(
+def _administrators_body(
     admin: str | None, password_file: Path | None, principals: tuple[str, ...], issuers: Path | None
 ) -> dict[str, Any]:
     body: dict[str, Any] = {"admin": admin, "initial_admin_principals": list(principals)}
@@ -406,7 +417,7 @@ def _admins(
     return body
 
 
-def _let_in(
+def _set_administrators(
     session: CliSession,
     name: str,
     post: Callable[[dict[str, Any]], Any],
@@ -418,7 +429,7 @@ def _let_in(
     `post` sends the request.
     """
     directory = options.pop("directory")
-    body = _admins(**options)
+    body = _administrators_body(**options)
     if directory is not None:
         without_user = body["initial_admin_principals"] and not (body["admin"] or "password" in body)
         if without_user or click.get_current_context().params.get("invite"):

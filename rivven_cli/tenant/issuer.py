@@ -8,7 +8,15 @@ from typing import Any
 import click
 
 from rivven_cli.amounts import Time
-from rivven_cli.output import confirm, done, dry_run_option, output_option, show_rows, would, yes_option
+from rivven_cli.output import (
+    confirm,
+    dry_run_option,
+    output_option,
+    report_done,
+    report_dry_run,
+    show_rows,
+    yes_option,
+)
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
 
@@ -59,7 +67,7 @@ def create(
     body |= {"issuer": url, "group_roles": dict(pair.rsplit("=", 1) for pair in roles)}
     if ca_file is not None:
         body["ca_pem"] = ca_file.read_text(encoding="ascii", errors="ignore")
-    done(output, f"issuer {url} trusted", rest.trust_issuer(session.admin, tenant, body=body))
+    report_done(output, f"issuer {url} trusted", rest.trust_issuer(session.admin, tenant, body=body))
 
 
 @issuer.command("list")
@@ -83,8 +91,8 @@ def delete(session: CliSession, tenant: str, url: str, yes: bool, dry_run: bool,
     """Stop trusting an identity provider. Its sessions and the tokens made with it end."""
     if dry_run:
         rest.delete_issuer(session.admin.dry_run(), tenant, url)
-        would(output, f"delete issuer {url}, and end its sessions", {"issuer": url})
+        report_dry_run(output, f"delete issuer {url}, and end its sessions", {"issuer": url})
         return
     confirm(f"End all sessions of issuer {url}?", yes)
     rest.delete_issuer(session.admin, tenant, url)
-    done(output, f"issuer {url} removed", {"issuer": url})
+    report_done(output, f"issuer {url} removed", {"issuer": url})

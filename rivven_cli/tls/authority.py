@@ -18,8 +18,8 @@ from rivven.tls import pki
 from rivven.tls.pki import Authority
 from rivven_cli.amounts import DURATION_DAYS
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import dry_run_option, output_option, show_one, warn, would
-from rivven_cli.tls.files import stamp
+from rivven_cli.output import dry_run_option, output_option, report_dry_run, show_one, warn
+from rivven_cli.tls.files import format_time
 from rivven_cli.tls.key_files import (
     ask,
     open_key,
@@ -27,7 +27,7 @@ from rivven_cli.tls.key_files import (
     read_authority,
     read_certificate,
     read_intermediates,
-    refuse_combined,
+    refuse_combined_pem,
     refuse_existing,
     write_certificates,
     write_pair,
@@ -138,7 +138,7 @@ def init_ca(
     except pki.PkiError as error:
         raise CommandFailed(str(error), "", Exit.USAGE) from None
     write_pair(ca_path, (certificate,), key_path, pki.key_pem(key, passphrase), of_folder=False)
-    show_one(output, {"authority": str(ca_path), "key": str(key_path), **_facts(certificate)})
+    show_one(output, {"authority": str(ca_path), "key": str(key_path), **_certificate_fields(certificate)})
 
 
 @click.command("issue")
@@ -215,11 +215,13 @@ def issue(
         certificate = pki.issue(request, key, authority, datetime.now(UTC))
     except pki.PkiError as error:
         raise CommandFailed(str(error), "see `rivven tls issue --help`", Exit.USAGE) from None
-    losses = _losses(cert_path, certificate, authority) if cert_path.exists() else []
+    losses = _dropped_attributes(cert_path, certificate, authority) if cert_path.exists() else []
     write_pair(cert_path, (certificate, *authority.intermediates), key_path, pki.key_pem(key), of_folder=True)
     for loss in losses:
         warn(f"{cert_path}: {loss}")
-    show_one(output, {"certificate": str(cert_path), "key": str(key_path), **_facts(certificate)})
+    show_one(
+        output, {"certificate": str(cert_path), "key": str(key_path), **_certificate_fields(certificate)}
+    )
 
 
 @click.command("renew")
@@ -274,7 +276,7 @@ def renew(
     if keep_key and (key_path or key_type or key_passphrase_file):
         raise click.UsageError("--keep-key excludes --key, --key-type and --key-passphrase-file.")
     old = read_certificate(cert_path)
-    refuse_combined(cert_path)
+    refuse_combined_pem(cert_path)
     authority = read_authority(directory, ca_path, ca_key_path, passphrase_file)
     if not change_ca and not pki.issued_by(authority, old):
         raise CommandFailed(
@@ -295,7 +297,7 @@ def renew(
     chain = (certificate, *authority.intermediates)
     files = {"certificate": str(cert_path)}
     if key is None:
-        _check_kept_key(cert_path, old, certificate)
+        _check_reused_key(cert_path, old, certificate)
         write_certificates(cert_path, chain)
     else:
         key_path = key_path or cert_path.with_suffix(".key")
@@ -303,7 +305,7 @@ def renew(
         write_pair(cert_path, chain, key_path, pki.key_pem(key, passphrase), of_folder=True)
         files["key"] = str(key_path)
     names = [general_name_text(name) for name in pki.alternative_names(certificate)]
-    show_one(output, {**files, **_facts(certificate), "names": names})
+    show_one(output, {**files, **_certificate_fields(certificate), "names": names})
 
 
 @click.command("crl")
@@ -369,23 +371,25 @@ def crl(
         raise click.UsageError("--reason can only be used with --revoke.")
     authority = read_authority(directory, ca_path, ca_key_path, passphrase_file)
     path, now = out or directory / "ca.crl", datetime.now(UTC)
-    others, number, entries = _kept(path, authority)
+    others, number, entries = _read_existing_crls(path, authority)
     issuers = issuers_in(path.read_bytes()) if path.exists() else []
     for file in retired:
         others, issuers = _retire(file, authority, others, issuers)
     known = {entry.serial_number for entry in entries}
-    for certificate in (_to_revoke(file, authority) for file in certificates):
+    for certificate in (_certificate_to_revoke(file, authority) for file in certificates):
         if certificate.serial_number not in known:
-            entries.append(pki.revoked_entry(certificate, _reason(reason), now))
+            entries.append(pki.revoked_entry(certificate, _revocation_reason(reason), now))
             known.add(certificate.serial_number)
     lifetime = timedelta(days=valid_for)
     try:
         made = pki.revocation_list(authority, entries, number + 1, now, lifetime)
     except pki.PkiError as error:
         raise CommandFailed(str(error), "", Exit.USAGE) from None
-    facts = {"number": number + 1, "revoked": len(entries), "next_update": stamp(now + lifetime)}
+    facts = {"number": number + 1, "revoked": len(entries), "next_update": format_time(now + lifetime)}
     if dry_run:
-        would(output, f"write {path} with {len(entries)} revoked certificates", {"list": str(path), **facts})
+        report_dry_run(
+            output, f"write {path} with {len(entries)} revoked certificates", {"list": str(path), **facts}
+        )
         return
     try:
         write_for_service(path, _list_pem(*others, made) + pki.certificate_pem(*issuers), public=True)
@@ -394,7 +398,7 @@ def crl(
     show_one(output, {"list": str(path), **facts})
 
 
-def _losses(cert_path: Path, new: x509.Certificate, authority: Authority) -> list[str]:
+def _dropped_attributes(cert_path: Path, new: x509.Certificate, authority: Authority) -> list[str]:
     """What the certificate in `cert_path` has and `new` lacks. Raises CommandFailed if it is the CA's."""
     from rivven.tls.x509_names import general_name_text
 
@@ -406,11 +410,11 @@ def _losses(cert_path: Path, new: x509.Certificate, authority: Authority) -> lis
         raise CommandFailed(
             f"{cert_path} is the authority's certificate", "give another --name", Exit.REFUSED
         )
-    has = {_comparable(name) for name in pki.alternative_names(new)}
+    has = {_normalize_name(name) for name in pki.alternative_names(new)}
     lost = [
         f"the name {general_name_text(name)}"
         for name in pki.alternative_names(old)
-        if _comparable(name) not in has
+        if _normalize_name(name) not in has
     ]
     if old.subject != new.subject:
         lost.append(f"the subject {old.subject.rfc4514_string()}")
@@ -418,7 +422,7 @@ def _losses(cert_path: Path, new: x509.Certificate, authority: Authority) -> lis
     return [f"{what} is dropped; `rivven tls renew` would have kept it" for what in lost]
 
 
-def _comparable(name: x509.GeneralName) -> x509.GeneralName:
+def _normalize_name(name: x509.GeneralName) -> x509.GeneralName:
     return (
         x509.DNSName(name.value.lower()) if isinstance(name, x509.DNSName) and name.value.isascii() else name
     )
@@ -434,7 +438,7 @@ def _usages(certificate: x509.Certificate) -> list[str]:
     return [usage for usage in usages if pki.PROFILES[usage][0] in purposes]
 
 
-def _check_kept_key(cert_path: Path, old: x509.Certificate, new: x509.Certificate) -> None:
+def _check_reused_key(cert_path: Path, old: x509.Certificate, new: x509.Certificate) -> None:
     """The library writes an RSA-PSS key as plain RSA, and OpenSSL would then not find the two a pair."""
     if old.public_key_algorithm_oid != new.public_key_algorithm_oid:
         raise CommandFailed(
@@ -442,7 +446,7 @@ def _check_kept_key(cert_path: Path, old: x509.Certificate, new: x509.Certificat
         )
 
 
-def _kept(
+def _read_existing_crls(
     path: Path, authority: Authority
 ) -> tuple[list[x509.CertificateRevocationList], int, list[x509.RevokedCertificate]]:
     """Reads a CRL file, if any. Returns other issuers' CRLs, and this authority's CRL number and entries.
@@ -498,7 +502,7 @@ def _retire(
     return kept, list(dict.fromkeys([*issuers, retired]))
 
 
-def _to_revoke(file: Path, authority: Authority) -> x509.Certificate:
+def _certificate_to_revoke(file: Path, authority: Authority) -> x509.Certificate:
 
     from rivven_cli.pem import certificate_in
 
@@ -511,7 +515,7 @@ def _to_revoke(file: Path, authority: Authority) -> x509.Certificate:
     return certificate
 
 
-def _reason(word: str | None) -> x509.ReasonFlags | None:
+def _revocation_reason(word: str | None) -> x509.ReasonFlags | None:
 
     return None if word is None else x509.ReasonFlags[REASONS[word]]
 
@@ -521,9 +525,9 @@ def _list_pem(*lists: x509.CertificateRevocationList) -> bytes:
     return b"".join(crl.public_bytes(Encoding.PEM) for crl in lists)
 
 
-def _facts(certificate: x509.Certificate) -> dict[str, object]:
+def _certificate_fields(certificate: x509.Certificate) -> dict[str, object]:
     return {
         "subject": certificate.subject.rfc4514_string(),
         "serial": f"{certificate.serial_number:x}",
-        "not_after": stamp(certificate.not_valid_after_utc),
+        "not_after": format_time(certificate.not_valid_after_utc),
     }

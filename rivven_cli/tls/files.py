@@ -45,7 +45,7 @@ def inspect(files: tuple[Path, ...], output: str) -> None:
     for file in files:
         try:
             found = [certificate_row(fact) for fact in certificate_facts(file)]
-            found += [_list_row(fact) for fact in revocation_list_facts(file)]
+            found += [_crl_row(fact) for fact in revocation_list_facts(file)]
         except CertificateFileError as error:
             raise CommandFailed(str(error), "", Exit.CONFIG) from None
         if not found:
@@ -115,9 +115,9 @@ def _dates(begins: datetime, ends: datetime, within: float) -> dict[str, object]
     now = datetime.now(UTC)
     left = (ends - now) / timedelta(days=1)
     return {
-        "not_after": stamp(ends),
+        "not_after": format_time(ends),
         "days_left": math.floor(left),
-        "state": _state(begins > now, left, within),
+        "state": _expiry_state(begins > now, left, within),
     }
 
 
@@ -165,7 +165,7 @@ def verify_config(file: Path, trust: Path | None, within: float, output: str) ->
     return Exit.CONFIG if any(finding.verdict == PROBLEM for finding in found) else Exit.OK
 
 
-def stamp(moment: datetime) -> str:
+def format_time(moment: datetime) -> str:
     """Formats a time in UTC, to the second."""
     return moment.strftime("%Y-%m-%dT%H:%M:%SZ")
 
@@ -182,8 +182,8 @@ def certificate_row(facts: CertificateFacts) -> dict[str, object]:
         "serial": facts.serial,
         "sha256": facts.sha256,
         "version": facts.version,
-        "not_before": stamp(dates.not_before),
-        "not_after": stamp(dates.not_after),
+        "not_before": format_time(dates.not_before),
+        "not_after": format_time(dates.not_after),
         "days_left": math.floor(dates.days_left(datetime.now(UTC))),
         "key": facts.key,
         "signature": facts.signature,
@@ -200,19 +200,19 @@ def certificate_row(facts: CertificateFacts) -> dict[str, object]:
     }
 
 
-def _list_row(facts: RevocationListFacts) -> dict[str, object]:
+def _crl_row(facts: RevocationListFacts) -> dict[str, object]:
     return {
         "file": str(facts.path),
         "kind": "revocation list",
         "issuer": facts.issuer,
         "number": facts.number,
-        "last_update": stamp(facts.last_update),
-        "next_update": None if facts.next_update is None else stamp(facts.next_update),
+        "last_update": format_time(facts.last_update),
+        "next_update": None if facts.next_update is None else format_time(facts.next_update),
         "revoked": list(facts.revoked),
     }
 
 
-def _state(is_early: bool, days_left: float, within: float) -> str:
+def _expiry_state(is_early: bool, days_left: float, within: float) -> str:
     if days_left <= 0:
         return "expired"
     if is_early:

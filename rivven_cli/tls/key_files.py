@@ -68,7 +68,7 @@ def read_authority(
 def read_certificate(path: Path) -> x509.Certificate:
     """The first certificate of a PEM file."""
     try:
-        return _parsed(x509.load_pem_x509_certificate(_content(path)))
+        return _force_parsing(x509.load_pem_x509_certificate(_read_file(path)))
     except _DAMAGED:
         raise CommandFailed(f"{path}: holds no PEM certificate that can be read", "", Exit.CONFIG) from None
 
@@ -76,20 +76,20 @@ def read_certificate(path: Path) -> x509.Certificate:
 def read_intermediates(path: Path) -> list[x509.Certificate]:
     """The certificates of a PEM file after the first."""
     try:
-        return [_parsed(each) for each in x509.load_pem_x509_certificates(_content(path))[1:]]
+        return [_force_parsing(each) for each in x509.load_pem_x509_certificates(_read_file(path))[1:]]
     except _DAMAGED:
         raise CommandFailed(f"{path}: holds a damaged certificate", "", Exit.CONFIG) from None
 
 
-def _parsed(certificate: x509.Certificate) -> x509.Certificate:
+def _force_parsing(certificate: x509.Certificate) -> x509.Certificate:
     """The library parses these parts only when they are used."""
     _ = certificate.subject, certificate.issuer, certificate.extensions, certificate.public_key()
     return certificate
 
 
-def refuse_combined(cert_path: Path) -> None:
+def refuse_combined_pem(cert_path: Path) -> None:
     """Refuse a certificate's file that also holds a key, which replacing it would lose."""
-    if b"PRIVATE KEY-----" in _content(cert_path):
+    if b"PRIVATE KEY-----" in _read_file(cert_path):
         raise CommandFailed(
             f"{cert_path} also holds a private key", "give the key a file of its own", Exit.CONFIG
         )
@@ -97,7 +97,7 @@ def refuse_combined(cert_path: Path) -> None:
 
 def open_key(key_path: Path, cert_path: Path, passphrase_file: Path | None) -> str | None:
     """Check that a key is the certificate's, before it is replaced. Returns its passphrase, if it has one."""
-    pem = _content(key_path, "name the key with --key, or leave it as it is with --keep-key")
+    pem = _read_file(key_path, "name the key with --key, or leave it as it is with --keep-key")
     if passphrase_file is not None and not pki.is_encrypted(pem):
         raise CommandFailed(f"{key_path} has no passphrase", "", Exit.CONFIG)
     passphrase = None
@@ -112,7 +112,7 @@ def open_key(key_path: Path, cert_path: Path, passphrase_file: Path | None) -> s
         raise CommandFailed(f"{key_path}: {problem}", "", Exit.CONFIG) from None
     owners = [read_certificate(cert_path)]
     with suppress(OSError, ValueError):
-        owners += x509.load_pem_x509_certificates(_next_of(cert_path).read_bytes())
+        owners += x509.load_pem_x509_certificates(_staging_path(cert_path).read_bytes())
     if not any(owner.public_key() == key.public_key() for owner in owners):
         raise CommandFailed(
             f"{key_path} is not the key of {cert_path}, so it is not replaced",
@@ -135,7 +135,7 @@ def write_certificates(path: Path, certificates: Sequence[x509.Certificate]) -> 
     try:
         write_for_service(path, pki.certificate_pem(*certificates), public=True)
     except OSError as error:
-        raise _not_written(error, path) from None
+        raise _write_error(error, path) from None
 
 
 def write_pair(
@@ -144,36 +144,36 @@ def write_pair(
     """Write a certificate with its chain, and its key (PEM)."""
     from rivven.core.private_files import write_for_service
 
-    chain, waiting = pki.certificate_pem(*certificates), _next_of(cert_path)
+    chain, waiting = pki.certificate_pem(*certificates), _staging_path(cert_path)
     try:
         make_ignored_directory(cert_path.parent)
-        old_key = _content(key_path) if key_path.exists() else None
+        old_key = _read_file(key_path) if key_path.exists() else None
         mode = key_path.stat().st_mode if old_key is not None else 0
         # The certificates of interrupted attempts stay, because the present key may belong to one of them.
-        earlier = _content(waiting) if waiting.exists() else b""
+        earlier = _read_file(waiting) if waiting.exists() else b""
         write_for_service(waiting, pki.certificate_pem(certificates[0]) + earlier, public=True)
         try:
             write_for_service(key_path, key, of_folder=of_folder)
             write_for_service(cert_path, chain, public=True, of_folder=of_folder)
         except OSError:
             # If only the sync of the certificate has failed, the new pair is in place.
-            if _holds(key_path, key) and not _holds(cert_path, chain):
-                _put_back(key_path, old_key)
+            if _has_content(key_path, key) and not _has_content(cert_path, chain):
+                _restore_key(key_path, old_key)
             if not earlier:
                 waiting.unlink()
             raise
         waiting.unlink()
     except OSError as error:
-        raise _not_written(error, cert_path) from None
+        raise _write_error(error, cert_path) from None
     if mode & ~key_path.stat().st_mode & 0o044:
         warn(f"other users could read {key_path}, and now only its owner can: chown it to who needs it")
 
 
-def _holds(path: Path, content: bytes) -> bool:
+def _has_content(path: Path, content: bytes) -> bool:
     return path.is_file() and path.read_bytes() == content
 
 
-def _put_back(key_path: Path, old_key: bytes | None) -> None:
+def _restore_key(key_path: Path, old_key: bytes | None) -> None:
     from rivven.core.private_files import write_for_service
 
     if old_key is None:
@@ -182,17 +182,17 @@ def _put_back(key_path: Path, old_key: bytes | None) -> None:
         write_for_service(key_path, old_key)
 
 
-def _next_of(cert_path: Path) -> Path:
+def _staging_path(cert_path: Path) -> Path:
     return cert_path.with_name(f".{cert_path.name}.next")
 
 
-def _not_written(error: OSError, path: Path) -> CommandFailed:
+def _write_error(error: OSError, path: Path) -> CommandFailed:
     named = Path(error.filename or path)
     culprit = named if error.errno == errno.EPERM else named.parent
     return CommandFailed(f"{culprit}: {why_failed(error)}", "", Exit.FAILED)
 
 
-def _content(path: Path, hint_if_missing: str = "") -> bytes:
+def _read_file(path: Path, hint_if_missing: str = "") -> bytes:
     from rivven.core.private_files import PrivateFileError, read_bounded
 
     try:

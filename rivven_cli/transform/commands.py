@@ -12,12 +12,12 @@ from rivven_cli.amounts import DURATION_MS, Size
 from rivven_cli.output import (
     FORMATS,
     confirm,
-    done,
     dry_run_option,
     output_option,
+    report_done,
+    report_dry_run,
     show_rows,
     warn,
-    would,
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
@@ -71,7 +71,7 @@ def create(session: CliSession, /, name: str, form: str, **options: Any) -> None
     body = {key: value for key, value in options.items() if value is not None}
     made = rest.put_transform(session.admin, name, body=body)
     what = f"{made['module']} version {made['version']}"
-    done(form, f"deployed {name} with serial {made['serial']}: {what}, as {made['deployer']}", made)
+    report_done(form, f"deployed {name} with serial {made['serial']}: {what}, as {made['deployer']}", made)
 
 
 @transform.command("list")
@@ -92,7 +92,9 @@ def logs(session: CliSession, name: str, output: str) -> None:
     if output == "table":
         for line in answer["items"]:
             at = datetime.fromtimestamp(line["at_ms"] // 1000, UTC)
-            done(output, f"{at:%Y-%m-%dT%H:%M:%SZ} {line['runner']} #{line['serial']} {line['text']}", line)
+            report_done(
+                output, f"{at:%Y-%m-%dT%H:%M:%SZ} {line['runner']} #{line['serial']} {line['text']}", line
+            )
     else:
         show_rows(output, answer["items"], ())
     if answer["withheld"]:
@@ -111,8 +113,10 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
     """Delete the transform NAME. Its topics and its group's offsets stay."""
     if dry_run:
         rest.delete_transform(session.admin.dry_run(), name)
-        would(output, f"delete the transform {name}", {"name": name})
+        report_dry_run(output, f"delete the transform {name}", {"name": name})
         return
     confirm(f"Delete the transform {name}?", yes)
     rest.delete_transform(session.admin, name)
-    done(output, f"deleted the transform {name}", session.with_unheard(output, {"name": name}))
+    report_done(
+        output, f"deleted the transform {name}", session.with_unconfirmed_nodes(output, {"name": name})
+    )

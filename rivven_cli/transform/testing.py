@@ -58,7 +58,7 @@ def try_module(
 ) -> None:
     """Run a signed MODULE on the lines of FILES or of standard input, and print its records."""
     blocks = records_of_files(files, as_json, key_separator)
-    code = _verified(module, vendor)
+    code = _verify_module(module, vendor)
     if find_spec("wasmtime") is None:
         from rivven.core.extensions import how_to_install
 
@@ -77,7 +77,7 @@ def try_module(
             _show(guest, record, form)
 
 
-def _verified(module: Path, vendor: Path) -> bytes:
+def _verify_module(module: Path, vendor: Path) -> bytes:
     from rivven_shared import wasm_signatures as signatures
 
     try:

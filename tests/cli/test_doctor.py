@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from confluent_kafka import Producer
 
-from rivven_cli.doctor.commands import _cluster
+from rivven_cli.doctor.commands import _check_cluster
 from rivven_cli.doctor.findings import CheckReport
 from rivven_cli.doctor.network import parse_servers
 from rivven_cli.doctor.other_cluster import _sign_of_another_cluster
@@ -175,7 +175,7 @@ def test_doctor_command_finds_an_advertised_address_that_is_unreachable(tmp_path
         settings = broker.connection("plaintext").librdkafka(metadata_recovery_strategy="none")
         with closing(ClientConnection(Profile("late", settings))) as late:
             broker.until(lambda: (late.admin().poll(0), late.unreached)[1])
-            assert not _cluster(late, CheckReport("table"))
+            assert not _check_cluster(late, CheckReport("table"))
         assert f"127.0.0.1:{port}" in (said := capsys.readouterr().out) and "advertised listeners" in said
     assert code == 10
     assert found["broker"]["tried"] == f"127.0.0.1:{port}"

@@ -13,7 +13,7 @@ from dataclasses import replace
 
 import pytest
 
-from rivven_cli.exits import Exit, from_client
+from rivven_cli.exits import Exit, from_client_failure
 from rivven_client.admin.discovery import find_admin_url
 from rivven_client.admin.http import AdminApi
 from rivven_client.failures import ClientFailed
@@ -237,7 +237,7 @@ def test_https_to_a_port_whose_tls_ends_at_a_proxy_is_told_to_use_the_proxy(brok
     )
     with pytest.raises(ClientFailed) as failed:
         AdminApi(profile, 60).get("/v1/whoami")
-    assert "use the proxy's URL" in from_client(failed.value).hint
+    assert "use the proxy's URL" in from_client_failure(failed.value).hint
 
 
 def test_port_that_names_no_proxy_warns_and_its_broker_passes_the_probes(tmp_path, monkeypatch):

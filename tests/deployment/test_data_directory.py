@@ -10,7 +10,7 @@ import pytest
 
 from rivven.core.start_failures import ExitCode
 from rivven_cli import data_directory
-from rivven_cli.data_directory import UNIT_CONFIG, UNIT_DATA, load_with_data
+from rivven_cli.data_directory import UNIT_CONFIG, UNIT_DATA, load_config_and_data_dir
 from rivven_cli.exits import CommandFailed
 from tests.architecture.source import ROOT
 from tests.conformance.client import Client
@@ -55,14 +55,14 @@ def test_commands_pick_the_existing_data_directory_and_refuse_an_ambiguous_one(
     for name in with_data:
         (tmp_path / name).mkdir(parents=True, exist_ok=True)
         (tmp_path / name / "identity.json").touch()
-    assert load_with_data(file, tmp_path / INNER, serves=True).data_dir == tmp_path / service
-    assert load_with_data(file, None, serves=True).data_dir == tmp_path / foreground
-    assert load_with_data(file, tmp_path / "new").data_dir == tmp_path / "new"
+    assert load_config_and_data_dir(file, tmp_path / INNER, serves=True).data_dir == tmp_path / service
+    assert load_config_and_data_dir(file, None, serves=True).data_dir == tmp_path / foreground
+    assert load_config_and_data_dir(file, tmp_path / "new").data_dir == tmp_path / "new"
     if command is REFUSED:
         with pytest.raises(CommandFailed, match="both"):
-            load_with_data(file, None)
+            load_config_and_data_dir(file, None)
     else:
-        assert load_with_data(file, None).data_dir == tmp_path / command
+        assert load_config_and_data_dir(file, None).data_dir == tmp_path / command
 
 
 def as_service(broker, directory: Path):

@@ -14,9 +14,9 @@ from rivven_cli.actions import (
     operations_for,
     parse_principal,
     parse_resource,
-    types_for,
+    resource_types_for,
 )
-from rivven_cli.commands.acl import _filters, _for_action, rules_of_words
+from rivven_cli.commands.acl import _filters, _narrow_to_action, rules_from_arguments
 
 DOCS = Path(__file__).resolve().parents[3] / "docs" / "reference/cli.md"
 
@@ -39,8 +39,8 @@ VALID = {
 
 def test_every_acl_action_maps_to_operations_that_kafka_has_for_the_resource() -> None:
     for action in (*ACTION_WORDS, "READ", "alter-configs"):
-        assert types_for(action)
-        for kind in types_for(action):
+        assert resource_types_for(action)
+        for kind in resource_types_for(action):
             assert set(operations_for(action, kind)) <= VALID[kind] | {"all"}
 
 
@@ -122,15 +122,15 @@ def test_acl_prefix_that_matches_nothing_is_refused() -> None:
 
 
 def test_acl_with_several_actions_or_all_resources_expands_to_single_rules() -> None:
-    rules = rules_of_words("User:a", "topic:t", ("produce", "describe", "produce"), True, None, "*")
+    rules = rules_from_arguments("User:a", "topic:t", ("produce", "describe", "produce"), True, None, "*")
     assert [rule.operation for rule in rules] == ["write", "describe", "describe-configs"]
-    everything = rules_of_words("User:a", "*", ("consume",), False, None, "10.0.0.1")
+    everything = rules_from_arguments("User:a", "*", ("consume",), False, None, "10.0.0.1")
     assert [(rule.resource_type, rule.operation, rule.permission) for rule in everything] == [
         ("topic", "read", "deny"),
         ("group", "read", "deny"),
     ]
     with pytest.raises(click.UsageError, match="No such action"):
-        rules_of_words("User:a", "*", ("eat",), True, None, "*")
+        rules_from_arguments("User:a", "*", ("eat",), True, None, "*")
 
 
 def test_acl_filter_options_translate_to_kafka_filters() -> None:
@@ -138,11 +138,11 @@ def test_acl_filter_options_translate_to_kafka_filters() -> None:
     assert _filters("user:a", "topic:x-*", None) == [
         {"principal": "User:a", "resource_type": "topic", "resource": "x-", "pattern": "prefixed"}
     ]
-    assert _for_action([{}], "join") == [{"resource_type": "group", "operation": "read"}]
-    of_groups = _for_action([{"resource_type": "group"}], "describe")
+    assert _narrow_to_action([{}], "join") == [{"resource_type": "group", "operation": "read"}]
+    of_groups = _narrow_to_action([{"resource_type": "group"}], "describe")
     assert [each["operation"] for each in of_groups] == ["describe", "describe-configs"]
     with pytest.raises(click.UsageError, match="No such action"):
-        _for_action([{}], "eat")
+        _narrow_to_action([{}], "eat")
 
 
 def test_manual_shows_the_table_of_acl_actions() -> None:
@@ -153,7 +153,7 @@ def test_manual_shows_the_table_of_acl_actions() -> None:
             shown[cells[0].strip("`")] = cells[1:]
     expected = {
         action: [
-            ", ".join(operations_for(action, kind)) if kind in types_for(action) else ""
+            ", ".join(operations_for(action, kind)) if kind in resource_types_for(action) else ""
             for kind in RESOURCE_TYPES
         ]
         for action in ACTION_WORDS

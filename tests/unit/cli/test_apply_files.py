@@ -8,7 +8,7 @@ import re
 import pytest
 
 from rivven_cli.applying.files import read_entries
-from rivven_cli.applying.losses import keeping_less
+from rivven_cli.applying.losses import settings_reducing_retention
 from rivven_cli.applying.topics import setting_text
 from rivven_cli.exits import CommandFailed
 
@@ -214,7 +214,10 @@ def test_strimzi_kafka_user_maps_to_its_certificate_name_or_its_secret(tmp_path)
 )
 def test_apply_command_counts_a_retention_change_as_data_loss_only_if_it_removes_more(old, new, losing):
     names = ("cleanup.policy", "retention.ms", "retention.bytes")
-    assert keeping_less(dict(zip(names, old, strict=True)), dict(zip(names, new, strict=True))) == losing
+    assert (
+        settings_reducing_retention(dict(zip(names, old, strict=True)), dict(zip(names, new, strict=True)))
+        == losing
+    )
 
 
 def test_apply_command_reads_json_files_with_any_character_escaped(tmp_path):

@@ -12,7 +12,7 @@ import pytest
 from rivven.audit.chain import Chain, Head
 from rivven.audit.events import AuditEvent
 from rivven_cli.audit import follow as audit_follow
-from rivven_cli.audit.follow import following
+from rivven_cli.audit.follow import follow_log
 
 
 class Log:
@@ -68,7 +68,7 @@ def test_audit_follow_yields_each_new_event_once(log: Log, between: list[Callabl
     log.add()
     log.add()
     between += [log.add, lambda: None, log.add]
-    assert numbers(following(log.path, 1)) == [2, 3]
+    assert numbers(follow_log(log.path, 1)) == [2, 3]
 
 
 def test_audit_follow_misses_no_event_written_between_reading_and_following(
@@ -76,7 +76,7 @@ def test_audit_follow_misses_no_event_written_between_reading_and_following(
 ) -> None:
     for _ in range(3):
         log.add()
-    assert numbers(following(log.path, 0)) == [1, 2]
+    assert numbers(follow_log(log.path, 0)) == [1, 2]
 
 
 def test_audit_follow_waits_for_the_end_of_an_unfinished_line(
@@ -85,7 +85,7 @@ def test_audit_follow_waits_for_the_end_of_an_unfinished_line(
     line = log.line()
     log.add(line[:40])
     between += [lambda: log.add(line[40:]), log.add]
-    assert numbers(following(log.path, -1)) == [0, 1]
+    assert numbers(follow_log(log.path, -1)) == [0, 1]
 
 
 def test_audit_follow_loses_nothing_in_rotations_between_two_polls(
@@ -103,7 +103,7 @@ def test_audit_follow_loses_nothing_in_rotations_between_two_polls(
         log.rotate()
 
     between += [much, log.add]
-    assert numbers(following(log.path, 0)) == [1, 2, 3, 4]
+    assert numbers(follow_log(log.path, 0)) == [1, 2, 3, 4]
 
 
 def test_audit_follow_waits_for_a_file_that_does_not_exist_yet(
@@ -117,7 +117,7 @@ def test_audit_follow_waits_for_a_file_that_does_not_exist_yet(
         log.add()
 
     between += [lambda: log.path.rename(moved), again]
-    assert numbers(following(log.path, 0)) == [1]
+    assert numbers(follow_log(log.path, 0)) == [1]
 
 
 def test_audit_follow_loses_nothing_in_a_rotation_at_its_start(
@@ -125,7 +125,7 @@ def test_audit_follow_loses_nothing_in_a_rotation_at_its_start(
 ) -> None:
     log.add()
     log.add()
-    listed = audit_follow._rotated
+    listed = audit_follow._rotated_files
 
     def rotating(path: Path) -> list[Path]:
         found = listed(path)
@@ -133,9 +133,9 @@ def test_audit_follow_loses_nothing_in_a_rotation_at_its_start(
             log.path.rename(f"{log.path}.{0:020d}")
         return found
 
-    monkeypatch.setattr(audit_follow, "_rotated", rotating)
+    monkeypatch.setattr(audit_follow, "_rotated_files", rotating)
     between.append(log.path.touch)
-    assert numbers(following(log.path, 0)) == [1]
+    assert numbers(follow_log(log.path, 0)) == [1]
 
 
 def test_audit_follow_loses_nothing_during_concurrent_writes(
@@ -151,7 +151,7 @@ def test_audit_follow_loses_nothing_during_concurrent_writes(
                 log.rotate()
 
     writer = threading.Thread(target=write)
-    found = following(log.path, 0)
+    found = follow_log(log.path, 0)
     writer.start()
     assert [next(found)["sequence"] for _ in range(400)] == list(range(1, 401))
     writer.join()

@@ -12,7 +12,7 @@ from rivven.audit.aggregation import Decisions
 from rivven.audit.events import AuditEvent, encode
 from rivven.rights.authorizer import Action, Decision, Subject
 from rivven.types import WILDCARD, Operation, Principal, ResourceType
-from rivven_cli.authz.dry_run import recorded
+from rivven_cli.authz.dry_run import recorded_decision
 from rivven_cli.exits import Exit
 from rivven_cli.main import run
 
@@ -222,15 +222,17 @@ def test_authz_replay_reports_request_attributes_that_the_audit_log_lacks(
 def test_authz_replay_treats_truncated_lists_as_unknown() -> None:
     groups = tuple(f"g{number}" for number in range(150))
     event = json.loads(line(subject(*groups), WRITE, Decision.allow("x")))
-    assert recorded(event).question.groups is None
+    assert recorded_decision(event).question.groups is None
     event["details"] = {"truncated": True}
-    found = recorded(event).question
+    found = recorded_decision(event).question
     assert (found.groups, found.scope_known) == (None, False)
 
 
 def test_authz_replay_rebuilds_the_full_request_from_a_complete_audit_event() -> None:
     scope = ("topic:orders:produce",)
-    told = recorded(json.loads(line(subject("a", scope=scope), WRITE, Decision.allow("x"), hour=96 + 10)))
+    told = recorded_decision(
+        json.loads(line(subject("a", scope=scope), WRITE, Decision.allow("x"), hour=96 + 10))
+    )
     assert told.question.principal == Principal("User", "u")
     assert told.question.action == WRITE
     assert (told.question.groups, told.question.scope, told.question.scope_known) == (("a",), scope, True)
@@ -245,12 +247,12 @@ def test_authz_replay_rebuilds_the_full_request_from_a_complete_audit_event() ->
     }
     assert (told.allowed, told.count) == (True, 1)
     with pytest.raises(ValueError, match="principal"):
-        recorded(json.loads(encode(AuditEvent("authorization", "login"), 0, 1, "")))
+        recorded_decision(json.loads(encode(AuditEvent("authorization", "login"), 0, 1, "")))
 
 
 def test_authz_replay_evaluates_an_hourly_count_at_the_hour_it_covers() -> None:
     during, after = "2026-01-05T17:10:00.000Z", "2026-01-05T18:00:00.002Z"
     line = {"principal": "user:ann", "action": "produce", "resource": "topic:t", "result": "allowed"}
-    counted = recorded(line | {"timestamp": after, "details": {"counted_since": during}})
-    assert counted.question.context == recorded(line | {"timestamp": during}).question.context
-    assert counted.question.context != recorded(line | {"timestamp": after}).question.context
+    counted = recorded_decision(line | {"timestamp": after, "details": {"counted_since": during}})
+    assert counted.question.context == recorded_decision(line | {"timestamp": during}).question.context
+    assert counted.question.context != recorded_decision(line | {"timestamp": after}).question.context

@@ -40,7 +40,7 @@ class Answers:
 
     def carry_out(self, at_once=1):
         session = SimpleNamespace(admin=self, patient_admin=lambda _seconds: self)
-        return cluster_rebalance._Rebalance(session, PLAN, at_once, None).carry_out(None)
+        return cluster_rebalance._Rebalance(session, PLAN, at_once, None).run_moves(None)
 
 
 @pytest.fixture(autouse=True)

@@ -13,7 +13,7 @@ import pytest
 
 from rivven.tls import pki
 from rivven_cli.doctor.findings import FAILED, OK, WARNING, CheckFinding
-from rivven_cli.doctor.network import ServerAddress, examine, parse_servers, speaks_tls
+from rivven_cli.doctor.network import ServerAddress, check_server, parse_servers, speaks_tls
 from rivven_cli.exits import Exit
 
 TIMEOUT_S = 10.0
@@ -85,7 +85,7 @@ def certificates(tmp_path: Path) -> Certificates:
 
 def last(place: ServerAddress, **settings: object) -> CheckFinding:
     texts = {name.replace("_", "."): str(value) for name, value in settings.items()}
-    return [*examine(place, texts, TIMEOUT_S)][-1]
+    return [*check_server(place, texts, TIMEOUT_S)][-1]
 
 
 def test_doctor_command_parses_bootstrap_servers_like_librdkafka() -> None:

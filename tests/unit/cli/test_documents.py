@@ -6,7 +6,7 @@ from io import BytesIO
 import click
 import pytest
 
-from rivven_cli.produce.documents import csv_rows, json_values, with_notice
+from rivven_cli.produce.documents import csv_rows, json_values, with_format_warning
 from rivven_cli.produce.lines import blocks_of_lines, chunks_of_text
 
 ORDERS = [{"id": 1, "note": 'a "b" ], \\ ä 😀'}, [1.5e30, None], -12.25, True, "x y"]
@@ -99,7 +99,7 @@ def test_produce_command_refuses_broken_csv_with_its_line_number(text):
 )
 def test_produce_command_detects_json_or_csv_documents_before_sending_their_first_line(capsys, cure, texts):
     for text in texts:
-        blocks = with_notice(lines(text), "f", keyed=False)
+        blocks = with_format_warning(lines(text), "f", keyed=False)
         passed = next(blocks, [])
         said = capsys.readouterr().err
         assert passed + flat(blocks) == flat(lines(text))

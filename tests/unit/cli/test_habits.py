@@ -10,7 +10,7 @@ from click.shell_completion import BashComplete
 
 from rivven.config.amounts import to_plain_number
 from rivven.config.topic_settings import TOPIC_SETTINGS
-from rivven_cli.amounts import DURATION_MS, Instant, Size, Time, plain_settings
+from rivven_cli.amounts import DURATION_MS, Instant, Size, Time, convert_setting_units
 from rivven_cli.connecting import connection_options
 from rivven_cli.main import cli, run
 from rivven_cli.session import session_of
@@ -117,10 +117,10 @@ def test_cli_options_parse_amounts_with_units_and_refuse_invalid_ones(kind, text
 def test_every_setting_for_a_time_or_a_size_takes_a_unit():
     for name in TOPIC_SETTINGS:
         if name.endswith(".ms"):
-            assert plain_settings({name: "7d"}) == {name: "604800000"}
+            assert convert_setting_units({name: "7d"}) == {name: "604800000"}
         elif name.endswith((".bytes", ".rate")):
-            assert plain_settings({name: "1GiB"}) == {name: "1073741824"}
-        assert plain_settings({name: "-1"}) == {name: "-1"}
+            assert convert_setting_units({name: "1GiB"}) == {name: "1073741824"}
+        assert convert_setting_units({name: "-1"}) == {name: "-1"}
     assert to_plain_number("producer_byte_rate", "1MiB") == "1048576"
     assert to_plain_number("queued.max.messages.kbytes", "1MiB") == "1024"
     assert to_plain_number("retention.ms", "6M") == "6M", "it may mean months"

@@ -11,7 +11,7 @@ import click
 import pytest
 
 from rivven.core.start_failures import ExitCode
-from rivven_cli.exits import CommandFailed, Exit, from_client
+from rivven_cli.exits import CommandFailed, Exit, from_client_failure
 from rivven_cli.main import COMMANDS, cli, run
 from rivven_client.failures import ClientFailed, FailureKind
 from tests.unit.cli.command_tree import every_command
@@ -188,7 +188,7 @@ def test_shell_completion_suggests_matching_commands() -> None:
 
 
 def test_each_cli_failure_kind_maps_to_its_nonzero_exit_code() -> None:
-    codes = {kind: from_client(ClientFailed("x", kind)).code for kind in FailureKind}
+    codes = {kind: from_client_failure(ClientFailed("x", kind)).code for kind in FailureKind}
     assert codes[FailureKind.DENIED] == 12
     assert all(code != 0 for code in codes.values())
     shared = {

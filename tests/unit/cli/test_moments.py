@@ -12,7 +12,7 @@ from rivven.config.amounts import parse_duration, to_plain_number
 from rivven.config.moments import parse_timestamp
 from rivven.errors import InvalidRequest
 from rivven.http.admin.audit import _format_time_bound
-from rivven_cli.amounts import AuditMoment, Instant, Time, say_moment, warn_of_empty_range
+from rivven_cli.amounts import AuditMoment, Instant, Time, print_parsed_time, warn_of_empty_range
 from rivven_cli.main import cli
 
 NOW = 1_800_000_000_000
@@ -105,9 +105,9 @@ def test_no_command_parses_a_time_by_itself():
 
 
 def test_cli_echoes_a_parsed_time_in_utc_and_warns_of_an_empty_range(capsys):
-    say_moment("--before", NEW_YEAR - 10**11, future="all goes")
+    print_parsed_time("--before", NEW_YEAR - 10**11, future="all goes")
     assert re.fullmatch(r"--before is 2022-10-31T14:13:20Z \(UTC\), \w+ ago\n", capsys.readouterr().err)
-    say_moment("--before", round(datetime.now(UTC).timestamp() * 1000) + 10**8, future="all goes")
+    print_parsed_time("--before", round(datetime.now(UTC).timestamp() * 1000) + 10**8, future="all goes")
     assert "in the future, so all goes" in capsys.readouterr().err
     assert Instant().convert("3600", None, None) == 3600
     assert "1970-01-01T00:00:03.600Z" in capsys.readouterr().err

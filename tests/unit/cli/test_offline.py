@@ -16,7 +16,7 @@ from rivven.protocol.scram import parse_verifier
 from rivven_cli.exits import Exit
 from rivven_cli.main import run
 from rivven_cli.output import show_one, show_rows, visible
-from rivven_cli.produce.commands import _headers, _split
+from rivven_cli.produce.commands import _headers, _split_key_and_value
 
 ROOT = Path(__file__).resolve().parents[3]
 PASSWORD = "Canary-77-secret"
@@ -135,9 +135,9 @@ def test_hash_password_reads_the_password_from_standard_input(
 
 
 def test_cli_parses_separator_and_header_arguments() -> None:
-    assert _split(b"k:v:w", b":") == (b"v:w", b"k")
+    assert _split_key_and_value(b"k:v:w", b":") == (b"v:w", b"k")
     with pytest.raises(click.UsageError, match="no key separator"):
-        _split(b"value", b":")
+        _split_key_and_value(b"value", b":")
     assert _headers(("a=1", "a=2", "b==")) == [("a", b"1"), ("a", b"2"), ("b", b"=")]
 
 

@@ -8,7 +8,7 @@ import click
 import pytest
 
 from rivven_cli.produce import lines
-from rivven_cli.produce.commands import _without_escapes
+from rivven_cli.produce.commands import _expand_escapes
 from rivven_cli.produce.json_records import record_from_json
 from rivven_cli.produce.lines import blocks_of_lines, with_warnings
 
@@ -18,7 +18,7 @@ from rivven_cli.produce.lines import blocks_of_lines, with_warnings
     [(r"\t", "\t"), ("::", "::"), (r"\x1f", "\x1f"), (r"a\\t", r"a\t"), (r"\q", r"\q"), ("\t", "\t")],
 )
 def test_produce_command_unescapes_a_separator_as_shells_pass_it(typed: str, meant: str) -> None:
-    assert _without_escapes(typed) == meant
+    assert _expand_escapes(typed) == meant
 
 
 class Pipe(io.BytesIO):

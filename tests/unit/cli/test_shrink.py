@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from rivven_cli.cluster.racks import warn_of_lost_racks
-from rivven_cli.cluster.shrink import _go_on
+from rivven_cli.cluster.shrink import _take_next_step
 from rivven_cli.exits import CommandFailed
 
 
@@ -18,10 +18,10 @@ def test_refused_cluster_shrink_cancels_only_the_drains_that_it_started():
         [*nodes.values()],
         set(),
     )
-    _go_on(*step)
+    _take_next_step(*step)
     assert [node["draining"] for node in nodes.values()] == [True, True]
     with pytest.raises(CommandFailed, match="no node to go to"):
-        _go_on(*step)
+        _take_next_step(*step)
     assert [node["draining"] for node in nodes.values()] == [True, False]
 
 

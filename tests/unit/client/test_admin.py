@@ -19,7 +19,7 @@ from rivven.http.admin.pagination import LIMIT_MAX, Listing, PageQuery, page
 from rivven.http.admin.problem_details import Problem, from_error
 from rivven.http.admin.routes import AdminRequest, Input, Media, Raw, Route
 from rivven.keys.operations import KeysBusy
-from rivven_cli.exits import Exit, from_client
+from rivven_cli.exits import Exit, from_client_failure
 from rivven_client.admin.http import AdminApi, path
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, OutcomeUnknown, Unavailable
@@ -210,7 +210,7 @@ async def test_admin_api_status_503_raises_outcome_unknown(served: Served, pki: 
 async def test_admin_api_busy_error_is_not_reported_as_a_name_conflict(served: Served, pki: Pki) -> None:
     found = await failure(AdminApi(profile_of(served, pki), 10).get, path("failing", "busy"))
     assert (found.reason, found.kind) == ("a rewrap is under way", FailureKind.BUSY)
-    shown = from_client(found)
+    shown = from_client_failure(found)
     assert "try again" in shown.hint and "name" not in shown.hint
     assert shown.code == Exit.EXISTS
 

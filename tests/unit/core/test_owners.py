@@ -18,7 +18,7 @@ import pytest
 from rivven.core.private_files import write_for_service
 from rivven.errors import StorageFailed
 from rivven.telemetry.logs import configure_logging
-from rivven_cli.file_ownership import hand_back_at_the_end
+from rivven_cli.file_ownership import restore_ownership_at_exit
 from rivven_cli.main import run
 from rivven_client.stored_profiles import choose_default, store_profile, store_secret
 from rivven_shared.file_owners import user_name, why_failed, with_cure
@@ -185,7 +185,7 @@ def test_only_files_that_root_has_just_written_are_handed_to_the_service_user(fo
     (secret := folder / "secret").touch()
     (roots := folder / "roots").mkdir()
     with click.Context(click.Command("init")):
-        hand_back_at_the_end(home / "data", folder / "new/keys", roots)
+        restore_ownership_at_exit(home / "data", folder / "new/keys", roots)
         for made in (home / "data/a/b", folder / "new/keys/keyring", roots / "kept"):
             made.parent.mkdir(parents=True, exist_ok=True)
             made.touch()

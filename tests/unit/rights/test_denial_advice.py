@@ -33,14 +33,14 @@ def follow(world, command):
     given = {"acl": acl.acl, "role": role.role}[group].commands[verb].make_context(verb, words).params
     if group == "acl":
         fields = (given[name] for name in ("resource", "actions", "allow", "pattern", "host"))
-        for each in acl.rules_of_words(acl.parse_principal(given["principal"]), *fields):
+        for each in acl.rules_from_arguments(acl.parse_principal(given["principal"]), *fields):
             where = RESOURCE_TYPES[each.resource_type], each.resource, PatternType[each.pattern.upper()]
             operation = Operation[each.operation.upper().replace("-", "_")]
             world.rules.append(AclBinding(*where, each.principal, each.host, operation, Permission.ALLOW))
         return
     if verb == "create":
         assert given["name"] not in world.store.roles
-        permissions = map(role._permission, given["permissions"])
+        permissions = map(role._parse_permission, given["permissions"])
         world.store.put(given["name"], *(Permit(p["resource"], tuple(p["actions"])) for p in permissions))
     world.store.bind(given["name"], *map(parse_member, given["members"]))
 

@@ -100,7 +100,9 @@ def test_stall_monitor_blames_the_brokers_own_function_on_the_stack() -> None:
 
 
 def test_stall_monitor_collects_no_garbage_while_it_reads_a_stack(monkeypatch) -> None:
-    monkeypatch.setattr("rivven.telemetry.stalls.name_of", lambda _: f"collects: {gc.isenabled()}")
+    monkeypatch.setattr(
+        "rivven.telemetry.stalls.innermost_function_name", lambda _: f"collects: {gc.isenabled()}"
+    )
     assert gc.isenabled()
     assert running_function_name(threading.get_ident()) == "collects: False"
     assert gc.isenabled()
