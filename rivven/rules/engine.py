@@ -4,7 +4,8 @@ Every call may raise SchemasLacking. The caller then supplies those schemas and 
 the caller passes `work_max`, a budget in decompressed bytes, and a call that exceeds it raises NeedsWorker.
 
 The engine handles a batch's header, checksum and compression. `walk_records` goes through its records,
-`payloads` chooses the walker for a key's or value's format, and `selection` tells which fields are masked.
+`payloads` chooses the walker for a key's or value's format, and `field_selection` tells which fields are
+masked.
 
 What cannot be understood never passes a mask. On write it is refused. On read it is *withheld*: a record is
 left out or replaced by a mark, and an unreadable batch is emptied. The batch keeps its offsets, so that the

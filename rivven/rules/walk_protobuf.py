@@ -180,8 +180,7 @@ class ProtobufWalker(Walker):
                 inside = _skip_number(data, value, at, _VARINT, name) if wire == _SIZED else value
                 new = self._inspect_opaque_bytes(data, inside, at, _UNKNOWN)
             elif wire == _SIZED and (slot.wire == _SIZED or slot.packable):
-                # At the end of the data, 128 leads into `_read_tag_or_length`, which reports the missing
-                # length.
+                # At the end of the data, 128 makes `_read_tag_or_length` report the missing length.
                 size: i64 = data[at] if at < end else 128
                 at += 1
                 if size > 127:
@@ -204,11 +203,7 @@ class ProtobufWalker(Walker):
             if seen is not None and slot is not None and slot.required:
                 seen.add(slot)
             if new is not None:
-                piece = (
-                    data[copied:first]
-                    if new is _LEFT_OUT
-                    else _encode_replacement(data[copied:value], new, wire)
-                )
+                piece = data[copied:first] if new is _LEFT_OUT else _with_value(data[copied:value], new, wire)
                 if done is not None and len(done) > _SHORT_BYTES:
                     earlier, done = _append_or_create(earlier, done), None
                 done = piece if done is None else done + piece
@@ -374,7 +369,7 @@ class ProtobufWalker(Walker):
         return self._nodes[key]
 
 
-def _encode_replacement(before: bytes, new: bytes, wire: i64) -> bytes:
+def _with_value(before: bytes, new: bytes, wire: i64) -> bytes:
     return before + (_encode_varint(len(new)) + new if wire == _SIZED else new)
 
 

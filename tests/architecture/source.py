@@ -21,7 +21,10 @@ REQUEST_PATH = (
     "rivven.features.bridges.serving.policy",
     "rivven.features.bridges.serving.readers",
     "rivven.features.caches.index",
-    *(f"rivven.features.data_rules.{name}" for name in ("enforcer", "findings", "jobs", "plans", "reports")),
+    *(
+        f"rivven.features.data_rules.{name}"
+        for name in ("enforcer", "pii_findings", "jobs", "plans", "reports")
+    ),
     "rivven.features.data_rules.topic_rules",
     *(f"rivven.features.tenants.{name}" for name in ("jwt", "logins", "token_exchange")),
     "rivven.features.transforms.rights",

@@ -43,7 +43,7 @@ JUDGE_BY_THE_DATE = {
         features.caches.index http.admin.transactions records.job_delays records.validation
         rights.cedar.engine""",
     "show an age or a period": """
-        api.quorum app.history features.tenants.usage.audit_events features.tiered_storage.backup.survey
+        api.quorum app.history features.tenants.usage.audit_events features.tiered_storage.backup.bucket_check
         features.tiered_storage.backup.writer http.admin.source_connectors http.console.transactions
         http.metrics_exposition telemetry.history transactions.service""",
     "notice a wrong clock, or a date that one has written": """

@@ -16,7 +16,7 @@ from rivven.types import Principal
 
 FINDINGS_KEPT_MAX: Final = 1_000
 """Pool (Admin API and console): recent findings of personal data. Refusal: the producer's oldest finding is
-forgotten. Share: nine tenths. Kept in: features.data_rules.findings."""
+forgotten. Share: nine tenths. Kept in: features.data_rules.pii_findings."""
 
 KEPT_MS: Final = 24 * 3_600_000
 
