@@ -142,7 +142,7 @@ class Admin(
     @changes
     def create_cache(self, name: str, ttl: timedelta, *, partitions: int | None = None) -> None:
         """Make the topic `cache.NAME`, whose entries `Cache` reads and writes. `delete_topic` removes it."""
-        settings = cache_settings(_ms(ttl))
+        settings = cache_settings(_to_milliseconds(ttl))
         _topics.create_topic(self.connection, TOPIC_PREFIX + name, partitions, settings, validate_only=False)
 
     @reads
@@ -248,7 +248,7 @@ class Admin(
 
         If the token has all its owner's rights, the response's `warning` says so, and is logged.
         """
-        wanted: Item = {"name": name, "ttl_ms": _ms(lives), "allowed_cidrs": list(allowed_cidrs)}
+        wanted: Item = {"name": name, "ttl_ms": _to_milliseconds(lives), "allowed_cidrs": list(allowed_cidrs)}
         if owner is not None:
             wanted["owner"] = owner
         if scope:
@@ -261,7 +261,7 @@ class Admin(
     @changes
     def rotate_token(self, id_: str, *, overlap: timedelta = timedelta()) -> Item:
         """Gives an API token a new secret. The old secret stays valid for the time `overlap`."""
-        return _item(rest.rotate_token(self.api, id_, body={"overlap_ms": _ms(overlap)}))
+        return _item(rest.rotate_token(self.api, id_, body={"overlap_ms": _to_milliseconds(overlap)}))
 
     @changes
     def revoke_token(self, id_: str) -> list[int]:
@@ -386,5 +386,5 @@ def _items(answer: Any) -> list[Item]:
     return found
 
 
-def _ms(duration: timedelta) -> int:
+def _to_milliseconds(duration: timedelta) -> int:
     return round(1000 * duration.total_seconds())

@@ -22,11 +22,11 @@ def in_thread(function: Callable[[], Result]) -> Future[Result]:
     """Run a function on a thread of its own, which does not delay the program's exit, and return its
     future."""
     answer: Future[Result] = Future()
-    threading.Thread(target=_fulfil, args=(answer, function), daemon=True).start()
+    threading.Thread(target=_run_into_future, args=(answer, function), daemon=True).start()
     return answer
 
 
-def _fulfil(answer: Future[Result], function: Callable[[], Result]) -> None:
+def _run_into_future(answer: Future[Result], function: Callable[[], Result]) -> None:
     try:
         answer.set_result(function())
     except BaseException as error:  # noqa: BLE001 - it is raised where the result is asked for
@@ -64,7 +64,7 @@ class ClientWorker:
         with self._stopping:
             if self._stopped:
                 raise Refused("the client is closed", FailureKind.INVALID)
-            self._calls.put(partial(_fulfil, answer, function))
+            self._calls.put(partial(_run_into_future, answer, function))
         return answer.result()
 
     def wait_for(self, hook: Coroutine[Any, Any, Any], loop: asyncio.AbstractEventLoop) -> None:

@@ -52,7 +52,7 @@ _LOGIN_INTERRUPTED = ("Local: Broker transport failure", "Local: Timed out")
 def code_of_older_problem(status: int, problem: Mapping[str, Any]) -> Recognised:
     """Derives the error code for an Admin API error of an older node, which sends no code, from its
     problem document."""
-    if found := _recognise(str(problem.get("detail", "")), _DETAILS_OF_OLDER_NODES):
+    if found := _match_error_text(str(problem.get("detail", "")), _DETAILS_OF_OLDER_NODES):
         return found
     if problem.get("fields"):
         return Recognised(FailureCode.INVALID_FIELDS.value, {})
@@ -79,7 +79,9 @@ def code_of_registry_error(error_code: str, message: str) -> Recognised:
 
     It is the registry's own code, unless the message names a right that the caller lacks.
     """
-    return _recognise(message, {FailureCode.RIGHT_MISSING: _RIGHT_MISSING}) or Recognised(error_code, {})
+    return _match_error_text(message, {FailureCode.RIGHT_MISSING: _RIGHT_MISSING}) or Recognised(
+        error_code, {}
+    )
 
 
 def code_of_kafka_message(message: str) -> Recognised | None:
@@ -87,7 +89,7 @@ def code_of_kafka_message(message: str) -> Recognised | None:
 
     Returns None if there is none more specific than Kafka's code.
     """
-    return _recognise(message, _MESSAGES_IN_KAFKAS_PROTOCOL)
+    return _match_error_text(message, _MESSAGES_IN_KAFKAS_PROTOCOL)
 
 
 def is_counted_together(reason: str | None, details: Mapping[str, Any]) -> bool:
@@ -119,7 +121,7 @@ def is_outside_transaction(librdkafka_text: str) -> bool:
     return "state Ready" in librdkafka_text
 
 
-def _recognise(text: str, patterns: Mapping[FailureCode, str]) -> Recognised | None:
+def _match_error_text(text: str, patterns: Mapping[FailureCode, str]) -> Recognised | None:
     for code, pattern in patterns.items():
         if found := re.search(pattern, text):
             return Recognised(code.value, found.groupdict())

@@ -106,7 +106,7 @@ def settings_of(text: str, env: Mapping[str, str], read_text: Callable[[Path], s
         given = {name: value for name, value in given.items() if name not in _AGAINST_IDEMPOTENCE}
     if java:
         given = {
-            name: _with_variables(name, given, env, read_text)
+            name: _expand_variables(name, given, env, read_text)
             for name in given
             if _CONNECTING.fullmatch(name)
         }
@@ -124,7 +124,7 @@ def _is_for_java(found: Mapping[str, Property]) -> bool:
     )
 
 
-def _with_variables(
+def _expand_variables(
     name: str, given: Mapping[str, str], env: Mapping[str, str], read_text: Callable[[Path], str]
 ) -> str:
     """The value with `${provider:path:key}` replaced, as Kafka's three providers of settings do it."""
@@ -284,7 +284,7 @@ def _login(given: Mapping[str, str]) -> dict[str, str]:
     if module is None:
         raise ValueError('sasl.jaas.config must be of the form CLASS required name="value" ...;')
     if module.name == "OAuthBearerLoginModule":
-        return _oauth(given, module)
+        return _oauth_settings(given, module)
     if module.options.get("tokenauth", "").lower() == "true":
         raise ValueError(
             "sasl.jaas.config: librdkafka cannot send tokenauth: "
@@ -298,7 +298,7 @@ def _login(given: Mapping[str, str]) -> dict[str, str]:
     return login
 
 
-def _oauth(given: Mapping[str, str], module: LoginModule) -> dict[str, str]:
+def _oauth_settings(given: Mapping[str, str], module: LoginModule) -> dict[str, str]:
     extensions = [
         f"{name.removeprefix('extension_')}={value}"
         for name, value in module.options.items()

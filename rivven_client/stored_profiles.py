@@ -81,12 +81,12 @@ def delete_profile(path: Path, name: str) -> None:
     text = _text(path)
     content = parse_profiles(path, text)
     own = _files_named([content["profiles"].pop(name)])
-    root = _pairs(_parse_yaml_nodes(text))
+    root = _mapping_entries(_parse_yaml_nodes(text))
     gone = [
         pair
         for key, value in root
         if key.value == "profiles"
-        for pair in _pairs(value)
+        for pair in _mapping_entries(value)
         if pair[0].value == name
     ]
     if content.get("default") == name:
@@ -147,11 +147,11 @@ def _verify_edit(path: Path, changed: str, expected: Mapping[str, Any]) -> str:
 
 def _with_profile(text: str, name: str, settings: Mapping[str, str]) -> str:
     """The text with the lines of one profile replaced, or added after the last one."""
-    root = _pairs(_parse_yaml_nodes(text))
+    root = _mapping_entries(_parse_yaml_nodes(text))
     profiles = next((pair for pair in root if pair[0].value == "profiles"), None)
     if profiles is None:
         return _with_final_newline(text) + "profiles:\n" + _profile_yaml(name, settings, 2)
-    inner = _pairs(profiles[1])
+    inner = _mapping_entries(profiles[1])
     if not inner:
         return _replace_lines(text, profiles[0], profiles[0], _profile_yaml(name, settings, 2), keep=True)
     indent = inner[0][0].start_mark.column
@@ -167,10 +167,10 @@ def _with_profile(text: str, name: str, settings: Mapping[str, str]) -> str:
 
 
 def _with_default(text: str, name: str) -> str:
-    for key, value in _pairs(_parse_yaml_nodes(text)):
+    for key, value in _mapping_entries(_parse_yaml_nodes(text)):
         if key.value == "default":
-            return text[: value.start_mark.index] + _scalar(name) + text[value.end_mark.index :]
-    return f"default: {_scalar(name)}\n{text}"
+            return text[: value.start_mark.index] + _yaml_scalar(name) + text[value.end_mark.index :]
+    return f"default: {_yaml_scalar(name)}\n{text}"
 
 
 def _replace_lines(text: str, first: Any, last: Any, block: str, *, keep: bool) -> str:
@@ -194,7 +194,7 @@ def _parse_yaml_nodes(text: str) -> Any:
         return None
 
 
-def _pairs(node: Any) -> list[Any]:
+def _mapping_entries(node: Any) -> list[Any]:
     """Returns the key and value nodes of a YAML mapping node, or `[]` for any other node."""
     return list(node.value) if getattr(node, "id", "") == "mapping" else []
 
@@ -207,11 +207,14 @@ def _last_leaf(node: Any) -> Any:
 
 
 def _profile_yaml(name: str, settings: Mapping[str, str], indent: int) -> str:
-    lines = [f"{_scalar(name)}:", *(f"  {_scalar(key)}: {_scalar(value)}" for key, value in settings.items())]
+    lines = [
+        f"{_yaml_scalar(name)}:",
+        *(f"  {_yaml_scalar(key)}: {_yaml_scalar(value)}" for key, value in settings.items()),
+    ]
     return "".join(f"{' ' * indent}{line}\n" for line in lines)
 
 
-def _scalar(value: str) -> str:
+def _yaml_scalar(value: str) -> str:
     """A text as YAML, quoted where another reader would take it for a number or a truth value."""
     import yaml
 

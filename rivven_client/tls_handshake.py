@@ -80,10 +80,10 @@ def shake_hands(host: str, port: int, context: ssl.SSLContext, timeout_s: float)
     ]
     return Shown(
         version,
-        max(_time(certificate["notBefore"]) for certificate in (shown, *signers)),
-        min(_time(certificate["notAfter"]) for certificate in (shown, *signers)),
+        max(_parse_certificate_time(certificate["notBefore"]) for certificate in (shown, *signers)),
+        min(_parse_certificate_time(certificate["notAfter"]) for certificate in (shown, *signers)),
     )
 
 
-def _time(text: str) -> datetime:
+def _parse_certificate_time(text: str) -> datetime:
     return datetime.fromtimestamp(ssl.cert_time_to_seconds(text), UTC)

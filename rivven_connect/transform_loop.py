@@ -247,7 +247,7 @@ class TransformLoop:
                             "the runner is no longer a member of the transform's consumer group",
                             FailureKind.BUSY,
                         )
-                    self._work(records)
+                    self._transform_and_commit(records)
                 elif time.monotonic() - self._asked_at > INPUT_CHECK_S:
                     self._check_input()
                 elif self._joined_at and time.monotonic() - self._joined_at > SETTLED_S:
@@ -277,7 +277,7 @@ class TransformLoop:
     def _on_assign(self, _: object) -> None:
         self._joined_at = time.monotonic()
 
-    def _work(self, records: Records) -> None:
+    def _transform_and_commit(self, records: Records) -> None:
         """Transforms and commits records. A failing batch is split, in order, to isolate the bad record."""
         parts, reported = [records], False
         while parts and not self._stop.is_set():

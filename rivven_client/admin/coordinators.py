@@ -120,11 +120,11 @@ class _GroupRequest:
             if time.monotonic() > self._deadline and newest.errors() is not None:
                 return newest
             connection.check_waiting(self._deadline)
-            if self._is_due(newest):
+            if self._is_retry_due(newest):
                 connection.replace_admin(None)
                 self._attempts.append(_GroupAttempt(connection, self._ask))
 
-    def _is_due(self, newest: _GroupAttempt) -> bool:
+    def _is_retry_due(self, newest: _GroupAttempt) -> bool:
         """Whether it is time for another attempt."""
         if newest.errors() is not None:
             first_s = POLL_S

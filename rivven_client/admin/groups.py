@@ -160,7 +160,7 @@ def list_groups(connection: Connection) -> list[GroupSummary]:
     for error in listed.errors:
         raise ClientFailed(from_kafka_error(error).reason)
     return sorted(
-        (GroupSummary(group.group_id, _state(group), _name(group.type)) for group in listed.valid),
+        (GroupSummary(group.group_id, _state(group), _enum_name(group.type)) for group in listed.valid),
         key=lambda summary: summary.group,
     )
 
@@ -168,7 +168,7 @@ def list_groups(connection: Connection) -> list[GroupSummary]:
 def describe_group(connection: Connection, group: str) -> GroupInfo:
     """One group with members, committed offsets and lag; raises ClientFailed (NOT_FOUND)."""
     described = connection.result(describe_groups(connection, [group])[group], group)
-    coordinator, dead, unasked = described.coordinator, _name(described.state) == "dead", ""
+    coordinator, dead, unasked = described.coordinator, _enum_name(described.state) == "dead", ""
     where = f"{coordinator.host}:{coordinator.port}" if coordinator is not None else ""
     try:
         if dead and (other := group_from_api(connection, group)):
@@ -189,7 +189,7 @@ def describe_group(connection: Connection, group: str) -> GroupInfo:
         for member in described.members
     )
     assignor = described.partition_assignor or ""
-    return GroupInfo(group, _state(described), assignor, where, members, offsets, _name(described.type))
+    return GroupInfo(group, _state(described), assignor, where, members, offsets, _enum_name(described.type))
 
 
 def reading_groups(connection: Connection) -> dict[str, set[str]]:
@@ -370,9 +370,9 @@ def offsets_with_ends(connection: Connection, group: str) -> tuple[OffsetInfo, .
 
 def _state(group: Any) -> str:
     """Returns a group's state. librdkafka has no names for KIP-848's Assigning and Reconciling."""
-    state = _name(group.state)
-    return "reconciling" if (state, _name(group.type)) == ("unknown", "consumer") else state
+    state = _enum_name(group.state)
+    return "reconciling" if (state, _enum_name(group.type)) == ("unknown", "consumer") else state
 
 
-def _name(value: Any) -> str:
+def _enum_name(value: Any) -> str:
     return str(getattr(value, "name", value)).lower()

@@ -65,12 +65,12 @@ class NodeFinder:
     def _find_node_urls(self, api: AdminApi, advertised: Mapping[int, str], briefly: Collection[int]) -> None:
         timeouts = {url: DOWN_SECONDS if key in briefly else None for key, url in advertised.items() if url}
         failures = self._identify_nodes_at(api, timeouts)
-        if not all(self._leads_to(url, key) for key, url in advertised.items()):
+        if not all(self._url_reaches_node(url, key) for key, url in advertised.items()):
             # The profile may have a URL that the node does not advertise.
             untried = {url.rstrip("/") for url in api.urls} - timeouts.keys()
             self._identify_nodes_at(api, dict.fromkeys(sorted(untried), DOWN_SECONDS))
         for key, own_url in advertised.items():
-            usable = [url for url in (own_url, *self._answered_at) if self._leads_to(url, key)]
+            usable = [url for url in (own_url, *self._answered_at) if self._url_reaches_node(url, key)]
             if usable:
                 self.apis[key] = api.at(usable[0]).for_node(key)
                 continue
@@ -79,7 +79,7 @@ class NodeFinder:
             if own_url and self.missing[key].kind in (FailureKind.UNREACHABLE, FailureKind.TIMEOUT):
                 self.missing[key].hint = OTHER_NODE_HINT
 
-    def _leads_to(self, url: str, node: int) -> bool:
+    def _url_reaches_node(self, url: str, node: int) -> bool:
         return self._answered_at.get(url) == {node}
 
     def _identify_nodes_at(self, api: AdminApi, urls: Mapping[str, float | None]) -> dict[str, ClientFailed]:

@@ -58,7 +58,7 @@ def create_rules(connection: Connection, rules: Sequence[Rule], *, doubtful: boo
     If one of them can never match, none is created, unless `doubtful` allows that. An ACL that exists already
     is no error.
     """
-    bindings = [_binding(rule) for rule in rules]
+    bindings = [_to_acl_binding(rule) for rule in rules]
     if not doubtful:
         for rule in rules:
             if doubt := rule.doubt():
@@ -184,7 +184,7 @@ _RESOURCE_NAMES = {
 """librdkafka calls the cluster resource BROKER."""
 
 
-def _binding(rule: Rule) -> Any:
+def _to_acl_binding(rule: Rule) -> Any:
     from confluent_kafka.admin import AclBinding
 
     try:

@@ -239,7 +239,7 @@ class Objections:
                     if of_role or membership["name"] in self.named_by_policy:
                         yield membership
 
-    def _with_groups(self, who: str, further: Iterable[str] = ()) -> list[str]:
+    def _user_and_groups(self, who: str, further: Iterable[str] = ()) -> list[str]:
         return [who, *(f"group:{group}" for group in (*self.groups_today.get(who, ()), *further))]
 
     def _keep_for_role_managers(self, managers: Iterable[RoleManager], grants: Iterable[Item]) -> None:
@@ -248,7 +248,7 @@ class Objections:
         to_manage = _IN_ANY_NAMESPACE | {"rights": [_ALTER_CLUSTER, _right_on_any_resource(RBAC_ACTIONS)]}
         scope_roles: set[str] = set()
         for manager in managers:
-            self._keep_grants(to_manage, self._with_groups(manager.principal, manager.groups), objection)
+            self._keep_grants(to_manage, self._user_and_groups(manager.principal, manager.groups), objection)
             scope_roles.update(entry for entry in manager.scope if entry.startswith("role:"))
         for grant in grants:  # A token's scope must also contain all that it passes on.
             if grant["kind"] == "permission" and grant["holder"] in scope_roles:
@@ -264,7 +264,7 @@ class Objections:
         to_delegate = [_right_on_any_resource(DELEGATING_ACTIONS)]
         members = (holder for holder in self._held if holder.startswith(("user:", "group:")))
         for who in {*members, *self.groups_today}:
-            holders = self._with_groups(who)
+            holders = self._user_and_groups(who)
             for grant in self._grants_giving(_IN_ANY_NAMESPACE, {*holders, "user:*"}, to_delegate):
                 covered = (
                     each for each in grant["allows"] if _allows_any_right({"allows": [each]}, to_delegate)

@@ -27,11 +27,11 @@ from django.utils.json import normalize_json
 from msgspec.structs import replace
 
 from rivven_client.django.backend import RivvenBackend
-from rivven_client.django.task_lookup import UndeclaredTask
 from rivven_client.django.result_writer import ResultWriter
 from rivven_client.django.serialization import StoredResult, TaskCall, decode, encode
+from rivven_client.django.task_lookup import UndeclaredTask
 from rivven_client.jobs import Job, JobTimedOut, Reject, WorkerOptions
-from rivven_client.jobs.control import WorkerControl
+from rivven_client.jobs.worker_control import WorkerControl
 from rivven_client.sync import Worker
 
 UNKNOWN_WORKER = "unknown"

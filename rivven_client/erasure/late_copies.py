@@ -56,7 +56,7 @@ class LateCopies:
             self._follow_new_topics()
         except ClientFailed:
             self._warn("dead-letter topics that were created since the search could not be looked for")
-        for late in self._find():
+        for late in self._find_late_letters():
             topic = self._topics[late.topic]
             if topic not in self._plan.topics:
                 self._plan.topics.append(topic)
@@ -71,13 +71,13 @@ class LateCopies:
 
     def as_new_plan(self) -> ErasureFindings:
         """Returns the late letters as a plan of their own, for when the first one is ordered already."""
-        topics = self._find()
+        topics = self._find_late_letters()
         for late in topics:
             self._warn(_added_letters_text(late))
         doubts = list(map(_added_letters_text, topics))
         return ErasureFindings(self._plan.people, "keep", topics, doubts=doubts)
 
-    def _find(self) -> list[TopicMatches]:
+    def _find_late_letters(self) -> list[TopicMatches]:
         if not self._plan.records:
             return []
         found = []

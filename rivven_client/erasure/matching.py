@@ -143,7 +143,7 @@ class RecordMatcher:
             self._lacking[self._writer] += 1
         if matched:
             labels = tuple(self._places[number].label for number in matched)
-            return RecordMatch(labels, self._is_disputed(matched, differing))
+            return RecordMatch(labels, self._fields_contradict_key(matched, differing))
         if doubt:
             raise Unsearchable(doubt)
         if self._kinds and len(present) < len(self._places):
@@ -156,7 +156,7 @@ class RecordMatcher:
         parts = (self._places[number].part for number in numbers)
         return {_KINDS_OF_PARTS[part] for part in parts if part in _KINDS_OF_PARTS}
 
-    def _is_disputed(self, matched: dict[int, list[str]], differing: list[SoughtPlace]) -> bool:
+    def _fields_contradict_key(self, matched: dict[int, list[str]], differing: list[SoughtPlace]) -> bool:
         if any(self._places[number].part not in ("key", "key field") for number in matched):
             return False
         return any(each in place.texts for found in matched.values() for each in found for place in differing)

@@ -278,9 +278,9 @@ class People:
 
     def _mentioned_in(self, text: str) -> bool:
         """Whether a text contains an identifier, also escaped, or in a spelling that is a near miss."""
-        return any(self._quoted_in(each) or self._spelled_in(each) for each in _readings_of(text))
+        return any(self._quoted_in(each) or self._has_spelling_variant(each) for each in _readings_of(text))
 
-    def _spelled_in(self, text: str) -> bool:
+    def _has_spelling_variant(self, text: str) -> bool:
         return any(len(hit.identifier) > _SHORT_CHARACTERS for hit in self.index.hits(text))
 
     def _quoted_in(self, text: str) -> bool:

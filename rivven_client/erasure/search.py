@@ -184,10 +184,10 @@ class RecordSearch:
             [each.topic for each in plan.topics], [*self._results, *letters]
         )
         plan.warnings += known.warnings()
-        self._add_doubts()
+        self._add_search_warnings()
         return plan
 
-    def _add_doubts(self) -> None:
+    def _add_search_warnings(self) -> None:
         plan, near_misses = self.plan, self._near_misses.values()
         for topic in plan.topics:
             if topic.disputed:

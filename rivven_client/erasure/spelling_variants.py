@@ -249,7 +249,7 @@ class IdentifierIndex:
         found = [Hit(each, _difference(text, each)) for each in equal] if equal else []
         if not folded.isdigit():
             found += self._hits_in_text(text, folded, equal)
-        if regrouped := self._with_same_digits(folded):
+        if regrouped := self._identifiers_by_digits(folded):
             certain = {hit.identifier for hit in found if hit.difference is not TextDifference.DOUBTFUL}
             for identifier in dict.fromkeys(regrouped):
                 if is_same_phone_number(folded.strip(_PADDING), identifier) and identifier not in equal:
@@ -270,7 +270,7 @@ class IdentifierIndex:
             folded = without_case(text)
             if _normal_form(folded) in self._by_form or self._has_first_word(folded.replace("%40", "@")):
                 return True
-            if self._with_same_digits(folded):
+            if self._identifiers_by_digits(folded):
                 return True
         return self._has_numbers and len(text) % 4 == 0 and bool(self._hits_in_base64(text, scales))
 
@@ -312,7 +312,7 @@ class IdentifierIndex:
                         found[Hit(identifier, stored.difference_of(start, end, identifier))] = None
         return list(found)
 
-    def _with_same_digits(self, folded: str) -> list[str]:
+    def _identifiers_by_digits(self, folded: str) -> list[str]:
         """Returns the identifiers whose digits a text has, if their grouping is left aside."""
         if not self._by_digits:
             return []

@@ -44,7 +44,7 @@ from rivven_client.jobs import Job, Reject, WorkerOptions
 from rivven_client.jobs.crash_suspects import WORKER_RACK, SuspectGuard, Suspects
 from rivven_client.jobs.group import GroupTerms, outlasts_retention
 from rivven_client.jobs.lock_renewal import STOPPED, JobEnding, JobLock, LockRenewer, failure_outcome
-from rivven_client.jobs.masks import UNEXPLAINED_REFUSAL, UNMASKED_WORKER, MaskWatch
+from rivven_client.jobs.mask_warnings import UNEXPLAINED_REFUSAL, UNMASKED_WORKER, MaskWatch
 from rivven_client.payloads.format import HEADER, PayloadDamaged, PayloadNotSealed
 from rivven_client.profile import Profile
 from rivven_client.record_values import loader

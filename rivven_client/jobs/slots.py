@@ -155,7 +155,7 @@ class JobSlots:
         finally:
             state.stop(at_once=True)
             self._wait(CLOSE_S, lambda: False)
-            if self._busy():
+            if self._has_pending_work():
                 _log.warning("the worker has stopped without the broker's answer, so jobs may run again")
             if state.renewer is not None:
                 state.renewer.close()
@@ -163,12 +163,12 @@ class JobSlots:
         if state.failure is not None:
             raise state.failure
 
-    def _busy(self) -> bool:
+    def _has_pending_work(self) -> bool:
         return bool(self._members) or (self.state.renewer is not None and self.state.renewer.busy)
 
     def _wait(self, seconds: float, enough: Callable[[], bool]) -> None:
         deadline = _now() + seconds
-        while self._busy() and not enough() and _now() < deadline:
+        while self._has_pending_work() and not enough() and _now() < deadline:
             if not self.state.abandoned:
                 self.runs.watch()
             time.sleep(TICK_S)

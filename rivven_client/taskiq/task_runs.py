@@ -14,7 +14,7 @@ from contextvars import ContextVar
 from typing import Any
 
 from rivven_client.jobs import Job, Reject, WorkerOptions
-from rivven_client.jobs.control import WorkerControl
+from rivven_client.jobs.worker_control import WorkerControl
 from rivven_shared.extras import CLIENT_PACKAGES, importing
 
 with importing("taskiq", CLIENT_PACKAGES):

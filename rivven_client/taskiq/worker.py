@@ -27,7 +27,7 @@ from contextlib import suppress
 from rivven_client.failures import FailureKind, Refused
 from rivven_client.job_worker import Worker
 from rivven_client.jobs import Job, JobTimedOut, Reject
-from rivven_client.jobs.control import WorkerControl
+from rivven_client.jobs.worker_control import WorkerControl
 from rivven_client.taskiq.pool import GuardedPool, WatchedPool, unguarded
 from rivven_client.taskiq.receiver import ListeningReceiver, default_pool_size
 from rivven_client.taskiq.results import CachedResults, failure_result

@@ -331,7 +331,7 @@ class Capture:
 
         def sent() -> None:
             self._uncommitted += 1
-            if chunked and self._is_full():
+            if chunked and self._should_split_transaction():
                 position.tables.setdefault(name, new)
                 self._commit()
             elif not chunked and outbox.open_s > 0.8 * limit_s:
@@ -370,7 +370,7 @@ class Capture:
                 "`snapshot: chunked`, or raise transaction_timeout_secs"
             )
 
-    def _is_full(self) -> bool:
+    def _should_split_transaction(self) -> bool:
         return self._uncommitted >= SPLIT_CHANGES or self._outbox.open_s > self._split_s
 
     def _commit(self) -> None:
@@ -450,7 +450,7 @@ class Capture:
             due = urgent or self._outbox.open_s > COMMIT_S
         else:
             # A database transaction stays whole, unless it is too large for one Kafka transaction.
-            due = self._is_full()
+            due = self._should_split_transaction()
         if due:
             self._commit()
         if due or urgent or idle:

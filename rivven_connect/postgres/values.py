@@ -159,7 +159,7 @@ def _float(text: str) -> float | str:
     return number if math.isfinite(number) else text
 
 
-def _unscaled(digits: str) -> str:
+def _encode_unscaled_decimal(digits: str) -> str:
     """Encodes digits like Kafka Connect's `Decimal`, in base64. `int` alone refuses very long strings."""
     number = int(digits) if len(digits) < 600 else int(Decimal(digits))
     return _base64(number.to_bytes(max(number, ~number).bit_length() // 8 + 1, signed=True))
@@ -167,7 +167,7 @@ def _unscaled(digits: str) -> str:
 
 def _fixed_decimal(text: str) -> str | None:
     """Encodes a numeric with a declared scale, to which PostgreSQL has padded it. NaN becomes null."""
-    return _unscaled(text.replace(".", "")) if text[-1].isdigit() else None
+    return _encode_unscaled_decimal(text.replace(".", "")) if text[-1].isdigit() else None
 
 
 def _variable_decimal(text: str) -> dict[str, Any] | None:
@@ -175,7 +175,7 @@ def _variable_decimal(text: str) -> dict[str, Any] | None:
         return None
     whole, _, decimals = text.partition(".")
     decimals = decimals.rstrip("0")
-    return {"scale": len(decimals), "value": _unscaled(whole + decimals)}
+    return {"scale": len(decimals), "value": _encode_unscaled_decimal(whole + decimals)}
 
 
 def _bits(text: str) -> str:
@@ -274,7 +274,7 @@ _FORMS: Final = {
     **dict.fromkeys(("json", "jsonb"), ValueForm(str, "", "document", PLACEHOLDER)),
     "hstore": ValueForm(_hstore, "{}", "document", orjson.dumps({PLACEHOLDER: PLACEHOLDER}).decode()),
     "numeric": ValueForm(_variable_decimal, _variable_decimal("0"), "number"),
-    "money": ValueForm(lambda text: _unscaled(re.sub("[$,.]", "", text)), "AA=="),
+    "money": ValueForm(lambda text: _encode_unscaled_decimal(re.sub("[$,.]", "", text)), "AA=="),
     "bool": ValueForm("t".__eq__, False),
     "bytea": ValueForm(
         lambda text: _base64(bytes.fromhex(text[2:])), "", "other", _base64(PLACEHOLDER.encode())
