@@ -16,7 +16,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from rivven.app.audit_upkeep import KEY_DIRECTORY, SHARES_NOT_STORED, AuditUpkeep
+from rivven.app.audit_retention import KEY_DIRECTORY, SHARES_NOT_STORED, AuditUpkeep
 from rivven.app.storage import Storage
 from rivven.audit.aggregation import COUNT_SECONDS
 from rivven.audit.event_reader import EventFilter, SearchPage, search_page

@@ -11,8 +11,8 @@ from typing import Any
 import msgspec
 
 from rivven.api.denials import RecentDenials
-from rivven.app.name_checks import BrokerNames
 from rivven.app.services import Services
+from rivven.app.unknown_name_warnings import BrokerNames
 from rivven.cluster.metadata.acls import AclsAdded, AclsRemoved
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.service import MetadataService

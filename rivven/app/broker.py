@@ -8,29 +8,34 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from rivven.app.administration import Administration
-from rivven.app.advertised import warn_of_shared_addresses
+from rivven.app.admin_api import Administration
+from rivven.app.advertised_addresses import warn_of_shared_addresses
 from rivven.app.audit_signing import AuditSigning
 from rivven.app.authorization import build_chain, follow_denials
+from rivven.app.client_limits import build_admission, follow_connection_limits
 from rivven.app.clock_watch import ClockWatch
-from rivven.app.engine import require_engine
-from rivven.app.expiries import follow_expiries
+from rivven.app.credential_expiry import follow_expiries
 from rivven.app.first_start import ensure_credentials, ensure_dev_certificates
 from rivven.app.group_handover import hand_over_groups
 from rivven.app.groups import start_groups, start_transactions
 from rivven.app.handlers import serve_kafka
 from rivven.app.identity import open_realms, open_users, start_logins, start_tokens
-from rivven.app.limiting import build_admission, follow_connection_limits
+from rivven.app.log_maintenance import (
+    start_compaction,
+    start_log_checks,
+    start_retention,
+    watch_storage_metrics,
+)
 from rivven.app.metadata import follow_metadata, make_metadata, open_metadata
-from rivven.app.name_checks import NameLog
-from rivven.app.namesakes import watch_reused_names
-from rivven.app.process import freeze_after_growth
+from rivven.app.process_tuning import freeze_after_growth
 from rivven.app.processes.role import ProcessRole
+from rivven.app.raft_engine import require_engine
 from rivven.app.regions import claim_region
-from rivven.app.restarts import Restarts
+from rivven.app.restart_check_setup import Restarts
+from rivven.app.reused_user_names import watch_reused_names
 from rivven.app.secret_report import SecretReporter
 from rivven.app.services import Services, Stage
-from rivven.app.upkeep import start_compaction, start_log_checks, start_retention, watch_storage_metrics
+from rivven.app.unknown_name_warnings import NameLog
 from rivven.cluster.metadata.remote_folders import RemoteFolders
 from rivven.cluster.metadata.topics import Topics
 from rivven.cluster.replicas import Replicas

@@ -6,10 +6,10 @@ from collections.abc import Awaitable, Sequence
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
-from rivven.app.expiries import follow_sources
-from rivven.app.history import Recorder
-from rivven.app.process import freeze_late_imports
+from rivven.app.credential_expiry import follow_sources
+from rivven.app.process_tuning import freeze_late_imports
 from rivven.app.services import Services
+from rivven.app.usage_history import Recorder
 from rivven.cluster.peer_interfaces import Buffers, Call
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.services import AdminServices

@@ -16,10 +16,10 @@ from __future__ import annotations
 import fcntl
 from pathlib import Path
 
-from rivven.app.container_mark import MARK_NAME, container_marker_path
-from rivven.app.engine import require_engine
+from rivven.app.container_marker import MARK_NAME, container_marker_path
 from rivven.app.first_start import init_dev_admin, make_dev_certificates, served_hosts
-from rivven.app.missing_data import require_data
+from rivven.app.missing_data_check import require_data
+from rivven.app.raft_engine import require_engine
 from rivven.clock import SystemClock
 from rivven.config.container import HOST_VARIABLE, SECRET_FILE, ContainerProfile
 from rivven.config.listeners import ListenerConfig

@@ -16,8 +16,8 @@ from typing import Any
 
 import yaml
 
-from rivven.app.engine import require_engine
 from rivven.app.first_start import init, rivven_command
+from rivven.app.raft_engine import require_engine
 from rivven.clock import SystemClock
 from rivven.config.development import development_settings
 from rivven.config.load import validate

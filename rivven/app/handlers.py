@@ -41,9 +41,9 @@ from rivven.api.topics import RefusalsOfReaders, TopicHandlers, wait_for_partiti
 from rivven.api.topology import Topology
 from rivven.api.transaction_admin import TransactionAdminHandlers
 from rivven.api.transactions import TransactionHandlers
-from rivven.app.broker_facts import fixed_broker_settings
+from rivven.app.client_limits import Limiting, record_limits
+from rivven.app.fixed_settings import fixed_broker_settings
 from rivven.app.identity import start_certificates
-from rivven.app.limiting import Limiting, record_limits
 from rivven.app.services import Services, Stage
 from rivven.app.share_groups import share_handler
 from rivven.app.streams_groups import streams_handler

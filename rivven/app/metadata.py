@@ -11,9 +11,9 @@ import os
 from collections.abc import AsyncIterator
 from uuid import UUID
 
-from rivven.app.limiting import topic_name_rule
+from rivven.app.client_limits import topic_name_rule
 from rivven.app.metadata_journal import OLD_JOURNAL_WARNING
-from rivven.app.missing_data import require_data
+from rivven.app.missing_data_check import require_data
 from rivven.app.storage import Storage
 from rivven.clock import Clock, SystemClock
 from rivven.cluster.metadata.controller import MetadataMachine

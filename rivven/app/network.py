@@ -12,7 +12,7 @@ from rivven.api.dispatch import Dispatch
 from rivven.api.memory_budget import MemoryBudget
 from rivven.api.realms import LiveRealms
 from rivven.api.session import ListenerFacts
-from rivven.app.advertised import log_advertised_address
+from rivven.app.advertised_addresses import log_advertised_address
 from rivven.clock import Clock
 from rivven.config.listeners import ListenerConfig
 from rivven.config.models import Config

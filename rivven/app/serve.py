@@ -21,17 +21,17 @@ from typing import TypeVar
 
 from rivven.app.broker import Broker
 from rivven.app.config_changes import ConfigChanges, ReloadReporter
-from rivven.app.container_mark import remove_container_marker
+from rivven.app.container_marker import remove_container_marker
 from rivven.app.event_loop import loop_factory
 from rivven.app.host_checks import warn_about_host
-from rivven.app.missing_data import require_data
-from rivven.app.process import (
+from rivven.app.missing_data_check import require_data
+from rivven.app.process_tuning import (
     bound_allocator,
     freeze_late_imports,
     freeze_startup_objects,
     raise_descriptor_limit,
 )
-from rivven.app.reloading import send_reload_result
+from rivven.app.reload_result import send_reload_result
 from rivven.app.storage import refusing_file_errors
 from rivven.app.systemd import notify
 from rivven.clock import SystemClock

@@ -14,9 +14,9 @@ from typing import Any
 
 from rivven.app.auditing import Auditing
 from rivven.app.client_metrics import build_sink
-from rivven.app.engine import require_engine
-from rivven.app.missing_data import require_data
+from rivven.app.missing_data_check import require_data
 from rivven.app.network import asks_for_certificates
+from rivven.app.raft_engine import require_engine
 from rivven.app.tracing import Tracing
 from rivven.config.models import Config
 from rivven.config.policies import CedarConfig

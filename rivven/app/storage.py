@@ -13,7 +13,7 @@ from uuid import UUID
 from rivven.api.encryption_check import KeyNames
 from rivven.app.host_checks import volume_hint
 from rivven.app.metadata_journal import OLD_JOURNAL_WARNING, MetadataJournal
-from rivven.app.process import descriptor_limit
+from rivven.app.process_tuning import descriptor_limit
 from rivven.clock import Clock
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.config.models import Config

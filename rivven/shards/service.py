@@ -188,8 +188,8 @@ class Coordinator(ABC, Generic[M]):
 
     @property
     def lasting_objects(self) -> int:
-        """Estimates how many long-lived objects the shards hold. `app.process.freeze_after_growth` acts when
-        it rises.
+        """Estimates how many long-lived objects the shards hold. `app.process_tuning.freeze_after_growth`
+        acts when it rises.
 
         Shards that were unloaded still count. Otherwise a shard that leaves and is loaded again between two
         collections would show no growth, although all its objects are new.

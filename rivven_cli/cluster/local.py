@@ -82,7 +82,7 @@ def recover(config_path: Path, data_dir: Path | None, yes: bool, dry_run: bool, 
 
     Stop all nodes first. Recover only one: that for which --dry-run names the highest entry.
     """
-    from rivven.app.engine import require_engine
+    from rivven.app.raft_engine import require_engine
 
     config = _load_node_config(config_path, data_dir)
     with start_failures():

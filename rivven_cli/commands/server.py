@@ -23,7 +23,7 @@ from rivven_cli.output import output_option, report_done, show_one, warn
 
 if TYPE_CHECKING:
     from rivven.app.config_source import ConfigOrigin
-    from rivven.app.reloading import ReloadAnswer
+    from rivven.app.reload_result import ReloadAnswer
     from rivven.config.models import Config
 
 RELOAD_SECONDS = 60
@@ -233,7 +233,7 @@ def reload(pid: int, output: str) -> None:
     It names the changed keys that need a restart, and fails if the configuration would not start.
     `systemctl reload rivven` runs this. A broker that has a terminal stops on that signal.
     """
-    from rivven.app.reloading import request_reload
+    from rivven.app.reload_result import request_reload
 
     if sys.platform != "linux":  # The broker answers through an abstract socket, which only Linux has.
         hint = f"run `kill -HUP {pid}` if the broker has no terminal, and read its log"

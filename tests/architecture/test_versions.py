@@ -6,7 +6,7 @@ import tomllib
 import yaml
 
 from rivven import __version__
-from rivven.app.engine import ENGINE_VERSION
+from rivven.app.raft_engine import ENGINE_VERSION
 from tests.architecture.source import ROOT
 from tests.shipped.earlier import RELEASED
 

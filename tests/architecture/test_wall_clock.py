@@ -50,7 +50,7 @@ JUDGE_BY_THE_DATE = {
         audit.file_sink core.timestamp_ages core.agreed_clock features.bridges.partition_mirror groups.offsets
         groups.share.groups log.compaction.compactor log.retention records.cache_entries
         transactions.markers""",
-    "announce ends, which are dates": "app.expiries core.expiries http.admin.expiries",
+    "announce ends, which are dates": "app.credential_expiry core.expiries http.admin.expiries",
     "pauses between early counts; too early does no harm": "audit.aggregation",
     "date counts, estimate growth, or repeat a look or a warning; too early does no harm": """
         app.audit_upkeep audit.flood audit.repeats audit.space features.tenants.audit.writer""",

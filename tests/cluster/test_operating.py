@@ -127,7 +127,7 @@ def test_new_cli_profile_gets_the_admin_api_addresses_of_all_three_nodes(site, t
 def test_config_check_reports_a_missing_raft_engine(site, monkeypatch, capsys):
     from rivven_cli.main import run
 
-    monkeypatch.setattr("rivven.app.engine.find_spec", lambda _name: None)
+    monkeypatch.setattr("rivven.app.raft_engine.find_spec", lambda _name: None)
     assert run(["config", "check", site.adapted(CONFIG, 4)]) == 3
     assert "rivven-raft" in capsys.readouterr().err
 

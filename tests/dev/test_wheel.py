@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven.app.engine import engine_source
+from rivven.app.raft_engine import engine_source
 from tools.environment import Environment
 
 ROOT = Path(__file__).parents[2]

@@ -9,7 +9,7 @@ from typing import Any
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from rivven.app.processes.running import Process
+from rivven.app.processes.child_handle import Process
 from rivven.http.metrics_application import Application, Receive, Scope, Send
 from rivven.http.metrics_exposition import render_for_accept
 from rivven.http.metrics_server import MetricsListener

@@ -17,14 +17,14 @@ from pathlib import Path
 from rivven.app import serve
 from rivven.app.broker import Broker
 from rivven.app.config_changes import ConfigChanges, ReloadReporter
-from rivven.app.engine import require_engine
 from rivven.app.first_start import require_bootstrap_user
-from rivven.app.missing_data import require_data
+from rivven.app.missing_data_check import require_data
 from rivven.app.processes import layout
+from rivven.app.processes.child_handle import Process
 from rivven.app.processes.metrics import MachineMetrics
 from rivven.app.processes.role import ProcessRole, node_ids
-from rivven.app.processes.running import Process
-from rivven.app.reloading import send_reload_result
+from rivven.app.raft_engine import require_engine
+from rivven.app.reload_result import send_reload_result
 from rivven.app.storage import is_new
 from rivven.app.systemd import notify
 from rivven.clock import SystemClock

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven.app.process import (
+from rivven.app.process_tuning import (
     OBJECTS_TO_SETTLE,
     SWITCH_INTERVAL_S,
     bound_allocator,

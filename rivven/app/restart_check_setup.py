@@ -19,7 +19,7 @@ from rivven.core.watched_files import Signature, refused_changes, signature_of, 
 if TYPE_CHECKING:
     from rivven.app.config_report import ConfigReporter
     from rivven.app.key_check import KeyCheck
-    from rivven.app.next_start import NextStart
+    from rivven.app.start_dry_run import NextStart
     from rivven.http.relay.nodes import CheckRestart, ReportConfig
 
 REUSE_SECONDS: Final = 60.0
@@ -75,7 +75,7 @@ class Restarts:
         Raises NotChecked and ConfigError.
         """
         if not self._s.accepting:
-            from rivven.app.next_start import failures_in_files
+            from rivven.app.start_dry_run import failures_in_files
 
             # A broker that still starts has no data to compare the configuration with.
             return await failures_in_files(await self._s.read_config())
@@ -83,7 +83,7 @@ class Restarts:
 
     async def _problems(self, config: Config, anew: bool) -> list[RestartProblem]:
         """Raises NotChecked and ConfigError."""
-        from rivven.app.next_start import NextStart  # Most brokers of tests end before their first check.
+        from rivven.app.start_dry_run import NextStart  # Most brokers of tests end before their first check.
 
         self._next_start = next_start = self._next_start or NextStart(self._s, self._bound)
         async with self._checking:

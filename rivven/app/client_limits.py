@@ -8,7 +8,7 @@ from collections.abc import Mapping
 
 from rivven.api.throttling import Throttling
 from rivven.app.network import int_setting
-from rivven.app.process import descriptor_limit
+from rivven.app.process_tuning import descriptor_limit
 from rivven.app.storage import open_files
 from rivven.clock import Clock
 from rivven.cluster.metadata.quotas import QuotaFamily

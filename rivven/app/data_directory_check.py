@@ -12,8 +12,8 @@ from functools import partial
 from pathlib import Path
 
 from rivven.app.metadata_journal import unmounted_volume_failure
-from rivven.app.missing_data import require_data
-from rivven.app.namesakes import FILE_NAMES
+from rivven.app.missing_data_check import require_data
+from rivven.app.reused_user_names import FILE_NAMES
 from rivven.app.secrets import check_secrets
 from rivven.app.services import Services
 from rivven.app.storage import (

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from rivven.api.session import ListenerFacts
-from rivven.app.broker_facts import fixed_broker_settings
+from rivven.app.fixed_settings import fixed_broker_settings
 from rivven.cluster.metadata.config_entries import ConfigEntry, ConfigSource
 from rivven.config.broker_settings import BROKER_SETTINGS
 from rivven.config.listeners import ListenerConfig

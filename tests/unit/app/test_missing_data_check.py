@@ -2,7 +2,7 @@
 
 import pytest
 
-from rivven.app.missing_data import require_data
+from rivven.app.missing_data_check import require_data
 from rivven.app.storage import SEALED_MARK
 from rivven.config.load import validate
 from rivven.core.start_failures import StartFailed

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rivven.app.advertised import explain_addresses
+from rivven.app.advertised_addresses import explain_addresses
 from rivven.config.values import parse_address
 from rivven_shared.shared_addresses import SharedAddress, shared_addresses
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven.app.limiting import CONNECTIONS_MIN, OTHER_DESCRIPTORS, connections_max
+from rivven.app.client_limits import CONNECTIONS_MIN, OTHER_DESCRIPTORS, connections_max
 from rivven.app.storage import open_files
 from rivven.config.models import Config
 
