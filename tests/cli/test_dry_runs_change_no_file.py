@@ -274,7 +274,7 @@ class Stage:
     def settle(self):
         """Wait until the brokers have finished what the preparation has set off."""
 
-        def has_only_grown():
+        def is_still():
             before = self.contents()
             time.sleep(2)
             return self.contents() == before

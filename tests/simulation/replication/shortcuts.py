@@ -7,7 +7,7 @@ from rivven.cluster.replication.follower_reads import READ_BYTES, FollowerCursor
 
 
 def compare_shortcuts(monkeypatch):
-    """Compares each part that `take_if_caught_up` builds with that of `take`. Returns counts of the outcomes."""
+    """Compares each part that `take_if_caught_up` builds with that of `take`. Counts the outcomes."""
     shortcut, seen = FollowerCursor.take_if_caught_up, Counter()
 
     def both(cursor, buffers):
