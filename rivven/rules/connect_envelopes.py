@@ -11,9 +11,9 @@ import json
 import re
 from typing import TYPE_CHECKING, Any, Final
 
-from rivven.rules.text_hook import TextHook
-from rivven.rules.masks import Growth
 from rivven.rules.field_selection import Selection, Spot
+from rivven.rules.masks import Growth
+from rivven.rules.text_hook import TextHook
 from rivven.rules.walk_json import Guide, JsonTexts, JsonWalker
 from rivven.rules.walker import NotUnderstood
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from rivven.rules.text_hook import TextHook
 from rivven.rules.masks import PLAIN_MASK, Growth, Mask, Tokenizer
 from rivven.rules.outcomes import Finding
 from rivven.rules.patterns import Matcher
 from rivven.rules.pii_addresses import is_version_field
 from rivven.rules.rule import DataRule, DetectPii, MaskField, TextPattern
+from rivven.rules.text_hook import TextHook
 
 _BY_STRENGTH: Final = ("warn", "mask", "reject")
 _SHOWN_CHARACTERS_MAX: Final = 256

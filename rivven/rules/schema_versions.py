@@ -7,9 +7,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from rivven.rules.field_selection import Selection, Selector, dotted_names
 from rivven.rules.masks import Growth
 from rivven.rules.rule import MaskField
-from rivven.rules.field_selection import Selection, Selector, dotted_names
 from rivven.schemas.shape import Shape
 from rivven.schemas.tag_paths import TagPath
 

@@ -19,8 +19,8 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, decoded
 from rivven.errors import ErrorCode, RivvenError
-from rivven.features.bridges.mirroring import MirrorReport
 from rivven.features.bridges.mirror_plan import bridge_principal, mirrored_topics, should_copy_offset
+from rivven.features.bridges.mirroring import MirrorReport
 from rivven.groups.commands import CommitOffsets, MemberRefused, OffsetToCommit, ShareRequest
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.share.commands import CopyProgress

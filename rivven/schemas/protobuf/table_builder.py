@@ -10,9 +10,9 @@ from google.protobuf.descriptor import Descriptor, EnumDescriptor, FieldDescript
 from google.protobuf.descriptor_pb2 import FieldDescriptorProto
 from google.protobuf.message import Message
 
+from rivven.schemas.protobuf.field_table import FieldRow
 from rivven.schemas.protobuf.files import ProtoFiles
 from rivven.schemas.protobuf.printing import with_extensions
-from rivven.schemas.protobuf.field_table import FieldRow
 from rivven.schemas.protobuf.values import indexed_messages
 from rivven.schemas.schema import PROTOBUF
 from rivven.schemas.shape import Shape, TaggedField

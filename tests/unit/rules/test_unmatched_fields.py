@@ -8,8 +8,8 @@ import pytest
 from msgspec import msgpack
 
 from rivven.rules.mask_comparison import Comparison, MaskVerdict
-from rivven.rules.rule_parser import unused_mask_patterns
 from rivven.rules.rule import MaskField
+from rivven.rules.rule_parser import unused_mask_patterns
 from rivven.rules.unmatched_fields import unmatched_in_topic
 from tests.shipped.registry import record
 

@@ -27,11 +27,11 @@ from rivven.cluster.metadata.topic_settings import running_config
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.config.topic_settings import TopicConfig
 from rivven.features.tiered_storage.backup import objects
+from rivven.features.tiered_storage.backup.bucket_check import BucketCheck, for_each
 from rivven.features.tiered_storage.backup.former_folders import folder_end_offset, former_folder_versions
 from rivven.features.tiered_storage.backup.logs import SplitTransactions
 from rivven.features.tiered_storage.backup.objects import Contents
 from rivven.features.tiered_storage.backup.reader import KeksMissing, OpenedBackup, RestoredKeys
-from rivven.features.tiered_storage.backup.bucket_check import BucketCheck, for_each
 from rivven.groups.topic_renames import owner_of
 from rivven.keys.topic_keyring import TopicKey
 from rivven.remote.bucket import Bucket, Conflict
