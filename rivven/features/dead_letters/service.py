@@ -1,8 +1,7 @@
 """Writes the dead letters of the share groups that this node coordinates.
 
-A *dead letter* is a record in another topic that reports a record which a share group has rejected, or
-delivered too often. Until its letter is committed, the failed record is *archiving*: it stays in the group's
-window, and is not delivered.
+A record that a share group has rejected, or delivered too often, stays in the group's window until its letter
+is committed, and is not delivered. `groups.share` defines the terms.
 
 `run` looks for groups with archiving records, and starts a *turn* for each: a task that sends for about
 TURN_SECONDS. A group has one turn at a time, and pauses for longer after each turn that sent nothing. All of

@@ -1,13 +1,10 @@
 """Erases the records of some orders from one replica, and says what keeps the replica from being clean.
 
-`eraser` calls this module, and explains orders, parts and turns. `log.erasure` does the file work.
+`eraser` calls this module, and explains orders, parts and turns. `log.erasure` does the file work, and
+defines listed and mismatched records and the floor. A mismatched record fails the order.
 
 Terms
 -----
-- A record is *listed* if an order names its offset. Another record that is found at a listed offset is
-  mismatched, for example after an unclean election. It is never removed, and fails the order.
-- The *floor* is the log start at the time of the search. The search could not see the records below it, which
-  may still be in the first segment's file. So they are all removed too.
 - A replica is *clean* when none of its files has a listed record or one below the floor, and it cannot fetch
   one later, because it has committed everything that was searched.
 - The *claim* is the partition's entry in `Tools.claims`. It keeps compaction and re-encryption away, which
