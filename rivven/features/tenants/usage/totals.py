@@ -137,7 +137,7 @@ class KeyCounts:
 
 
 class ConnectionCounts:
-    """Enforces namespaces' connection quotas. Implements `identity.connection_admission.TenantConnections`."""
+    """Enforces namespaces' connection quotas, as `identity.connection_admission.TenantConnections`."""
 
     def __init__(self, limits_of: Callable[[str], RealmLimits | None], clock: Clock) -> None:
         self._limits_of, self._clock = limits_of, clock
