@@ -27,7 +27,7 @@ from rivven.audit.events import (
     principal_text,
     resource_text,
 )
-from rivven.audit.requests import CURRENT, current_request_id
+from rivven.audit.request_context import CURRENT, current_request_id
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.message_splitting import split_together

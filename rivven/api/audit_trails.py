@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from rivven.audit.events import timestamp
-from rivven.audit.roster import ListedTrail
+from rivven.audit.trail_roster import ListedTrail
 from rivven.cluster.metadata.audit_trail_heads import AuditHeadKept, AuditHeads
 from rivven.cluster.metadata.nodes import node_of
 from rivven.cluster.metadata.service import MetadataService

@@ -16,7 +16,7 @@ Auditing a change
 -----------------
 The *intent* is stored before the handler runs, and the *result* after it. If the intent cannot be stored, the
 request is refused. So a crash can leave an intent without a result, but no change without an intent. For a
-routine repeat, that is the intent of an earlier, equal request (`audit.repeats`).
+routine repeat, that is the intent of an earlier, equal request (`audit.repeated_changes`).
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from collections.abc import Awaitable, Callable, Generator, Iterable
 from typing import Any, ClassVar, Generic, TypeVar
 
 from rivven.api.permissions import Each, Filter, Open, Permission, Rule, Split
-from rivven.audit.changes import RecordedRequest
+from rivven.audit.change_recording import RecordedRequest
 from rivven.audit.events import AuditEvent
 from rivven.audit.sinks import AuditUnavailable, ShareUsedUp
 from rivven.audit.trail import AuditTrail

@@ -51,7 +51,7 @@ from rivven.api.session import Session
 from rivven.api.tenant_time_slices import Pacing
 from rivven.api.throttling import Throttling, Usage, measure_loop_time
 from rivven.audit.events import AuditEvent
-from rivven.audit.requests import CURRENT
+from rivven.audit.request_context import CURRENT
 from rivven.clock import Clock
 from rivven.core.deadlines import within
 from rivven.core.time_slices import Scheduler, TimeSlice

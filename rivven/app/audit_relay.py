@@ -11,8 +11,8 @@ from collections.abc import Sequence
 
 from msgspec import Struct, msgpack
 
+from rivven.audit.file_tail import parse_line_header
 from rivven.audit.sinks import SinkFailed
-from rivven.audit.tail import parse_line_header
 from rivven.audit.topic_sink import Sent, batches_of
 from rivven.clock import Clock
 from rivven.cluster.metadata.service import MetadataService

@@ -18,12 +18,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from rivven.audit.closed_files import closed_files, resolve_log_link
+from rivven.audit.disk_space import DAY_MS, TrailSpace, Volume, budget_of, default_size_limit, space_of
 from rivven.audit.fair_shares_file import FairSharesFile
 from rivven.audit.file_sink import FileRules, FileSink
+from rivven.audit.rotated_files import closed_files, resolve_log_link
 from rivven.audit.signing import PUBLIC_NAME
 from rivven.audit.sinks import ThreadDelivery
-from rivven.audit.space import DAY_MS, TrailSpace, Volume, budget_of, default_size_limit, space_of
 from rivven.audit.trail import PERIOD_SECONDS, AuditTrail
 from rivven.clock import Clock
 from rivven.cluster.metadata.nodes import Nodes

@@ -18,7 +18,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from rivven.app.audit_retention import KEY_DIRECTORY, SHARES_NOT_STORED, AuditUpkeep
 from rivven.app.storage import Storage
-from rivven.audit.aggregation import COUNT_SECONDS
+from rivven.audit.decision_counts import COUNT_SECONDS
+from rivven.audit.disk_space import TrailSpace
 from rivven.audit.event_reader import EventFilter, SearchPage, search_page
 from rivven.audit.events import (
     AUDIT,
@@ -27,6 +28,7 @@ from rivven.audit.events import (
     AuditEvent,
     Fact,
 )
+from rivven.audit.file_tail import parse_line_header
 from rivven.audit.signing import PUBLIC_NAME, Signer, new_secret, publish, signer_of
 from rivven.audit.sinks import (
     RETRY_SECONDS,
@@ -37,8 +39,6 @@ from rivven.audit.sinks import (
     SinkQueue,
     ThreadDelivery,
 )
-from rivven.audit.space import TrailSpace
-from rivven.audit.tail import parse_line_header
 from rivven.audit.topic_sink import TopicDelivery
 from rivven.audit.trail import PERIOD_SECONDS, AuditTrail, TrailSettings
 from rivven.clock import Clock

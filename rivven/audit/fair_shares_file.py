@@ -1,5 +1,5 @@
-"""Stores how many bytes of the audit trails are charged to each user (see `audit.flood`), so that a restart
-does not reset anybody's allowance.
+"""Stores how many bytes of the audit trails are charged to each user (see `audit.flood_guard`), so that a
+restart does not reset anybody's allowance.
 
 This driver uses the file seam. The file is only a defence against floods: without it, all shares begin anew.
 """
@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from rivven.audit.flood import AccountCharge
+from rivven.audit.flood_guard import AccountCharge
 from rivven.log import framed_file
 from rivven.log.files import Files
 

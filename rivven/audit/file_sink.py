@@ -30,7 +30,10 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 
 from rivven.audit.chain import Head, Line
-from rivven.audit.closed_files import (
+from rivven.audit.compressed_format import DamagedFile
+from rivven.audit.events import AUDIT, FAILURE, AuditEvent, Fact
+from rivven.audit.file_tail import Numbered, Tail, read_first, read_tail
+from rivven.audit.rotated_files import (
     COMPRESSED,
     DIGITS,
     Compression,
@@ -41,10 +44,7 @@ from rivven.audit.closed_files import (
     temporary_file,
     write_all,
 )
-from rivven.audit.compressed import DamagedFile
-from rivven.audit.events import AUDIT, FAILURE, AuditEvent, Fact
 from rivven.audit.sinks import Opened, SinkBroken, SinkFailed
-from rivven.audit.tail import Numbered, Tail, read_first, read_tail
 from rivven.clock import Clock
 from rivven.core.timestamp_ages import Ages
 from rivven.log.disk_reserve import Ahead

@@ -11,12 +11,12 @@ from typing import Any
 from msgspec import msgpack
 
 from rivven.audit.chain import line_hash
-from rivven.audit.closed_files import chain_files, first_sequence, open_lines
-from rivven.audit.compressed import DamagedFile
+from rivven.audit.compressed_format import DamagedFile
 from rivven.audit.event_reader import EventFilter, lines_before, parse, search_page
 from rivven.audit.events import json_line
-from rivven.audit.pasted_tokens import tokens_in
-from rivven.audit.tail import read_first
+from rivven.audit.file_tail import read_first
+from rivven.audit.leaked_tokens import tokens_in
+from rivven.audit.rotated_files import chain_files, first_sequence, open_lines
 from rivven.audit.verify import UNFINISHED, Verifier
 from rivven.log.files import Files, OsFiles
 

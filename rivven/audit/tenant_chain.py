@@ -10,13 +10,13 @@ from collections import deque
 from dataclasses import replace
 from typing import Final
 
-from rivven.audit.aggregation import COUNT_SECONDS
 from rivven.audit.chain import Chain, Head, line_hash
+from rivven.audit.decision_counts import COUNT_SECONDS
 from rivven.audit.event_reader import parse
 from rivven.audit.events import AUDIT, FAILURE, LIFECYCLE, AuditEvent, Fact, timestamp
 from rivven.audit.file_sink import RETENTION
+from rivven.audit.file_tail import parse_line_header
 from rivven.audit.signing import Signer
-from rivven.audit.tail import parse_line_header
 
 BATCH_LINES_MAX: Final = 100
 BATCH_BYTES_MAX: Final = 256 << 10

@@ -17,8 +17,8 @@ from typing import Final, Protocol
 
 from msgspec import Struct
 
-from rivven.audit.aggregation import HOUR_MS, Decisions
 from rivven.audit.chain import Chain, Head, Line, Sign
+from rivven.audit.decision_counts import HOUR_MS, Decisions
 from rivven.audit.events import (
     AUDIT,
     EVENT_TYPES,
@@ -31,9 +31,9 @@ from rivven.audit.events import (
     Decided,
     principal_text,
 )
-from rivven.audit.flood import AccountCharge, FairShareUsage, FloodGuard, refusal_event
-from rivven.audit.repeats import RepeatedChanges
-from rivven.audit.requests import current_request_id
+from rivven.audit.flood_guard import AccountCharge, FairShareUsage, FloodGuard, refusal_event
+from rivven.audit.repeated_changes import RepeatedChanges
+from rivven.audit.request_context import current_request_id
 from rivven.audit.sinks import AuditUnavailable, ShareUsedUp, SinkQueue
 from rivven.clock import Clock
 from rivven.core.fair_share import Ledger, room

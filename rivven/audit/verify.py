@@ -19,13 +19,13 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 
 from rivven.audit.chain import GENESIS, Head, line_hash, split_signature
-from rivven.audit.closed_files import chain_files as chain_files
-from rivven.audit.closed_files import first_sequence, open_lines
-from rivven.audit.compressed import CompressedFile, DamagedFile
+from rivven.audit.compressed_format import CompressedFile, DamagedFile
 from rivven.audit.file_sink import RETENTION
+from rivven.audit.file_tail import Numbered, parse_line_header, read_first
+from rivven.audit.rotated_files import chain_files as chain_files
+from rivven.audit.rotated_files import first_sequence, open_lines
 from rivven.audit.signing import public_keys
-from rivven.audit.spans import lines_of
-from rivven.audit.tail import Numbered, parse_line_header, read_first
+from rivven.audit.time_ranges import lines_of
 from rivven.audit.trail import CHECKPOINT_LINES, PERIOD_SECONDS
 from rivven.log.files import Files
 

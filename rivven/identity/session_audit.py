@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from rivven.audit.events import AUTHENTICATION, FAILURE, SESSION, AuditEvent, in_realm, principal_text
-from rivven.audit.requests import current_request_id
+from rivven.audit.request_context import current_request_id
 from rivven.audit.trail import AuditTrail
 from rivven.identity.sessions import LiveSession, Refusal, Sessions
 from rivven.protocol.namespaces import tenant_of

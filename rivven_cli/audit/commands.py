@@ -401,9 +401,9 @@ def report(
 
 
 def _complete_lines(paths: list[str]) -> Iterator[bytes]:
-    from rivven.audit.closed_files import open_lines
-    from rivven.audit.compressed import DamagedFile
-    from rivven.audit.spans import lines_of
+    from rivven.audit.compressed_format import DamagedFile
+    from rivven.audit.rotated_files import open_lines
+    from rivven.audit.time_ranges import lines_of
     from rivven.log.files import OsFiles
 
     for path in paths:
@@ -581,7 +581,7 @@ def _trails(given: tuple[Path, ...]) -> dict[str, list[str]]:
 
     Warns if the same broker has further processes whose logs were not given.
     """
-    from rivven.audit.trails import trails_of
+    from rivven.audit.trail_files import trails_of
     from rivven.log.files import OsFiles
 
     try:
@@ -598,7 +598,7 @@ def _trails(given: tuple[Path, ...]) -> dict[str, list[str]]:
 
 def log_paths(given: tuple[Path, ...]) -> list[str]:
     """Returns audit log files, oldest first. A directory means its audit.log; rotated files are included."""
-    from rivven.audit.closed_files import chain_files, first_sequence
+    from rivven.audit.rotated_files import chain_files, first_sequence
     from rivven.log.files import OsFiles
 
     paths: dict[str, None] = {}
@@ -662,7 +662,7 @@ def _warn_of_open_counts(filters: dict[str, str | None]) -> None:
     """Warns if a search may miss steady use altogether, because its first line is before --since, and its
     count is not written yet.
     """
-    from rivven.audit.aggregation import HOUR_MS
+    from rivven.audit.decision_counts import HOUR_MS
     from rivven.audit.events import ALLOWED, AUTHORIZATION, SUCCESS, timestamp
 
     now_ms = time.time_ns() // 1_000_000

@@ -132,7 +132,7 @@ def _open_at_sequence(path: Path, last: int) -> BinaryIO:
 
 
 def _open(path: Path) -> BinaryIO:
-    from rivven.audit.closed_files import COMPRESSED
+    from rivven.audit.rotated_files import COMPRESSED
 
     return cast(BinaryIO, gzip.open(path)) if path.name.endswith(COMPRESSED) else path.open("rb")
 
@@ -162,7 +162,7 @@ def _file_after_sequence(path: Path, last: int) -> Path:
 
 def _rotated_files(path: Path) -> list[Path]:
     """Returns the rotated files of the audit log, oldest first."""
-    from rivven.audit.closed_files import closed_files
+    from rivven.audit.rotated_files import closed_files
     from rivven.log.files import OsFiles
 
     return [Path(found) for found in closed_files(OsFiles(), str(path))]
@@ -170,6 +170,6 @@ def _rotated_files(path: Path) -> list[Path]:
 
 def _first_sequence_of(rotated: Path) -> int:
     """Returns the sequence number of a rotated file's first event."""
-    from rivven.audit.closed_files import first_sequence
+    from rivven.audit.rotated_files import first_sequence
 
     return first_sequence(rotated.name) or 0

@@ -26,7 +26,8 @@ from typing import Any, BinaryIO, NamedTuple
 import msgspec
 
 from rivven.audit.chain import line_hash
-from rivven.audit.closed_files import (
+from rivven.audit.file_tail import read_first, read_tail
+from rivven.audit.rotated_files import (
     COMPRESSED,
     DIGITS,
     chain_files,
@@ -35,9 +36,8 @@ from rivven.audit.closed_files import (
     open_lines,
     resolve_log_link,
 )
-from rivven.audit.roster import ListedTrail, TrailRoster, parse_listed_trail, roster_file
 from rivven.audit.signing import PUBLIC_NAME
-from rivven.audit.tail import read_first, read_tail
+from rivven.audit.trail_roster import ListedTrail, TrailRoster, parse_listed_trail, roster_file
 from rivven.audit.verify import LOST_LINES, AuditReport, Verifier
 from rivven.log.files import OsFiles
 from rivven.log.identity import LOCK_NAME

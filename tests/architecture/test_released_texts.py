@@ -53,8 +53,8 @@ PINNED = [
     Pinned("rivven/schemas/avro/compatibility.py", "^{errorType:'{}', description:'", "schema"),
     Pinned("rivven/schemas/json/format.py", '^{errorType:"{}", description:"', "schema"),
     # The reasons of audit events
-    Pinned("rivven/audit/aggregation.py", "^counted together", "audit report"),
-    Pinned("rivven/audit/flood.py", "^counted together", "audit report"),
+    Pinned("rivven/audit/decision_counts.py", "^counted together", "audit report"),
+    Pinned("rivven/audit/flood_guard.py", "^counted together", "audit report"),
     Pinned("rivven/features/data_rules/reports.py", "^counted together", "audit report"),
 ]
 

@@ -51,7 +51,7 @@ JUDGE_BY_THE_DATE = {
         groups.share.groups log.compaction.compactor log.retention records.cache_entries
         transactions.markers""",
     "announce ends, which are dates": "app.credential_expiry core.expiries http.admin.expiries",
-    "pauses between early counts; too early does no harm": "audit.aggregation",
+    "pauses between early counts; too early does no harm": "audit.decision_counts",
     "date counts, estimate growth, or repeat a look or a warning; too early does no harm": """
         app.audit_upkeep audit.flood audit.repeats audit.space features.tenants.audit.writer""",
     "notice that the machine has slept": "audit.trail cluster.membership.heartbeats",

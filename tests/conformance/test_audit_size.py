@@ -16,7 +16,7 @@ import pytest
 
 from rivven.audit.chain import Chain
 from rivven.audit.events import AuditEvent
-from rivven.audit.tail import read_tail
+from rivven.audit.file_tail import read_tail
 from rivven.errors import ErrorCode
 from rivven.log.files import OsFiles
 from rivven.protocol import messages as m

@@ -8,10 +8,10 @@ import shutil
 import pytest
 from msgspec import msgpack
 
-from rivven.audit import jobs, spans
+from rivven.audit import jobs, time_ranges
 from rivven.audit.chain import line_hash
-from rivven.audit.closed_files import DIGITS
 from rivven.audit.event_reader import EventFilter
+from rivven.audit.rotated_files import DIGITS
 from tests.conformance.client import Client
 from tests.conformance.web import web_of
 from tests.shipped.broker import ShippedBroker
@@ -35,7 +35,7 @@ def log(written, tmp_path):
 
 
 def test_console_audit_search_covers_all_files_in_bounded_steps_across_a_rotation(log, monkeypatch):
-    monkeypatch.setattr(spans, "BLOCK_BYTES", 3_000)
+    monkeypatch.setattr(time_ranges, "BLOCK_BYTES", 3_000)
     monkeypatch.setattr(jobs, "SEARCH_BYTES_MAX", 10_000)
     wanted, found, cursor = msgpack.encode(EventFilter(action="consume", result="allowed")), [], ""
     while cursor is not None:

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
-from rivven.audit.aggregation import COUNTED_TOGETHER
+from rivven.audit.decision_counts import COUNTED_TOGETHER
 from rivven.audit.events import (
     ALLOWED,
     DATA_RULE,

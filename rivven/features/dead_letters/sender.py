@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from rivven.app.services import Services
-from rivven.audit.requests import CURRENT
+from rivven.audit.request_context import CURRENT
 from rivven.cluster.metadata.group_configs import DEAD_LETTER_COPY, DEAD_LETTER_TOPIC, GroupConfigs
 from rivven.cluster.metadata.nodes import TRIM_WATCH_LEVEL
 from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS

@@ -19,7 +19,7 @@ from rivven.api.authorization_gate import Gate, GatedRequest
 from rivven.api.permissions import ENTITIES, Filter, Open, Permission, Self_, Split
 from rivven.api.realms import LiveRealms
 from rivven.audit.events import FAILURE, INTENT, SUCCESS, UNKNOWN, AuditEvent
-from rivven.audit.requests import CURRENT
+from rivven.audit.request_context import CURRENT
 from rivven.clock import Clock
 from rivven.core.fair_share import Ledger
 from rivven.core.time_slices import Scheduler

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from pydantic import BaseModel, Field
 
 from rivven.audit.event_reader import EventFilter
-from rivven.audit.pasted_tokens import tokens_in
+from rivven.audit.leaked_tokens import tokens_in
 from rivven.cluster.metadata.tenants.realms import is_invited
 from rivven.cluster.metadata.token_records import Token
 from rivven.cluster.metadata.tokens import Tokens

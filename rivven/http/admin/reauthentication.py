@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 
-from rivven.audit.requests import CURRENT
+from rivven.audit.request_context import CURRENT
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.request_checks import BODY_SECONDS_MAX, Receive, read_body
 from rivven.http.admin.routes import AdminRequest

@@ -27,8 +27,8 @@ from rivven.transactions.service import Transactions
 
 if TYPE_CHECKING:
     from rivven.api.name_authorization import Names
+    from rivven.audit.disk_space import TrailSpace
     from rivven.audit.event_reader import EventFilter, SearchPage
-    from rivven.audit.space import TrailSpace
     from rivven.cluster.change_feed import ChangeFeed
     from rivven.cluster.metadata.audit_trail_heads import AuditKey
     from rivven.cluster.peer_interfaces import Membership

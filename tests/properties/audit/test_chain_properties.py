@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from rivven.audit.chain import Chain, Head, split_signature, with_signature
 from rivven.audit.events import AuditEvent
-from rivven.audit.tail import parse_line_header
+from rivven.audit.file_tail import parse_line_header
 from rivven.audit.verify import AuditReport, Verifier
 from rivven.testing.files import CrashFiles
 from tests.effort import examples

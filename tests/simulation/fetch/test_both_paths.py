@@ -37,7 +37,7 @@ from rivven.api.permissions import Reach
 from rivven.api.tail_fetch import TailFetch, prepare_fetch
 from rivven.api.throttling import RealmLimits, Throttling
 from rivven.api.topic_handle import TopicHandle
-from rivven.audit.requests import CURRENT
+from rivven.audit.request_context import CURRENT
 from rivven.features.data_rules import enforcer, topic_rules
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey

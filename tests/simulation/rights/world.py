@@ -6,7 +6,7 @@ from functools import cache
 from types import SimpleNamespace
 from uuid import UUID
 
-from rivven.audit.aggregation import COUNT_SECONDS
+from rivven.audit.decision_counts import COUNT_SECONDS
 from rivven.audit.events import AuditEvent, timestamp
 from rivven.cluster.metadata.commands import AlterScram, CreateAcls, RemoveAcls, ScramDeletion, StoreScram
 from rivven.cluster.metadata.controller import MetadataMachine

@@ -6,12 +6,12 @@ import random
 
 import pytest
 
-from rivven.audit import closed_files
-from rivven.audit.closed_files import COMPRESSED, chain_files, open_lines
-from rivven.audit.compressed import BLOCK_BYTES, first_member
+from rivven.audit import rotated_files
+from rivven.audit.compressed_format import BLOCK_BYTES, first_member
 from rivven.audit.event_reader import EventFilter, search_page
 from rivven.audit.file_sink import SIZE_RULE, FileRules, FileSink
-from rivven.audit.spans import lines_of
+from rivven.audit.rotated_files import COMPRESSED, chain_files, open_lines
+from rivven.audit.time_ranges import lines_of
 from rivven.audit.verify import Verifier
 from rivven.testing.files import CrashFiles, Fault, PowerCut
 from tests.unit.audit.trails import KEY, PUBLIC, START_MS, Written, empty_disk
@@ -109,14 +109,14 @@ def test_power_cut_at_any_step_of_audit_compression_loses_no_line(seed: int) -> 
 def test_power_cuts_lose_audit_lines_if_the_compressed_file_is_not_synced(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    replace = closed_files.Compression._replace
+    replace = rotated_files.Compression._replace
 
-    def without_sync(compression: closed_files.Compression) -> None:
+    def without_sync(compression: rotated_files.Compression) -> None:
         with monkeypatch.context() as patched:
             patched.setattr(type(compression._target), "sync", lambda _: None)
             replace(compression)
 
-    monkeypatch.setattr(closed_files.Compression, "_replace", without_sync)
+    monkeypatch.setattr(rotated_files.Compression, "_replace", without_sync)
     with pytest.raises(AssertionError, match="lines are lost"):
         check_power_cuts(0)
 

@@ -5,11 +5,11 @@ from itertools import islice
 
 import pytest
 
-from rivven.audit import spans
-from rivven.audit.closed_files import chain_files
+from rivven.audit import time_ranges
 from rivven.audit.event_reader import EventFilter, events_backwards, events_of, search_page
 from rivven.audit.events import AuditEvent, timestamp
 from rivven.audit.file_sink import FileRules, FileSink
+from rivven.audit.rotated_files import chain_files
 from tests.unit.audit.trails import START_MS, Written, empty_disk
 from tests.unit.audit.world import LOG
 from tests.unit.clock import ManualClock
@@ -23,9 +23,9 @@ both_forms = pytest.mark.parametrize("compressed", [False, True], ids=["plain", 
 @pytest.fixture(autouse=True)
 def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keeps the trails small enough for a fast test."""
-    monkeypatch.setattr(spans, "PROBE_STEP_BYTES", 32 << 10)
-    monkeypatch.setattr(spans, "WHOLE_BYTES", 32 << 10)
-    monkeypatch.setattr(spans, "BLOCK_BYTES", 32 << 10)
+    monkeypatch.setattr(time_ranges, "PROBE_STEP_BYTES", 32 << 10)
+    monkeypatch.setattr(time_ranges, "WHOLE_BYTES", 32 << 10)
+    monkeypatch.setattr(time_ranges, "BLOCK_BYTES", 32 << 10)
 
 
 class Reads:

@@ -8,8 +8,8 @@ from contextlib import suppress
 import pytest
 
 from rivven.audit.chain import Chain, Head
-from rivven.audit.closed_files import chain_files
 from rivven.audit.file_sink import FileRules, FileSink
+from rivven.audit.rotated_files import chain_files
 from rivven.audit.verify import LOST_LINES, Verifier
 from rivven.log.files import OsFiles
 from rivven.testing.files import Fault, PowerCut

@@ -4,11 +4,11 @@ import json
 
 import pytest
 
-from rivven.audit.aggregation import COUNT_SECONDS, HOUR_MS, MINUTE_MS
+from rivven.audit.decision_counts import COUNT_SECONDS, HOUR_MS, MINUTE_MS
+from rivven.audit.disk_space import DAY_MS, Volume, default_size_limit, space_of
 from rivven.audit.events import EVENT_TYPES, AuditEvent, timestamp
 from rivven.audit.file_sink import FileRules, StoredFile
-from rivven.audit.flood import TrailBudget
-from rivven.audit.space import DAY_MS, Volume, default_size_limit, space_of
+from rivven.audit.flood_guard import TrailBudget
 from rivven_client.audit.report import ReportDraft
 from tests.unit.audit.world import ALICE, ALLOW, DENY, WRITE, MemorySink, World, memory_world
 

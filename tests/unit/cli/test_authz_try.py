@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from rivven.audit.aggregation import Decisions
+from rivven.audit.decision_counts import Decisions
 from rivven.audit.events import AuditEvent, encode
 from rivven.rights.authorizer import Action, Decision, Subject
 from rivven.types import WILDCARD, Operation, Principal, ResourceType

@@ -12,10 +12,10 @@ import pytest
 
 from rivven.api.audit_events import CREATE_ACLS
 from rivven.audit import jobs
-from rivven.audit.aggregation import Decisions
 from rivven.audit.chain import Chain, Head
+from rivven.audit.decision_counts import Decisions
 from rivven.audit.events import EVENT_TYPES, AuditEvent, in_realm, timestamp
-from rivven.audit.flood import TOGETHER, FloodGuard, TrailBudget
+from rivven.audit.flood_guard import TOGETHER, FloodGuard, TrailBudget
 from rivven.audit.verify import LOST_LINES
 from rivven.core.actions import Permit
 from rivven.http.admin.audit_report import _Given, _grant_info

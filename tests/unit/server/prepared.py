@@ -19,7 +19,7 @@ from rivven.api.produce import PRODUCE_RULES, ProduceHandler
 from rivven.api.produce_fast_path import prepare_produce
 from rivven.api.tail_fetch import prepare_fetch
 from rivven.api.throttling import Throttling
-from rivven.audit.requests import current_request_id
+from rivven.audit.request_context import current_request_id
 from rivven.core.tasks import Tasks
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from rivven.audit.requests import CURRENT
+from rivven.audit.request_context import CURRENT
 from rivven.server.response_batching import FirstAnswer
 from tests.unit.waiting import until
 

@@ -6,9 +6,9 @@ from dataclasses import asdict
 from typing import Any
 
 from rivven.audit.event_reader import EventFilter, parse
-from rivven.audit.spans import seconds_of
-from rivven.audit.tail import timestamp_of
+from rivven.audit.file_tail import timestamp_of
 from rivven.audit.tenant_verify import TenantVerifier
+from rivven.audit.time_ranges import seconds_of
 from rivven.cluster.metadata.audit_trail_heads import AuditHeads, AuditKey
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants.deletions import audit_topic_of

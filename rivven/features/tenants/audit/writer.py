@@ -28,12 +28,12 @@ import os
 from collections.abc import Iterable, Iterator, Sequence
 
 from rivven.app.services import Services, Stage
-from rivven.audit.aggregation import HOUR_MS, LINE_BYTES, MINUTE_MS, Decisions
+from rivven.audit.decision_counts import HOUR_MS, LINE_BYTES, MINUTE_MS, Decisions
+from rivven.audit.disk_space import DAY_MS
 from rivven.audit.events import LIFECYCLE, Asked, Asking, AuditEvent, Decided
-from rivven.audit.flood import AccountCharge, FairShareUsage, FloodGuard, TrailBudget
-from rivven.audit.requests import current_request_id
+from rivven.audit.flood_guard import AccountCharge, FairShareUsage, FloodGuard, TrailBudget
+from rivven.audit.request_context import current_request_id
 from rivven.audit.signing import Signer
-from rivven.audit.space import DAY_MS
 from rivven.audit.tenant_chain import STOP, TenantChain
 from rivven.audit.trail import seconds_to_next_period
 from rivven.cluster.metadata.audit_trail_heads import AuditHeads, AuditKey, KeepAuditKey

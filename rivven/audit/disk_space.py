@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from rivven.audit.file_sink import FileRules, StoredFile
-from rivven.audit.flood import TrailBudget
+from rivven.audit.flood_guard import TrailBudget
 from rivven.config.audit import TRAIL_BYTES_MIN
 
 DAY_MS: Final = 86_400_000

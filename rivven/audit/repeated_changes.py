@@ -28,7 +28,7 @@ from dataclasses import dataclass, field, replace
 from hashlib import sha256
 from typing import Final
 
-from rivven.audit.aggregation import COUNTED_SINCE, COUNTED_UNTIL, HOUR_MS
+from rivven.audit.decision_counts import COUNTED_SINCE, COUNTED_UNTIL, HOUR_MS
 from rivven.audit.change_kinds import (
     EXCHANGED_TOKEN,
     LOG_STARTS,

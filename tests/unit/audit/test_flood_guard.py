@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from rivven.audit.aggregation import HOUR_MS
+from rivven.audit.decision_counts import HOUR_MS
 from rivven.audit.events import AuditEvent, encode
 from rivven.audit.fair_shares_file import FairSharesFile
-from rivven.audit.flood import ACCOUNTS_MAX, TOGETHER, FloodGuard, TrailBudget
+from rivven.audit.flood_guard import ACCOUNTS_MAX, TOGETHER, FloodGuard, TrailBudget
 from rivven.audit.sinks import AuditUnavailable
 from rivven.testing.files import CrashFiles
 from tests.unit.audit.world import ALICE, ALLOW, WRITE, MemorySink, memory_world

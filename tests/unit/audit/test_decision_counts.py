@@ -4,7 +4,7 @@ from dataclasses import fields, replace
 
 import pytest
 
-from rivven.audit.aggregation import (
+from rivven.audit.decision_counts import (
     ALLOWED_BYTES_MAX,
     DENIALS_PER_PERIOD,
     DENIED_BYTES_MAX,

@@ -45,7 +45,7 @@ from dataclasses import dataclass, field, replace
 from enum import Enum
 from typing import Final, NamedTuple, TypeVar
 
-from rivven.audit.aggregation import (
+from rivven.audit.decision_counts import (
     COUNTED_SINCE,
     COUNTED_TOGETHER,
     COUNTED_UNTIL,

@@ -8,11 +8,11 @@ import pytest
 
 from rivven.api.audit_events import DELETE_RECORDS
 from rivven.api.authorization_gate import Gate
-from rivven.audit.aggregation import HOUR_MS
-from rivven.audit.changes import RecordedRequest
+from rivven.audit.decision_counts import HOUR_MS
+from rivven.audit.change_recording import RecordedRequest
 from rivven.audit.events import AuditEvent
-from rivven.audit.flood import TrailBudget
-from rivven.audit.repeats import WRITTEN_FIRST, RepeatedChanges
+from rivven.audit.flood_guard import TrailBudget
+from rivven.audit.repeated_changes import WRITTEN_FIRST, RepeatedChanges
 from rivven.audit.sinks import ShareUsedUp
 from rivven.errors import ErrorCode
 from rivven.protocol.messages import DeleteRecordsResponse

@@ -17,9 +17,9 @@ from datetime import UTC, datetime
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from rivven.audit.compressed import BLOCK_BYTES, CompressedFile
+from rivven.audit.compressed_format import BLOCK_BYTES, CompressedFile
 from rivven.audit.events import LINE_BYTES_MAX
-from rivven.audit.tail import Readable, timestamp_of
+from rivven.audit.file_tail import Readable, timestamp_of
 
 LONGEST_LINE: Final = LINE_BYTES_MAX * 2
 """No signed audit line is this long, so more bytes without a newline mean damage."""

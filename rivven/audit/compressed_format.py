@@ -22,7 +22,7 @@ from bisect import bisect_right
 from functools import cached_property
 from typing import Final, NamedTuple
 
-from rivven.audit.tail import timestamp_of
+from rivven.audit.file_tail import timestamp_of
 from rivven.log.files import File
 
 BLOCK_BYTES: Final = 256 << 10
