@@ -13,7 +13,7 @@ import subprocess
 import sys
 
 from rivven.telemetry.instruments import Histogram
-from rivven.telemetry.stalls import STALL_BUCKETS, LoopStalls
+from rivven.telemetry.loop_stalls import STALL_BUCKETS, LoopStalls
 
 
 class IdleLoop:

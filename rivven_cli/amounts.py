@@ -30,7 +30,7 @@ class Time(click.ParamType):  # type: ignore[type-arg]  # Only the newest click 
         self.unit, self.least, self.most, self.whole, self.bare = unit, least, most, whole, bare
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        from rivven.config.amounts import parse_duration
+        from rivven.config.units import parse_duration
 
         number = parse_duration(self.unit, value) if isinstance(value, str) else float(value)
         if number is None and self.bare:
@@ -58,7 +58,7 @@ class Instant(click.ParamType):  # type: ignore[type-arg]
         self.ahead = ahead
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        from rivven.config.moments import YEAR_2000_MS, format_timestamp, parse_timestamp
+        from rivven.config.timestamps import YEAR_2000_MS, format_timestamp, parse_timestamp
 
         try:
             moment = parse_timestamp(value, _now_ms(ctx), ahead=self.ahead, compact_dates=self.compact_dates)
@@ -79,13 +79,13 @@ class AuditMoment(Instant):
     compact_dates = True
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        from rivven.config.moments import format_timestamp
+        from rivven.config.timestamps import format_timestamp
 
         return value and format_timestamp(super().convert(value, param, ctx), exact=True)
 
     @staticmethod
     def ms_of(converted: str) -> int:
-        from rivven.config.moments import parse_timestamp
+        from rivven.config.timestamps import parse_timestamp
 
         return parse_timestamp(converted, 0) if converted else 0
 
@@ -96,7 +96,7 @@ class Size(click.IntRange):
     name = "size"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        from rivven.config.amounts import size_in_bytes
+        from rivven.config.units import size_in_bytes
 
         number = size_in_bytes(str(value))
         if number is None and _parse_bare_number(value) is None:
@@ -114,7 +114,7 @@ def print_parsed_time(option: str, moment_ms: int, *, future: str = "", past: st
 
     `future` and `past` say what follows if that time lies in the future or in the past.
     """
-    from rivven.config.moments import format_timestamp
+    from rivven.config.timestamps import format_timestamp
 
     ahead_ms = moment_ms - _now_ms(click.get_current_context(silent=True))
     minutes, seconds = divmod(round(abs(ahead_ms) / 1000), 60)
@@ -136,7 +136,7 @@ def warn_of_empty_range(since: Any, until: Any) -> None:
 
 def convert_setting_units(settings: Mapping[str, str]) -> dict[str, str]:
     """Converts times and sizes in settings to plain numbers, since Kafka and librdkafka take no units."""
-    from rivven.config.amounts import to_plain_number
+    from rivven.config.units import to_plain_number
 
     return {name: to_plain_number(name, value) for name, value in settings.items()}
 

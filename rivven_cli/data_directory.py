@@ -42,7 +42,7 @@ def load_config(
 @contextmanager
 def translating_config_errors() -> Iterator[None]:
     """Turns a ConfigError into the command's failure, with every problem."""
-    from rivven.config.problems import ConfigError
+    from rivven.config.errors import ConfigError
 
     try:
         yield

@@ -10,9 +10,9 @@ from typing import Annotated, Any, Literal, TypeVar
 import msgspec
 from msgspec import Meta, Struct
 
+from rivven.config.errors import ConfigError, ConfigProblem
 from rivven.config.load import read_yaml
-from rivven.config.problems import ConfigError, ConfigProblem
-from rivven.config.wording import from_msgspec
+from rivven.config.validation_messages import from_msgspec
 from rivven.core.extensions import how_to_install
 from rivven_connect.masking import Masking, token_keys
 from rivven_connect.postgres.settings import PostgresSettings

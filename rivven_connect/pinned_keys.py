@@ -20,8 +20,8 @@ from typing import Literal
 import msgspec
 from msgspec import Struct
 
-from rivven.config.problems import ConfigError
-from rivven.config.wording import from_msgspec
+from rivven.config.errors import ConfigError
+from rivven.config.validation_messages import from_msgspec
 from rivven_connect.config import TransformTrust
 from rivven_keys.files import KeyFileRefused, PrivateFiles, check_directory_of
 from rivven_shared.symlinks import file_to_replace

@@ -15,7 +15,7 @@ from rivven.api.session import ListenerFacts
 from rivven.cluster.metadata.config_entries import ConfigEntry, ConfigSource
 from rivven.cluster.metadata.service import MetadataService
 from rivven.config.settings import Setting, SettingKind
-from rivven.config.values import Address
+from rivven.config.value_types import Address
 
 ADMIN_RESOURCE: Final = "rivven:admin"
 _FURTHER_NODES: Final = 2

@@ -10,7 +10,7 @@ from collections.abc import Collection, Sequence
 
 from rivven.cluster.metadata.commands import ConfigChange, ConfigOperation
 from rivven.cluster.metadata.config_entries import ConfigSource
-from rivven.config.amounts import parse_duration
+from rivven.config.units import parse_duration
 from rivven.errors import InvalidConfig, InvalidRequest
 from rivven.protocol import messages as m
 from rivven.telemetry.log_levels import LEVELS, LOGGERS, ROOT

@@ -13,7 +13,7 @@ from typing import Any
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.nodes import NodeChanged, NodeRemoved, Nodes
 from rivven.cluster.metadata.service import MetadataService
-from rivven.config.values import Address
+from rivven.config.value_types import Address
 from rivven.server.listener import Listener
 from rivven.tls.in_memory_handshake import lacks_name
 from rivven.tls.reloadable_section import TlsSection

@@ -8,7 +8,7 @@ import socket
 from rivven.audit.stream_sink import StreamSink
 from rivven.audit.syslog_sink import SyslogServer, SyslogSink
 from rivven.config.audit import AuditOutput
-from rivven.config.values import parse_address
+from rivven.config.value_types import parse_address
 from rivven.tls.contexts import client_context
 from rivven_shared.secret_text import password_in
 

@@ -44,7 +44,7 @@ from rivven.cluster.replication.service import Replication
 from rivven.cluster.replication.unclean_elections import UncleanElections
 from rivven.config.models import Config
 from rivven.config.topic_settings import TOPIC_DEFAULTS
-from rivven.config.values import Address
+from rivven.config.value_types import Address
 from rivven.core.agreed_clock import AgreedClock
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks

@@ -1,6 +1,6 @@
 """A node's report on whether it runs what the operator gave it. `http.admin.config_check` compares them.
 
-The report holds no secret. Only keys of `config.across_nodes` are in it, and none of those is a secret or
+The report holds no secret. Only keys of `config.node_consistency` are in it, and none of those is a secret or
 names a secret's file. Lists and the content of files travel as digests, which no route passes on.
 """
 
@@ -14,8 +14,8 @@ from typing import Any, Final
 
 from rivven.app.config_changes import changed_static_keys
 from rivven.app.services import Services
-from rivven.config.across_nodes import shared_values
 from rivven.config.load import ConfigError
+from rivven.config.node_consistency import shared_values
 from rivven.core.watched_files import FILE_BYTES_MAX, Signature, check_all, refused_changes, signature_of
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.config_problems import DIGEST

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from rivven.http.admin.dispatch import AdminDispatch
     from rivven.http.admin.routes import AnyRoute
     from rivven.http.console.application import Console
-    from rivven.telemetry.source_board import SourceBoard
+    from rivven.telemetry.source_status import SourceBoard
 
 
 class ConsoleParts:
@@ -76,7 +76,7 @@ class ConsoleParts:
 
 
 def _source_board(s: Services) -> SourceBoard:
-    from rivven.telemetry.source_board import SourceBoard
+    from rivven.telemetry.source_status import SourceBoard
 
     def exists(realm: str, number: int) -> bool:
         return (found := s.metadata.image.realms.find(realm)) is not None and found.number == number

@@ -23,7 +23,7 @@ from rivven.app.raft_engine import require_engine
 from rivven.clock import SystemClock
 from rivven.config.container import HOST_VARIABLE, SECRET_FILE, ContainerProfile
 from rivven.config.listeners import ListenerConfig
-from rivven.config.values import Address
+from rivven.config.value_types import Address
 from rivven.core.private_files import (
     PrivateFileError,
     make_private_directory,

@@ -24,7 +24,7 @@ from rivven.tls.expiry_entries import CERTIFICATE_NOTICE_MS, certificates_of, ex
 
 if TYPE_CHECKING:
     from rivven.http.relay.nodes import ListExpiries
-    from rivven.telemetry.source_board import SourceBoard
+    from rivven.telemetry.source_status import SourceBoard
 
 LISTED_MAX: Final = 100
 """Limit (Admin API): API tokens, tenants, or files of source connectors in one answer about

@@ -41,7 +41,7 @@ from rivven.log.wal import FILE_BYTES, FREE_FACTOR
 from rivven.machine.journal_sealing import is_sealed
 from rivven.machine.local_journal import LocalJournal
 from rivven.telemetry import Metrics
-from rivven.telemetry.recent_commits import WalState
+from rivven.telemetry.fsync_latency import WalState
 from rivven.workers.pool import WorkerPool
 from rivven.workers.threads import LoopThreads
 from rivven_keys.files import path_exists

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 from rivven.app.services import Services
 from rivven.core.time_slices import this_turn
-from rivven.telemetry.history import NODE, STEP_MS, Charts, History
+from rivven.telemetry.usage_history import NODE, STEP_MS, Charts, History
 
 
 class Recorder:

@@ -13,7 +13,7 @@ from rivven.config.proxies import TrustedProxies
 from rivven.config.quotas import NETWORKS_MAX, Cidr
 from rivven.config.secrets import SecretReference
 from rivven.config.tls import TlsConfig
-from rivven.config.values import Address, BindAddress, Strict, parse_bind
+from rivven.config.value_types import Address, BindAddress, Strict, parse_bind
 from rivven.text import is_address
 
 NAMES_MAX = 32  # compared with the Host header of every request

@@ -7,9 +7,9 @@ from typing import Literal
 
 from pydantic import Field, field_validator, model_validator
 
-from rivven.config.amounts import to_plain_number
 from rivven.config.secrets import SecretReference
-from rivven.config.values import FilePath, HostPort, Strict
+from rivven.config.units import to_plain_number
+from rivven.config.value_types import FilePath, HostPort, Strict
 from rivven.types import AUDITED_CHANGES
 
 OUTPUTS_MAX = 8  # each takes a thread and a queue

@@ -6,7 +6,7 @@ from pydantic import Field, field_validator
 
 from rivven.config.mtls import MtlsConfig, MtlsMapping
 from rivven.config.oidc import OidcConfig
-from rivven.config.values import FilePath, Strict
+from rivven.config.value_types import FilePath, Strict
 
 DECOY_SHAPES_MAX = 16  # each costs a hash at every login
 """Limit (Configuration): variants of fake SCRAM challenges for unknown users. Refusal: exit code 3; the error

@@ -10,7 +10,7 @@ from rivven.config.listeners import WILDCARD_HOSTS
 from rivven.config.regions import RegionConfig
 from rivven.config.secrets import SecretReference
 from rivven.config.tls import CertificatePair
-from rivven.config.values import BindAddress, FilePath, HostPort, Strict, parse_bind
+from rivven.config.value_types import BindAddress, FilePath, HostPort, Strict, parse_bind
 
 SECRET_VARIABLE = "RIVVEN_CLUSTER_SECRET"  # noqa: S105 - the name of a variable
 

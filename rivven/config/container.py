@@ -25,11 +25,11 @@ from pydantic import TypeAdapter, ValidationError
 
 from rivven.config.development import DEV_ADMIN_PORT, DEV_MECHANISMS, DEV_PORT, development_settings
 from rivven.config.environment import ENVIRONMENT_PREFIX, overrides_from
+from rivven.config.errors import ConfigError, ConfigProblem
 from rivven.config.listeners import ListenerConfig
 from rivven.config.load import validate
 from rivven.config.models import Config
-from rivven.config.problems import ConfigError, ConfigProblem
-from rivven.config.values import Address
+from rivven.config.value_types import Address
 
 HOST_VARIABLE = "RIVVEN_DEV_HOST"
 NODES_VARIABLE = "RIVVEN_DEV_NODES"

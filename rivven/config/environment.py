@@ -14,8 +14,8 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
+from rivven.config.errors import ConfigError, ConfigProblem
 from rivven.config.key_paths import fields_at, key_path, model_at
-from rivven.config.problems import ConfigError, ConfigProblem
 
 ENVIRONMENT_PREFIX = "RIVVEN_"
 OVERRIDES_MAX = 500  # variables; every key of the file several times over

@@ -6,7 +6,7 @@ from typing import Literal, Self
 
 from pydantic import Field, model_validator
 
-from rivven.config.values import Strict
+from rivven.config.value_types import Strict
 
 Severity = Literal["low", "medium", "high", "critical"]
 

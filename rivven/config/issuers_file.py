@@ -11,12 +11,12 @@ from typing import Any
 
 from pydantic import Field, ValidationError
 
+from rivven.config.errors import ConfigError, ConfigProblem
 from rivven.config.key_paths import key_path
 from rivven.config.load import PROBLEMS_MAX, parse_yaml, read_yaml
 from rivven.config.oidc import ISSUERS_MAX, OidcIssuerConfig
-from rivven.config.problems import ConfigError, ConfigProblem
-from rivven.config.values import Strict
-from rivven.config.wording import from_pydantic
+from rivven.config.validation_messages import from_pydantic
+from rivven.config.value_types import Strict
 
 
 class _IssuersFile(Strict):

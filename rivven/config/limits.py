@@ -6,7 +6,7 @@ from pydantic import Field
 
 from rivven.config.broker_settings import BROKER_SETTINGS
 from rivven.config.settings import INT_MAX
-from rivven.config.values import Seconds, Strict
+from rivven.config.value_types import Seconds, Strict
 
 
 def _kafka_default(name: str) -> int:

@@ -10,7 +10,7 @@ from pydantic import Field, field_validator, model_validator
 from rivven.config.proxies import TrustedProxies
 from rivven.config.quotas import NETWORKS_MAX, Cidr
 from rivven.config.tls import TlsConfig
-from rivven.config.values import (
+from rivven.config.value_types import (
     BOTH_FAMILIES,
     Address,
     BindAddress,

@@ -16,7 +16,6 @@ from typing import Any, Literal
 from pydantic import Field, SerializerFunctionWrapHandler, field_validator, model_serializer, model_validator
 
 from rivven.config.admin import AdminConfig, SchemaRegistryConfig
-from rivven.config.amounts import parse_boolean_word, to_plain_number
 from rivven.config.audit import AuditConfig
 from rivven.config.authentication import AuthConfig
 from rivven.config.authorization import AuthorizationConfig
@@ -27,7 +26,7 @@ from rivven.config.broker_settings import (
     topic_defaults,
 )
 from rivven.config.cluster import CLUSTER_DEFAULTS, ClusterConfig
-from rivven.config.file_keys import is_given, value_of
+from rivven.config.file_backed_settings import is_given, value_of
 from rivven.config.governance import DataGovernanceConfig
 from rivven.config.limits import LimitsConfig
 from rivven.config.listeners import ListenerConfig
@@ -41,7 +40,8 @@ from rivven.config.tenants import TenantsConfig
 from rivven.config.tls import TlsConfig
 from rivven.config.topic_settings import topic_config
 from rivven.config.tracing import ClientMetricsConfig, TracingConfig
-from rivven.config.values import BindAddress, FilePath, Seconds, Strict, parse_bind
+from rivven.config.units import parse_boolean_word, to_plain_number
+from rivven.config.value_types import BindAddress, FilePath, Seconds, Strict, parse_bind
 
 LISTENERS_MAX = 16  # each takes a socket and an entry in every Metadata answer
 """Limit (Configuration): listeners. Refusal: exit code 3; the error names file and key.

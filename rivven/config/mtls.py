@@ -9,7 +9,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field, model_validator
 
-from rivven.config.values import FilePath, Strict
+from rivven.config.value_types import FilePath, Strict
 
 RULES_MAX = 64  # each is tried at each login until one matches
 """Limit (Configuration): rules for names in certificates. Refusal: exit code 3; the error names file and key.

@@ -13,7 +13,7 @@ from urllib.parse import SplitResult, urlsplit
 from pydantic import Field, field_validator, model_validator
 
 from rivven.config.name_prefixes import prefixes_problem
-from rivven.config.values import Address, FilePath, Strict
+from rivven.config.value_types import Address, FilePath, Strict
 
 ISSUERS_MAX = 32  # each is a task that fetches keys, and a set of keys in memory
 """Limit (Configuration): identity providers. Refusal: exit code 3; the error names file and key.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pydantic import Field, field_validator
 
-from rivven.config.values import FilePath, Strict
+from rivven.config.value_types import FilePath, Strict
 from rivven_shared.names.principals import USER, split_principal
 
 SUPER_USERS_MAX = 100  # looked up on every decision, shown in every start-up report

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pydantic import Field
 
 from rivven.config.storage import Text
-from rivven.config.values import Strict
+from rivven.config.value_types import Strict
 
 PROCESSES_MAX = 64  # each is a node, and a cluster has at most 100
 """Limit (Between nodes): processes of a machine. Refusal: exit code 3; the error names file and key.

@@ -12,7 +12,7 @@ from typing import Annotated
 from pydantic import AfterValidator, Field, field_validator
 
 from rivven.config.settings import INT_MAX
-from rivven.config.values import Strict
+from rivven.config.value_types import Strict
 
 NETWORKS_MAX = 1_000  # each is compared with the address of a new connection
 """Limit (Configuration): networks of a listener. Refusal: exit code 3; the error names file and key.

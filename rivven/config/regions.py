@@ -6,7 +6,7 @@ from typing import Annotated
 
 from pydantic import AfterValidator, Field, model_validator
 
-from rivven.config.values import Strict
+from rivven.config.value_types import Strict
 from rivven.text import REGIONS_MAX, checked_region
 
 Region = Annotated[str, AfterValidator(checked_region)]

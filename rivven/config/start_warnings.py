@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from rivven.config.ineffective_settings import ineffective_setting_warnings
 from rivven.config.models import Config
-from rivven.config.refusing_addresses import refusing_address_warnings
-from rivven.config.replaced_tls import replaced_tls_warnings
-from rivven.config.void_settings import ineffective_setting_warnings
+from rivven.config.proxy_address_warnings import refusing_address_warnings
+from rivven.config.tls_override_warnings import replaced_tls_warnings
 
 
 def start_warnings(config: Config) -> Iterator[str]:

@@ -12,9 +12,9 @@ from typing import Annotated, Literal
 
 from pydantic import Field, field_validator, model_validator
 
-from rivven.config.amounts import parse_duration
 from rivven.config.secrets import SecretReference
-from rivven.config.values import FilePath, Seconds, Strict
+from rivven.config.units import parse_duration
+from rivven.config.value_types import FilePath, Seconds, Strict
 from rivven_keys.settings import GcpKmsSettings, check_secure_url, check_url
 
 TEXT_MAX = 2_048  # characters of a key id or URL: the longest ARN

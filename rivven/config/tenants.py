@@ -7,7 +7,7 @@ from pydantic import Field, field_validator
 from rivven.config.quotas import NETWORKS_MAX, Cidr
 from rivven.config.settings import SettingKind
 from rivven.config.topic_settings import TOPIC_SETTINGS
-from rivven.config.values import FilePath, Strict
+from rivven.config.value_types import FilePath, Strict
 
 
 class TopicBounds(Strict):

@@ -11,7 +11,7 @@ from typing import Literal
 from pydantic import Field, field_validator, model_validator
 
 from rivven.config.secrets import SecretReference
-from rivven.config.values import FilePath, Strict
+from rivven.config.value_types import FilePath, Strict
 
 PAIRS_MAX = 4
 """The most certificates of one listener. It needs one for each kind of key that its clients support: ECDSA

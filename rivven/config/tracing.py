@@ -6,7 +6,7 @@ from pydantic import Field, field_validator
 
 from rivven.config.oidc import split_url
 from rivven.config.secrets import SecretReference
-from rivven.config.values import Address, FilePath, Strict
+from rivven.config.value_types import Address, FilePath, Strict
 
 
 def _require_https_or_loopback(url: str | None) -> str | None:

@@ -13,7 +13,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from rivven.config.values import BOTH_FAMILIES, Address, parse_bind
+from rivven.config.value_types import BOTH_FAMILIES, Address, parse_bind
 from rivven.core.tasks import Tasks
 from rivven.server.transport import Transport
 from rivven.telemetry import get_logger

@@ -10,7 +10,7 @@ from abc import abstractmethod
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from rivven.config.values import Address
+from rivven.config.value_types import Address
 from rivven.http.base_listener import HttpListener
 from rivven.server.transport import PlainTransport, Transport
 from rivven.telemetry import Metrics, get_logger

@@ -14,11 +14,11 @@ from typing import NamedTuple
 from rivven.clock import Clock
 from rivven.cluster.metadata.revocations import Revocations
 from rivven.cluster.metadata.service import MetadataService
+from rivven.config.errors import ConfigError
 from rivven.config.issuers_file import parse_issuers
 from rivven.config.load import CONFIG_BYTES_MAX
 from rivven.config.models import Config
 from rivven.config.oidc import OidcIssuerConfig, issuers_problem
-from rivven.config.problems import ConfigError
 from rivven.core.extensions import how_to_install
 from rivven.core.reloadable_file import FollowedFile, why
 from rivven.core.start_failures import ExitCode, StartFailed

@@ -20,8 +20,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from rivven.clock import Clock
+from rivven.config.errors import ConfigError
 from rivven.config.oidc import KubernetesLoginsConfig, OidcIssuerConfig, url_problem
-from rivven.config.problems import ConfigError
 from rivven.core.tasks import Tasks
 from rivven.identity.jwt_format import MalformedJwt, parse_jwt, quote_untrusted
 from rivven.identity.oidc_fetch import FetchFailed, own_token

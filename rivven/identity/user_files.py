@@ -19,8 +19,8 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
-from rivven.config.amounts import parse_boolean_word
 from rivven.config.strict_yaml import KeyPath, YamlProblem, line_numbers_by_key, parse_mapping
+from rivven.config.units import parse_boolean_word
 from rivven.identity.password_verifiers import Argon2Password
 from rivven.identity.users import FileUser, check_user_name
 from rivven.protocol.scram import ScramVerifier, parse_verifier

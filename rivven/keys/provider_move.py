@@ -34,8 +34,8 @@ from rivven.audit.trail import AuditTrail
 from rivven.cluster.metadata.remote_keys import RemoteKeys
 from rivven.cluster.metadata.replica_history import KEY_SETTING
 from rivven.cluster.metadata.service import MetadataService
+from rivven.config.errors import ConfigError
 from rivven.config.models import Config
-from rivven.config.problems import ConfigError
 from rivven.config.storage import EncryptionConfig, provider_location
 from rivven.core.extensions import UnknownExtension
 from rivven.errors import RivvenError, StorageFailed

@@ -15,7 +15,7 @@ from typing import Final
 from rivven.audit.trail import AuditTrail
 from rivven.cluster.peer_interfaces import Buffers, Call, Handler, Peer, Roster, Unreachable
 from rivven.config.models import Config
-from rivven.config.values import Address, parse_address
+from rivven.config.value_types import Address, parse_address
 from rivven.core.agreed_clock import AgreedClock
 from rivven.core.expiries import ExpiryList
 from rivven.core.start_failures import address_failure

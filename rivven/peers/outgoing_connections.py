@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from rivven.cluster.peer_interfaces import Buffers, Call, Unreachable
-from rivven.config.values import parse_address
+from rivven.config.value_types import parse_address
 from rivven.core.tasks import Tasks
 from rivven.peers.calls import PeerCaller
 

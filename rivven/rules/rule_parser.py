@@ -12,7 +12,7 @@ from typing import Any
 
 from msgspec import Struct, ValidationError, convert, json, to_builtins
 
-from rivven.config.wording import from_msgspec
+from rivven.config.validation_messages import from_msgspec
 from rivven.rules.masks import mask_pattern_problem
 from rivven.rules.rule import (
     RULE_PATTERNS_MAX,

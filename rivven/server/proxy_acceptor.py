@@ -28,7 +28,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from rivven.clock import Clock
-from rivven.config.values import Address
+from rivven.config.value_types import Address
 from rivven.identity.connection_admission import Admission
 from rivven.rights.allowed_networks import AllowedNetworks
 from rivven.server.proxy_header import HEADER_BYTES_MAX, BadProxyHeader, parse_proxy_header

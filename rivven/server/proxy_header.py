@@ -15,7 +15,7 @@ import re
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
-from rivven.config.values import Address
+from rivven.config.value_types import Address
 
 HEADER_BYTES_MAX = 4096
 """The addresses take at most 232 bytes, and the extensions of known proxies a few hundred.

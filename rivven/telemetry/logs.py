@@ -14,7 +14,7 @@ from collections import deque
 from typing import IO
 
 from rivven.telemetry.log_levels import LEVELS, LIBRARY_LEVEL_MIN, is_rivven_record
-from rivven.telemetry.recent_lines import RecentLines
+from rivven.telemetry.recent_log_lines import RecentLines
 from rivven.telemetry.redaction import redact_fields, redact_text
 from rivven.text import cell, json_text, visible
 from rivven_shared.file_owners import cure_of

@@ -1,8 +1,8 @@
 """Every metric of the broker, in one object that the composition root passes to the components.
 
 Components call its methods as observers, and each is O(1). Those for connections and requests are here; the
-others are in security_metrics and storage_metrics. It renders nothing (http.metrics_exposition does) and knows no
-protocol: the API names are passed in.
+others are in security_metrics and storage_metrics. It renders nothing (http.metrics_exposition does) and
+knows no protocol: the API names are passed in.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from rivven.telemetry.clock_metrics import ClockMetrics
 from rivven.telemetry.control_metrics import ControlMetrics
 from rivven.telemetry.instruments import LABEL_VALUES_MAX, Counter, Histogram
 from rivven.telemetry.lag_metrics import LagMetrics
+from rivven.telemetry.loop_stalls import STALL_BUCKETS, LoopStalls
 from rivven.telemetry.membership_metrics import MembershipMetrics
 from rivven.telemetry.registry import AnyFamily
 from rivven.telemetry.replication_metrics import ReplicationMetrics
 from rivven.telemetry.restart_metrics import RestartMetrics
 from rivven.telemetry.security_metrics import SecurityMetrics
 from rivven.telemetry.source_metrics import SourceMetrics
-from rivven.telemetry.stalls import STALL_BUCKETS, LoopStalls
 from rivven.telemetry.storage_metrics import StorageMetrics
 from rivven.telemetry.topic_metrics import TopicMetrics
 from rivven.telemetry.transaction_metrics import TransactionMetrics

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from functools import partial
 
+from rivven.telemetry.fsync_latency import RecentCommits, WalState
 from rivven.telemetry.instruments import Gauge
-from rivven.telemetry.recent_commits import RecentCommits, WalState
 from rivven.telemetry.registry import Registry
 
 COMMIT_FILES_BUCKETS = (1, 2, 5, 10, 20, 50, 100, 200, 500, 1000)

@@ -15,8 +15,8 @@ from pathlib import Path
 
 from cryptography import x509
 
+from rivven.config.errors import ConfigError
 from rivven.config.models import Config
-from rivven.config.problems import ConfigError
 from rivven.config.tls import CertificatePair, TlsConfig
 from rivven.tls.certificate_settings import files_of_issuers, outgoing_files
 from rivven.tls.chains import chain_problem

@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 
 from rivven.clock import Clock
+from rivven.config.errors import ConfigError
 from rivven.config.models import Config
-from rivven.config.problems import ConfigError
 from rivven.core.expiries import Expiries, Expiry, ExpiryList
 from rivven.core.tasks import wait_for_event
 from rivven.tls.certificate_settings import CLIENTS, REVOKED, SERVER, files_of_issuers, outgoing_files

@@ -32,7 +32,7 @@ def find_job(name: str) -> Callable[..., Any]:
 register_jobs("rivven.workers.jobs", "answer_ready")
 register_jobs("rivven.records.validation", "open_and_validate")
 register_jobs("rivven.records.timestamps", "first_offset_with_timestamp", "max_timestamp_offset")
-register_jobs("rivven.telemetry.client_export", "export_metrics")
+register_jobs("rivven.telemetry.client_metrics_export", "export_metrics")
 register_jobs("rivven.records.search", "search_batches", "whole_records")
 register_jobs("rivven.records.cache_entries", "cache_keys", "cache_value")
 register_jobs("rivven.records.job_delays", "delays_in")

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from msgspec import ValidationError, convert, inspect
 
 from rivven.config.strict_yaml import KeyPath, YamlProblem, parse_documents
-from rivven.config.wording import from_msgspec
+from rivven.config.validation_messages import from_msgspec
 from rivven_cli.applying.felix import API_VERSION, DOCUMENTS, NO_MEANING
 from rivven_cli.applying.kinds import SECTIONS
 from rivven_cli.applying.strimzi import (

@@ -13,7 +13,7 @@ from typing import Any, ClassVar, NamedTuple
 import click
 from msgspec import Struct, structs
 
-from rivven.config.amounts import to_plain_number
+from rivven.config.units import to_plain_number
 from rivven_cli.passwords import read_password
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest

@@ -16,8 +16,8 @@ from msgspec import Meta
 
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS, collision_key, name_problem
 from rivven.cluster.metadata.topic_settings import KNOWN, canonical
-from rivven.config.amounts import parse_boolean_word, to_plain_number
 from rivven.config.settings import LONG_MAX, Setting, SettingKind
+from rivven.config.units import parse_boolean_word, to_plain_number
 from rivven.protocol.namespaces import local, realm_of
 from rivven_cli.applying.losses import settings_that_lose_records
 from rivven_cli.applying.things import (

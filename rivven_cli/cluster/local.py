@@ -55,7 +55,7 @@ def join(
     Later starts may use this command or `rivven server`.
     """
     from rivven.app.config_source import ConfigOrigin
-    from rivven.config.values import parse_address
+    from rivven.config.value_types import parse_address
 
     try:
         addresses = [str(parse_address(member)) for member in members]

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 @pass_session
 def connect(session: CliSession, file: Path, check: bool) -> None:
     """Run signed transforms and sources, each in a process of its own, until SIGTERM or Ctrl-C."""
-    from rivven.config.problems import ConfigError
+    from rivven.config.errors import ConfigError
     from rivven_connect.config import load_connect
     from rivven_connect.supervisor import supervise
 

@@ -72,7 +72,7 @@ RULES = (
         "time comes from a Clock, so that tests own it",
         {
             "rivven_shared.clock": "is the place",
-            "rivven.telemetry.stalls": "its thread measures the loop itself",
+            "rivven.telemetry.loop_stalls": "its thread measures the loop itself",
             "rivven.testing.broker": "waits for another process, in tests",
             "rivven_cli.*": "a process of seconds, driven by its user",
             "rivven_client.*": "deadlines of librdkafka calls",

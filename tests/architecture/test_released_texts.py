@@ -26,7 +26,7 @@ PINNED = [
     Pinned("rivven/http/admin/application.py", "there is no such page", "apply, export, rules, dry runs"),
     Pinned("rivven/http/admin/application.py", "not with this method", "rules"),
     Pinned("rivven/http/admin/routes.py", "^you are not allowed to do this: it needs {} on {}$", "hints"),
-    Pinned("rivven/config/wording.py", "^unknown key", "rules, apply"),
+    Pinned("rivven/config/validation_messages.py", "^unknown key", "rules, apply"),
     Pinned("rivven/cluster/metadata/nodes.py", "there is no node", "cluster shrink"),
     Pinned("rivven/cluster/metadata/erasure_rules.py", "topic {} does not allow erasure", "erase"),
     Pinned("rivven/features/tiered_storage/start.py", "has no storage.remote", "remote"),

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Producer
 
-from rivven.config.values import parse_address
+from rivven.config.value_types import parse_address
 from rivven.core.start_failures import ExitCode
 from rivven.peers.certificates import node_name
 from rivven.peers.secret import Secret

@@ -8,7 +8,7 @@ import confluent_kafka
 import httpx
 import pytest
 
-from rivven.config.values import parse_bind
+from rivven.config.value_types import parse_bind
 from rivven.http.base_listener import listening_socket
 from rivven.server.listener import bind_sockets
 from tests.shipped.broker import ShippedBroker

@@ -17,7 +17,7 @@ from kafka.partitioner.default import murmur2
 
 from rivven.config.admin import AdminConfig
 from rivven.records.compression import GZIP, LZ4, NONE, SNAPPY, ZSTD
-from rivven.telemetry.history import STEP_MS
+from rivven.telemetry.usage_history import STEP_MS
 from rivven.types import Operation, ResourceType
 from tests.conformance.client import Client, batch, fresh, now_ms, read_all
 from tests.conformance.streaming import Thread, part

@@ -20,7 +20,7 @@ from rivven.errors import ErrorCode as E
 from rivven.protocol import messages as m
 from rivven.protocol.api import API_RANGES, TELEMETRY_APIS
 from rivven.records.compression import GZIP, LZ4, NONE, ZSTD, compress
-from rivven.telemetry.client_export import RESOURCES_MAX, export_metrics
+from rivven.telemetry.client_metrics_export import RESOURCES_MAX, export_metrics
 from tests.conformance.client import Client
 from tests.conformance.sharing import ask
 from tests.deployment.sites import section

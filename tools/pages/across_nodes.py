@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rivven.config.across_nodes import CONTENT, EQUAL, OWN
+from rivven.config.node_consistency import CONTENT, EQUAL, OWN
 
 
 def across_nodes_table() -> str:

@@ -14,7 +14,7 @@ from rivven.config.cluster import SECRET_VARIABLE
 from rivven.config.load import ConfigError, validate
 from rivven.config.models import Config
 from rivven.config.processes import PROCESSES_MAX, PROCESSES_NAME
-from rivven.config.values import Address, parse_bind
+from rivven.config.value_types import Address, parse_bind
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.keys.keyring_file import keyring_path
 from rivven.log.directory import PARTITIONS_NAME

@@ -49,7 +49,7 @@ from rivven.cluster.metadata.nodes import LEVELS, EnrolNode, node_of
 from rivven.cluster.metadata.placement import ReplaceNode
 from rivven.cluster.metadata.regions import Location, check_same_region, node_locations
 from rivven.cluster.peer_interfaces import Buffers, Incompatible, Links, Peer, Unreachable, decoded
-from rivven.config.values import parse_address
+from rivven.config.value_types import parse_address
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 

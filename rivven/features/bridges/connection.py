@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Any, Literal
 
 from rivven import __version__
-from rivven.config.values import Address
+from rivven.config.value_types import Address
 from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol import codec

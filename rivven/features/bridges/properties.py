@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from rivven.config.oidc import url_problem
-from rivven.config.values import Address, parse_address
+from rivven.config.value_types import Address, parse_address
 
 KAFKA_PORT = 9092
 BOOTSTRAP_SERVERS_MAX = 100

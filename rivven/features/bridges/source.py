@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any
 
 from rivven.clock import Clock
-from rivven.config.values import Address
+from rivven.config.value_types import Address
 from rivven.core.time_slices import pausing
 from rivven.errors import ErrorCode
 from rivven.features.bridges.connection import SourceConnection, SourceFailed, error_name

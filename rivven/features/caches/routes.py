@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from pydantic import Field, field_validator
 
 from rivven.api.permissions import Permission, Reach
-from rivven.config.amounts import parse_duration
+from rivven.config.units import parse_duration
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Media, Raw, Route
 from rivven.types import Operation, ResourceType

@@ -17,7 +17,7 @@ from rivven.cluster.metadata.registry.records import (
     topic_of_subject,
 )
 from rivven.cluster.metadata.registry.subjects import NUMBER_MAX
-from rivven.config.wording import from_msgspec
+from rivven.config.validation_messages import from_msgspec
 from rivven.features.registry.backend import RegistryBackend
 from rivven.features.registry.imported_schemas import IMPORTED
 from rivven.features.registry.view import RegistryView

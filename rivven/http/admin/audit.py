@@ -14,7 +14,7 @@ from pydantic import BaseModel, ConfigDict, Field
 from rivven.api.permissions import Permission, Reach
 from rivven.audit.event_reader import EventFilter, SearchPage
 from rivven.audit.flood_guard import LOW_SHARE
-from rivven.config.moments import format_timestamp, parse_timestamp
+from rivven.config.timestamps import format_timestamp, parse_timestamp
 from rivven.errors import InvalidRequest, StorageFailed
 from rivven.http.admin.exposed_tokens import (
     ExposedQuery,

@@ -30,7 +30,7 @@ from rivven.cluster.metadata.rack_losses import RackLosses
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import MINIMUM, Topics, rules_of
-from rivven.config.values import Address
+from rivven.config.value_types import Address
 from rivven.core.agreed_clock import ClockState, Doubt
 from rivven.core.time_slices import this_turn
 from rivven.errors import RivvenError
@@ -39,7 +39,7 @@ from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import BrokerView
 from rivven.log.sync_times import SyncDelay
 from rivven.rights.request_access import Access
-from rivven.telemetry.recent_commits import WalState
+from rivven.telemetry.fsync_latency import WalState
 from rivven.types import Operation
 from rivven_shared.shared_addresses import shared_addresses
 

@@ -16,7 +16,7 @@ from typing import Any
 
 from pydantic import BaseModel, Field
 
-from rivven.config.wording import from_pydantic
+from rivven.config.validation_messages import from_pydantic
 from rivven.errors import BucketNotConfigured, ErasureNotAllowed, ErrorCode, RivvenError
 from rivven.text import hide_secrets, json_shown, truncate_text
 

@@ -22,7 +22,7 @@ from rivven.cluster.metadata.revocations import (
     TakeBack,
 )
 from rivven.cluster.metadata.service import MetadataService
-from rivven.config.moments import check_milliseconds
+from rivven.config.timestamps import check_milliseconds
 from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.http.admin.services import AdminServices

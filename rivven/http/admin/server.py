@@ -18,7 +18,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
-from rivven.config.values import Address
+from rivven.config.value_types import Address
 from rivven.http.base_listener import (
     HttpListener,
     first_connection,

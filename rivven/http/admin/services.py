@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from rivven.identity.certificate_service import ClientCertificates
     from rivven.keys.operations import KeyService, Signing
     from rivven.rights.data_residency import RegionGuard
-    from rivven.telemetry.source_board import SourceBoard
+    from rivven.telemetry.source_status import SourceBoard
 
 
 class ListenerView(Struct, frozen=True):

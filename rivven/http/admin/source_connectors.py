@@ -25,7 +25,7 @@ from rivven.rights import cluster_right_shortcuts
 from rivven.types import Operation, ResourceType
 
 if TYPE_CHECKING:
-    from rivven.telemetry.source_board import SourceFacts
+    from rivven.telemetry.source_status import SourceFacts
 
 SOURCES_LEVEL: Final = 7
 """The cluster level from which every node accepts the source status reports that other nodes forward."""
@@ -102,7 +102,7 @@ class SourceRoutes:
         return page(filter(sees, found), str, shown, call.query)
 
     async def report(self, call: AdminRequest[SourceReport]) -> None:
-        from rivven.telemetry.source_board import SourceFacts
+        from rivven.telemetry.source_status import SourceFacts
 
         call.require(
             Operation.WRITE, ResourceType.TRANSACTIONAL_ID, _transactional_id(call, call.path["name"])
@@ -132,7 +132,7 @@ class SourceRoutes:
     async def _broadcast_report(self, call: AdminRequest, facts: SourceFacts | None) -> None:
         """Pass a report on to every live node. Failures are ignored, because the next report follows."""
         from rivven.http.relay.nodes import KeepSource
-        from rivven.telemetry.source_board import SourceKey
+        from rivven.telemetry.source_status import SourceKey
 
         self._require_level()
         nodes = self._services.nodes()

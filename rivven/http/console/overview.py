@@ -16,7 +16,7 @@ from rivven.http.relay.kafka import Kafka, raise_on_error
 from rivven.http.relay.nodes import NodeRelay, ReadHistory
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven.telemetry.history import FIGURES, NODE, STEP_MS, STEPS, Charts, first_step
+from rivven.telemetry.usage_history import FIGURES, NODE, STEP_MS, STEPS, Charts, first_step
 from rivven.types import Operation
 
 

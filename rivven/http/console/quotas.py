@@ -7,7 +7,7 @@ from typing import Any
 from pydantic import Field
 
 from rivven.api.permissions import Reach
-from rivven.config.amounts import to_plain_number
+from rivven.config.units import to_plain_number
 from rivven.http.admin.known_names import NameSource, names_for
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.problem_details import Problem

@@ -28,7 +28,7 @@ from rivven.identity.sessions import LiveSession, Sessions
 from rivven.protocol.api import ApiKey
 from rivven.protocol.codec import peek_request_header
 from rivven.rights.authorizer import Subject
-from rivven.telemetry.source_board import SourceFacts, SourceKey
+from rivven.telemetry.source_status import SourceFacts, SourceKey
 from rivven.transactions.service import Transactions
 from rivven.transactions.state import AbortTransaction
 from rivven.workers.pool import WorkerPool

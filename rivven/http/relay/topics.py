@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from rivven.api.configs import ConfigResource
-from rivven.config.amounts import to_plain_number
+from rivven.config.units import to_plain_number
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.kafka import Kafka, raise_on_error
 from rivven.protocol import messages as m

@@ -12,7 +12,7 @@ import pytest
 import uvloop
 
 from rivven.clock import SystemClock
-from rivven.config.values import Address
+from rivven.config.value_types import Address
 from rivven.features.bridges import batches, connection
 from rivven.features.bridges.connection import SourceFailed
 from rivven.features.bridges.properties import source_settings

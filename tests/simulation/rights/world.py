@@ -46,7 +46,7 @@ from rivven.rights.rbac import RbacAuthorizer, ScopeCeiling
 from rivven.rights.request_access import Access
 from rivven.rights.roles import RoleDirectory, member_text
 from rivven.rules.rule import DataRule, MaskField
-from rivven.telemetry.source_board import SourceBoard, SourceFacts, SourceKey
+from rivven.telemetry.source_status import SourceBoard, SourceFacts, SourceKey
 from rivven.types import AclBinding, Consent, PatternType, Permission, Principal
 from rivven_client.audit.report import NEEDS, ReportDraft
 from tests.simulation.rights.plans import (

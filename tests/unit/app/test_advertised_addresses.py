@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from rivven.app.advertised_addresses import explain_addresses
-from rivven.config.values import parse_address
+from rivven.config.value_types import parse_address
 from rivven_shared.shared_addresses import SharedAddress, shared_addresses
 
 CONDITIONS = ("connect to themselves", "loopback only", "port 19092 must be forwarded to port 9092")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rivven.telemetry.recent_commits import RecentCommits
+from rivven.telemetry.fsync_latency import RecentCommits
 from rivven_cli.doctor.disk import disk_finding
 
 HOUR = (3600, 0.001, 10)

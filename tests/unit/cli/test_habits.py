@@ -8,8 +8,8 @@ import click
 import pytest
 from click.shell_completion import BashComplete
 
-from rivven.config.amounts import to_plain_number
 from rivven.config.topic_settings import TOPIC_SETTINGS
+from rivven.config.units import to_plain_number
 from rivven_cli.amounts import DURATION_MS, Instant, Size, Time, convert_setting_units
 from rivven_cli.connecting import connection_options
 from rivven_cli.main import cli, run

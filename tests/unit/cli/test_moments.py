@@ -8,8 +8,8 @@ import click
 import pytest
 
 import rivven_cli
-from rivven.config.amounts import parse_duration, to_plain_number
-from rivven.config.moments import parse_timestamp
+from rivven.config.timestamps import parse_timestamp
+from rivven.config.units import parse_duration, to_plain_number
 from rivven.errors import InvalidRequest
 from rivven.http.admin.audit import _format_time_bound
 from rivven_cli.amounts import AuditMoment, Instant, Time, print_parsed_time, warn_of_empty_range

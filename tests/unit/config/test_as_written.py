@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from rivven.config.amounts import to_plain_number
+from rivven.config.errors import ConfigError
 from rivven.config.load import load
-from rivven.config.problems import ConfigError
 from rivven.config.server_properties import unknown_setting_advice
 from rivven.config.strict_yaml import YamlProblem, parse_mapping
+from rivven.config.units import to_plain_number
 from rivven.identity.user_files import parse_users
 
 CLEAN = """data_dir: /srv/rivven

@@ -8,9 +8,9 @@ from rivven.config.broker_settings import BROKER_SETTINGS
 from rivven.config.container import container_profile
 from rivven.config.development import development_settings
 from rivven.config.environment import overrides_from
+from rivven.config.errors import ConfigError
 from rivven.config.kafka_variables import kafka_variable_warnings
 from rivven.config.load import validate
-from rivven.config.problems import ConfigError
 
 HOST = {"RIVVEN_DEV_HOST": "rivven"}
 

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from rivven.config.errors import ConfigError
 from rivven.config.load import validate
-from rivven.config.problems import ConfigError
 
 LISTENER = {"name": "main", "bind": "127.0.0.1:0", "protocol": "sasl_plaintext"}
 DIRECTORY = {"policy_dir": "/etc/rivven/policies"}

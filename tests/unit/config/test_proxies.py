@@ -4,7 +4,7 @@ import pytest
 from pydantic import ValidationError
 
 from rivven.config.models import Config
-from rivven.config.refusing_addresses import refusing_address_warnings
+from rivven.config.proxy_address_warnings import refusing_address_warnings
 
 PROXIED = {"trusted_proxies": ["10.0.0.0/24"]}
 ENDED = PROXIED | {"tls_ends_at_proxy": True}

@@ -2,7 +2,7 @@
 
 import pytest
 
-from rivven.config.problems import ConfigError
+from rivven.config.errors import ConfigError
 from rivven_connect import config
 from rivven_connect.config import SourceEntry, load_connect, section
 

@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from rivven.config.problems import ConfigError
+from rivven.config.errors import ConfigError
 from rivven_connect.config import TransformTrust
 from rivven_connect.pinned_keys import Pins
 from rivven_shared import wasm_signatures as signatures

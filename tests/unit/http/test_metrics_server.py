@@ -14,7 +14,7 @@ import pytest
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as parse_openmetrics
 from prometheus_client.parser import text_string_to_metric_families as parse_text
 
-from rivven.config.values import Address
+from rivven.config.value_types import Address
 from rivven.http.metrics_server import CONNECTIONS_MAX, MetricsServer
 from rivven.telemetry import Metrics
 from tests.unit.waiting import until

@@ -10,7 +10,7 @@ from pathlib import Path
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from rivven.config.tls import CertificatePair
-from rivven.config.values import parse_address
+from rivven.config.value_types import parse_address
 from rivven.peers.certificates import Certificates
 from rivven.peers.credentials import PeerCredentials
 from rivven.peers.framed_socket import ALIVE, HEADER, LOGIN

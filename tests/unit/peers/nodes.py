@@ -14,7 +14,7 @@ from rivven.audit.trail import AuditTrail
 from rivven.clock import SystemClock
 from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer
 from rivven.config.load import load
-from rivven.config.values import parse_address
+from rivven.config.value_types import parse_address
 from rivven.core.agreed_clock import AgreedClock
 from rivven.core.private_files import write_private
 from rivven.core.tasks import Tasks

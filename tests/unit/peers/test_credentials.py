@@ -12,7 +12,7 @@ import pytest
 
 from rivven.clock import SystemClock
 from rivven.cluster.peer_interfaces import Buffers, Call, Incompatible, Unanswered
-from rivven.config.values import parse_address
+from rivven.config.value_types import parse_address
 from rivven.core.expiries import ExpiryList
 from rivven.core.start_failures import StartFailed
 from rivven.core.tasks import Tasks

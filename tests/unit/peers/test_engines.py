@@ -13,7 +13,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 
 from rivven.cluster.peer_interfaces import Call, Incompatible
-from rivven.config.values import parse_address
+from rivven.config.value_types import parse_address
 from rivven.peers.certificates import _Authority, derived_certificates, node_name
 from rivven.peers.framed_socket import ANSWER, HEADER, LOGIN_FRAME_BYTES_MAX, REQUEST
 from rivven.peers.secret import Secret

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from rivven.cluster.peer_interfaces import Call, Incompatible, Unreachable
-from rivven.config.values import parse_address
+from rivven.config.value_types import parse_address
 from rivven.peers.certificates import node_name
 from rivven.peers.credentials import PeerCredentials
 from rivven.peers.framed_socket import (

@@ -19,7 +19,7 @@ from rivven.telemetry.logs import (
     get_logger,
     recent_log,
 )
-from rivven.telemetry.recent_lines import RECENT_BYTES, RecentLines
+from rivven.telemetry.recent_log_lines import RECENT_BYTES, RecentLines
 from rivven.telemetry.redaction import (
     HIDDEN,
     TEXT_CHARACTERS_MAX,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from rivven.cluster.metadata.tenants.realms import QuotaChanges
-from rivven.config.amounts import to_plain_number
+from rivven.config.units import to_plain_number
 from rivven.errors import InvalidRequest
 
 _IN_BYTES = ("storage", "cache_memory", "schema_bytes", "producer_byte_rate", "consumer_byte_rate")

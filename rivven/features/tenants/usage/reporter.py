@@ -21,7 +21,7 @@ from rivven.app.services import Services, Stage
 from rivven.cluster.metadata.quotas import QuotaFamily
 from rivven.cluster.metadata.tenants.realms import Namespace
 from rivven.cluster.peer_interfaces import Buffers, Call, Peer, decoded
-from rivven.config.values import parse_bind
+from rivven.config.value_types import parse_bind
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.tenants.usage.audit_events import UsageEvents
 from rivven.features.tenants.usage.cpu_shares import event_loop_allowances

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from rivven.api.authorization_gate import Gate
 from rivven.audit.trail import AuditTrail
-from rivven.config.values import Address
+from rivven.config.value_types import Address
 from rivven.http.admin.application import build_application
 from rivven.http.admin.authentication import RequestAuthentication
 from rivven.http.admin.dispatch import AdminDispatch

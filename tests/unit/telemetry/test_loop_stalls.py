@@ -11,7 +11,7 @@ import weakref
 
 from rivven.telemetry.instruments import Histogram
 from rivven.telemetry.metrics import Metrics
-from rivven.telemetry.stalls import (
+from rivven.telemetry.loop_stalls import (
     CAUSES_MAX,
     NOT_RUNNING,
     STALL_BUCKETS,
@@ -101,7 +101,7 @@ def test_stall_monitor_blames_the_brokers_own_function_on_the_stack() -> None:
 
 def test_stall_monitor_collects_no_garbage_while_it_reads_a_stack(monkeypatch) -> None:
     monkeypatch.setattr(
-        "rivven.telemetry.stalls.innermost_function_name", lambda _: f"collects: {gc.isenabled()}"
+        "rivven.telemetry.loop_stalls.innermost_function_name", lambda _: f"collects: {gc.isenabled()}"
     )
     assert gc.isenabled()
     assert running_function_name(threading.get_ident()) == "collects: False"

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from rivven.config.load import validate
-from rivven.config.replaced_tls import replaced_tls_warnings
+from rivven.config.tls_override_warnings import replaced_tls_warnings
 
 FILES = {"cert_path": "server.crt", "key_path": "server.key"}
 MUTUAL = {"client_auth": "required", "ca_path": "ca.crt"}

@@ -10,7 +10,7 @@ from typing import Annotated, Literal, NamedTuple, get_args, get_origin
 
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, model_validator
 
-from rivven.config.amounts import to_plain_number
+from rivven.config.units import to_plain_number
 
 BOTH_FAMILIES = ""
 """The host of a `bind` such as ``:9092``, which listens on all addresses of IPv4 and of IPv6."""

@@ -5,10 +5,10 @@ from typing import Any, get_args
 
 from pydantic import BaseModel
 
-from rivven.config import across_nodes
-from rivven.config.across_nodes import Sameness, consistency_rule_of, table_keys
+from rivven.config import node_consistency
 from rivven.config.broker_settings import BROKER_SETTINGS
 from rivven.config.models import Config
+from rivven.config.node_consistency import Sameness, consistency_rule_of, table_keys
 from rivven.config.secrets import SecretReference
 
 
@@ -37,12 +37,12 @@ KEYS = dict(keys_of(Config))
 
 def test_every_key_is_classified():
     assert [key for key in KEYS if consistency_rule_of(key) is None] == [], (
-        "add them to rivven/config/across_nodes.py"
+        "add them to rivven/config/node_consistency.py"
     )
 
 
 def test_every_entry_names_a_key_and_no_key_has_two():
-    tables = across_nodes.EQUAL, across_nodes.CONTENT, across_nodes.OWN
+    tables = node_consistency.EQUAL, node_consistency.CONTENT, node_consistency.OWN
     listed = [entry for table in tables for entry in table_keys(table)]
     covering = {key: [entry for entry in listed if f"{key}.".startswith(f"{entry}.")] for key in KEYS}
     assert {key: found for key, found in covering.items() if found[1:]} == {}

@@ -1,6 +1,6 @@
 """The history of the last hour."""
 
-from rivven.telemetry.history import NODE, STEP_MS, STEPS, History, first_step
+from rivven.telemetry.usage_history import NODE, STEP_MS, STEPS, History, first_step
 
 START = 1_000 * STEP_MS
 

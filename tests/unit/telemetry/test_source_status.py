@@ -1,8 +1,8 @@
 import asyncio
 
-from rivven.telemetry import source_board
+from rivven.telemetry import source_status
 from rivven.telemetry.metrics import Metrics
-from rivven.telemetry.source_board import SILENT_S, SourceBoard, SourceFacts, SourceKey
+from rivven.telemetry.source_status import SILENT_S, SourceBoard, SourceFacts, SourceKey
 
 SHOP = SourceKey("", 0, "shop")
 
@@ -55,7 +55,7 @@ def test_source_connector_status_comes_from_the_active_runner_until_it_stops_rep
 
 
 def test_tenant_at_the_limit_of_source_connector_reports_evicts_only_its_own(monkeypatch):
-    monkeypatch.setattr(source_board, "SOURCES_MAX", 3)
+    monkeypatch.setattr(source_status, "SOURCES_MAX", 3)
     board, facts = Board(), SourceFacts("a", "streaming")
     board.keep(SHOP, facts)
     board.keep(SourceKey("zeta/default", 1, "shop"), facts)
@@ -71,7 +71,7 @@ def test_tenant_at_the_limit_of_source_connector_reports_evicts_only_its_own(mon
 
 
 def test_user_at_the_limit_of_source_connector_reports_evicts_only_its_own(monkeypatch):
-    monkeypatch.setattr(source_board, "SOURCES_MAX", 3)
+    monkeypatch.setattr(source_status, "SOURCES_MAX", 3)
     board = Board()
     board.keep(SHOP, SourceFacts("a", "streaming", principal="User:shop"))
     for name in "abcde":

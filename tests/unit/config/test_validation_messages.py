@@ -6,7 +6,7 @@ import msgspec
 import pydantic
 import pytest
 
-from rivven.config.wording import from_msgspec, from_pydantic
+from rivven.config.validation_messages import from_msgspec, from_pydantic
 
 
 class AsStruct(msgspec.Struct, forbid_unknown_fields=True):
