@@ -106,7 +106,7 @@ def label_text(name: str) -> str:
     return f"{visible(shown)}#{zlib.crc32(name.encode(errors='surrogatepass')):08x}"
 
 
-def id_in(text: str) -> str:
+def token_id_in(text: str) -> str:
     """The id within an API token's text, even if its end is missing. Any other text is returned as it is."""
     found = re.search(r"rvn_([a-z2-7]{16})", text)
     return found[1] if found else text
@@ -129,7 +129,7 @@ def truncate_text(text: str, characters: int) -> str:
 
 def visible(text: str) -> str:
     """Returns the text on one line, with unprintable and bidirectional control characters escaped."""
-    return text if text.isprintable() else "".join(map(_shown, text))
+    return text if text.isprintable() else "".join(map(_escape_character, text))
 
 
 def cell(text: str) -> str:
@@ -160,7 +160,7 @@ def audit_csv_line(cells: Iterable[str]) -> str:
 
 
 def _csv_cell(text: str) -> str:
-    shown = "".join(c if c in _BREAKS else _shown(c) for c in text)
+    shown = "".join(c if c in _BREAKS else _escape_character(c) for c in text)
     if shown.startswith(_BREAKS) or shown.lstrip().startswith(_FORMULA):
         shown = f"'{shown}"
     return '"{}"'.format(shown.replace('"', '""')) if _QUOTED.search(shown) else shown
@@ -170,12 +170,12 @@ def json_text(value: Any, indent: int | None = None) -> str:
     """Serialise to JSON that is safe to display: unprintable characters are escaped,
     other Unicode is kept.
     """
-    return json_shown(json.dumps(value, ensure_ascii=False, indent=indent))
+    return escape_json(json.dumps(value, ensure_ascii=False, indent=indent))
 
 
-def json_shown(document: str) -> str:
+def escape_json(document: str) -> str:
     """Escape the unprintable characters in a JSON document. They occur only in strings, so it stays valid."""
-    return _escaped(document, _json_escape)
+    return _escape_unprintable(document, _json_escape)
 
 
 def yaml_text(value: Any) -> str:
@@ -183,7 +183,7 @@ def yaml_text(value: Any) -> str:
     import yaml
 
     document: str = yaml.dump(value, Dumper=_dumper(), sort_keys=False, allow_unicode=True)
-    return _escaped(document, _shown)  # these escapes are YAML's too
+    return _escape_unprintable(document, _escape_character)  # these escapes are YAML's too
 
 
 @cache
@@ -202,7 +202,7 @@ def _dumper() -> Any:
     return Dumper
 
 
-def _escaped(document: str, escape: Callable[[str], str]) -> str:
+def _escape_unprintable(document: str, escape: Callable[[str], str]) -> str:
     def run(found: re.Match[str]) -> str:
         text = found[0]
         return text if text.isprintable() else "".join(c if c.isprintable() else escape(c) for c in text)
@@ -210,7 +210,7 @@ def _escaped(document: str, escape: Callable[[str], str]) -> str:
     return _UNUSUAL.sub(run, document)
 
 
-def _shown(character: str) -> str:
+def _escape_character(character: str) -> str:
     return character if character.isprintable() else character.encode("unicode_escape").decode("ascii")
 
 
@@ -249,7 +249,7 @@ def shell_word(text: str) -> str:
     return "'" + "".join(f"'\\{c}'" if c in "'\\" else c for c in text) + "'"
 
 
-def span_text(ms: int) -> str:
+def duration_text(ms: int) -> str:
     """A length of time in its two largest units, rounded: `8d`, `1h30m`, `45s`."""
     units = (("d", 86_400), ("h", 3600), ("m", 60), ("s", 1))
     for (name, seconds), (minor_name, minor_seconds) in pairwise(units):

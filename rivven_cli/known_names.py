@@ -93,7 +93,7 @@ def acl_warnings(known: KnownNames, rule: Rule) -> list[str]:
     from rivven.rights.ineffective_denials import why_ineffective
 
     prefixed, denies = rule.pattern == "prefixed", rule.permission == "deny"
-    found = known.about_acl(
+    found = known.acl_warnings(
         rule.principal, rule.resource_type, rule.resource, prefixed=prefixed, denies=denies
     )
     if denies:

@@ -15,7 +15,7 @@ from rivven_cli.lazy import LazyCommand, LazyGroup
 from rivven_client.error_wording import from_system
 from rivven_client.failures import ClientFailed
 from rivven_client.profile import NoProfile, ProfileError
-from rivven_shared.file_owners import why_denied, with_cure
+from rivven_shared.file_owners import why_denied, with_ownership_hint
 
 SECTIONS = {
     "Everyday": {
@@ -240,7 +240,7 @@ def _lacks_a_command(words: Sequence[str]) -> bool:
 def _fail(failed: CommandFailed) -> int:
     from rivven.text import hide_secrets, visible
 
-    reason, hint = with_cure(failed.reason, failed.hint)
+    reason, hint = with_ownership_hint(failed.reason, failed.hint)
     reason = hide_secrets(" ".join(from_system(reason).split()))
     print_error(visible(f"rivven: {reason}"))
     if hint:

@@ -15,7 +15,7 @@ from rivven_client.failures import ClientFailed
 from rivven_client.profile import ProfileError
 from rivven_connect.config import ConnectConfig, SourceEntry, TransformTrust, section
 from rivven_keys.files import KeyFileRefused, check_directory_of
-from rivven_shared.wasm_signatures import SignatureRefused, follow, public_key
+from rivven_shared.wasm_signatures import SignatureRefused, public_key, trusted_keys
 
 
 class TrialLine(NamedTuple):
@@ -73,7 +73,7 @@ def _check_transforms(trust: TransformTrust, admin: Admin | None) -> Iterator[tu
     profile = admin.connection.profile
     if key.cluster_id != trust.cluster_id:
         yield "failed", f"cluster_id is not that of this cluster, which is {key.cluster_id}"
-    elif public_key(key.pem) not in follow([pinned], [*_learnt_successions(state), *key.successions]):
+    elif public_key(key.pem) not in trusted_keys([pinned], [*_learnt_successions(state), *key.successions]):
         yield "failed", "cluster_key is neither this cluster's key nor one that has handed over to it"
     elif key.realm != (profile.realm or profile.login[1] if trust.namespace is None else trust.namespace):
         yield "failed", f"set `namespace` to where the login acts, which is {key.realm or 'the root'}"

@@ -27,8 +27,8 @@ from rivven_keys.files import KeyFileRefused, PrivateFiles, check_directory_of
 from rivven_shared.symlinks import file_to_replace
 from rivven_shared.wasm_signatures import (
     SignatureRefused,
-    follow,
     public_key,
+    trusted_keys,
     verify_module,
     verify_statement,
 )
@@ -122,7 +122,7 @@ class Pins:
         cluster may forget them."""
         with self._lock:
             for statement in successions:
-                if len(follow(keys := self._keys(), [statement])) > len(keys):
+                if len(trusted_keys(keys := self._keys(), [statement])) > len(keys):
                     self._known.successions.append(statement)
                     self._save()
 
@@ -158,7 +158,7 @@ class Pins:
         return module.code
 
     def _keys(self) -> list[bytes]:
-        return follow([self._key], self._known.successions)
+        return trusted_keys([self._key], self._known.successions)
 
     def _serial_key(self, name: str) -> str:
         return f"{self._cluster_id}/{self._realm}/{name}"

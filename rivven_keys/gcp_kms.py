@@ -90,37 +90,37 @@ class GcpKmsProvider:
     # -- wrapping --------------------------------------------------------------------------------------------
 
     def current_id(self, key: str) -> str:
-        name, now = self._named(key), self._clock.monotonic()
+        name, now = self._resource_name(key), self._clock.monotonic()
         last, read_at = self._last_primary.get(name, ("", float("-inf")))
         if now - self._read_at[0] < 60 and now - read_at < REUSE_SECONDS:
-            return self._made_instead_of(name, last) or last
+            return self._recent_primary(name, last) or last
         self._read_at.append(now)
-        return _name(self._primary(name))
+        return _version_name(self._primary(name))
 
     def wrap(self, key: str, plain: bytes, context: Mapping[str, str]) -> WrappedKey:
         if len(plain) > PLAIN_BYTES_MAX:
             raise KeyRefused(
                 f"the key is too large: {len(plain)} bytes are more than a key provider can wrap"
             )
-        name = self._named(key)
+        name = self._resource_name(key)
 
         def encrypt(key_id: str, path: str) -> WrappedKey | None:
-            body = _checked("plaintext", plain) | _bound(key_id, context)
+            body = _field_with_crc("plaintext", plain) | _associated_data_field(key_id, context)
             answer = self._call(key_id, ":encrypt", body, path=path)
             verified = ("verifiedPlaintextCrc32c", "verifiedAdditionalAuthenticatedDataCrc32c")
             if answer.get("name") != key_id or not all(answer.get(field) is True for field in verified):
                 return None
-            return WrappedKey(self.name, key_id, _received(answer, "ciphertext", BLOB_BYTES_MAX))
+            return WrappedKey(self.name, key_id, _decode_checked_field(answer, "ciphertext", BLOB_BYTES_MAX))
 
         # A project has only 300 reads a minute. A request to the key itself uses the primary version and
         # names it, so the key is read only when that has changed.
         if name in self._last_primary:
             last, _ = self._last_primary[name]
-            made = self._made_instead_of(name, last)
+            made = self._recent_primary(name, last)
             with suppress(KeyRefused, KeyGone):
                 if wrapped := encrypt(made or last, made or name):
                     return wrapped
-        key_id = _name(self._primary(name))
+        key_id = _version_name(self._primary(name))
         if wrapped := encrypt(key_id, key_id):
             return wrapped
         raise ProviderUnavailable(f"{key_id}:encrypt: the request was damaged on its way to Cloud KMS")
@@ -129,10 +129,10 @@ class GcpKmsProvider:
         if wrapped.provider != self.name:
             raise KeyRefused(f"the key was wrapped by {wrapped.provider}, not by kms")
         key_id = wrapped.key_id
-        body = _checked("ciphertext", wrapped.blob) | _bound(key_id, context)
-        key = _split(key_id)[0]
+        body = _field_with_crc("ciphertext", wrapped.blob) | _associated_data_field(key_id, context)
+        key = _split_key_id(key_id)[0]
         try:
-            return _received(self._call(key, ":decrypt", body), "plaintext", PLAIN_BYTES_MAX)
+            return _decode_checked_field(self._call(key, ":decrypt", body), "plaintext", PLAIN_BYTES_MAX)
         except KeyRefused as error:
             with suppress(KeyRefused):  # The credentials may lack the right to look.
                 if _state(self._call(key_id)) == "destroyed":
@@ -148,7 +148,7 @@ class GcpKmsProvider:
 
     def rotate(self, key: str) -> str:
         """Create a version and make it primary. A crash between the two leaves a version that nobody uses."""
-        name = self._named(key)
+        name = self._resource_name(key)
         primary = self._primary(name)
         if "importJob" in primary or str(primary.get("protectionLevel")).startswith("EXTERNAL"):
             raise KeyRefused(
@@ -157,11 +157,13 @@ class GcpKmsProvider:
             )
         left = self._unused.get(name)
         made = self._call(left) if left is not None else None
-        if made is None or _state(made) != "enabled" or _number(made) < _number(primary):
+        if made is None or _state(made) != "enabled" or _version_number(made) < _version_number(primary):
             made = self._session.call(f"{name}/cryptoKeyVersions", {}, repeatable=False)
-        key_id = self._unused[name] = _name(made)
+        key_id = self._unused[name] = _version_name(made)
         self._settling.changed(key_id)
-        self._call(key_id, ":updatePrimaryVersion", {"cryptoKeyVersionId": str(_number(made))}, path=name)
+        self._call(
+            key_id, ":updatePrimaryVersion", {"cryptoKeyVersionId": str(_version_number(made))}, path=name
+        )
         self._made[name] = key_id, self._clock.monotonic() + PRIMARY_SETTLE_SECONDS
         self._unused.pop(name, None)
         return key_id
@@ -171,47 +173,50 @@ class GcpKmsProvider:
 
         It can be undone until the key's own waiting period has passed.
         """
-        version = self._confirmed(key_id)
+        version = self._fetch_version(key_id)
         if _state(version) in ("enabled", "disabled"):
             try:
-                if key_id == _name(self._primary(_split(key_id)[0])):
+                if key_id == _version_name(self._primary(_split_key_id(key_id)[0])):
                     raise KeyRefused(f"{key_id} is the current key: rotate first, before you destroy it")
                 version = self._call(key_id, ":destroy", {})
             except KeyGone as error:  # The version existed a moment ago.
                 raise ProviderUnavailable(str(error)) from None
             except KeyRefused:  # An attempt whose answer was lost may have scheduled it.
-                version = self._confirmed(key_id)
+                version = self._fetch_version(key_id)
                 if _state(version) != "pending-destruction":
                     raise
             self._scheduled[key_id] = version
             self._settling.changed(key_id)
         if _state(version) == "destroyed":
             return Destruction(complete=True)
-        return Destruction(False, _ms(version.get("destroyTime")))
+        return Destruction(False, _parse_time_ms(version.get("destroyTime")))
 
     def state(self, key_id: str) -> KekState:
-        return _state(self._confirmed(key_id))
+        return _state(self._fetch_version(key_id))
 
     def deletion_ms(self, key_id: str) -> int | None:
-        _split(key_id)
+        _split_key_id(key_id)
         version = self._call(key_id)
         if _state(version) not in ("pending-destruction", "destroyed"):
             return None
-        return _ms(version.get("destroyTime") or version.get("destroyEventTime"))
+        return _parse_time_ms(version.get("destroyTime") or version.get("destroyEventTime"))
 
     def describe(self, key: str) -> list[KekInfo]:
-        name = self._named(key)
+        name = self._resource_name(key)
         primary = self._primary(name)
-        versions, token = {_name(primary): primary}, ""
+        versions, token = {_version_name(primary): primary}, ""
         for _ in range(PAGES):
             page = self._call(name, f"/cryptoKeyVersions?pageSize=1000&pageToken={quote(token, safe='')}")
-            versions |= {_name(each): each for each in page.get("cryptoKeyVersions", ())}
+            versions |= {_version_name(each): each for each in page.get("cryptoKeyVersions", ())}
             if not (token := page.get("nextPageToken", "")):
                 return [
                     KekInfo(
-                        _name(each), _ms(each.get("createTime")), _state(each), _name(each) == _name(primary)
+                        _version_name(each),
+                        _parse_time_ms(each.get("createTime")),
+                        _state(each),
+                        _version_name(each) == _version_name(primary),
                     )
-                    for each in sorted(versions.values(), key=_number)
+                    for each in sorted(versions.values(), key=_version_number)
                 ]
         raise KeyRefused(f"{name} has more versions than Rivven can list")
 
@@ -221,7 +226,7 @@ class GcpKmsProvider:
 
     # -- keys ------------------------------------------------------------------------------------------------
 
-    def _named(self, key: str) -> str:
+    def _resource_name(self, key: str) -> str:
         """A key's resource name. A short name means a key in the ring of the configured one."""
         name = key if "/" in key else f"{self._key.rpartition('/')[0]}/{key}" if key else self._key
         if GCP_KEY.fullmatch(name) is None:  # Any other text could address another path of the service.
@@ -232,32 +237,36 @@ class GcpKmsProvider:
         primary = self._call(name).get("primary")
         if not isinstance(primary, dict):
             raise KeyRefused(f"{name} has no primary version: its purpose must be ENCRYPT_DECRYPT")
-        shown = _name(primary)
+        shown = _version_name(primary)
         self._last_primary[name] = shown, self._clock.monotonic()
-        if (made := self._made_instead_of(name, shown)) and made != shown:
+        if (made := self._recent_primary(name, shown)) and made != shown:
             version = self._call(made)
             if _state(version) == "enabled":
                 return version
             self._made.pop(name, None)  # The key's owner has undone the rotation.
         return primary
 
-    def _made_instead_of(self, name: str, shown: str) -> str | None:
+    def _recent_primary(self, name: str, shown: str) -> str | None:
         """The key version that this process has recently made primary. None if there is none, or if the
         version that the service has `shown` as primary is newer.
         """
         made, until = self._made.get(name, (shown, float("-inf")))
-        return made if self._clock.monotonic() < until and _split(shown)[1] <= _split(made)[1] else None
+        return (
+            made
+            if self._clock.monotonic() < until and _split_key_id(shown)[1] <= _split_key_id(made)[1]
+            else None
+        )
 
-    def _confirmed(self, key_id: str) -> dict[str, Any]:
+    def _fetch_version(self, key_id: str) -> dict[str, Any]:
         """Fetch the description of a key version from Cloud KMS. Raises KeyGone only if the version is
         certainly gone, and not just invisible.
         """
-        _split(key_id)
+        _split_key_id(key_id)
         try:
             version = self._call(key_id)
         except KeyGone as error:
             try:
-                self._primary(self._named(""))
+                self._primary(self._resource_name(""))
             except KeyGone as default:  # A service that does not know the default key proves nothing.
                 raise KeyRefused(str(default)) from None
             if self._settling.proves(key_id):
@@ -290,7 +299,7 @@ def _not_visible_yet(error: KeyGone) -> ProviderUnavailable:
     )
 
 
-def _split(key_id: str) -> tuple[str, int]:
+def _split_key_id(key_id: str) -> tuple[str, int]:
     """Splits a KEK id into the key's resource name and the version number."""
     found = _ID.fullmatch(key_id)
     if found is None:
@@ -298,22 +307,22 @@ def _split(key_id: str) -> tuple[str, int]:
     return found["key"], int(found["number"])
 
 
-def _name(version: Mapping[str, Any]) -> str:
+def _version_name(version: Mapping[str, Any]) -> str:
     name = version.get("name")
     if not isinstance(name, str) or _ID.fullmatch(name) is None:
         raise ProviderUnavailable("the answer of Cloud KMS lacks a valid name of a key version")
     return name
 
 
-def _number(version: Mapping[str, Any]) -> int:
-    return _split(_name(version))[1]
+def _version_number(version: Mapping[str, Any]) -> int:
+    return _split_key_id(_version_name(version))[1]
 
 
 def _state(version: Mapping[str, Any]) -> KekState:
     return _STATES.get(str(version.get("state")), "disabled")
 
 
-def _ms(moment: object) -> int | None:
+def _parse_time_ms(moment: object) -> int | None:
     """Milliseconds since 1970 of a time in the form of RFC 3339."""
     try:
         return int(datetime.fromisoformat(str(moment)).timestamp() * 1000)
@@ -321,15 +330,15 @@ def _ms(moment: object) -> int | None:
         return None
 
 
-def _checked(field: str, content: bytes) -> dict[str, str]:
+def _field_with_crc(field: str, content: bytes) -> dict[str, str]:
     return {field: b64encode(content).decode(), f"{field}Crc32c": str(crc32c(content))}
 
 
-def _bound(key_id: str, context: Mapping[str, str]) -> dict[str, str]:
-    return _checked("additionalAuthenticatedData", key_id.encode() + associated_data(context))
+def _associated_data_field(key_id: str, context: Mapping[str, str]) -> dict[str, str]:
+    return _field_with_crc("additionalAuthenticatedData", key_id.encode() + associated_data(context))
 
 
-def _received(answer: Mapping[str, Any], field: str, bytes_max: int) -> bytes:
+def _decode_checked_field(answer: Mapping[str, Any], field: str, bytes_max: int) -> bytes:
     with suppress(ValueError):
         content = b64decode(str(answer.get(field, "")), validate=True)
         if 0 < len(content) <= bytes_max and str(crc32c(content)) == str(answer.get(f"{field}Crc32c")):

@@ -68,15 +68,15 @@ class GcpSession:
         if repeatable:
             for _ in range(ATTEMPTS - 1):
                 try:
-                    return self._authenticated(path, body)
+                    return self._authenticated_request(path, body)
                 except ProviderUnavailable:
                     continue
-        return self._authenticated(path, body)
+        return self._authenticated_request(path, body)
 
     def close(self) -> None:
         self._http.get().close()
 
-    def _authenticated(self, path: str, body: dict[str, Any] | None) -> dict[str, Any]:
+    def _authenticated_request(self, path: str, body: dict[str, Any] | None) -> dict[str, Any]:
         response = self._send(path, body, renew=False)
         if response.status_code == 401:  # The token was revoked, or the account's key replaced.
             response = self._send(path, body, renew=True)
@@ -86,7 +86,7 @@ class GcpSession:
             answer = None
         if response.status_code == 200 and isinstance(answer, dict):
             return answer
-        raise _refusal(path, response.status_code, answer)
+        raise _response_error(path, response.status_code, answer)
 
     def _send(self, path: str, body: dict[str, Any] | None, *, renew: bool) -> requests.Response:
         headers = self._authorization(renew)
@@ -115,7 +115,7 @@ class GcpSession:
         try:
             if renew or self._credentials is None or not self._credentials.valid:
                 reference = self._config.credentials
-                found = google.auth.default(SCOPES)[0] if reference is None else _account(reference)
+                found = google.auth.default(SCOPES)[0] if reference is None else _service_account(reference)
                 found.refresh(self._ask_for_token)
                 self._credentials = found
             headers: dict[str, str] = {}
@@ -151,7 +151,7 @@ def _http_session(config: GcpKmsSettings, url: str) -> requests.Session:
     return http
 
 
-def _account(reference: SecretReference) -> Any:
+def _service_account(reference: SecretReference) -> Any:
     """The credentials in the JSON key of a service account."""
     try:
         text = reference.reveal()
@@ -168,7 +168,7 @@ def _account(reference: SecretReference) -> Any:
         ) from None
 
 
-def _refusal(path: str, code: int, answer: object) -> KeyProviderError:
+def _response_error(path: str, code: int, answer: object) -> KeyProviderError:
     """Converts an error response of Cloud KMS into a KeyProviderError.
 
     Only the service's own NOT_FOUND means that a key is gone, and never the 404 of a proxy.

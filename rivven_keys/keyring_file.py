@@ -114,7 +114,7 @@ class KeyringFile:
         return self._path
 
     def current_id(self, key: str) -> str:
-        with self._reading() as keyring:
+        with self._locked_keyring() as keyring:
             return keyring.current(key).key_id
 
     def wrap(self, key: str, plain: bytes, context: Mapping[str, str]) -> WrappedKey:
@@ -123,16 +123,16 @@ class KeyringFile:
                 f"the key is too large: {len(plain)} bytes are more than a key provider can wrap"
             )
         nonce = self._entropy(NONCE_BYTES)
-        with self._reading() as keyring:
+        with self._locked_keyring() as keyring:
             kek = keyring.current(key)
-            sealed = _aead(kek.key).encrypt(nonce, plain, _associated(kek.key_id, context))
+            sealed = _aead(kek.key).encrypt(nonce, plain, _associated_data(kek.key_id, context))
             return WrappedKey(self.name, kek.key_id, nonce + sealed)
 
     def unwrap(self, wrapped: WrappedKey, context: Mapping[str, str]) -> bytes:
 
         if wrapped.provider != self.name:
             raise KeyRefused(f"the key was wrapped by {wrapped.provider}, not by a keyring file")
-        with self._reading() as keyring:
+        with self._locked_keyring() as keyring:
             kek = keyring.find(wrapped.key_id)
             if kek is None:
                 raise KeyGone(f"{self._path}: the keyring has no key {wrapped.key_id}")
@@ -142,7 +142,7 @@ class KeyringFile:
             try:
                 if len(sealed) < TAG_BYTES:
                     raise InvalidTag
-                return _aead(kek.key).decrypt(nonce, sealed, _associated(kek.key_id, context))
+                return _aead(kek.key).decrypt(nonce, sealed, _associated_data(kek.key_id, context))
             except InvalidTag:
                 raise KeyMismatch(
                     f"{self._path}: the key that {wrapped.key_id} wrapped cannot be unwrapped: it is "
@@ -150,43 +150,43 @@ class KeyringFile:
                 ) from None
 
     def rotate(self, key: str) -> str:
-        with self._changing() as keyring:
+        with self._edit_keyring() as keyring:
             suffix = self._entropy(_SUFFIX_BYTES).hex()
             made = keyring.add(key, bytearray(self._entropy(KEY_BYTES)), self._now_ms(), suffix)
         return made.key_id
 
     def destroy(self, key_id: str) -> Destruction:
-        with self._not_away(), self._changing(erase=True) as keyring:
+        with self._missing_file_as_outage(), self._edit_keyring(erase=True) as keyring:
             keyring.destroy(key_id)
         return Destruction(complete=True)
 
     def state(self, key_id: str) -> KekState:
-        with self._not_away(), self._reading() as keyring:
+        with self._missing_file_as_outage(), self._locked_keyring() as keyring:
             kek = keyring.find(key_id)
             if kek is None:
                 raise KeyGone(f"{self._path}: the keyring has no key {key_id}")
             return kek.state
 
     def describe(self, key: str) -> list[KekInfo]:
-        with self._reading() as keyring:
+        with self._locked_keyring() as keyring:
             current = keyring.current(key)
             return [KekInfo(kek.key_id, kek.created_ms, kek.state, kek is current) for kek in keyring.of(key)]
 
     def close(self) -> None:
         """Overwrite the keys in memory; a later call would read the file again."""
         with self._lock:
-            self._forget()
+            self._wipe_keyring()
 
     def create(self) -> str:
         """Create the directory and file with a first KEK; return its id. Raises KeyRefused if it exists."""
         self._require_writable()
         key_file.make_directory(self._files, self._path.rpartition("/")[0] or ".")
-        with self._lock, self._exclusively():
+        with self._lock, self._file_lock():
             with disk_failures(self._path):
                 there = self._files.exists(self._path)
             if there:
                 raise KeyRefused(f"{self._path} exists: a keyring is never replaced")
-            self._forget()
+            self._wipe_keyring()
             keyring = Keyring()
             suffix = self._entropy(_SUFFIX_BYTES).hex()
             made = keyring.add("", bytearray(self._entropy(KEY_BYTES)), self._now_ms(), suffix)
@@ -204,7 +204,7 @@ class KeyringFile:
             if passphrase is None:
                 secret, changes = None, self._sealing is not None
             else:
-                secret = _reveal(passphrase)
+                secret = _read_passphrase(passphrase)
                 if not secret.strip():
                     raise KeyRefused("file.passphrase: the new passphrase is blank")
                 changes = self._sealing is None or not self._sealing.is_of(secret)
@@ -230,20 +230,22 @@ class KeyringFile:
 
     def check_changeable(self) -> None:
         """Raises the KeyProviderError with which a change would be refused now. No key changes."""
-        with self._lock, self._exclusively():
+        with self._lock, self._file_lock():
             self._read()
             self._require_same_passphrase()
 
     # -- the file --------------------------------------------------------------------------------------------
 
     @contextmanager
-    def _reading(self) -> Iterator[Keyring]:
+    def _locked_keyring(self) -> Iterator[Keyring]:
         with self._lock:
             known = self._digest
             self._read()
             if self._awaits_sealing and self._read_only:
                 assert self._passphrase is not None
-                _reveal(self._passphrase)  # This fails as a writer would if the passphrase is unreadable.
+                _read_passphrase(
+                    self._passphrase
+                )  # This fails as a writer would if the passphrase is unreadable.
             elif self._awaits_sealing:
                 self._rewrite()
             elif self._digest != known and not self._read_only:
@@ -251,12 +253,12 @@ class KeyringFile:
             yield self._keyring
 
     @contextmanager
-    def _changing(self, erase: bool = False) -> Iterator[Keyring]:
+    def _edit_keyring(self, erase: bool = False) -> Iterator[Keyring]:
         """Yields a copy of the keyring, which takes its place once it is stored.
 
         So a failure loses nothing that is in memory, which may be all that can still open the file.
         """
-        with self._lock, self._exclusively():
+        with self._lock, self._file_lock():
             changed = self._read().copy()
             try:
                 self._require_same_passphrase()
@@ -267,7 +269,7 @@ class KeyringFile:
                 raise
 
     @contextmanager
-    def _not_away(self) -> Iterator[None]:
+    def _missing_file_as_outage(self) -> Iterator[None]:
         """Report a missing keyring file as an outage, because KeyGone would mean that a key was destroyed."""
         try:
             yield
@@ -279,7 +281,7 @@ class KeyringFile:
             raise KeyRefused(f"{self._path}: the keyring was opened only for reading")
 
     @contextmanager
-    def _exclusively(self) -> Iterator[None]:
+    def _file_lock(self) -> Iterator[None]:
         """Holds the lock beside the real file, which every symbolic link to the keyring therefore shares."""
         self._require_writable()
         with disk_failures(self._path):
@@ -306,7 +308,7 @@ class KeyringFile:
         if (digest := _digest(flags, payload)) != self._digest:
             try:
                 content, sealing = self._open(payload) if flags & SEALED else (payload, None)
-                self._adopt(decode(content), digest, sealing)
+                self._use_keyring(decode(content), digest, sealing)
             except KeyringUnreadable as error:
                 raise KeyFileRefused(f"{self._path}: {error}") from None
         return self._keyring
@@ -320,7 +322,7 @@ class KeyringFile:
                 self._rewrite()
 
     def _rewrite(self) -> None:
-        with self._exclusively():
+        with self._file_lock():
             keyring = self._read()
             self._require_same_passphrase()
             self._store(keyring)
@@ -328,7 +330,7 @@ class KeyringFile:
     def _store(self, keyring: Keyring, erase: bool = False) -> None:
         """Writes the file, sealed as it was. If a passphrase was added, the unsealed file is erased."""
         if self._passphrase is not None and self._sealing is None:
-            self._write(keyring, self._new_sealing(_reveal(self._passphrase)), erase=True)
+            self._write(keyring, self._new_sealing(_read_passphrase(self._passphrase)), erase=True)
         else:
             self._write(keyring, self._sealing, erase)
 
@@ -339,17 +341,17 @@ class KeyringFile:
             flags = 0 if sealing is None else SEALED
             payload = content if sealing is None else sealing.seal(content, self._entropy(NONCE_BYTES))
             key_file.replace(self._files, self._path, MAGIC, payload, flags, erase=erase, every_name=True)
-            self._adopt(keyring, _digest(flags, payload), sealing)
+            self._use_keyring(keyring, _digest(flags, payload), sealing)
         finally:
             content[:] = bytes(len(content))
 
-    def _adopt(self, keyring: Keyring, digest: bytes, sealing: SealingKey | None) -> None:
+    def _use_keyring(self, keyring: Keyring, digest: bytes, sealing: SealingKey | None) -> None:
         if keyring is not self._keyring:
             self._keyring.wipe()
         self._keyring, self._digest, self._sealing = keyring, digest, sealing
 
-    def _forget(self) -> None:
-        self._adopt(Keyring(), b"", None)
+    def _wipe_keyring(self) -> None:
+        self._use_keyring(Keyring(), b"", None)
 
     # -- the passphrase --------------------------------------------------------------------------------------
 
@@ -362,7 +364,7 @@ class KeyringFile:
 
     def _reseal(self, passphrase: Callable[[], str] | None, sealing: SealingKey | None) -> None:
         """Writes the file with another key, and undoes that if `passphrase` does not open the result."""
-        with self._exclusively():
+        with self._file_lock():
             keyring = self._read()
             former_passphrase, former_sealing = self._passphrase, self._sealing
             self._passphrase = passphrase  # First, because a write that fails may have reached the file.
@@ -405,7 +407,7 @@ class KeyringFile:
                     f"{self._path}: the keyring is sealed with a passphrase: set file.passphrase, or remove"
                     " it with `rivven keys passphrase --remove`"
                 )
-            sealing = SealingKey(_reveal(self._passphrase), costs)
+            sealing = SealingKey(_read_passphrase(self._passphrase), costs)
         try:
             return sealing.open(nonce, sealed), sealing
         except InvalidTag:
@@ -419,7 +421,7 @@ class KeyringFile:
         if self._sealing is None:
             return
         try:
-            same = self._passphrase is not None and self._sealing.is_of(_reveal(self._passphrase))
+            same = self._passphrase is not None and self._sealing.is_of(_read_passphrase(self._passphrase))
         except KeyRefused as error:
             raise KeyFileRefused(
                 f"{self._path}: the passphrase cannot be read, so a restart would fail ({error}): put it"
@@ -440,7 +442,7 @@ def keyring_at(path: str | Path, passphrase: SecretReference | None = None) -> K
     return KeyringFile(PrivateFiles(), str(path), passphrase.reveal if passphrase is not None else None)
 
 
-def _reveal(passphrase: Callable[[], str]) -> str:
+def _read_passphrase(passphrase: Callable[[], str]) -> str:
     try:
         return passphrase()
     except ValueError as error:  # The message names the unreadable reference, not the secret.
@@ -451,7 +453,7 @@ def _digest(flags: int, payload: bytes | bytearray) -> bytes:
     return hashlib.sha256(bytes([flags]) + payload).digest()
 
 
-def _associated(key_id: str, context: Mapping[str, str]) -> bytes:
+def _associated_data(key_id: str, context: Mapping[str, str]) -> bytes:
     return json.dumps([key_id, sorted(context.items())], separators=(",", ":")).encode()
 
 

@@ -201,12 +201,12 @@ class KmsProvider:
                 f"{old_arn} has imported or external key material, so it cannot be rotated here: create the"
                 " new key where the material comes from"
             )
-        new_arn = self._left_over(alias) or self._make(alias, old, old_arn)
+        new_arn = self._orphaned_key(alias) or self._create_key(alias, old, old_arn)
         self._unused[alias] = new_arn
         try:
             self._settling.with_retries(
-                lambda: self._ask(
-                    "UpdateAlias", old_arn, named=False, AliasName=alias, TargetKeyId=_bare(new_arn)
+                lambda: self._call_once(
+                    "UpdateAlias", old_arn, named=False, AliasName=alias, TargetKeyId=_key_id_of_arn(new_arn)
                 )
             )
         except KeyRefused:
@@ -221,13 +221,13 @@ class KmsProvider:
         _log.info("%s is %s from now on, it was %s", alias, new_arn, old_arn)
         return new_arn
 
-    def _left_over(self, alias: str) -> str | None:
+    def _orphaned_key(self, alias: str) -> str | None:
         """Returns the KMS key that a failed rotation created and that can be reused, unless its owner has
         removed it since."""
         arn = self._unused.get(alias)
         return arn if arn is not None and _state(self._metadata(arn)) == "enabled" else None
 
-    def _make(self, alias: str, old: Mapping[str, Any], old_arn: str) -> str:
+    def _create_key(self, alias: str, old: Mapping[str, Any], old_arn: str) -> str:
         policy = self._call("GetKeyPolicy", old_arn, bare=True, PolicyName="default")["Policy"]
         made = self._call(
             "CreateKey",
@@ -254,13 +254,13 @@ class KmsProvider:
     def destroy(self, key_id: str) -> Destruction:
         """Schedules the key's deletion, which KMS carries out after `deletion_days`; until then it can be
         cancelled. Raises KeyGone once the key is deleted."""
-        current = self._reference()
+        current = self._default_key_id()
         if key_id == current:
             raise KeyRefused(f"{key_id} is the current key: rotate first, before you destroy it")
-        self._check_ours(key_id, current)
+        self._check_same_account(key_id, current)
         metadata = self._confirmed_metadata(key_id)
         if _state(metadata) == "pending-destruction":
-            return Destruction(False, _ms(metadata.get("DeletionDate")))
+            return Destruction(False, _epoch_ms(metadata.get("DeletionDate")))
         pointing = self._call("ListAliases", key_id).get("Aliases", [])
         if pointing:
             raise KeyRefused(
@@ -271,12 +271,12 @@ class KmsProvider:
         )
         self._scheduled.add(key_id)
         self._settling.changed(key_id)
-        return Destruction(False, _ms(answer.get("DeletionDate")))
+        return Destruction(False, _epoch_ms(answer.get("DeletionDate")))
 
     def state(self, key_id: str) -> KekState:
         """Returns the state of a key in AWS KMS. "Not found" counts as destroyed only if KMS would show
         the key to these credentials."""
-        self._check_ours(key_id, self._reference())
+        self._check_same_account(key_id, self._default_key_id())
         try:
             found = _state(self._confirmed_metadata(key_id))
         except KeyGone:
@@ -292,7 +292,7 @@ class KmsProvider:
         metadata = self._metadata(key_id)
         if _state(metadata) != "pending-destruction":
             return None
-        if (at_ms := _ms(metadata.get("DeletionDate"))) is not None:
+        if (at_ms := _epoch_ms(metadata.get("DeletionDate"))) is not None:
             return at_ms
         # A primary key's waiting period begins once its last replica is deleted, so today at the earliest.
         today = self._clock.now_ms() // _DAY_MS
@@ -362,7 +362,7 @@ class KmsProvider:
             raise ProviderUnavailable("the answer of KMS lacks a valid ARN of a key")
         return arn
 
-    def _reference(self) -> str:
+    def _default_key_id(self) -> str:
         """Returns the id of the configured default key. That KMS knows this key is the precondition for
         trusting its "not found" about another key.
 
@@ -374,7 +374,7 @@ class KmsProvider:
         except KeyGone as error:
             raise KeyRefused(str(error)) from None
 
-    def _check_ours(self, key_id: str, current: str) -> None:
+    def _check_same_account(self, key_id: str, current: str) -> None:
         """Refuse a key of another account or region than `current`, which is known to exist. For such a key,
         "not found" would not prove that it is destroyed.
         """
@@ -390,10 +390,10 @@ class KmsProvider:
     def _call(
         self, operation: str, key_id: str, *, named: bool = True, bare: bool = False, **parameters: Any
     ) -> dict[str, Any]:
-        """Make one KMS call, like `_ask`. Shortly after a change of the key, "not found" is reported as an
-        outage instead of KeyGone. Raises KeyProviderError.
+        """Make one KMS call, like `_call_once`. Shortly after a change of the key, "not found" is reported as
+        an outage instead of KeyGone. Raises KeyProviderError.
         """
-        ask = partial(self._ask, operation, key_id, named=named, bare=bare, **parameters)
+        ask = partial(self._call_once, operation, key_id, named=named, bare=bare, **parameters)
         if not self._settling.recent(key_id):
             return ask()
         try:
@@ -401,7 +401,7 @@ class KmsProvider:
         except KeyGone as error:
             raise _not_visible_yet(error) from None
 
-    def _ask(
+    def _call_once(
         self, operation: str, key_id: str, *, named: bool = True, bare: bool = False, **parameters: Any
     ) -> dict[str, Any]:
         """Make one KMS call about a key. Raises KeyProviderError.
@@ -409,14 +409,14 @@ class KmsProvider:
         With `named` the key is passed as a parameter. With `bare` its id is passed instead of its ARN.
         """
         if named:
-            parameters["KeyId"] = _bare(key_id) if bare else key_id
+            parameters["KeyId"] = _key_id_of_arn(key_id) if bare else key_id
         try:
             client = self._client(key_id)
             answer: dict[str, Any] = getattr(client, xform_name(operation))(**parameters)
         except ClientError as error:
             if error.response.get("Error", {}).get("Code") in EXPIRED:
                 self._drop_clients()
-            raise _refusal(key_id, error) from None
+            raise _translate_error(key_id, error) from None
         except NoRegionError:
             raise KeyRefused("no region: set kms.region") from None
         except NoCredentialsError:
@@ -467,7 +467,7 @@ def _not_visible_yet(error: KeyGone) -> ProviderUnavailable:
     return ProviderUnavailable(f"{error}, or the key is not known everywhere yet in KMS; try again later")
 
 
-def _refusal(key_id: str, error: ClientError) -> KeyProviderError:
+def _translate_error(key_id: str, error: ClientError) -> KeyProviderError:
     """Translate a refusal into our error. It may also come from the token service (AssumeRole)."""
     code = str(error.response.get("Error", {}).get("Code", "unknown"))[:64]
     status = int(error.response.get("ResponseMetadata", {}).get("HTTPStatusCode", 0))
@@ -489,7 +489,7 @@ def _alias_of(name: str) -> str | None:
     return resource if resource.startswith(_ALIAS) else None
 
 
-def _bare(key_id: str) -> str:
+def _key_id_of_arn(key_id: str) -> str:
     """The key's id without the ARN around it, for operations within our own account."""
     return key_id.rpartition(":key/")[2]
 
@@ -499,9 +499,9 @@ def _state(metadata: Mapping[str, Any]) -> KekState:
 
 
 def _info(arn: str, metadata: Mapping[str, Any], *, current: bool) -> KekInfo:
-    return KekInfo(arn, _ms(metadata.get("CreationDate")), _state(metadata), current)
+    return KekInfo(arn, _epoch_ms(metadata.get("CreationDate")), _state(metadata), current)
 
 
-def _ms(moment: Any) -> int | None:
+def _epoch_ms(moment: Any) -> int | None:
     """Milliseconds since 1970 of a date the SDK has parsed."""
     return int(moment.timestamp() * 1000) if moment is not None else None

@@ -78,7 +78,7 @@ def credentials_version(config: KmsSettings, files: list[str]) -> int:
 
 def open_session(config: KmsSettings) -> Any:
     """Use the configured credentials or the SDK's own chain, and assume the role if there is one."""
-    _follow_patch_of_ssl()
+    _use_gevent_ssl()
     core = botocore.session.Session()
     if config.access_key_id is not None and config.secret_access_key is not None:
         try:
@@ -92,7 +92,7 @@ def open_session(config: KmsSettings) -> Any:
     return boto3.Session(botocore_session=role)
 
 
-def _follow_patch_of_ssl() -> None:
+def _use_gevent_ssl() -> None:
     """Gives the SDK gevent's class of TLS contexts, if gevent has patched `ssl` since the SDK's import.
 
     `gunicorn --preload` does that. The class that the SDK has kept then only raises RecursionError.
@@ -113,9 +113,9 @@ class _AssumedRole(CredentialProvider):  # type: ignore[misc]
         self._config = config
 
     def load(self) -> Any:
-        return DeferredRefreshableCredentials(refresh_using=self._take, method=self.METHOD)
+        return DeferredRefreshableCredentials(refresh_using=self._assume_role, method=self.METHOD)
 
-    def _take(self) -> Any:
+    def _assume_role(self) -> Any:
         config = self._config
         arguments = {"RoleSessionName": ROLE_SESSION_NAME}
         if config.external_id is not None:

@@ -124,7 +124,7 @@ class Pkcs11Provider:
                 "another topic or cluster"
             )
 
-        return self._with_versions(_split(wrapped.key_id)[0], unseal)
+        return self._with_versions(_split_key_id(wrapped.key_id)[0], unseal)
 
     def rotate(self, key: str) -> str:
         def generate(versions: list[_TokenKey]) -> str:
@@ -156,7 +156,7 @@ class Pkcs11Provider:
 
         if self.state(key_id) != "destroyed":
             with suppress(NothingVisible):  # `state` below decides whether the key is gone.
-                self._with_versions(_split(key_id)[0], remove)
+                self._with_versions(_split_key_id(key_id)[0], remove)
             if self.state(key_id) != "destroyed":
                 raise KeyRefused(f"the key {key_id} is still there after it was destroyed")
         return Destruction(complete=True)
@@ -166,7 +166,7 @@ class Pkcs11Provider:
 
         A missing version counts as destroyed only if the token shows a later one.
         """
-        label, number = _split(key_id)
+        label, number = _split_key_id(key_id)
         try:
             versions = self._with_versions(label, list)
         except NothingVisible:
@@ -228,7 +228,7 @@ def _version(label: str, key: Any) -> _TokenKey:
     return _TokenKey(number, created_ms, f"{label}:v{number}-{sha256(own_id).hexdigest()[:8]}", key)
 
 
-def _split(key_id: str) -> tuple[str, int]:
+def _split_key_id(key_id: str) -> tuple[str, int]:
     """Splits a KEK id into the key's label and the version number."""
     found = _ID.fullmatch(key_id)
     if found is None:

@@ -75,12 +75,12 @@ class _TokenSessions:
         after a restart.
         """
         self._forking = threading.local()
-        os.register_at_fork(before=self._pause, after_in_parent=self._resume)
+        os.register_at_fork(before=self._before_fork, after_in_parent=self._after_fork)
 
-    def _pause(self) -> None:
+    def _before_fork(self) -> None:
         self._forking.holds_lock = self._lock.get().acquire(timeout=FORK_WAIT_SECONDS)
 
-    def _resume(self) -> None:
+    def _after_fork(self) -> None:
         if self._forking.holds_lock:
             self._lock.get().release()
 
@@ -91,7 +91,7 @@ class _TokenSessions:
     def call(self, config: Pkcs11Settings, work: Callable[[Any], T]) -> T:
         """Run `work` with a session that is logged in. It may be run twice. Raises KeyProviderError."""
         try:
-            return self._in_time(config, lambda: self._with_session(config, work))
+            return self._run_with_timeout(config, lambda: self._with_session(config, work))
         except _REFUSALS as error:
             raise KeyRefused(
                 f"the PKCS#11 token {config.token} refuses the request: {type(error).__name__}"
@@ -107,9 +107,9 @@ class _TokenSessions:
 
     def close(self, config: Pkcs11Settings) -> None:
         with suppress(ProviderUnavailable):
-            self._in_time(config, lambda: self._drop(config))
+            self._run_with_timeout(config, lambda: self._drop_session(config))
 
-    def _in_time(self, config: Pkcs11Settings, work: Callable[[], T]) -> T:
+    def _run_with_timeout(self, config: Pkcs11Settings, work: Callable[[], T]) -> T:
         """Runs `work` with a timeout, on a thread that may be abandoned: module calls cannot be stopped."""
         lock = self._lock.get()
         result: Future[T] = Future()
@@ -140,7 +140,7 @@ class _TokenSessions:
                     self._sessions[token_key].generate_random(8)
                 return work(self._sessions[token_key])
             except (PKCS11Error, NothingVisible):
-                self._drop(config)
+                self._drop_session(config)
         try:
             self._sessions[token_key] = self._log_in(config)
         except _REFUSALS:
@@ -150,7 +150,7 @@ class _TokenSessions:
             raise
         return work(self._sessions[token_key])
 
-    def _drop(self, config: Pkcs11Settings) -> None:
+    def _drop_session(self, config: Pkcs11Settings) -> None:
         session = self._sessions.pop((config.module, config.token), None)
         if session is not None:
             with suppress(PKCS11Error):

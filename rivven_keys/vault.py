@@ -106,7 +106,7 @@ class VaultProvider:
     # -- wrapping --------------------------------------------------------------------------------------------
 
     def current_id(self, key: str) -> str:
-        name = self._named(key)
+        name = self._key_name(key)
         return f"{name}:v{self._read(name).latest}"
 
     def wrap(self, key: str, plain: bytes, context: Mapping[str, str]) -> WrappedKey:
@@ -114,12 +114,12 @@ class VaultProvider:
             raise KeyRefused(
                 f"the key is too large: {len(plain)} bytes are more than a key provider can wrap"
             )
-        name = self._named(key)
+        name = self._key_name(key)
         if name not in self._checked:
             self._read(name)  # With a token that may create keys, a mistyped name would create one.
             if len(self._checked) < NAMES_MAX:
                 self._checked.add(name)
-        body = {"plaintext": b64encode(plain).decode(), "associated_data": _associated(context)}
+        body = {"plaintext": b64encode(plain).decode(), "associated_data": _associated_data(context)}
         try:
             answer = self._session.post(f"{self._mount}/encrypt/{name}", body)
         except VaultRejected as error:
@@ -142,7 +142,7 @@ class VaultProvider:
     def unwrap(self, wrapped: WrappedKey, context: Mapping[str, str]) -> bytes:
         if wrapped.provider != self.name:
             raise KeyRefused(f"the key was wrapped by {wrapped.provider}, not by vault")
-        name, version = _split(wrapped.key_id)
+        name, version = _split_key_id(wrapped.key_id)
         found = _BLOB.fullmatch(wrapped.blob)
         if found is None or int(found["version"]) != version:
             key = self._read(name)
@@ -151,14 +151,14 @@ class VaultProvider:
             raise KeyMismatch(
                 f"the wrapped key names {wrapped.key_id}, but was not encrypted by that key version"
             )
-        body = {"ciphertext": wrapped.blob.decode(), "associated_data": _associated(context)}
+        body = {"ciphertext": wrapped.blob.decode(), "associated_data": _associated_data(context)}
         try:
             answer = self._session.post(f"{self._mount}/decrypt/{name}", body)
         except VaultRejected as error:
-            refusal = self._not_opened(name, version, error)
+            refusal = self._explain_unwrap_failure(name, version, error)
             if not isinstance(refusal, KeyMismatch):
                 raise refusal from None
-            answer = self._open_unbound(name, body["ciphertext"], refusal)
+            answer = self._unwrap_without_context(name, body["ciphertext"], refusal)
         try:
             plain = b64decode(str(answer.get("plaintext", "")), validate=True)
         except NotBase64:
@@ -170,7 +170,7 @@ class VaultProvider:
         self._warn_if_unbound(name, wrapped.blob.decode())
         return plain
 
-    def _open_unbound(self, name: str, blob: str, refusal: KeyMismatch) -> dict[str, Any]:
+    def _unwrap_without_context(self, name: str, blob: str, refusal: KeyMismatch) -> dict[str, Any]:
         """Unwrap a key that was wrapped while the server ignored associated data.
 
         A key that is bound to a context fails here and raises `refusal`. Also raises KeyProviderError.
@@ -192,7 +192,7 @@ class VaultProvider:
         """Whether the server refuses to unwrap a key under a different context. Only True is cached, because
         the server may be upgraded. Raises KeyProviderError."""
         if not self._binds.get(name):
-            body = {"ciphertext": blob, "associated_data": _associated(_OTHER_USE)}
+            body = {"ciphertext": blob, "associated_data": _associated_data(_OTHER_USE)}
             try:
                 self._session.post(f"{self._mount}/decrypt/{name}", body)
                 binds = False
@@ -219,7 +219,7 @@ class VaultProvider:
                 name,
             )
 
-    def _not_opened(
+    def _explain_unwrap_failure(
         self, name: str, version: int, error: VaultRejected
     ) -> KeyGone | KeyRefused | KeyMismatch:
         """Find out why the server refused to unwrap a key. Raises KeyProviderError if that request fails."""
@@ -240,7 +240,7 @@ class VaultProvider:
 
     def rotate(self, key: str) -> str:
         """Create a new version, or use one that an earlier request created without our seeing it."""
-        name = self._named(key)
+        name = self._key_name(key)
         latest = self._read(name).latest  # This reports a missing key as missing.
         before = self._rotated.setdefault(name, latest)
         if latest <= before:
@@ -260,8 +260,8 @@ class VaultProvider:
         Transit trims from the oldest version on, so this raises KeyRefused while an older version exists. The
         server's operator must destroy any copies in its backups.
         """
-        name, version = _split(key_id)
-        key = self._with_version(name, version)
+        name, version = _split_key_id(key_id)
+        key = self._read_key_with_version(name, version)
         if version < key.oldest:
             return Destruction(complete=True)
         if version == key.latest:
@@ -280,10 +280,10 @@ class VaultProvider:
         return Destruction(complete=True)
 
     def state(self, key_id: str) -> KekState:
-        name, version = _split(key_id)
-        return _state(self._with_version(name, version), version)
+        name, version = _split_key_id(key_id)
+        return _state(self._read_key_with_version(name, version), version)
 
-    def _with_version(self, name: str, version: int) -> TransitKey:
+    def _read_key_with_version(self, name: str, version: int) -> TransitKey:
         """Read the transit key `name`, and check that it has, or once had, this version. Raises KeyGone only
         if the version certainly does not exist, because a standby server may lag behind.
         """
@@ -312,7 +312,7 @@ class VaultProvider:
             raise KeyRefused(f"the versions of {name} below {first} cannot be trimmed") from None
 
     def describe(self, key: str) -> list[KekInfo]:
-        name = self._named(key)
+        name = self._key_name(key)
         found = self._read(name)
         first = max(1, found.latest - VERSIONS_MAX + 1)
         return [
@@ -326,7 +326,7 @@ class VaultProvider:
         ]
 
     def login_end(self) -> LoginEnd | None:
-        return self._session.login_end(f"{self._mount}/keys/{self._named('')}")
+        return self._session.login_end(f"{self._mount}/keys/{self._key_name('')}")
 
     def log_out(self) -> None:
         self._session.log_out()
@@ -337,7 +337,7 @@ class VaultProvider:
 
     # -- the key ---------------------------------------------------------------------------------------------
 
-    def _named(self, key: str) -> str:
+    def _key_name(self, key: str) -> str:
         name = key or self._key
         if _NAME.fullmatch(name) is None:
             raise KeyGone("a transit key's name must be letters, digits, _, - and . only")
@@ -379,12 +379,12 @@ def _state(key: TransitKey, version: int) -> KekState:
     return "enabled" if key.usable and version >= key.oldest_decrypting else "disabled"
 
 
-def _split(key_id: str) -> tuple[str, int]:
+def _split_key_id(key_id: str) -> tuple[str, int]:
     found = _ID.fullmatch(key_id)
     if found is None:
         raise KeyGone("the id of a Vault key must have the form NAME:vVERSION")
     return found["name"], int(found["version"])
 
 
-def _associated(context: Mapping[str, str]) -> str:
+def _associated_data(context: Mapping[str, str]) -> str:
     return b64encode(associated_data(context)).decode()

@@ -120,14 +120,14 @@ class VaultSession:
 
     def get(self, path: str) -> dict[str, Any]:
         """Sends an authenticated GET, and returns the response's `data`. Raises KeyProviderError."""
-        return self._authenticated("get", path, None, ATTEMPTS)
+        return self._authenticated_request("get", path, None, ATTEMPTS)
 
     def post(self, path: str, body: Mapping[str, object], *, repeatable: bool = True) -> dict[str, Any]:
         """Sends an authenticated POST to Vault, and returns the response's `data`.
 
         `repeatable` means that the request is idempotent. Raises KeyProviderError.
         """
-        return self._authenticated("post", path, body, ATTEMPTS if repeatable else 1)
+        return self._authenticated_request("post", path, body, ATTEMPTS if repeatable else 1)
 
     def login_end(self, readable: str) -> LoginEnd | None:
         """When the login ends although this session renews it and logs in again; None if it does not.
@@ -137,9 +137,9 @@ class VaultSession:
         with self._logging_in:
             try:
                 if self._config.auth.method == "token":
-                    end = self._end_of_configured(readable)
+                    end = self._configured_token_expiry(readable)
                 else:
-                    end = self._end_of_granted(readable)
+                    end = self._login_expiry(readable)
             except _TokenEnded:
                 now_ms = self._clock.now_ms()
                 at_ms = min(now_ms, self._lease_ends_ms or now_ms)
@@ -171,14 +171,14 @@ class VaultSession:
 
     # -- requests --------------------------------------------------------------------------------------------
 
-    def _authenticated(
+    def _authenticated_request(
         self, method: str, path: str, body: Mapping[str, object] | None, attempts: int
     ) -> dict[str, Any]:
         token = self._current_token()
         try:
             answer = self._request(method, path, body, token, attempts)
         except _Denied:
-            fresh = self._token_after(token)
+            fresh = self._replacement_token(token)
             if fresh is None:
                 raise KeyRefused(f"{method} {path}: permission denied") from None
             try:
@@ -205,7 +205,7 @@ class VaultSession:
             except OSError as error:  # The CA file cannot be read.
                 raise KeyRefused(f"{what}: {self._config.ca_path}: {type(error).__name__}") from None
             except exceptions.VaultError as error:
-                raise _refusal(what, error) from None
+                raise _response_error(what, error) from None
             if isinstance(answer, dict):
                 return answer
             if answer.status_code == requests.codes.no_content:
@@ -238,7 +238,7 @@ class VaultSession:
         self._start_renewer()  # A forked child has a token, and no thread for it.
         return token
 
-    def _token_after(self, refused: str) -> str | None:
+    def _replacement_token(self, refused: str) -> str | None:
         """A replacement for the refused token, or None if none is available now."""
         with self._logging_in:
             if self._token not in ("", refused):
@@ -263,28 +263,28 @@ class VaultSession:
             self._login_refused = True
             raise
         self._login_refused = False
-        return self._keep(granted)
+        return self._store_token(granted)
 
     def _new_login(self) -> dict[str, Any]:
         auth = self._config.auth
         if auth.method == "token":
-            return self._described(self._configured_token())
+            return self._look_up_lease(self._configured_token())
         try:
             if auth.method == "approle":
-                body = {"role_id": auth.role_id, "secret_id": _revealed("secret_id", auth.secret_id)}
+                body = {"role_id": auth.role_id, "secret_id": _read_secret("secret_id", auth.secret_id)}
             else:
                 body = {"role": auth.role, "jwt": _pod_token(auth.jwt_path or POD_TOKEN)}
         except ValueError as error:  # The message names the reference or file, not the secret.
             raise KeyRefused(f"vault.auth: {error}") from None
-        return self._granted(body)
+        return self._request_login(body)
 
     def _configured_token(self) -> str:
         try:
-            return _one_line(_revealed("token", self._config.auth.token))
+            return _one_line(_read_secret("token", self._config.auth.token))
         except ValueError as error:  # The message names the reference or file, not the secret.
             raise KeyRefused(f"vault.auth: {error}") from None
 
-    def _granted(self, body: Mapping[str, object]) -> dict[str, Any]:
+    def _request_login(self, body: Mapping[str, object]) -> dict[str, Any]:
         """Logs in with `body`, and returns the response's `auth` field."""
         auth = self._config.auth
         path = f"auth/{auth.mount or auth.method}/login"
@@ -296,7 +296,7 @@ class VaultSession:
             raise KeyRefused(f"{path}: Vault has no auth method mounted at this path") from None
         return _auth_of(answer)
 
-    def _described(self, token: str) -> dict[str, Any]:
+    def _look_up_lease(self, token: str) -> dict[str, Any]:
         """Ask Vault for the lease of the configured token, and return it in the form of a login response's
         `auth` field.
         """
@@ -322,7 +322,7 @@ class VaultSession:
             return None
         return data if isinstance(data, dict) else {}
 
-    def _keep(self, granted: dict[str, Any]) -> str:
+    def _store_token(self, granted: dict[str, Any]) -> str:
         token, lease = granted.get("client_token"), granted.get("lease_duration", 0)
         if not isinstance(token, str) or not token or not isinstance(lease, int):
             raise ProviderUnavailable(
@@ -363,12 +363,12 @@ class VaultSession:
                     state.renewer = None
                     return
             try:
-                self._prolong(token, lease, renewable)
+                self._renew_or_log_in(token, lease, renewable)
             except KeyProviderError as error:
                 _log.warning("the token could not be renewed, tried again: %s", error)
                 self._renew_at = self._clock.monotonic() + renewal_delay(lease / 10)
 
-    def _prolong(self, token: str, lease: float, renewable: bool) -> None:
+    def _renew_or_log_in(self, token: str, lease: float, renewable: bool) -> None:
         """Renew the token, or log in again when leases get shorter because its maximum lifetime is near."""
         if renewable:
             try:
@@ -378,14 +378,14 @@ class VaultSession:
             self._unrenewed = "" if granted else token
             left = granted.get("lease_duration", 0)
             if isinstance(left, int) and left >= lease * RENEW_AT:
-                self._keep(granted | {"client_token": token})
+                self._store_token(granted | {"client_token": token})
                 return
         with self._logging_in:
             self._log_in()
 
     # -- the login's end -------------------------------------------------------------------------------------
 
-    def _end_of_configured(self, readable: str) -> LoginEnd | None:
+    def _configured_token_expiry(self, readable: str) -> LoginEnd | None:
         """The end of the configured token. The caller holds `_logging_in`."""
         token = self._configured_token()
         data = self._look_up(token)
@@ -398,15 +398,15 @@ class VaultSession:
         if token == self._unrenewed and self._lease_ends_ms is not None:
             return LoginEnd(self._lease_ends_ms, "it may not renew itself")
         if self._end[0] != token:
-            self._end = token, self._last_moment(token, data)
+            self._end = token, self._max_token_expiry(token, data)
         return self._end[1]
 
-    def _last_moment(self, token: str, data: Mapping[str, Any]) -> LoginEnd | None:
+    def _max_token_expiry(self, token: str, data: Mapping[str, Any]) -> LoginEnd | None:
         """The time beyond which no renewal takes a token, from Vault's description of it."""
         if not data.get("ttl"):
             return None
         if not data.get("renewable"):
-            return self._end_in(data["ttl"], "it is not renewable")
+            return self._expiry_in(data["ttl"], "it is not renewable")
         if not data.get("period") and (capped := self._longest_renewal(token, data)) is not None:
             return capped
         if data.get("explicit_max_ttl"):
@@ -423,14 +423,14 @@ class VaultSession:
         try:
             longest = self._request("post", renewal, {"increment": FOR_EVER_SECONDS}, token, ATTEMPTS)
         except _Denied:
-            return self._end_in(data["ttl"], "it may not renew itself")
-        end = self._end_in(_auth_of(longest).get("lease_duration", 0), "it reaches its maximum TTL")
+            return self._expiry_in(data["ttl"], "it may not renew itself")
+        end = self._expiry_in(_auth_of(longest).get("lease_duration", 0), "it reaches its maximum TTL")
         # The token gets its usual lease again, so that it does not outlive a stopped broker for longer.
         self._request("post", renewal, {"increment": data.get("creation_ttl", data["ttl"])}, token, ATTEMPTS)
         capped = any(str(warning).startswith("TTL of") for warning in longest.get("warnings") or ())
         return end if capped else None
 
-    def _end_of_granted(self, readable: str) -> LoginEnd | None:
+    def _login_expiry(self, readable: str) -> LoginEnd | None:
         """The end of a login by AppRole or Kubernetes. The caller holds `_logging_in`."""
         works = bool(self._token) and not self._is_denied(self._token, readable)
         if works and not self._login_refused:
@@ -444,7 +444,7 @@ class VaultSession:
                 return LoginEnd(self._lease_ends_ms, "a new login is refused")
         return None
 
-    def _end_in(self, seconds: int, why: str) -> LoginEnd:
+    def _expiry_in(self, seconds: int, why: str) -> LoginEnd:
         return LoginEnd(self._clock.now_ms() + 1000 * int(seconds), why)
 
     def _is_denied(self, token: str, path: str) -> bool:
@@ -470,7 +470,7 @@ def renewal_delay(lease_seconds: float) -> float:
     return min(max(lease_seconds * RENEW_AT, RENEW_SECONDS_MIN), RENEW_SECONDS_MAX)
 
 
-def _refusal(what: str, error: exceptions.VaultError) -> KeyProviderError:
+def _response_error(what: str, error: exceptions.VaultError) -> KeyProviderError:
     """Translate an error status into our error."""
     words = tuple(str(message) for message in error.errors or ())
     if isinstance(error, exceptions.Forbidden | exceptions.Unauthorized):
@@ -507,7 +507,7 @@ def _pod_token(path: Path) -> str:
     return content.decode().strip()
 
 
-def _revealed(name: str, secret: SecretReference | None) -> str:
+def _read_secret(name: str, secret: SecretReference | None) -> str:
     if secret is None:
         raise ValueError(f"{name}: the setting is missing")
     return secret.reveal()

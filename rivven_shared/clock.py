@@ -7,7 +7,7 @@ for one purpose:
 - `now_ms` dates things, and judges credentials.
 - `expiry_ms` decides what is destroyed because of its age.
 
-Use `counted_from_now` where a date becomes a deadline, such as the expiry of a login's credential.
+Use `steady_clock` where a date becomes a deadline, such as the expiry of a login's credential.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class SystemClock:
     monotonic = staticmethod(time.monotonic)
 
 
-def counted_from_now(clock: Clock) -> Callable[[], int]:
+def steady_clock(clock: Clock) -> Callable[[], int]:
     """A clock that starts at the current wall time and ignores later changes to the system time."""
     began_ms, began = clock.now_ms(), clock.monotonic()
     return lambda: began_ms + round((clock.monotonic() - began) * 1000)

@@ -55,11 +55,11 @@ def _is_own_group(group: int) -> bool:
     if group != os.getegid() and group not in os.getgroups():
         return False
     # In a pod, the other accounts that the image lists do not run.
-    return "KUBERNETES_SERVICE_HOST" in os.environ or _members(group) <= {0, os.geteuid()}
+    return "KUBERNETES_SERVICE_HOST" in os.environ or _group_members(group) <= {0, os.geteuid()}
 
 
 @functools.cache
-def _members(group: int) -> frozenset[int]:
+def _group_members(group: int) -> frozenset[int]:
     import grp
     import pwd
 

@@ -50,12 +50,12 @@ def why_failed(error: OSError) -> str:
     how to fix the access.
     """
     words = error.strerror or str(error)
-    if error.errno == errno.EACCES and (more := cure_of(error)):
+    if error.errno == errno.EACCES and (more := ownership_hint(error)):
         return f"{words}: {more}"
     return words
 
 
-def cure_of(error: BaseException | None) -> str:
+def ownership_hint(error: BaseException | None) -> str:
     """Returns a text that says who owns the file and how to fix the access, if the error or one of its causes
     is a "Permission denied" for a file. Otherwise returns "".
     """
@@ -66,7 +66,7 @@ def cure_of(error: BaseException | None) -> str:
     return ""
 
 
-def with_cure(reason: str, hint: str = "") -> tuple[str, str]:
+def with_ownership_hint(reason: str, hint: str = "") -> tuple[str, str]:
     """Returns an error's (reason, hint). If the reason quotes a "Permission denied", the file's owner and the
     fix are added. A hint to restore a backup is then replaced, because the file is not damaged.
     """
@@ -93,11 +93,11 @@ def why_denied(name: str) -> str:
         with suppress(OSError):
             found = entry.stat()
             if not os.access(entry, need):
-                return _obstacle(entry, found, on_the_way=entry != path)
+                return _describe_obstacle(entry, found, on_the_way=entry != path)
     return ""
 
 
-def _obstacle(entry: Path, found: os.stat_result, *, on_the_way: bool) -> str:
+def _describe_obstacle(entry: Path, found: os.stat_result, *, on_the_way: bool) -> str:
     me, quoted = user_name(os.geteuid()), shlex.quote(str(entry))
     if found.st_uid == os.geteuid():
         cure = f"run `chmod u+rwX {quoted}`"

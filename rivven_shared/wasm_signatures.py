@@ -109,7 +109,7 @@ def _has_small_order(key: bytes) -> bool:
     return y * (y**2 - 1) * (121665 * y**4 - 121666 * (2 * y**2 - 1)) % _PRIME == 0
 
 
-def public_of(private: bytes) -> bytes:
+def public_key_of(private: bytes) -> bytes:
     return Ed25519PrivateKey.from_private_bytes(private).public_key().public_bytes_raw()
 
 
@@ -133,7 +133,7 @@ def key_id(key: bytes) -> str:
 def sign_statement(private: bytes, domain: str, claims: Mapping[str, Any]) -> str:
     text = json.dumps(claims, sort_keys=True, separators=(",", ":"))
     signature = Ed25519PrivateKey.from_private_bytes(private).sign(_message(domain, text))
-    return f"{key_id(public_of(private))}.{signature.hex()}.{text}"
+    return f"{key_id(public_key_of(private))}.{signature.hex()}.{text}"
 
 
 def verify_statement(statement: str, domain: str, keys: Iterable[bytes]) -> dict[str, Any]:
@@ -158,12 +158,12 @@ def _message(domain: str, text: str) -> bytes:
     return f"rivven {domain} 1\0{text}".encode()
 
 
-def succession(private: bytes, successor: bytes) -> str:
+def sign_key_succession(private: bytes, successor: bytes) -> str:
     """Returns a statement, signed with a cluster's old key, that names the public key which replaces it."""
     return sign_statement(private, "succession", {"key": successor.hex()})
 
 
-def follow(pinned: Iterable[bytes], successions: Iterable[str]) -> list[bytes]:
+def trusted_keys(pinned: Iterable[bytes], successions: Iterable[str]) -> list[bytes]:
     """Returns the trusted public keys: the `pinned` ones, and each successor that a trusted key has named in
     one of the signed `successions`, which are given oldest first.
     """
@@ -189,7 +189,7 @@ def sign_module(data: bytes, private: bytes, name: str, version: int) -> bytes:
 def verify_vendor(parts: ModuleParts, vendors: Iterable[bytes]) -> SignedModule:
     if not parts.of_vendor:
         raise SignatureRefused("the module is not signed; sign it with: rivven wasm sign")
-    return _signed(parts, verify_statement(parts.of_vendor, "vendor", vendors))
+    return _check_module_digest(parts, verify_statement(parts.of_vendor, "vendor", vendors))
 
 
 def countersignature(
@@ -218,10 +218,10 @@ def verify_module(data: bytes, keys: Iterable[bytes], cluster_id: str, realm: st
         raise SignatureRefused("the module is meant for another tenant or namespace")
     if claims.get("vendor") != parts.of_vendor:
         raise SignatureRefused("the vendor's signature is not the one that the cluster has countersigned")
-    return _signed(parts, claims)
+    return _check_module_digest(parts, claims)
 
 
-def _signed(parts: ModuleParts, claims: dict[str, Any]) -> SignedModule:
+def _check_module_digest(parts: ModuleParts, claims: dict[str, Any]) -> SignedModule:
     digest = hashlib.sha256(parts.code).hexdigest()
     if claims.get("sha256") != digest:
         raise SignatureRefused("the module was altered after it was signed")
@@ -257,10 +257,10 @@ def split(data: bytes) -> ModuleParts:
     code_end = end = len(_HEADER)
     sections = 0
     while (start := end) < len(data):
-        at, end = _sized(data, start + 1, len(data))
+        at, end = _read_sized_span(data, start + 1, len(data))
         name = b""
         if data[start] == 0:
-            name_start, at = _sized(data, at, end)
+            name_start, at = _read_sized_span(data, at, end)
             name = data[name_start : min(at, name_start + len(CLUSTER_SECTION) + 1)]
         if name in (VENDOR_SECTION, CLUSTER_SECTION):
             if [*statements, name] != [VENDOR_SECTION, CLUSTER_SECTION][: len(statements) + 1]:
@@ -280,7 +280,7 @@ def split(data: bytes) -> ModuleParts:
     return ModuleParts(data[:code_end], of_vendor, of_cluster)
 
 
-def _sized(data: bytes, at: int, limit: int) -> tuple[int, int]:
+def _read_sized_span(data: bytes, at: int, limit: int) -> tuple[int, int]:
     """Reads a LEB128 size at `at`, and returns the start and end of the bytes that it covers."""
     size = 0
     for count, byte in enumerate(data[at : min(at + 5, limit)], 1):

@@ -18,7 +18,7 @@ from benches.harness.wire import error_codes, request_of
 from rivven.config.topic_settings import TopicConfig
 from rivven.records.batch import HEADER_BYTES, Record, build_batch, parse_header
 from rivven.records.compression import CODECS, NONE, inflate_into
-from rivven.records.record_checks import compiled
+from rivven.records.record_checks import has_native_checks
 from rivven.records.validation import INLINE_INFLATED_MAX, check_inline, rules_for
 
 RECORD_BYTES = 1024
@@ -34,7 +34,7 @@ CASES = {
 
 def measure(report: Report, rivven: Rivven) -> None:
     """Add a row for each case."""
-    if not compiled():
+    if not has_native_checks():
         report.note("record checks: rivven/records/native.c was not compiled")
     for number, (case, (codec, records)) in enumerate(CASES.items()):
         topic = f"checks-{number}"

@@ -57,7 +57,7 @@ from rivven.cluster.metadata.refusals import topic_not_found
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.replicas import Replicas
-from rivven.core.fair_share import Ledger, room
+from rivven.core.fair_share import Ledger, allowance
 from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
 from rivven.protocol import messages as m
@@ -460,7 +460,7 @@ class ConfigHandlers:
         try:
             if (
                 command.group_id not in groups
-                and not room(used, used, GROUPS_MAX)
+                and not allowance(used, used, GROUPS_MAX)
                 and (
                     context.names.prefix
                     or not context.access.sees(Operation.ALTER_CONFIGS, ResourceType.CLUSTER, CLUSTER_NAME)
@@ -471,7 +471,7 @@ class ConfigHandlers:
                         context.names.visible(Operation.ALTER_CONFIGS, ResourceType.GROUP, groups)
                     )
                 )
-                if not room(own, used, GROUPS_MAX):
+                if not allowance(own, used, GROUPS_MAX):
                     raise RivvenError(
                         "this user has used up its share of the cluster's limit on groups with settings of"
                         " their own",

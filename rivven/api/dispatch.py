@@ -53,7 +53,7 @@ from rivven.api.throttling import Throttling, Usage, measure_loop_time
 from rivven.audit.events import AuditEvent
 from rivven.audit.request_context import CURRENT
 from rivven.clock import Clock
-from rivven.core.deadlines import within
+from rivven.core.deadlines import run_with_deadline
 from rivven.core.time_slices import Scheduler, TimeSlice
 from rivven.errors import ErrorCode, RivvenError
 from rivven.identity.sasl import SaslState
@@ -194,7 +194,7 @@ class KafkaRequest(GatedRequest[Answer]):
     def handle(self) -> Awaitable[Answer]:
         assert self.row.handler is not None
         if (timeout_ms := getattr(self.request, "timeout_ms", 0)) > 0:
-            return within(timeout_ms, partial(self.row.handler, self.context, self.request))
+            return run_with_deadline(timeout_ms, partial(self.row.handler, self.context, self.request))
         return self.row.handler(self.context, self.request)
 
     async def failure(self, error: Exception | None) -> Response:

@@ -30,7 +30,7 @@ from uuid import UUID
 from rivven.cluster.metadata.topic_names import NAME_CHARACTERS_MAX
 from rivven.cluster.partition import Partition
 from rivven.cluster.partition_waiters import Wakeable
-from rivven.core.fair_share import Ledger, room
+from rivven.core.fair_share import Ledger, allowance
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol import messages as m
 from rivven.protocol.fetch_layout import Row
@@ -510,10 +510,10 @@ class FetchSession:
 
 def fits_a_session(request: m.FetchRequest) -> bool:
     """Whether a request is within a session's limits on partitions and on the length of topic names."""
-    room = PARTITIONS_OF_ONE_MAX
+    allowance = PARTITIONS_OF_ONE_MAX
     for topic in request.topics:
-        room -= max(1, len(topic.partitions))
-        if room < 0 or len(local(topic.topic)) > NAME_CHARACTERS_MAX:
+        allowance -= max(1, len(topic.partitions))
+        if allowance < 0 or len(local(topic.topic)) > NAME_CHARACTERS_MAX:
             return False
     return True
 
@@ -626,7 +626,7 @@ class FetchSessions:
 
     def _has_room(self, owner: Principal, count: int, now_s: float) -> bool:
         """Whether a session of this size fits its owner's fair share, after idle ones are evicted."""
-        if count > room(0, 0, self._partitions_max):
+        if count > allowance(0, 0, self._partitions_max):
             return False
         while not self._fits(owner, count):
             oldest = next(iter(self._sessions.values()))

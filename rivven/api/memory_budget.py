@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Hashable
 
-from rivven.core.fair_share import Ledger, step_back, tenant_of_holder
+from rivven.core.fair_share import Ledger, move_to_back, tenant_of_holder
 
 FAIR_SHARE = 4
 """Limits a single response to a quarter of the free response memory.
@@ -146,5 +146,5 @@ class MemoryBudget:
             size, granted = line.popleft()
             if line:
                 self._waiting[who] = line
-            step_back(self._waiting, who)
+            move_to_back(self._waiting, who)
             granted(Lease(self, who, size, size))

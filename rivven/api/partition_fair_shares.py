@@ -20,7 +20,7 @@ from rivven.cluster.metadata.commands import CreatePartitions, CreateTopic
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import CLUSTER_PARTITIONS_MAX, PARTITIONS_TOTAL_MAX, Topics
-from rivven.core.fair_share import room
+from rivven.core.fair_share import allowance
 from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.rights.request_access import Access
@@ -133,6 +133,6 @@ def _partition_counts(topic: Topic) -> Sizes:
 def _fits_fair_share(wanted: Sizes, held: Sizes, used: Sizes, plan: Topic) -> bool:
     whole = CLUSTER_PARTITIONS_MAX if plan.rows else PARTITIONS_TOTAL_MAX
     return all(
-        count <= room(held[node], used[node], whole if node is None else PARTITIONS_TOTAL_MAX)
+        count <= allowance(held[node], used[node], whole if node is None else PARTITIONS_TOTAL_MAX)
         for node, count in wanted.items()
     )

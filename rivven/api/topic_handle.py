@@ -57,7 +57,7 @@ from rivven.records.batch import (
     patch_max_timestamp,
 )
 from rivven.records.limits import RecordLimits
-from rivven.records.record_checks import RecordRules, compiled, ordinary_headers
+from rivven.records.record_checks import RecordRules, check_batches_natively, has_native_checks
 from rivven.records.validation import (
     INLINE_INFLATED_MAX,
     NeedsPython,
@@ -272,7 +272,7 @@ class TopicHandle:
         if self._ruled or config.compression_type not in _KEEP_PLAIN:
             headers: list[Any] = [None] * len(batches)
         else:
-            headers = ordinary_headers(batches, self._checks, config.max_message_bytes, transactional)
+            headers = check_batches_natively(batches, self._checks, config.max_message_bytes, transactional)
         replicated = shared.clustered and acks == -1
         # A partition or header is None only until the closer check, which finds it or refuses the batch.
         partitions: list[Any] = [*map(self._local_partitions.get, indexes)]
@@ -395,7 +395,7 @@ class TopicHandle:
     ) -> memoryview:
         """The batch to append: the client's own, or a copy that is corrected or in the topic's codec."""
         workers = self._shared.workers
-        if compiled() and rules.limits is None:
+        if has_native_checks() and rules.limits is None:
             # Codecs and the compiled checks release the GIL, and a worker's pipe would cost more.
             job = partial(open_and_validate, records, rules, codec, max_bytes, on_thread=True)
             try:
@@ -691,7 +691,7 @@ class TopicHandle:
             if partition.remote is not None and (offset := max(start, searched_end)) < end:
                 reader = partition.remote.readable().reader
                 async with _remote_read_timeout():
-                    if found := await reader.first_since(timestamp, offset, end, start):
+                    if found := await reader.offset_for_timestamp(timestamp, offset, end, start):
                         return _with_leader_epoch(partition, found, bound)
             searched_end = end
             local = await partition.log.reader.offset_for_timestamp(timestamp, bound)
@@ -706,7 +706,9 @@ class TopicHandle:
             reader = partition.remote.readable().reader
             async with _remote_read_timeout():
                 largest = await reader.largest_timestamp(start, end, local[1] if local else 0)
-                if largest is not None and (found := await reader.first_since(largest, start, end, 0)):
+                if largest is not None and (
+                    found := await reader.offset_for_timestamp(largest, start, end, 0)
+                ):
                     return _with_leader_epoch(partition, found, bound)
         return local
 

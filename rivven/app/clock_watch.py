@@ -17,7 +17,7 @@ from rivven.audit.events import timestamp
 from rivven.core.agreed_clock import LEAP_MS, ClockState, Doubt
 from rivven.errors import RivvenError
 from rivven.log import framed_file
-from rivven.text import span_text
+from rivven.text import duration_text
 
 CHECK_SECONDS = 1.0
 DISPUTE_CHECKS = 5
@@ -108,7 +108,7 @@ class ClockWatch:
         if state.doubt == "leap":
             _log.warning(
                 "deletion by age ignores the clock's leap for %s; if the clock is right, go on at once: %s",
-                span_text(state.hold_seconds * 1000),
+                duration_text(state.hold_seconds * 1000),
                 self._command,
             )
         elif state.doubt:
@@ -141,4 +141,4 @@ class ClockWatch:
 
 
 def _describe_offset(ms: int, backwards: str) -> str:
-    return f"{span_text(abs(ms))} {'ahead' if ms > 0 else backwards}"
+    return f"{duration_text(abs(ms))} {'ahead' if ms > 0 else backwards}"

@@ -40,7 +40,7 @@ def follow_expiries(s: Services) -> None:
     s.expiries.follow("outgoing connections", partial(outgoing_expiries, s.config))
     s.expiries.follow("API tokens", partial(_token_expiries, s))
     s.expiries.follow("tenants' issuers", partial(_issuer_expiries, s))
-    s.tasks.spawn(s.expiries.keep_warning(), "warnings of ends")
+    s.tasks.spawn(s.expiries.warn_periodically(), "warnings of ends")
     s.relay_handlers["expiries"] = partial(_answer_peer, s)
 
 

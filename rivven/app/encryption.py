@@ -24,7 +24,7 @@ from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.errors import InvalidConfig, RivvenError
 from rivven.keys.bootstrap import BOOTSTRAP_NAME, MetadataKey
-from rivven.keys.former_keks import last_left, read_former_keks
+from rivven.keys.former_keks import last_former_provider, read_former_keks
 from rivven.keys.key_file import KeyFileRefused, disk_failures
 from rivven.keys.key_store import STATE_NAME, KeyStore, open_key_store, require_secrets
 from rivven.keys.key_store_backup import StoreCopies
@@ -281,7 +281,7 @@ def needs_new_keyring(files: Files, settings: EncryptionConfig, *, first_keys: b
             return first_keys
     if settings.previous is None:
         return False
-    left = last_left(read_former_keks(files, store))
+    left = last_former_provider(read_former_keks(files, store))
     return left is None or left.provider != provider_location(settings.previous)
 
 

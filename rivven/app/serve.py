@@ -40,7 +40,7 @@ from rivven.config.start_warnings import start_warnings
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.core.watched_files import reload_all
-from rivven_shared.file_owners import with_cure
+from rivven_shared.file_owners import with_ownership_hint
 from rivven_shared.journal_priorities import is_journal, with_priority
 from rivven_shared.symlinks import real_path
 
@@ -99,7 +99,7 @@ def drop_unwritable_output() -> None:
 
 def print_failure(failure: StartFailed) -> None:
     """Print the reason and the hint of a failed start to standard error."""
-    reason, hint = with_cure(failure.reason, failure.hint)
+    reason, hint = with_ownership_hint(failure.reason, failure.hint)
     text = f"rivven: {reason}\n  hint: {hint}"
     sys.stderr.write((with_priority(text, "ERROR") if is_journal(sys.stderr) else text) + "\n")
 

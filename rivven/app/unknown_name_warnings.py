@@ -188,10 +188,10 @@ def _denials_and_quotas(event: object) -> list[AclBinding | QuotasChanged]:
 
 def _warnings(new: AclBinding | QuotasChanged, known: KnownNames) -> list[str]:
     if isinstance(new, QuotasChanged):
-        return [f"a quota matches nothing: {why}" for why in known.about_quota(dict(new.entity))]
+        return [f"a quota matches nothing: {why}" for why in known.quota_warnings(dict(new.entity))]
     if why_never_matches(new):  # The request's handler has logged that.
         return []
     kind, prefixed = TYPE_WORDS[new.resource_type], new.pattern_type is PatternType.PREFIXED
-    found = known.about_acl(new.principal, kind, new.resource_name, prefixed=prefixed, denies=True)
+    found = known.acl_warnings(new.principal, kind, new.resource_name, prefixed=prefixed, denies=True)
     found += why_ineffective(new.operation.name, kind, new.host)
     return [f"a Deny for {new.principal} matches nothing: {why}" for why in found]

@@ -38,7 +38,7 @@ from rivven.audit.events import (
     subject_details,
     timestamp,
 )
-from rivven.core.fair_share import Ledger, room
+from rivven.core.fair_share import Ledger, allowance
 from rivven.protocol.namespaces import tenant_of
 from rivven.text import truncate_text
 from rivven.types import ANONYMOUS, WILDCARD, Operation, ResourceType
@@ -319,7 +319,7 @@ class Decisions:
         count = _Count(subject, key, decision)
         steady = last_used is not None and 0 < self._minute - last_used <= HOUR_MS // MINUTE_MS
         shares = self._hourly_shares
-        if steady and room(shares.held(subject.principal), shares.used, KEYS_MAX) > 0:
+        if steady and allowance(shares.held(subject.principal), shares.used, KEYS_MAX) > 0:
             shares.add(subject.principal)
             count.since_ms = self._now_ms()
             self._hourly[key] = count

@@ -36,7 +36,7 @@ from rivven.audit.repeated_changes import RepeatedChanges
 from rivven.audit.request_context import current_request_id
 from rivven.audit.sinks import AuditUnavailable, ShareUsedUp, SinkQueue
 from rivven.clock import Clock
-from rivven.core.fair_share import Ledger, room
+from rivven.core.fair_share import Ledger, allowance
 from rivven.core.time_slices import pausing
 from rivven.errors import ErrorCode
 from rivven.protocol.namespaces import tenant_of
@@ -303,7 +303,7 @@ class AuditTrail:
 
     def _has_room(self, who: str, bound: int) -> bool:
         backlog = self._trimmed_backlog()
-        return room(self._shares.held(who) if who else 0, backlog, bound) > 0
+        return allowance(self._shares.held(who) if who else 0, backlog, bound) > 0
 
     def _trimmed_backlog(self) -> int:
         """Returns the number of events in the audit backlog.

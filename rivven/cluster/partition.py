@@ -34,7 +34,7 @@ from rivven.log.writer import Appended
 from rivven.records.batch import BatchHeader, parse_header
 from rivven.records.control import Marker, build_marker
 from rivven.telemetry.topic_metrics import TopicTraffic
-from rivven.workers.threads import settle
+from rivven.workers.threads import resolve_future
 
 if TYPE_CHECKING:
     from rivven.cluster.tiering.remote_log_view import RemotePart
@@ -302,7 +302,7 @@ class Partition:
             producer_id, producer_epoch, marker, now_ms, transaction_version=transaction_version
         )
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self.when_committed(offset, partial(settle, future))
+        self.when_committed(offset, partial(resolve_future, future))
         await future
         return offset
 
@@ -436,7 +436,7 @@ class Partition:
     async def wait_committed(self, last_offset: int) -> None:
         """Wait until `last_offset` is below the high watermark; raises RivvenError if it never will be."""
         future = asyncio.get_running_loop().create_future()
-        self.when_committed(last_offset, partial(settle, future))
+        self.when_committed(last_offset, partial(resolve_future, future))
         await future
 
     def bytes_available(self, offset: int, bound: int, cap: int) -> int:

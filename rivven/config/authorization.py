@@ -7,7 +7,7 @@ from pydantic import Field, field_validator, model_validator
 from rivven.config.policies import SUPER_USERS_MAX, CedarConfig, RbacConfig, ShadowConfig, super_user_names
 from rivven.config.value_types import Strict
 from rivven_shared.names import never_matches
-from rivven_shared.names.principals import doubt_about_principal
+from rivven_shared.names.principals import why_principal_never_matches
 
 
 class AuthorizationConfig(Strict):
@@ -52,7 +52,9 @@ class AuthorizationConfig(Strict):
         The broker starts all the same.
         """
         star = "User:* is no wildcard here; name each user"
-        doubts = (star if name == "User:*" else doubt_about_principal(name) for name in self.super_users)
+        doubts = (
+            star if name == "User:*" else why_principal_never_matches(name) for name in self.super_users
+        )
         return [f"authorization.super_users: {never_matches(doubt)}" for doubt in doubts if doubt]
 
     @field_validator("super_users")

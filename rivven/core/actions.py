@@ -182,7 +182,7 @@ def parse_resource(text: str, pattern: str | None = None) -> list[Pattern]:
     `pattern` literal takes a trailing * as part of the name, prefixed takes the name as it is for a prefix.
     """
     if text == WILDCARD:
-        return [Pattern(kind, _every(kind), PatternType.LITERAL) for kind in RESOURCE_TYPES.values()]
+        return [Pattern(kind, _wildcard_name(kind), PatternType.LITERAL) for kind in RESOURCE_TYPES.values()]
     word, name, prefixed = read_resource(text, pattern)
     return [Pattern(RESOURCE_TYPES[word], name, PatternType.PREFIXED if prefixed else PatternType.LITERAL)]
 
@@ -202,13 +202,13 @@ def grants_of(permit: Permit) -> list[Grant]:
     for action in permit.actions:
         for pattern in patterns:
             word = TYPE_WORDS[pattern.resource_type]
-            if len(patterns) > 1 and not _is_for(action, word):
+            if len(patterns) > 1 and not _applies_to(action, word):
                 continue  # "everything" means everything the action is for
             found.update((Grant(operation, pattern), None) for operation in operations_for(action, word))
     return list(found)
 
 
-def _is_for(action: str, word: str) -> bool:
+def _applies_to(action: str, word: str) -> bool:
     """Whether an action applies to a resource type. Kafka's operations apply to all of Kafka's types."""
     if word == RULE:
         return action.lower() == "all" or RULE in _ALL_ACTIONS.get(action.lower(), ())
@@ -258,7 +258,7 @@ def pattern_text(resource_type: ResourceType, name: str, pattern_type: PatternTy
     return f"{TYPE_WORDS[resource_type]}:{name}{star}"
 
 
-def _every(kind: ResourceType) -> str:
+def _wildcard_name(kind: ResourceType) -> str:
     return CLUSTER_NAME if kind is ResourceType.CLUSTER else WILDCARD
 
 
@@ -323,8 +323,8 @@ def parse_object(text: str) -> RuleObject:
     form = ("TENANT", "NAMESPACE", "NAME")[: min(_KINDS.index(kind), 2) + 1]
     parts = path.split("/", len(form) - 1)
     if kind == "namespace" and parts[1:] == [WILDCARD]:
-        return RuleObject(kind, _realm(parts[:1], text), EVERY_NAMESPACE)
-    realm = _realm(parts[:2], text)
+        return RuleObject(kind, _parse_realm(parts[:1], text), EVERY_NAMESPACE)
+    realm = _parse_realm(parts[:2], text)
     if len(parts) < len(form) or not parts[-1]:
         raise WordError(
             f"The policy's object must be written {kind}:{'/'.join(form)}, not {truncate_text(text, 120)!r}."
@@ -393,7 +393,7 @@ def _policy_action(action: str) -> tuple[str, tuple[str, ...]]:
     return POLICY_ACTIONS[action]
 
 
-def _realm(names: list[str], text: str) -> str:
+def _parse_realm(names: list[str], text: str) -> str:
     if any(WILDCARD in name for name in names):
         raise WordError(
             f"{truncate_text(text, 120)!r} is too wide:"

@@ -179,7 +179,7 @@ class AgreedClock:
 
     def note(self, node_id: int, own_ms: int) -> None:
         """Records what another machine's own clock shows."""
-        if (reading := self._reported(own_ms)) is not None:
+        if (reading := self._reading_from_report(own_ms)) is not None:
             self._heard[node_id] = reading
             self._refused.pop(node_id, None)
             if self._stopped_ms is not None:
@@ -194,7 +194,7 @@ class AgreedClock:
     def note_majority(self, agreed_ms: int) -> None:
         """Records the majority's time as a voter of the metadata quorum reports it. Only voters hear the
         clocks of all machines."""
-        if (reading := self._reported(agreed_ms)) is not None:
+        if (reading := self._reading_from_report(agreed_ms)) is not None:
             self._told = reading
             if self._stopped_ms is not None:
                 self.update()
@@ -222,7 +222,7 @@ class AgreedClock:
             self._lowest.appendleft(_ClockReading(offset, at))
         self.update()
 
-    def _reported(self, ms: int) -> _ClockReading | None:
+    def _reading_from_report(self, ms: int) -> _ClockReading | None:
         """Turns another machine's report into a reading. Returns None if the report may be stale."""
         now = self._elapsed()
         # After a pause, a report may be handled before the regular update has noticed that pause.
@@ -271,7 +271,7 @@ class AgreedClock:
         """Reads this machine's clock, compares it with the other machines' reports, and decides which time to
         trust.
         """
-        self._follow_own()
+        self._read_own_clock()
         now = self._last.at
         others = self.others()
         if others is None:
@@ -282,7 +282,7 @@ class AgreedClock:
             self._follow_majority([self._last.offset, *heard], len(others) + 1)
             self.skew_ms = self.offset_ms() or 0
         else:
-            self._hold_leaps(heard, bool(others))
+            self._distrust_clock_jumps(heard, bool(others))
             self.skew_ms = round(self._last.offset - heard[0]) if heard else 0
 
     def _read(self) -> _ClockReading:
@@ -291,7 +291,7 @@ class AgreedClock:
             if now - before < 1:  # Otherwise a pause between the readings would pass for a leap.
                 return _ClockReading(own_ms - now * 1000, now)
 
-    def _follow_own(self) -> None:
+    def _read_own_clock(self) -> None:
         """Reads this machine's clock, detects a pause of the process or a jump of the clock, and updates the
         sliding minimum of its offsets.
         """
@@ -335,7 +335,7 @@ class AgreedClock:
         self._earlier = None
         self.doubt = ""
 
-    def _hold_leaps(self, heard: list[float], paired: bool) -> None:
+    def _distrust_clock_jumps(self, heard: list[float], paired: bool) -> None:
         """Decides the agreed time of one or two machines, which cannot outvote a wrong clock.
 
         `paired` says whether there is a second machine, and `heard` has its clock offset if it has reported

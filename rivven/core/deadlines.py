@@ -14,7 +14,7 @@ _DEADLINE: ContextVar[list[float]] = ContextVar("rivven_deadline")
 """The request's deadline, in a list that is emptied at its end because spawned tasks inherit it."""
 
 
-async def within(timeout_ms: int, handle: Callable[[], Awaitable[Any]]) -> Any:
+async def run_with_deadline(timeout_ms: int, handle: Callable[[], Awaitable[Any]]) -> Any:
     """Run the handler of a request that has a timeout."""
     deadline = [asyncio.get_running_loop().time() + max(SECONDS_MIN, timeout_ms / 1000)]
     _DEADLINE.set(deadline)

@@ -121,7 +121,7 @@ class ExpiryList:
         if readings:
             await asyncio.wait(readings, timeout=REFRESH_S)
 
-    async def keep_warning(self) -> None:
+    async def warn_periodically(self) -> None:
         """Log the warnings that time alone brings, until cancelled."""
         while True:
             for source in self._by_source:

@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Hashable
 from typing import Generic, TypeVar
 
-from rivven.core.fair_share import Ledger, step_back
+from rivven.core.fair_share import Ledger, move_to_back
 
 T = TypeVar("T")
 
@@ -41,7 +41,7 @@ class FairQueue(Generic[T]):
         job = line.popleft()
         if line:
             self._lines[who] = line
-        step_back(self._lines, who)
+        move_to_back(self._lines, who)
         self.waiting.add(who, -1)
         self._running.add(who)
         return who, job
@@ -51,7 +51,7 @@ class FairQueue(Generic[T]):
         self.demand -= self._outstanding(who) < self._at_once
         if who in self._lines:  # Principals that queued during this job go first.
             self._lines[who] = self._lines.pop(who)
-        step_back(self._lines, who)
+        move_to_back(self._lines, who)
 
     def _outstanding(self, who: Hashable) -> int:
         return self._running.held_with_tenant(who) + self.waiting.held_with_tenant(who)

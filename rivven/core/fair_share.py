@@ -16,7 +16,7 @@ MULTIPLE: Final = 9
 """A principal may hold this many times as much of a shared pool as it leaves free for the others."""
 
 
-def room(held: int, used: int, bound: int) -> int:
+def allowance(held: int, used: int, bound: int) -> int:
     """How much more a principal may take. It holds `held`, and all together hold `used` of `bound`.
 
     The result is rounded in the principal's favour, so that a pool of fewer than ten can be filled.
@@ -25,14 +25,14 @@ def room(held: int, used: int, bound: int) -> int:
     return max(0, min(free, (MULTIPLE * (free + 1) - held) // (MULTIPLE + 1)))
 
 
-def tenant_room(held: int, of_tenant: int, parties: int, used: int, bound: int) -> int:
+def tenant_allowance(held: int, of_tenant: int, parties: int, used: int, bound: int) -> int:
     """How much more of a shared pool a tenant's principal may take, if its tenant holds `of_tenant`. Once the
     pool is half full, the tenant gets at most an equal share among the `parties`: itself, other tenants that
     hold anything, and the clients outside of tenants.
     """
     equal = max(bound // 2 - used, -(-bound // parties) - of_tenant, 0)
-    more = min(room(of_tenant, used, bound), equal)
-    return room(held, of_tenant, of_tenant + more)
+    more = min(allowance(of_tenant, used, bound), equal)
+    return allowance(held, of_tenant, of_tenant + more)
 
 
 def tenant_of_holder(who: Hashable) -> str:
@@ -44,7 +44,7 @@ def tenant_of_holder(who: Hashable) -> str:
     return realm and realm.partition("/")[0]
 
 
-def step_back(lines: dict[Hashable, Any], who: Hashable) -> None:
+def move_to_back(lines: dict[Hashable, Any], who: Hashable) -> None:
     """Moves the queues of all principals of `who`'s tenant to the end of the round-robin order, because a
     tenant gets one turn for all of them.
     """
@@ -79,16 +79,16 @@ class Ledger:
         """How much more this principal may take."""
         held, used = self._held.get(who, 0), self.used
         if not (tenant := tenant_of_holder(who)):
-            return room(held, used, bound)
+            return allowance(held, used, bound)
         parties = len(self.tenants) + (tenant not in self.tenants) + (used > self.of_tenants)
-        return tenant_room(held, self.tenants.get(tenant, 0), parties, used, bound)
+        return tenant_allowance(held, self.tenants.get(tenant, 0), parties, used, bound)
 
     def room_alone(self, who: Hashable, bound: int) -> int:
         """How much more this principal could take if nobody but itself and its tenant held anything."""
         held, with_tenant = self.held(who), self.held_with_tenant(who)
         if not tenant_of_holder(who):
-            return room(held, held, bound)
-        return tenant_room(held, with_tenant, 1, with_tenant, bound)
+            return allowance(held, held, bound)
+        return tenant_allowance(held, with_tenant, 1, with_tenant, bound)
 
     def fits(self, who: Hashable, amount: int, bound: int) -> bool:
         """Whether this principal may take `amount` more. Taking nothing, or giving back, always fits."""

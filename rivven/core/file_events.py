@@ -79,7 +79,7 @@ class FileEvents:
 
     def wake_all(self) -> None:
         """Make every listener check its files now."""
-        self._tell(None)
+        self._wake_listeners(None)
 
     def _start(self) -> None:
         # A daemon, since a process that fails to stop its watchers must end too.
@@ -87,7 +87,7 @@ class FileEvents:
         try:
             thread.start()
         except RuntimeError as error:  # the system refuses another thread
-            self._failed(error)
+            self._log_failure(error)
             return
         self._thread = thread
         if not self._at_exit:
@@ -103,17 +103,17 @@ class FileEvents:
 
     def _serve(self) -> None:
         self._ending.wait(self._start_s)
-        while (wanted := self._wanted()) is not None:
+        while (wanted := self._wanted_directories()) is not None:
             try:
                 self._watch(wanted)
             except FileNotFoundError:
                 pass  # a directory has just gone, and its listener is about to notice
             except BaseException as error:  # noqa: BLE001 - a panic in native code is not an Exception
-                self._failed(error)
+                self._log_failure(error)
                 self._changed.wait(self._retry_s)
             self._ending.wait(self._pause_s)
 
-    def _wanted(self) -> frozenset[WatchedDirectory] | None:
+    def _wanted_directories(self) -> frozenset[WatchedDirectory] | None:
         """The directories of all listeners, or None if the thread must end."""
         with self._lock:
             self._changed.clear()
@@ -153,12 +153,12 @@ class FileEvents:
                 paths = {path for _, path in changes}
                 if paths & directories:
                     return
-                self._tell({os.path.dirname(path) for path in paths})
+                self._wake_listeners({os.path.dirname(path) for path in paths})
         finally:
             self._told = frozenset()
             self.wake_all()
 
-    def _tell(self, paths: set[str] | None) -> None:
+    def _wake_listeners(self, paths: set[str] | None) -> None:
         """Wake the listeners of these directories, or all listeners for None."""
         with self._lock:
             listeners = list(self._listeners)
@@ -166,7 +166,7 @@ class FileEvents:
             if paths is None or any(directory.path in paths for directory in listener.directories):
                 listener.wake()
 
-    def _failed(self, error: BaseException) -> None:
+    def _log_failure(self, error: BaseException) -> None:
         if not self._failing:
             self._failing = True
             _log.warning("the system does not tell of changed files: %s; they are polled instead", error)

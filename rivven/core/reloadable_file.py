@@ -48,6 +48,6 @@ class FollowedFile:
         return [f"{self._key}: {self.path}: the broker's log says why"] if self._is_refused else []
 
 
-def why(error: OSError | ValueError) -> str:
+def error_reason(error: OSError | ValueError) -> str:
     """Returns the reason to show for an error of `FollowedFile.read`."""
     return why_failed(error) if isinstance(error, OSError) else str(error)

@@ -35,7 +35,7 @@ class Tasks:
         """Start a task under supervision and return it."""
         task = asyncio.get_running_loop().create_task(coroutine, name=name)
         self._tasks[task] = None
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._on_task_done)
         return task
 
     async def cancel_all(self) -> None:
@@ -51,7 +51,7 @@ class Tasks:
         while self._tasks:
             await asyncio.wait(self._tasks)
 
-    def _ended(self, task: asyncio.Task[Any]) -> None:
+    def _on_task_done(self, task: asyncio.Task[Any]) -> None:
         del self._tasks[task]
         if task.cancelled():
             return

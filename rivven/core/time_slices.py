@@ -17,7 +17,7 @@ from collections.abc import AsyncIterator, Generator, Hashable, Iterable
 from contextvars import ContextVar
 from typing import Any, Final, TypeVar
 
-from rivven.core.fair_share import step_back
+from rivven.core.fair_share import move_to_back
 
 TURN_SECONDS: Final = 0.002
 """The length of one time slice. A small request takes a tenth of that.
@@ -78,10 +78,10 @@ class Scheduler:
         self._waiting.setdefault(whose, deque()).append(future)
         if not self._scheduled:
             self._scheduled = True
-            loop.call_soon(self._serve, loop)
+            loop.call_soon(self._resume_next, loop)
         return future
 
-    def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
+    def _resume_next(self, loop: asyncio.AbstractEventLoop) -> None:
         """Resume the oldest waiting work of the client that has gone longest without a slice."""
         served = False
         while self._waiting and not served:
@@ -93,10 +93,10 @@ class Scheduler:
             if not future.done():  # else it was cancelled
                 future.set_result(None)
                 served = True
-                step_back(self._waiting, whose)
+                move_to_back(self._waiting, whose)
         self._scheduled = bool(self._waiting)
         if self._scheduled:
-            loop.call_soon(self._serve, loop)
+            loop.call_soon(self._resume_next, loop)
 
 
 class _PatientCollector:

@@ -69,20 +69,20 @@ class _Finder:
         """Record the directories to watch for `path`. Raises OSError if one is missing or unreadable."""
         parent, name = os.path.split(path)
         if parent not in self._real:
-            self._real[parent] = self._follow("/", parent)
-        file = self._follow(self._real[parent], name)
-        self._note(os.path.dirname(file))
+            self._real[parent] = self._follow_links("/", parent)
+        file = self._follow_links(self._real[parent], name)
+        self._add_directory(os.path.dirname(file))
         try:
             status = os.stat(file)
         except FileNotFoundError:
             return  # its directory will report the change
         if stat.S_ISDIR(status.st_mode):
-            self._note(file)
+            self._add_directory(file)
             return
         # A file with another hard link, or a mounted file, can change without a directory event.
         self.notifies &= status.st_nlink == 1 and file not in self._mounts
 
-    def _follow(self, start: str, path: str) -> str:
+    def _follow_links(self, start: str, path: str) -> str:
         """Resolve `path` from `start`, and record each directory that holds a link."""
         here, parts, links = start, path.split("/")[::-1], 0
         while parts:
@@ -92,19 +92,19 @@ class _Finder:
             if part == "..":
                 here = os.path.dirname(here)
                 continue
-            target = _target(os.path.join(here, part))
+            target = _link_target(os.path.join(here, part))
             if target is None:
                 here = os.path.join(here, part)
                 continue
             links += 1
             if links > LINKS_MAX:
                 raise OSError(f"a path has too many links to watch: more than {LINKS_MAX} symbolic links")
-            self._note(here)
+            self._add_directory(here)
             here = "/" if target.startswith("/") else here
             parts += target.split("/")[::-1]
         return here
 
-    def _note(self, path: str) -> None:
+    def _add_directory(self, path: str) -> None:
         if path in self.directories:
             return
         status = os.stat(path)
@@ -112,9 +112,9 @@ class _Finder:
         if not os.access(path, os.R_OK, effective_ids=True):
             raise OSError(f"the directory {path} cannot be read, so it cannot be watched")
         self.directories[path] = WatchedDirectory(path, status.st_dev, status.st_ino)
-        self.notifies &= self._mounts[self._mount(path)] in NOTIFYING
+        self.notifies &= self._mounts[self._mount_point(path)] in NOTIFYING
 
-    def _mount(self, path: str) -> str:
+    def _mount_point(self, path: str) -> str:
         while path not in self._mounts:
             if path == "/":
                 raise OSError(f"{MOUNTS} does not list the mount of a directory that should be watched")
@@ -122,7 +122,7 @@ class _Finder:
         return path
 
 
-def _target(path: str) -> str | None:
+def _link_target(path: str) -> str | None:
     """The target of a link, or None if the path is missing or not a link."""
     try:
         return os.readlink(path)

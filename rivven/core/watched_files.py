@@ -129,10 +129,10 @@ class WatchedFiles:
         try:
             with self._events.listener() as listener:
                 while True:
-                    rested_s = await self._rest(listener)
+                    rested_s = await self._wait_for_next_check(listener)
                     async with self._polling:
                         await self.poll_once(rested_s)
-                        listener.listen(await self._off_the_loop(self._directories))
+                        listener.listen(await self._run_on_thread(self._directories))
         finally:
             _RUNNING.remove(self)
 
@@ -158,7 +158,7 @@ class WatchedFiles:
             return [f"{self._name}: the change was not taken over; the broker's log says why"]
         return refused
 
-    async def _rest(self, listener: EventListener) -> float:
+    async def _wait_for_next_check(self, listener: EventListener) -> float:
         """Waits until the next check of the files is due, and returns the seconds waited."""
         loop = asyncio.get_running_loop()
         began = loop.time()
@@ -179,12 +179,12 @@ class WatchedFiles:
         """Check once, given the time since the last check (usually `interval_s`). Return whether `changed`
         was called."""
         self._unread_s += self._interval_s if rested_s is None else rested_s
-        signatures = await self._off_the_loop(self._stat_files)
+        signatures = await self._run_on_thread(self._stat_files)
         if signatures == self._signatures and not self._reread_due():
             return False
         if signatures != self._signatures:
-            signatures = await self._settled(signatures)
-        digest = await self._off_the_loop(lambda: self._read(signatures))
+            signatures = await self._wait_until_stable(signatures)
+        digest = await self._run_on_thread(lambda: self._read(signatures))
         # Record the state from before the read, so that the next check notices a write in between.
         self._signatures = signatures
         if digest == self._digest:
@@ -206,17 +206,19 @@ class WatchedFiles:
         self._unread_s = 0.0
         return True
 
-    async def _settled(self, signatures: dict[Path, Signature | None]) -> dict[Path, Signature | None]:
+    async def _wait_until_stable(
+        self, signatures: dict[Path, Signature | None]
+    ) -> dict[Path, Signature | None]:
         """Wait until the files stop changing, for a bounded time, and return their signatures."""
         for _ in range(SETTLE_CHECKS_MAX):
             before = signatures
             await asyncio.sleep(SETTLE_S)
-            signatures = await self._off_the_loop(self._stat_files)
+            signatures = await self._run_on_thread(self._stat_files)
             if signatures == before:
                 break
         return signatures
 
-    async def _off_the_loop(self, function: Callable[[], _Result]) -> _Result:
+    async def _run_on_thread(self, function: Callable[[], _Result]) -> _Result:
         """Run `function` on this watcher's own thread and return its result."""
         if self._thread is None:
             # A daemon thread, so that it cannot block the broker's shutdown if it hangs.

@@ -16,7 +16,7 @@ from rivven.cluster.metadata.revocations import Revocations
 from rivven.cluster.metadata.service import MetadataService
 from rivven.config.models import Config
 from rivven.config.strict_yaml import decode_text
-from rivven.core.reloadable_file import FollowedFile, why
+from rivven.core.reloadable_file import FollowedFile, error_reason
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.core.watched_files import WatchedFiles
@@ -133,7 +133,7 @@ class ClientCertificates:
             self._denied = self._fixed | _read(self._file)
         except (OSError, ValueError) as error:
             self._file.refused()
-            _log.error("%s: %s; the list before it stays in force", self._file.path, why(error))
+            _log.error("%s: %s; the list before it stays in force", self._file.path, error_reason(error))
             return
         self._sessions.recheck_soon(f"{self._file.path} changed")
         self.log_warnings()
@@ -178,7 +178,7 @@ def load_initial_denials(file: FollowedFile) -> DeniedCertificates:
         return _read(file)
     except (OSError, ValueError) as error:
         raise StartFailed(
-            f"{DENIED_FILE}: {file.path}: {why(error)}",
+            f"{DENIED_FILE}: {file.path}: {error_reason(error)}",
             "see docs/secure/authentication-runbooks.md",
             ExitCode.CONFIG,
         ) from None

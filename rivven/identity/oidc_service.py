@@ -20,7 +20,7 @@ from rivven.config.load import CONFIG_BYTES_MAX
 from rivven.config.models import Config
 from rivven.config.oidc import OidcIssuerConfig, issuers_problem
 from rivven.core.extensions import how_to_install
-from rivven.core.reloadable_file import FollowedFile, why
+from rivven.core.reloadable_file import FollowedFile, error_reason
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.core.watched_files import WatchedFiles
@@ -262,7 +262,7 @@ def _listed_issuers(config: Config, file: FollowedFile | None) -> tuple[list[Oid
         try:
             content = file.read()
         except (OSError, ValueError) as error:
-            raise ConfigError.of(str(file.path), why(error)) from None
+            raise ConfigError.of(str(file.path), error_reason(error)) from None
         configured += parse_issuers(content, str(file.path))
     return configured, content
 

@@ -22,7 +22,7 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar, cast
 
 from rivven.clock import Clock
-from rivven.core.fair_share import step_back, tenant_of_holder
+from rivven.core.fair_share import move_to_back, tenant_of_holder
 from rivven.errors import ErrorCode
 from rivven.identity.authenticator import Authenticated, Entropy, Rejected
 from rivven.identity.connection_admission import peer_of
@@ -135,7 +135,7 @@ class _Lanes:
         attempt = waiting.popleft()
         self._peers.move_to_end(peer)
         lane.move_to_end(user)
-        step_back(cast("dict[Hashable, Any]", lane), user)
+        move_to_back(cast("dict[Hashable, Any]", lane), user)
         self._on_dequeued(attempt)
         return attempt
 

@@ -16,7 +16,7 @@ from hashlib import pbkdf2_hmac
 from pathlib import Path
 
 from rivven.config.secrets import SecretReference
-from rivven.core.reloadable_file import FollowedFile, why
+from rivven.core.reloadable_file import FollowedFile, error_reason
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.watched_files import WatchedFiles
 from rivven.identity.passwords import GENERATED_ITERATIONS, require_complexity, verifiers_of
@@ -73,7 +73,7 @@ def read_users_file(
         mode = stat.S_IMODE(path.stat().st_mode)
         content = file.read()
     except (OSError, ValueError) as error:
-        raise UsersFileError(f"{path}: {why(error)}") from None
+        raise UsersFileError(f"{path}: {error_reason(error)}") from None
     if mode & stat.S_IWOTH:
         raise UsersFileError(f"{path}: every user of this machine may change the file: chmod o-w {path}")
     open_to_others = f"{path} is open to other users, who can guess at its passwords: chmod o-r {path}"

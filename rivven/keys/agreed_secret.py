@@ -73,7 +73,7 @@ class AgreedSecret:
         if self.agreed != self._digest:
             async with self._alone:
                 if not self.agreed:
-                    await self._make_first()
+                    await self._generate_first()
         if self.agreed == self._digest:
             return self._value
         reason = f"this node lacks the secret {self.name}, so it cannot {self._purpose}"
@@ -92,7 +92,7 @@ class AgreedSecret:
                 await self._hand_over(self._value, made)
             await self._replace(made)
 
-    async def _make_first(self) -> None:
+    async def _generate_first(self) -> None:
         self.use(self._value or self._entropy(_BYTES))  # A cancelled attempt may still be writing its file.
         try:
             await self._replace(self._value)

@@ -18,7 +18,7 @@ from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
 from rivven.core.timestamp_ages import Ages
 from rivven.errors import RivvenError
-from rivven.keys.keks import Keks, due
+from rivven.keys.keks import Keks, names_due_for_rotation
 from rivven.keys.operations import KeysBusy, Rewrapped, Rotated
 
 CHECK_SECONDS: Final = 3_600.0
@@ -71,10 +71,10 @@ class KeyAge:
 
     async def rotate_old(self) -> list[Rotated]:
         """Replace KEKs that are too old and rewrap. Raises RivvenError."""
-        own = self._own()
+        own = self._rotation_days_by_name()
         if not self._days and not own:
             return []
-        described, problems = await self._keks.described_singly()
+        described, problems = await self._keks.describe_each_name()
         described = {name: infos for name, infos in described.items() if own.get(name, self._days)}
         now_ms = self._clock.now_ms()  # A rotation destroys nothing.
         dates = (info.created_ms for infos in described.values() for info in infos)
@@ -82,7 +82,7 @@ class KeyAge:
         names = [
             name
             for name in described
-            if due({name: described[name]}, own.get(name, self._days), now_ms, ages)
+            if names_due_for_rotation({name: described[name]}, own.get(name, self._days), now_ms, ages)
         ]
         made = []
         if names or self._keks.behind(described):  # An earlier rotation may lack its rewrap.
@@ -97,12 +97,12 @@ class KeyAge:
             raise problems[0]
         return made
 
-    def _own(self) -> Mapping[str, int]:
+    def _rotation_days_by_name(self) -> Mapping[str, int]:
         return {} if self.own_days is None else self.own_days()
 
     async def _rotate(self, name: str) -> Rotated:
         """Rotate one KEK, with an audit event before and after."""
-        event = partial(self._event, name)
+        event = partial(self._audit_event, name)
         await self._trail.intent(event(INTENT))
         try:
             made = await self._keks.rotate(name)
@@ -110,15 +110,15 @@ class KeyAge:
             self._trail.event(event(FAILURE, reason=str(error)))
             raise
         await self._trail.result(event(SUCCESS, key_id=made.key_id, previous=made.previous_id))
-        days = self._own().get(name, self._days)
+        days = self._rotation_days_by_name().get(name, self._days)
         _log.warning("key %s is older than %d days: new KEK %s", name or "(default)", days, made.key_id)
         return made
 
-    def _event(self, name: str, result: str, reason: str = "", **more: str) -> AuditEvent:
+    def _audit_event(self, name: str, result: str, reason: str = "", **more: str) -> AuditEvent:
         details: dict[str, Fact] = {
             "operation": "rotate",
             "key": name,
-            "key_rotation_days": self._own().get(name, self._days),
+            "key_rotation_days": self._rotation_days_by_name().get(name, self._days),
             **more,
         }
         return AuditEvent("key_change", "rotate", f"kek:{name}", result, reason=reason, details=details)

@@ -37,13 +37,13 @@ class DataKeys:
         with self._lock:
             kept = self._kept.get(header)
             sealer = unwrap(header) if kept is None else kept.sealer
-            self._keep(header, sealer)
+            self._cache_key(header, sealer)
             return sealer
 
     def put(self, header: SegmentHeader, sealer: Sealer) -> None:
         """Caches the cipher of a new segment."""
         with self._lock:
-            self._keep(header, sealer)
+            self._cache_key(header, sealer)
 
     def sweep(self) -> None:
         """Drop the keys that have been idle for too long."""
@@ -60,7 +60,7 @@ class DataKeys:
         with self._lock:
             self._kept.clear()
 
-    def _keep(self, header: SegmentHeader, sealer: Sealer) -> None:
+    def _cache_key(self, header: SegmentHeader, sealer: Sealer) -> None:
         now = self._monotonic()
         self._kept[header] = _Kept(sealer, now)
         self._kept.move_to_end(header)

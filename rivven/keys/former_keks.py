@@ -36,7 +36,7 @@ class FormerKekRecord(Struct, frozen=True):
     keks: dict[str, str]
     """The key name of each KEK, by its id."""
     topics: frozenset[str]
-    """The `topic_marks` of the topics that existed then."""
+    """The `short_topic_ids` of the topics that existed then."""
     erasures: frozenset[str] = frozenset()
     """The ids of the erasures that were unfinished then. Only that provider can finish them."""
     lost: bool = False
@@ -45,7 +45,7 @@ class FormerKekRecord(Struct, frozen=True):
     """The provider that the node has moved to."""
 
 
-def topic_marks(topic_ids: Iterable[UUID]) -> frozenset[str]:
+def short_topic_ids(topic_ids: Iterable[UUID]) -> frozenset[str]:
     """Shortens topic ids to keep the file small. A collision only adds a caveat to a certificate."""
     return frozenset(topic_id.hex[-8:] for topic_id in topic_ids)
 
@@ -80,18 +80,18 @@ def read_former_keks(files: Files, store_path: str) -> list[FormerKekRecord]:
         raise KeyFileRefused(f"{path}: does not hold a list of former KEKs") from None
 
 
-def last_left(records: Iterable[FormerKekRecord]) -> FormerKekRecord | None:
+def last_former_provider(records: Iterable[FormerKekRecord]) -> FormerKekRecord | None:
     """The record of the provider that this node has left last, or has begun to leave."""
     moves = [record for record in records if not record.lost]
     return moves[-1] if moves else None
 
 
-def since_last_move(records: Sequence[FormerKekRecord]) -> list[FormerKekRecord]:
+def losses_since_move(records: Sequence[FormerKekRecord]) -> list[FormerKekRecord]:
     """The losses at the present provider."""
     return list(takewhile(lambda record: record.lost, reversed(records)))
 
 
-def not_covered(
+def uncovered_keks(
     records: Iterable[FormerKekRecord], names: Collection[str], topic_id: UUID | None
 ) -> list[dict[str, Any]]:
     """Returns the `former_keks` of the certificate of a topic, or with `topic_id` None of a tenant.
@@ -101,7 +101,7 @@ def not_covered(
     found = []
     for record in records:
         key_ids = sorted(kek for kek, name in record.keks.items() if name in names)
-        if topic_id is not None and not topic_marks([topic_id]) <= record.topics:
+        if topic_id is not None and not short_topic_ids([topic_id]) <= record.topics:
             continue
         # A topic may have had a key name too briefly for its KEK to be recorded. So a provider that it has
         # known is named even without ids.

@@ -36,14 +36,14 @@ async def states_by_unwrapping(
     """
     context = metadata_key.context
     metadata = metadata_key.wrapped
-    of_metadata = await asyncio.to_thread(_tried, provider, metadata, context.metadata())
+    of_metadata = await asyncio.to_thread(_state_by_unwrap, provider, metadata, context.metadata())
     states: dict[str, str] = {}
     for stored in topic_keys.least_recently_opened():
         kek = stored.wrapped.key_id
         if kek in states:
             continue
         states[kek] = await asyncio.to_thread(
-            _tried, provider, stored.wrapped, context.topic(stored.topic_id)
+            _state_by_unwrap, provider, stored.wrapped, context.topic(stored.topic_id)
         )
         if states[kek] == ENABLED:
             topic_keys.note_opened(stored.topic_id)
@@ -51,7 +51,7 @@ async def states_by_unwrapping(
     return states
 
 
-def _tried(provider: ObservedProvider, wrapped: WrappedKey, context: Mapping[str, str]) -> str:
+def _state_by_unwrap(provider: ObservedProvider, wrapped: WrappedKey, context: Mapping[str, str]) -> str:
     state = _state_at(provider.present(), wrapped, context)
     previous = provider.previous
     if state == ENABLED or previous is None:
@@ -85,7 +85,7 @@ def reported_state(provider: ObservedProvider, kek_id: str) -> str:
         return UNKNOWN
 
 
-def combined(reported: str, tried: str) -> str:
+def combined_state(reported: str, tried: str) -> str:
     """The state of a KEK in use. The provider's word counts if it explains why a key does not open."""
     if tried in (ENABLED, PREVIOUS) or reported in (ENABLED, UNKNOWN):
         return tried

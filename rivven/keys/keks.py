@@ -14,9 +14,15 @@ from uuid import UUID
 
 from rivven.clock import Clock
 from rivven.keys.bootstrap import MetadataKey
-from rivven.keys.former_keks import FormerKekRecord, last_left, not_covered, since_last_move, topic_marks
+from rivven.keys.former_keks import (
+    FormerKekRecord,
+    last_former_provider,
+    losses_since_move,
+    short_topic_ids,
+    uncovered_keks,
+)
 from rivven.keys.inventory import MISSING, UNKNOWN, KnownKek
-from rivven.keys.kek_states import combined, reported_state, states_by_unwrapping
+from rivven.keys.kek_states import combined_state, reported_state, states_by_unwrapping
 from rivven.keys.metered_provider import ObservedProvider
 from rivven.keys.operations import Rotated
 from rivven.keys.shredding.files import ErasureFiles
@@ -91,7 +97,7 @@ class Keks:
         No state is assumed: see `keys.kek_states`. Raises KeyProviderError.
         """
         remembered = await asyncio.to_thread(self._files.keks)
-        keks = await self._listed(dict.fromkeys((*self.names(), *remembered.values())))
+        keks = await self._list_keks(dict.fromkeys((*self.names(), *remembered.values())))
         alive = {kek.key_id: kek.name for kek in keks if kek.state != "destroyed"}
         await asyncio.to_thread(self._files.remember_keks, alive)
         former = await self._former_ids()
@@ -104,17 +110,17 @@ class Keks:
                 )
                 keks.append(KnownKek(name, kek, state))
         # The id of a lost KEK may belong to a key that was made in its place.
-        for kek in sorted(await self._lost_here() - {kek.key_id for kek in keks}):
+        for kek in sorted(await self._lost_kek_ids() - {kek.key_id for kek in keks}):
             state = await asyncio.to_thread(reported_state, self.provider, kek)
             if kek in remembered and state not in (MISSING, UNKNOWN):
                 keks.append(KnownKek(remembered[kek], kek, state))
         tried = await states_by_unwrapping(self.provider, self._topic_keys, self._metadata_key)
         return [
-            replace(kek, state=combined(kek.state, tried[kek.key_id])) if kek.key_id in tried else kek
+            replace(kek, state=combined_state(kek.state, tried[kek.key_id])) if kek.key_id in tried else kek
             for kek in keks
         ]
 
-    async def _listed(self, names: Iterable[str]) -> list[KnownKek]:
+    async def _list_keks(self, names: Iterable[str]) -> list[KnownKek]:
         """The provider's KEKs of these key names, or only the current one if it refuses to list them."""
         found = []
         for name in names:
@@ -135,7 +141,7 @@ class Keks:
             ]
         return found
 
-    async def described_singly(self) -> tuple[dict[str, list[KekInfo]], list[Exception]]:
+    async def describe_each_name(self) -> tuple[dict[str, list[KekInfo]], list[Exception]]:
         """Ask the provider for the KEKs of each key name. Errors are returned per name, so that one failure
         does not block the rotation of other names.
         """
@@ -182,7 +188,7 @@ class Keks:
         # destroys no key's current version, so that key must be rotated under its own name. That includes
         # a key that was lost and made again, but no namesake of a key at a former provider.
         former = await self._former_ids() - listed
-        unlisted = found.keys() - listed - (former - await self._lost_here())
+        unlisted = found.keys() - listed - (former - await self._lost_kek_ids())
         found = {kek: name for kek, name in found.items() if kek not in former}
         own_names = {key_name_of(self.provider.name, kek) for kek in unlisted}
         own_names -= {key_name_of(self.provider.name, kek) for kek in listed}
@@ -212,13 +218,13 @@ class Keks:
                 or record.provider != self.provider.location
                 or any(name in names and kek not in listed for kek, name in record.keks.items())
             ]
-        return not_covered(records, names, topic_id)
+        return uncovered_keks(records, names, topic_id)
 
     async def _former_ids(self) -> set[str]:
         return {kek for record in await self.former() for kek in record.keks}
 
-    async def _lost_here(self) -> set[str]:
-        return {kek for record in since_last_move(await self.former()) for kek in record.keks}
+    async def _lost_kek_ids(self) -> set[str]:
+        return {kek for record in losses_since_move(await self.former()) for kek in record.keks}
 
     async def record_move(self, target: ObservedProvider) -> None:
         """Records once for each move that `target.previous` has the KEKs used so far.
@@ -227,24 +233,24 @@ class Keks:
         """
         previous = target.previous
         assert previous is not None
-        last = last_left(await self.former())
+        last = last_former_provider(await self.former())
         if last is not None and last.provider == previous.location:
             return
         wrapped = {key.key_id for key in self._topic_keys.wrapped_keys() if key.provider == previous.name}
         in_use = {kek: name for kek, name in self._in_use().items() if kek in wrapped}
-        await self._record_left(previous.location, target.location, in_use)
+        await self._record_former_provider(previous.location, target.location, in_use)
 
-    async def record_return(self) -> None:
+    async def record_cancelled_move(self) -> None:
         """Records that a move was called off, if the node runs with the provider that it had begun to leave.
 
         The other provider may have wrapped keys meanwhile, and the next move needs a record of its own.
         Raises KeyProviderError.
         """
-        last = last_left(await self.former())
+        last = last_former_provider(await self.former())
         if last is not None and last.provider == self.provider.location:
-            await self._record_left(last.successor, last.provider, {})
+            await self._record_former_provider(last.successor, last.provider, {})
 
-    async def _record_left(self, location: str, successor: str, in_use: Mapping[str, str]) -> None:
+    async def _record_former_provider(self, location: str, successor: str, in_use: Mapping[str, str]) -> None:
         others = (record for record in await self.former() if record.lost or record.provider != location)
         elsewhere = {kek for record in others for kek in record.keks}
         history = await asyncio.to_thread(self._files.keks)
@@ -252,7 +258,7 @@ class Keks:
             provider=location,
             since_ms=self._clock.now_ms(),
             keks={kek: name for kek, name in history.items() if kek not in elsewhere} | dict(in_use),
-            topics=self._topic_marks(),
+            topics=self._short_topic_ids(),
             erasures=await self.unfinished_erasures(),
             successor=successor,
         )
@@ -279,7 +285,7 @@ class Keks:
                     lost[kek] = history[kek]
         if not lost:
             return
-        topics = self._topic_marks()
+        topics = self._short_topic_ids()
         for known in await self.former():
             if lost.keys() <= known.keks.keys() and topics <= known.topics:
                 return
@@ -294,8 +300,8 @@ class Keks:
             return False
         return reported_state(self.provider, kek) != "destroyed"
 
-    def _topic_marks(self) -> frozenset[str]:
-        return topic_marks([*self._topic_ids(), *self._topic_keys.stored()])
+    def _short_topic_ids(self) -> frozenset[str]:
+        return short_topic_ids([*self._topic_ids(), *self._topic_keys.stored()])
 
     async def unfinished_erasures(self) -> frozenset[str]:
         """The ids of the running erasure and of pending certificates. Raises KeyProviderError."""
@@ -369,7 +375,7 @@ class Keks:
         """Topics whose keys are unavailable, with the reasons. Their KEKs must not be destroyed."""
         return self._topic_keys.waiting(only)
 
-    def topics_under(self, name: str) -> list[UUID]:
+    def topics_wrapped_by(self, name: str) -> list[UUID]:
         """Returns the topics whose keys are, or will be, wrapped under the key name `name`."""
         return self._topic_keys.under(name)
 
@@ -378,7 +384,7 @@ class Keks:
         await self._topic_keys.forget(topic_id)
 
 
-def due(
+def names_due_for_rotation(
     described: Mapping[str, Sequence[KekInfo]], days: int, now_ms: int, ages: Mapping[int, int] | None = None
 ) -> list[str]:
     """The key names whose current KEK is at least `days` old. A KEK whose age the provider does not know is

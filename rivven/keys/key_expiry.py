@@ -38,8 +38,8 @@ def follow_key_expiries(
     none. `keks_in_use` returns the ids of its KEKs that wrap a key.
     """
     ends = KeyExpiries(where, provider, keks_in_use)
-    expiries.follow(f"the login of {where}", ends.of_login, KEKS_POLL_S)
-    expiries.follow(f"the keys of {where}", ends.of_keks, KEKS_POLL_S)
+    expiries.follow(f"the login of {where}", ends.login_expiries, KEKS_POLL_S)
+    expiries.follow(f"the keys of {where}", ends.kek_expiries, KEKS_POLL_S)
 
 
 class KeyExpiries:
@@ -57,7 +57,7 @@ class KeyExpiries:
         self._login: list[Expiry] = []
         self._deletions: dict[str, Expiry] = {}
 
-    async def of_login(self) -> Expiries:
+    async def login_expiries(self) -> Expiries:
         if (provider := self._provider()) is None:
             self._login = []
             return Expiries()
@@ -71,7 +71,7 @@ class KeyExpiries:
             self._login = [Expiry("vault_token", name, end.why, end.at_ms, LOGIN_NOTICE_MS, _LOGIN_EFFECT)]
         return Expiries(self._login)
 
-    async def of_keks(self) -> Expiries:
+    async def kek_expiries(self) -> Expiries:
         provider = self._provider()
         if provider is None or not provider.delays_deletions:
             self._deletions = {}
@@ -80,7 +80,7 @@ class KeyExpiries:
         problem: KeyProviderError | None = None
         for kek_id in sorted(in_use):
             try:
-                await self._ask(provider, name, kek_id)
+                await self._poll_deletion_time(provider, name, kek_id)
             except KeyGone:
                 continue  # If its deletion was announced, that entry stays, and has ended.
             except ProviderUnavailable as error:
@@ -95,7 +95,7 @@ class KeyExpiries:
         unknown = [f"{name}: it is not known whether a key awaits deletion: the provider {why}"]
         return Expiries(list(self._deletions.values()), unknown if problem else ())
 
-    async def _ask(self, provider: ObservedProvider, name: str, kek_id: str) -> None:
+    async def _poll_deletion_time(self, provider: ObservedProvider, name: str, kek_id: str) -> None:
         at_ms = await asyncio.to_thread(provider.deletion_ms, kek_id)
         if at_ms is None:
             self._deletions.pop(kek_id, None)

@@ -128,7 +128,7 @@ class KeyOperations:
             tasks=tasks,
             clock=clock,
             exclusive=self._exclusive,
-            on_issued=self._issued,
+            on_issued=self._on_certificate_issued,
             copies=copies,
         )
 
@@ -141,9 +141,9 @@ class KeyOperations:
         await self.shredding.start()
         self._tasks.spawn(self.age.follow(), "age of keys")
         self._tasks.spawn(self.completion.follow(), "completion of erasures")
-        self._tasks.spawn(self._uses.keep_counting(), "count of keys")
+        self._tasks.spawn(self._uses.update_metrics_forever(), "count of keys")
 
-    async def _issued(self) -> None:
+    async def _on_certificate_issued(self) -> None:
         """Update the metrics after a certificate was issued."""
         await self._uses.count()
         self._tasks.spawn(self.completion.poll(), "completion of erasures")  # In the background.
@@ -240,7 +240,9 @@ class KeyOperations:
         """Begin to rewrite a topic under a new topic key, unless that is under way. Raises RivvenError."""
         found = self.encrypted_topic(topic)
         with self._exclusive("the start of a re-encryption"):
-            await self._note_plain(found)  # Plain segments may have been added since the first request.
+            await self._record_plain_segments(
+                found
+            )  # Plain segments may have been added since the first request.
             if found.topic_id not in self._topic_keys.rewriting():
                 await self._topic_keys.renew(found.topic_id)
             await self._reencryptor.request(found.topic_id)
@@ -252,7 +254,7 @@ class KeyOperations:
         assert progress is not None
         return progress
 
-    async def _note_plain(self, topic: Topic) -> None:
+    async def _record_plain_segments(self, topic: Topic) -> None:
         """Durably record a topic's unencrypted segments before they are re-encrypted. Backups of them stay
         unencrypted, which a later erasure certificate must state.
         """
@@ -267,16 +269,16 @@ class KeyOperations:
         }
         await asyncio.to_thread(self._files.remember_plain, topic.topic_id, plain)
 
-    def _to_start_over(self, topic: str) -> Topic:
+    def _require_encrypted_topic(self, topic: str) -> Topic:
         found = self._topic(topic)
         if not self._metadata.topic_config(found).encryption_enabled:
             raise KeyOperationRefused(f"{topic} is not encrypted, so it needs no key to be written")
         return found
 
     async def check_start_over(self, topic: str) -> None:
-        found = self._to_start_over(topic)
+        found = self._require_encrypted_topic(topic)
         stored = self._topic_keys.stored().get(found.topic_id)
-        if stored and not await self._topics.has_lost(
+        if stored and not await self._topics.has_lost_key(
             found, set(stored.key_ids), anywhere=topic in COORDINATOR_TOPICS
         ):
             raise KeyOperationRefused(
@@ -289,12 +291,12 @@ class KeyOperations:
         In a coordinator's topic those records are deleted, because its partitions are read from the
         beginning. Returns the id of the current topic key. Raises RivvenError.
         """
-        found = self._to_start_over(topic)
+        found = self._require_encrypted_topic(topic)
         with self._exclusive(f"a new start of {topic}"):
             made = await self._topic_keys.start_over(found.topic_id)
             stored = self._topic_keys.stored()[found.topic_id]
             known = set(stored.key_ids)
-            begun = await self._topics.begin_segments(found, known, self._clock.now_ms())
+            begun = await self._topics.roll_segments(found, known, self._clock.now_ms())
             if topic in COORDINATOR_TOPICS:
                 begun += await self._topics.delete_lost(found, known)
         if not made and not begun:
@@ -368,7 +370,7 @@ class KeyOperations:
         nothing, new keys use newer ones, and a provider may refuse the destruction for a long time.
         """
         erasure = self.shredding.running
-        if erasure is not None and not (beside_shredding or erasure.only_destroys):
+        if erasure is not None and not (beside_shredding or erasure.only_destruction_remains):
             raise self.shredding.busy()
         if self._busy:
             raise KeysBusy(f"{self._busy} is under way, and only one key operation can run at a time")

@@ -89,16 +89,16 @@ class KeyUses:
     ) -> KeyInventory:
         keks = await self._keks.shown()
         in_use = self._keks.kek_ids()
-        self._report({kek.key_id: kek.state for kek in keks if kek.key_id in in_use})
+        self._log_failing_keks({kek.key_id: kek.state for kek in keks if kek.key_id in in_use})
         rewriting = set(self._topic_keys.rewriting())
         stored = self._topic_keys.stored()
         uses = [
-            self._use(topic, stored.get(topic.topic_id), sealed, plain, topic.topic_id in rewriting)
+            self._topic_usage(topic, stored.get(topic.topic_id), sealed, plain, topic.topic_id in rewriting)
             async for topic, sealed, plain in pausing(topics, TOPICS_PER_TURN)
         ]
         return take_inventory(self._keks.provider.name, keks, uses, self._keks.metadata_kek, needed)
 
-    def _report(self, states: Mapping[str, str]) -> None:
+    def _log_failing_keks(self, states: Mapping[str, str]) -> None:
         """Logs each KEK in use that has stopped opening its keys."""
         failing = {kek: state for kek, state in states.items() if state not in (ENABLED, PREVIOUS)}
         for kek, state in failing.items():
@@ -113,7 +113,7 @@ class KeyUses:
             self._failing = failing
             self._on_change(not failing)
 
-    def _use(
+    def _topic_usage(
         self,
         topic: Topic,
         stored: StoredTopic | None,
@@ -150,7 +150,7 @@ class KeyUses:
             _log.warning("the state of the keys is unknown: %s", error)
             self._on_change(False)
 
-    async def keep_counting(self) -> None:
+    async def update_metrics_forever(self) -> None:
         """Update the metrics periodically until cancelled."""
         while True:
             await self.count()

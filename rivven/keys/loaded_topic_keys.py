@@ -12,8 +12,8 @@ while that flag is set or being written, so the flag must be cleared first.
 
 States of a topic
 -----------------
-A topic is *settled* when its keys match its settings. `HeldTopics._settle` makes one attempt at that, and one
-background task repeats it for all topics that are `waiting`.
+A topic is *settled* when its keys match its settings. `HeldTopics._load_or_create` makes one attempt at that,
+and one background task repeats it for all topics that are `waiting`.
 
 | state      | recognised by                     | the next attempt                                    |
 |------------|-----------------------------------|-----------------------------------------------------|
@@ -168,7 +168,7 @@ class HeldTopic:
         return any(key in keys for key in (self.configured_key, *stored) if key is not None)
 
     @contextmanager
-    def plain_held_back(self) -> Iterator[None]:
+    def block_plain_segments(self) -> Iterator[None]:
         """A context manager that keeps the topic from starting unencrypted segments while its block runs."""
         self.plain_checks += 1
         try:
@@ -255,7 +255,7 @@ class HeldTopics:
 
     # -- one topic, whose lock the caller holds --------------------------------------------------------------
 
-    async def _read_again(self, topic: HeldTopic) -> None:
+    async def _reread_key_file(self, topic: HeldTopic) -> None:
         """Re-reads a topic's key file if it was invalid or missing before. Raises KeyProviderError."""
         if (topic.file_error or topic.keys_lost) and topic.ring is None:
             topic.stored = await self.run(lambda: self.store.read_topic(topic.topic_id))
@@ -278,7 +278,7 @@ class HeldTopics:
         """
         if topic.ring is not None or topic.wiped:
             return
-        await self._read_again(topic)
+        await self._reread_key_file(topic)
         stored = topic.stored
         if stored is None:
             return
@@ -357,14 +357,14 @@ class HeldTopics:
         if old is not None and old is not ring:
             old.wipe()
 
-    async def _settle(self, topic: HeldTopic, *, unwritten: bool) -> None:
+    async def _load_or_create(self, topic: HeldTopic, *, unwritten: bool) -> None:
         """Loads or creates a topic's keys. `unwritten` means that the topic has no data, and gets no
         unencrypted segment until this returns.
         """
         async with topic.lock:
             if topic.wiped:
                 return
-            await self._read_again(topic)
+            await self._reread_key_file(topic)
             if topic.writes_plain:  # Clearing the flag needs no provider, so do it first.
                 await self.mark_only_sealed(topic, False)
             await self.open_ring(topic)
@@ -409,7 +409,7 @@ class HeldTopics:
 
     async def settle(self, topics: Sequence[HeldTopic]) -> None:
         """Load or create the keys of these topics, and retry the unavailable ones in the background."""
-        await self._try_to_settle(topics)
+        await self._try_load_or_create(topics)
         if not self._retrying and not all(topic.settled for topic in topics):
             self._retrying = True
             self._tasks.spawn(self._retry(), "topic keys")
@@ -433,7 +433,7 @@ class HeldTopics:
         await asyncio.gather(*(take() for _ in range(min(CALLS_MAX, len(left)))))
         return outage
 
-    async def _try_to_settle(self, topics: Sequence[HeldTopic]) -> None:
+    async def _try_load_or_create(self, topics: Sequence[HeldTopic]) -> None:
         # Clear `only_sealed` for all plain topics first: a provider outage stops the next step early.
         await self.concurrently(
             [topic for topic in topics if topic.writes_plain and topic.only_sealed], self._allow_plain
@@ -442,9 +442,9 @@ class HeldTopics:
             unwritten = await self._find_lost_and_empty(topics)
             with ExitStack() as until_settled:
                 for topic in unwritten:
-                    until_settled.enter_context(topic.plain_held_back())
+                    until_settled.enter_context(topic.block_plain_segments())
                 outage = await self.concurrently(
-                    topics, lambda topic: self._settle_or_record_failure(topic, unwritten=topic in unwritten)
+                    topics, lambda topic: self._load_or_record_failure(topic, unwritten=topic in unwritten)
                 )
         except ProviderUnavailable as error:  # The data directory could not be read.
             outage = error
@@ -462,7 +462,7 @@ class HeldTopics:
     async def _allow_plain(self, topic: HeldTopic) -> None:
         async with topic.lock:
             if topic.writes_plain and not topic.wiped:
-                with suppress(KeyProviderError):  # `_settle` gets the same error, and records it.
+                with suppress(KeyProviderError):  # `_load_or_create` gets the same error, and records it.
                     await self.mark_only_sealed(topic, False)
 
     async def _find_lost_and_empty(self, topics: Sequence[HeldTopic]) -> set[HeldTopic]:
@@ -489,15 +489,15 @@ class HeldTopics:
 
         with ExitStack() as during_scan:  # a segment started during the scan would be missed
             for topic in without:
-                during_scan.enter_context(topic.plain_held_back())
+                during_scan.enter_context(topic.block_plain_segments())
             traces = await self.run(job)
         for topic in without:
             topic.keys_lost = topic.stored is None and topic.topic_id in traces.sealed
         return {topic for topic in without if topic.topic_id not in traces.present}
 
-    async def _settle_or_record_failure(self, topic: HeldTopic, *, unwritten: bool) -> None:
+    async def _load_or_record_failure(self, topic: HeldTopic, *, unwritten: bool) -> None:
         try:
-            await self._settle(topic, unwritten=unwritten)
+            await self._load_or_create(topic, unwritten=unwritten)
         except ProviderUnavailable:
             raise
         except KeyProviderError as error:
@@ -512,7 +512,7 @@ class HeldTopics:
                 share = int.from_bytes(self._entropy(2), "big") / 65_536
                 await self._pause(delay * (1 - share / 2))
                 due = self.waiting
-                await self._try_to_settle(due)
+                await self._try_load_or_create(due)
                 settled = sum(topic.settled for topic in due)
                 if settled:
                     _log.warning("the keys of %d topic(s) are here again", settled)

@@ -99,7 +99,7 @@ class ObservedProvider:
         return self._calls[operation, outcome]
 
     def current_id(self, key: str) -> str:
-        return self._observed("current_id", lambda: self._provider.current_id(self.named(key)))
+        return self._counted_call("current_id", lambda: self._provider.current_id(self.named(key)))
 
     def wrap(self, key: str, plain: bytes, context: Mapping[str, str]) -> WrappedKey:
         """Wraps a key, and checks that it unwraps again. Every key that the broker stores passes here."""
@@ -110,7 +110,7 @@ class ObservedProvider:
             check_opens(present, wrapped, plain, context)
             return wrapped
 
-        return self._observed("wrap", checked)
+        return self._counted_call("wrap", checked)
 
     def unwrap(self, wrapped: WrappedKey, context: Mapping[str, str]) -> bytes:
         """Unwraps with the present provider, or else with the previous one."""
@@ -133,7 +133,7 @@ class ObservedProvider:
                 raise
 
     def _unwrap(self, wrapped: WrappedKey, context: Mapping[str, str]) -> bytes:
-        return self._observed("unwrap", lambda: self._provider.unwrap(wrapped, context))
+        return self._counted_call("unwrap", lambda: self._provider.unwrap(wrapped, context))
 
     def opens(self, wrapped: WrappedKey, plain: bytes, context: Mapping[str, str]) -> bool:
         """Whether the present provider unwraps `wrapped` to `plain`. Raises ProviderUnavailable.
@@ -148,20 +148,20 @@ class ObservedProvider:
             return False
 
     def rotate(self, key: str) -> str:
-        return self._observed("rotate", lambda: self._provider.rotate(self.named(key)))
+        return self._counted_call("rotate", lambda: self._provider.rotate(self.named(key)))
 
     def destroy(self, key_id: str) -> Destruction:
-        return self._observed("destroy", lambda: self._provider.destroy(key_id))
+        return self._counted_call("destroy", lambda: self._provider.destroy(key_id))
 
     def state(self, key_id: str) -> KekState:
-        return self._observed("state", lambda: self._provider.state(key_id))
+        return self._counted_call("state", lambda: self._provider.state(key_id))
 
     def describe(self, key: str) -> list[KekInfo]:
-        return self._observed("describe", lambda: self._provider.describe(self.named(key)))
+        return self._counted_call("describe", lambda: self._provider.describe(self.named(key)))
 
     def login_end(self) -> LoginEnd | None:
         provider = self._provider
-        return self._observed("state", provider.login_end) if isinstance(provider, EndingLogin) else None
+        return self._counted_call("state", provider.login_end) if isinstance(provider, EndingLogin) else None
 
     @property
     def delays_deletions(self) -> bool:
@@ -171,7 +171,7 @@ class ObservedProvider:
         provider = self._provider
         if not isinstance(provider, DelayedDeletion):
             return None
-        return self._observed("state", lambda: provider.deletion_ms(key_id))
+        return self._counted_call("state", lambda: provider.deletion_ms(key_id))
 
     def log_out(self) -> None:
         """Ends the logins of providers that keep them at a server. It never raises."""
@@ -185,7 +185,7 @@ class ObservedProvider:
         if self.previous is not None:
             self.previous.close()
 
-    def _observed(self, operation: str, call: Callable[[], T]) -> T:
+    def _counted_call(self, operation: str, call: Callable[[], T]) -> T:
         outcome = "failed"
         try:
             result = call()

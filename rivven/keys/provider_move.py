@@ -39,7 +39,7 @@ from rivven.config.models import Config
 from rivven.config.storage import EncryptionConfig, provider_location
 from rivven.core.extensions import UnknownExtension
 from rivven.errors import RivvenError, StorageFailed
-from rivven.keys.former_keks import last_left
+from rivven.keys.former_keks import last_former_provider
 from rivven.keys.keks import Keks
 from rivven.keys.key_store_backup import StoreCopies
 from rivven.keys.keyring_file import create_keyring_if_missing, keyring_path
@@ -83,7 +83,7 @@ class ProviderMove:
     async def start(self) -> None:
         """Takes the first steps if the node has started with two providers. Raises KeyProviderError."""
         if (previous := self._provider.previous) is None:
-            await self._keks.record_return()
+            await self._keks.record_cancelled_move()
             return
         await self._keks.record_move(self._provider)
         if self._provider.name == "file":
@@ -102,7 +102,9 @@ class ProviderMove:
             if self._provider.previous is None:
                 return Moved(self._metadata.node_id, self._provider.location)
             # The operator may have removed `previous` too early. Moving the keys is what mends that.
-            return self._result(self._provider) if dry_run else await self._audited(self._provider, None)
+            return (
+                self._result(self._provider) if dry_run else await self._move_with_audit(self._provider, None)
+            )
         try:
             wanted = await asyncio.to_thread(load_provider, settings, self._data_dir, read_only=dry_run)
         except UnknownExtension as error:
@@ -110,10 +112,10 @@ class ProviderMove:
         wanted.node_id = self._provider.node_id
         try:
             test_keys = await asyncio.to_thread(self._check, wanted, settings, self._names(), dry_run)
-            self._check_tenants_are_apart(test_keys)
+            self._check_tenant_keks_differ(test_keys)
             if claim is not None:
                 await claim(test_keys.values(), dry_run)
-            return self._result(wanted) if dry_run else await self._audited(wanted, wanted)
+            return self._result(wanted) if dry_run else await self._move_with_audit(wanted, wanted)
         finally:
             await asyncio.to_thread(wanted.close)
 
@@ -154,10 +156,12 @@ class ProviderMove:
         if wanted.name == "file":
             for name in names:
                 if not is_key_name(wanted.named(name)):
-                    raise KeyRefused(_unusable(wanted, name, "a keyring allows only A-Z a-z 0-9 . _ -"))
+                    raise KeyRefused(
+                        _unusable_key_message(wanted, name, "a keyring allows only A-Z a-z 0-9 . _ -")
+                    )
             if dry_run:
                 if os.path.exists(keyring_path(settings, self._key_directory)):
-                    self._check_is_another(wanted)  # This also needs the right passphrase.
+                    self._check_provider_differs(wanted)  # This also needs the right passphrase.
                 return {}
             create_keyring_if_missing(settings)
             _create_names(wanted, names)
@@ -167,11 +171,11 @@ class ProviderMove:
             try:
                 test_keys[name] = wanted.wrap(name, os.urandom(32), context)
             except (KeyGone, KeyRefused) as error:
-                raise KeyRefused(_unusable(wanted, name, str(error))) from None
-        self._check_is_another(wanted)
+                raise KeyRefused(_unusable_key_message(wanted, name, str(error))) from None
+        self._check_provider_differs(wanted)
         return test_keys
 
-    def _check_is_another(self, wanted: ObservedProvider) -> None:
+    def _check_provider_differs(self, wanted: ObservedProvider) -> None:
         """Refuses the old key under another path or address, as the operator will destroy the old one."""
         previous, plain = wanted.previous, os.urandom(32)
         assert previous is not None
@@ -186,7 +190,7 @@ class ProviderMove:
                 f"{wanted.location} has the same key as {previous.location}, so nothing would be moved"
             )
 
-    def _check_tenants_are_apart(self, test_keys: dict[str, WrappedKey]) -> None:
+    def _check_tenant_keks_differ(self, test_keys: dict[str, WrappedKey]) -> None:
         """Erasing a tenant destroys its KEKs, and revoking them must lock out nobody else."""
         for name in sorted(self._tenants_names() & test_keys.keys()):
             for other, test_key in test_keys.items():
@@ -196,7 +200,7 @@ class ProviderMove:
                         f" {test_key.key_id}: correct storage.encryption.key_names"
                     )
 
-    async def _audited(self, target: ObservedProvider, to_adopt: ObservedProvider | None) -> Moved:
+    async def _move_with_audit(self, target: ObservedProvider, to_adopt: ObservedProvider | None) -> Moved:
         assert target.previous is not None
         details: dict[str, Fact] = {
             "operation": "move",
@@ -227,7 +231,7 @@ class ProviderMove:
             )
         _log.warning("all keys open with %s now, without %s", self._provider.location, previous.location)
         unfinished = await self._keks.unfinished_erasures()
-        record = last_left(await self._keks.former())
+        record = last_former_provider(await self._keks.former())
         assert record is not None
         return self._result(
             self._provider,
@@ -268,7 +272,7 @@ def _create_names(keyring: ObservedProvider, names: Iterable[str]) -> None:
             keyring.rotate(name)
 
 
-def _unusable(provider: ObservedProvider, name: str, why: str) -> str:
+def _unusable_key_message(provider: ObservedProvider, name: str, why: str) -> str:
     if not name:
         return f"{provider.location} cannot be used: {why}"
     return (

@@ -39,7 +39,7 @@ def sealed_secret(name: str, secret: bytes, links: Links) -> SharedSecret:
     return SharedSecret(name, secret_digest(secret), sealed)
 
 
-def _opened(shared: SharedSecret, links: Links) -> bytes | None:
+def _decrypt_secret(shared: SharedSecret, links: Links) -> bytes | None:
     for secret_id, key in links.derived_keys(_PURPOSE).items():
         if sealed := shared.sealed.get(secret_id):
             with suppress(InvalidTag, ValueError):
@@ -69,39 +69,39 @@ class SecretSharing:
         self._sealed_for: dict[str, tuple[str, ...]] = {}
         self._problem = ""
         self._changed = asyncio.Event()
-        metadata.on_commit(self._committed)
-        self._adopt()
+        metadata.on_commit(self._on_metadata_change)
+        self._adopt_secrets()
 
     @property
-    def _shared(self) -> dict[str, SharedSecret]:
+    def _shared_secrets(self) -> dict[str, SharedSecret]:
         return self._metadata.image.of(SharedSecrets).by_name
 
     async def replace(self, name: str, secret: bytes) -> None:
         """Put a new secret into effect on all nodes. Raises RivvenError."""
         sealed = sealed_secret(name, secret, self._links)
         await self._metadata.submit(
-            ShareSecret(name, sealed, self._shared[name].digest if self.has(name) else "")
+            ShareSecret(name, sealed, self._shared_secrets[name].digest if self.has(name) else "")
         )
 
     def has(self, name: str) -> bool:
         """Whether the metadata has a secret of this name. This node may still be unable to decrypt it."""
-        return name in self._shared
+        return name in self._shared_secrets
 
     def held(self) -> dict[str, str]:
         """The digest of each secret that this node uses, and would still use after a restart."""
         return {name: secret_digest(used) for name, used in self.in_use.items() if used == self._saved[name]}
 
-    def _committed(self, events: tuple[Any, ...]) -> None:
+    def _on_metadata_change(self, events: tuple[Any, ...]) -> None:
         if any(isinstance(event, SharedSecret) for event in events):
-            self._adopt()
+            self._adopt_secrets()
             self._changed.set()
 
     def lacks(self, name: str) -> bool:
-        return self.has(name) and self._shared[name].digest != secret_digest(self.in_use[name])
+        return self.has(name) and self._shared_secrets[name].digest != secret_digest(self.in_use[name])
 
-    def _adopt(self) -> None:
+    def _adopt_secrets(self) -> None:
         for name, use in self._users.items():
-            if self.lacks(name) and (secret := _opened(self._shared[name], self._links)):
+            if self.lacks(name) and (secret := _decrypt_secret(self._shared_secrets[name], self._links)):
                 self.in_use[name] = secret
                 use(secret)
 
@@ -115,7 +115,7 @@ class SecretSharing:
             await wait_for_event(self._changed, POLL_SECONDS)
 
     async def sync_secrets(self) -> None:
-        self._adopt()
+        self._adopt_secrets()
         problem = ""
         for step in (self._save, self._seal):
             for name in filter(self.has, self._users):
@@ -142,6 +142,8 @@ class SecretSharing:
         # Seal once per change. Nodes in different steps of a rotation would otherwise overwrite each other
         # for ever.
         accepted = self._links.secret_ids
-        if self._sealed_for.get(name) != accepted and self._shared[name].sealed.keys() != set(accepted):
+        if self._sealed_for.get(name) != accepted and self._shared_secrets[name].sealed.keys() != set(
+            accepted
+        ):
             await self.replace(name, self.in_use[name])
         self._sealed_for[name] = accepted

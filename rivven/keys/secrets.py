@@ -203,18 +203,18 @@ class Secrets:
 
     def _seal(self, name: str, secret: bytes) -> bytes:
         nonce = self._entropy(_NONCE_BYTES)
-        return nonce + AESGCM(self._key).encrypt(nonce, secret, _associated(name))
+        return nonce + AESGCM(self._key).encrypt(nonce, secret, _associated_data(name))
 
 
 def open_secret(key: bytes, name: str, sealed: bytes) -> bytes:
     """Decrypts a sealed secret of the key store. Raises KeyFileRefused."""
     try:
-        return AESGCM(key).decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], _associated(name))
+        return AESGCM(key).decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], _associated_data(name))
     except (InvalidTag, ValueError):
         raise KeyFileRefused(
             f"the {name} key in the key store does not open with this metadata key"
         ) from None
 
 
-def _associated(name: str) -> bytes:
+def _associated_data(name: str) -> bytes:
     return b"rivven secret 1 " + name.encode()

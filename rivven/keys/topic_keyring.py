@@ -121,15 +121,15 @@ class TopicRing:
         """Returns a copy of the topic's keys with a newly generated key added. Raises KeyRefused if there are
         too many.
         """
-        return TopicRing([*self._copies_with_room(), _new_key(entropy)], self.remote_ids)
+        return TopicRing([*self._copy_keys_for_append(), _new_key(entropy)], self.remote_ids)
 
     def with_remote(self, key: TopicKey) -> TopicRing:
         """Returns a copy of the topic's keys with a key for the bucket's objects added. Raises KeyRefused if
         there are too many.
         """
-        return TopicRing([key.copy(), *self._copies_with_room()], (key.key_id, *self.remote_ids))
+        return TopicRing([key.copy(), *self._copy_keys_for_append()], (key.key_id, *self.remote_ids))
 
-    def _copies_with_room(self) -> list[TopicKey]:
+    def _copy_keys_for_append(self) -> list[TopicKey]:
         if len(self.keys) >= KEYS_MAX:
             raise KeyRefused(
                 f"segments of the topic use {KEYS_MAX} keys already, which is the limit: re-encrypt it first"

@@ -129,7 +129,7 @@ class TopicKeys:
     async def open(self) -> None:
         """Reads the wrapped keys from the key store, without unwrapping them. Raises KeyProviderError."""
         await self._held.load()
-        self._tasks.spawn(self._sweep(), "data keys")
+        self._tasks.spawn(self._evict_idle_keys(), "data keys")
 
     def call_before_first_key(self, call: Callable[[str], Awaitable[None]]) -> None:
         """Sets a hook that gets a topic's key name before its first keys. It may raise KeyProviderError."""
@@ -163,7 +163,9 @@ class TopicKeys:
         """Make the header and the cipher of a new segment, with a new data key that the topic's newest key
         wraps. Raises KeyUnavailable.
         """
-        header, sealer = self._ring(topic_id).create(topic_id, partition, self._algorithm, self._entropy)
+        header, sealer = self._require_keyring(topic_id).create(
+            topic_id, partition, self._algorithm, self._entropy
+        )
         self._data_keys.put(header, sealer)
         return header, sealer
 
@@ -175,7 +177,7 @@ class TopicKeys:
 
     def export(self, header: SegmentHeader) -> bytes:
         """A segment's raw data key, for a broker's worker process. Raises KeyUnavailable, FrameRefused."""
-        secret = self._ring(header.topic_id).data_key(header)
+        secret = self._require_keyring(header.topic_id).data_key(header)
         key = bytes(secret)
         secret[:] = bytes(len(secret))
         return key
@@ -217,7 +219,7 @@ class TopicKeys:
         """Returns one of the keys that encrypt the topic's objects in the bucket. It is valid only until the
         next `await`, during which it may be wiped. Raises KeyUnavailable.
         """
-        key = self._ring(topic_id).remote(key_id)
+        key = self._require_keyring(topic_id).remote(key_id)
         if key is None:
             raise KeyUnavailable(f"this node has no remote key {key_id.hex()} of the topic")
         return key
@@ -225,14 +227,14 @@ class TopicKeys:
     def rewrapped(self, header: SegmentHeader, key_id: bytes) -> SegmentHeader:
         """Rewraps a header's data key under the remote key `key_id`. Raises KeyUnavailable, FrameRefused."""
         key = self.remote_key(header.topic_id, key_id)
-        return key.rewrapped(header, self._ring(header.topic_id).data_key(header), self._entropy)
+        return key.rewrapped(header, self._require_keyring(header.topic_id).data_key(header), self._entropy)
 
     def failure(self, topic_id: UUID) -> str:
         """Why a topic's keys are unavailable, for operators; empty if they are loaded."""
         topic = self._held.topics.get(topic_id)
         return "" if topic is None else topic.file_error or topic.failure
 
-    def _ring(self, topic_id: UUID) -> TopicRing:
+    def _require_keyring(self, topic_id: UUID) -> TopicRing:
         topic = self._held.topics.get(topic_id)
         ring = None if topic is None else topic.ring
         if ring is None:
@@ -240,12 +242,12 @@ class TopicKeys:
         return ring
 
     def _unwrap_sealer(self, header: SegmentHeader) -> DataKey:
-        secret = self._ring(header.topic_id).data_key(header)
+        secret = self._require_keyring(header.topic_id).data_key(header)
         sealer = DataKey(bytes(secret), header.algorithm)
         secret[:] = bytes(len(secret))
         return sealer
 
-    async def _sweep(self) -> None:
+    async def _evict_idle_keys(self) -> None:
         while True:
             await self._pause(self._lifetime_s / SWEEPS_PER_LIFETIME)
             self._data_keys.sweep()
@@ -254,7 +256,7 @@ class TopicKeys:
 
     async def renew(self, topic_id: UUID) -> bytes:
         """Give a topic a new key for future segments and return its id. Raises StorageFailed."""
-        topic = self._existing(topic_id)
+        topic = self._require_topic(topic_id)
         async with topic.lock:
             stored, ring = await self._loaded_keys(topic)
             made = ring.renewed(self._entropy)
@@ -267,7 +269,7 @@ class TopicKeys:
 
         `key_name` is used only for a topic that encrypts no local segments, and so has no keys yet.
         """
-        topic = self._existing(topic_id)
+        topic = self._require_topic(topic_id)
         async with topic.lock:
             now_ms = self._clock.now_ms()
             if topic.stored is None and topic.writes_plain and not (topic.wiped or topic.file_error):
@@ -282,7 +284,7 @@ class TopicKeys:
     async def start_over(self, topic_id: UUID) -> bool:
         """Give new keys for future writes to a topic whose keys are lost; False if they are not lost. Raises
         StorageFailed, also if the topic may have keys that are only unavailable."""
-        topic = self._existing(topic_id)
+        topic = self._require_topic(topic_id)
         async with topic.lock:
             made = await self._held.start_over(topic)
             await self._loaded_keys(topic)
@@ -290,7 +292,7 @@ class TopicKeys:
 
     async def retire(self, topic_id: UUID, key_ids: set[bytes]) -> None:
         """Drop old keys that nothing uses any more; the newest stays. Raises StorageFailed."""
-        topic = self._existing(topic_id)
+        topic = self._require_topic(topic_id)
         async with topic.lock:
             stored, ring = await self._loaded_keys(topic)
             left = ring.without(key_ids)
@@ -333,7 +335,7 @@ class TopicKeys:
 
     async def set_rewriting(self, topic_id: UUID, asked: bool) -> None:
         """Remember durably that re-encryption was asked for, or is complete. Raises StorageFailed."""
-        topic = self._existing(topic_id)
+        topic = self._require_topic(topic_id)
         async with topic.lock:
             stored, _ = await self._loaded_keys(topic)
             if stored.rewriting is not asked:
@@ -349,17 +351,17 @@ class TopicKeys:
             if topic.configured_key is not None and topic.stored is not None and not topic.stored.only_sealed
         }
 
-    def plain_held_back(self, topic_id: UUID) -> AbstractContextManager[None]:
+    def block_plain_segments(self, topic_id: UUID) -> AbstractContextManager[None]:
         """A context manager that keeps the topic from starting unencrypted segments while the caller checks
         whether it has any.
         """
-        return self._held.held(topic_id).plain_held_back()
+        return self._held.held(topic_id).block_plain_segments()
 
     async def mark_only_sealed(self, topic_id: UUID) -> bool:
-        """Durably records that the topic has no unencrypted segment, as checked under `plain_held_back`.
+        """Durably records that the topic has no unencrypted segment, as checked under `block_plain_segments`.
         Returns False if the topic is no longer meant to be encrypted. Raises StorageFailed.
         """
-        topic = self._existing(topic_id)
+        topic = self._require_topic(topic_id)
         async with topic.lock:
             if topic.configured_key is None or topic.stored is None or topic.wiped or topic.being_shredded:
                 return False
@@ -368,7 +370,7 @@ class TopicKeys:
             await self._held.settle([topic])
         return not topic.writes_plain
 
-    def _existing(self, topic_id: UUID) -> HeldTopic:
+    def _require_topic(self, topic_id: UUID) -> HeldTopic:
         topic = self._held.topics.get(topic_id)
         if topic is None:
             raise KeyUnavailable("the topic has no keys")

@@ -23,7 +23,7 @@ from typing import NamedTuple
 
 from crc32c import crc32c
 
-from rivven.records.batch import BytesLike, iterate_batches, parse_header, seal_batch
+from rivven.records.batch import BytesLike, assemble_batch, iterate_batches, parse_header
 
 ENTRIES_MAX = 16_384
 """A segment is closed after this many aborted transactions, so that their index takes at most 384 KiB."""
@@ -148,7 +148,7 @@ def empty_aborted_batches(aborted: Iterable[Aborted], batches: bytes) -> bytes:
             empty = header._replace(
                 attributes=0, producer_id=-1, producer_epoch=-1, base_sequence=-1, record_count=0
             )
-            result += seal_batch(empty, b"")
+            result += assemble_batch(empty, b"")
         else:
             result += batches[at : at + header.size_bytes]
     return bytes(result)

@@ -51,7 +51,7 @@ from rivven.log.committer import Committer, SyncPlan
 from rivven.log.files import NO_SPACE, File, Files
 from rivven.log.framed_file import FormatTooNew, FramedFileDamaged, encode, replace
 from rivven.types import PartitionById
-from rivven.workers.threads import Cancellable, Job, Threads, Worker, settle
+from rivven.workers.threads import Cancellable, Job, Threads, Worker, resolve_future
 
 _log = logging.getLogger("rivven.log")
 
@@ -238,7 +238,7 @@ class CheckpointManager:
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         if log is not None and not log.deleted:
             self.moved[log] = None
-        self._waiting.append(partial(settle, future))
+        self._waiting.append(partial(resolve_future, future))
         self._request_round()
         await future
 

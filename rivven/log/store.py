@@ -72,7 +72,7 @@ from rivven.log.tail_cache import HotTail
 from rivven.log.transactions import PartitionTransactions
 from rivven.types import PartitionById
 from rivven.workers.threads import on_worker
-from rivven_shared.file_owners import with_cure
+from rivven_shared.file_owners import with_ownership_hint
 
 _log = logging.getLogger("rivven.log")
 
@@ -570,7 +570,12 @@ class LogStore:
         """Take the log offline: it refuses all requests until the broker restarts."""
         if self.offline_reason is None:
             self.offline_reason = reason
-            _log.error("partition %s-%d is offline: %s", self.topic_id, self.partition, with_cure(reason)[0])
+            _log.error(
+                "partition %s-%d is offline: %s",
+                self.topic_id,
+                self.partition,
+                with_ownership_hint(reason)[0],
+            )
             self.drop_decrypted()
             self.notify_progress()
 

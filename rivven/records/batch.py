@@ -37,18 +37,18 @@ __all__ = [
     "CountsImpossible",
     "Record",
     "RecordsUnreadable",
+    "assemble_batch",
     "batch_body",
     "batch_spans",
     "build_batch",
     "crc_matches",
-    "inflated",
+    "decompressed_view",
     "iterate_batches",
     "parse_header",
     "patch_log_append_time",
     "patch_max_timestamp",
     "patch_offset_and_epoch",
     "read_records",
-    "seal_batch",
 ]
 
 BytesLike: TypeAlias = bytes | bytearray | memoryview
@@ -219,7 +219,7 @@ def iterate_batches(buf: BytesLike) -> Iterator[tuple[int, BatchHeader]]:
         pos += size
 
 
-def inflated(
+def decompressed_view(
     buf: BytesLike, pos: int, header: BatchHeader, inflate_limit: int = INFLATE_BYTES_MAX
 ) -> BytesLike:
     """Returns a batch's uncompressed records for a caller that only reads them, without a copy where
@@ -285,7 +285,7 @@ def build_batch(
     body = bytearray()
     for record in records:
         write_record(body, record, base, first.timestamp)
-    return seal_batch(
+    return assemble_batch(
         BatchHeader(
             base_offset=base,
             batch_length=0,
@@ -307,10 +307,10 @@ def build_batch(
 
 def gap_batch(offset: int, leader_epoch: int) -> bytearray:
     """Builds a batch without records at `offset`. It moves a reader past a gap that ends there."""
-    return seal_batch(BatchHeader(offset, 0, leader_epoch, MAGIC, 0, 0, 0, 0, 0, -1, -1, -1, 0), b"")
+    return assemble_batch(BatchHeader(offset, 0, leader_epoch, MAGIC, 0, 0, 0, 0, 0, -1, -1, -1, 0), b"")
 
 
-def seal_batch(header: BatchHeader, payload: BytesLike) -> bytearray:
+def assemble_batch(header: BatchHeader, payload: BytesLike) -> bytearray:
     """Builds a batch from a header and its already compressed records, and computes its length and CRC. It
     does not encrypt.
     """

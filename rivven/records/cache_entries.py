@@ -89,13 +89,13 @@ def _expiry(record: Record, ttl_ms: int | None, now_ms: int) -> int:
     if record.value is None:
         return 0
     latest = INT64_MAX if ttl_ms is None else record.timestamp + ttl_ms
-    expiry_ms = max(0, min(latest, INT64_MAX, *_stated(record)))
+    expiry_ms = max(0, min(latest, INT64_MAX, *_expiry_headers(record)))
     if now_ms + SKEW_MS < record.timestamp < expiry_ms:  # A wrong clock has dated it.
         return expiry_ms - (record.timestamp - now_ms)
     return expiry_ms
 
 
-def _stated(record: Record) -> Iterator[int]:
+def _expiry_headers(record: Record) -> Iterator[int]:
     for name, text in record.headers:
         if name == EXPIRY_HEADER and text and text.isdigit() and len(text) < 20:
             yield int(text)

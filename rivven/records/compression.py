@@ -132,7 +132,7 @@ def inflate_into(codec: int, data: memoryview, room: memoryview) -> Buffer:
     if codec in (LZ4, ZSTD):
         used = _inflate_frame(codec, data, room)
         if used is None:
-            raise _too_large(len(room))
+            raise _too_large_error(len(room))
         return room[:used]
     return inflate(codec, data, len(room))
 
@@ -142,7 +142,7 @@ def lz4_is_linked(data: memoryview) -> bool:
     return len(data) >= len(_LZ4_HEADER) and not data[4] & _LZ4_INDEPENDENT
 
 
-def _too_large(limit: int) -> InflateLimitExceeded:
+def _too_large_error(limit: int) -> InflateLimitExceeded:
     return InflateLimitExceeded(f"the records inflate to more than {limit} bytes")
 
 
@@ -157,7 +157,7 @@ def _inflate_gzip(data: Buffer, limit: int) -> bytes:
             raise RecordsUnreadable(f"gzip: {error}") from None
         room -= len(part)
         if room < 0:
-            raise _too_large(limit)
+            raise _too_large_error(limit)
         if not inflate.eof:
             raise RecordsUnreadable("gzip: the compressed records end too early")
         parts.append(part)
@@ -188,7 +188,7 @@ def _snappy_blocks(data: memoryview, limit: int) -> tuple[list[tuple[int, memory
         for block in _xerial_blocks(data):
             size = cramjam.snappy.decompress_raw_len(block)
             if total + size > limit:
-                raise _too_large(limit)
+                raise _too_large_error(limit)
             if size > _SNAPPY_RATIO_MAX * len(block):
                 raise RecordsUnreadable("snappy: a block is too short for the size that it announces")
             blocks.append((total, block))
@@ -256,7 +256,7 @@ def _inflate_frames(codec: int, data: memoryview, limit: int) -> memoryview:
     """
     believed = max(_OUTPUT_FIRST_BYTES, len(data) * _OUTPUT_GROWTH)
     try:
-        size = min(limit, believed, _announced_lz4(data) if codec == LZ4 else _announced_zstd(data))
+        size = min(limit, believed, _lz4_content_size(data) if codec == LZ4 else _zstd_content_size(data))
     except (IndexError, struct_error):  # The frame is truncated; the decoder reports that.
         size = min(limit, believed)
     while True:
@@ -265,7 +265,7 @@ def _inflate_frames(codec: int, data: memoryview, limit: int) -> memoryview:
         if used is not None:
             return room[:used]
         if size >= limit:
-            raise _too_large(limit)
+            raise _too_large_error(limit)
         size = min(limit, max(size, _OUTPUT_FIRST_BYTES) * _OUTPUT_GROWTH)
 
 
@@ -282,7 +282,7 @@ def _inflate_frame(codec: int, data: memoryview, room: memoryview) -> int | None
         raise RecordsUnreadable(f"{'lz4' if codec == LZ4 else 'zstd'}: {error}") from None
 
 
-def _announced_lz4(data: memoryview) -> int:
+def _lz4_content_size(data: memoryview) -> int:
     """Returns an lz4 frame's uncompressed size from its header, or an upper bound from its blocks."""
     flags, position = data[4], 7
     if flags & _LZ4_SIZED:
@@ -299,7 +299,7 @@ def _announced_lz4(data: memoryview) -> int:
     return INFLATE_BYTES_MAX
 
 
-def _announced_zstd(data: memoryview) -> int:
+def _zstd_content_size(data: memoryview) -> int:
     """Returns a zstd frame's uncompressed size from its header, or a bound (RFC 8878, 3.1.1)."""
     flags = data[4]
     single, size_bytes = flags >> 5 & 1, (flags >> 5 & 1, 2, 4, 8)[flags >> 6]

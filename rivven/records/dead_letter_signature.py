@@ -10,7 +10,7 @@ from collections.abc import Iterable
 SEAL_HEADER = "rivven.dlq.seal"
 
 
-def seal_key(secret: bytes, namespace: str) -> bytes:
+def signing_key(secret: bytes, namespace: str) -> bytes:
     """Derives the key that signs a namespace's dead letters.
 
     It differs from the key for masking tokens, because a producer can get the token of any text, and could
@@ -19,7 +19,7 @@ def seal_key(secret: bytes, namespace: str) -> bytes:
     return hmac.digest(secret, b"rivven letter-seal 1 " + namespace.encode(), "sha256")
 
 
-def seal_of(key: bytes, headers: Iterable[tuple[bytes, bytes | None]]) -> bytes:
+def sign_headers(key: bytes, headers: Iterable[tuple[bytes, bytes | None]]) -> bytes:
     """Returns the HMAC of these headers. It is the value of the header `rivven.dlq.seal`, which follows
     them.
     """

@@ -46,15 +46,15 @@ class FieldCondition:
         """Whether any value at the path meets the condition. False if the document is not JSON."""
         try:
             value = json.loads(document, parse_int=_Digits, parse_float=_Digits)
-            return any(map(self._meets, _values_at(value, self._path)))
+            return any(map(self._value_matches, _values_at(value, self._path)))
         except (ValueError, RecursionError):
             return False
 
-    def _meets(self, value: Any) -> bool:
+    def _value_matches(self, value: Any) -> bool:
         if not self._operator:
             return True
         if isinstance(value, list):
-            return any(map(self._meets, value))
+            return any(map(self._value_matches, value))
         if isinstance(value, dict):
             return self._operator == "!="
         text = value if isinstance(value, str) else json.dumps(value)

@@ -141,8 +141,8 @@ def spans(
             if not -INT64_MAX <= base_timestamp + timestamp_delta <= INT64_MAX:
                 raise RecordsUnreadable("a record's timestamp does not fit 64 bits")
             previous = offset_delta
-            key_start, key_end = _nullable(body, tail, end)
-            value_start, value_end = _nullable(body, key_end, end)
+            key_start, key_end = _read_nullable(body, tail, end)
+            value_start, value_end = _read_nullable(body, key_end, end)
             if headers and (value_end + 1 != end or body[value_end]):
                 check_headers(body, value_end, end)
             yield _new_span(
@@ -154,7 +154,7 @@ def spans(
         raise RecordsUnreadable("the batch has extra bytes after the last record")
 
 
-def _nullable(body: bytes, position: int, end: int) -> tuple[int, int]:
+def _read_nullable(body: bytes, position: int, end: int) -> tuple[int, int]:
     """(start, end) of a length-prefixed field; a null one has start -1 and ends after its length."""
     length, at = _one_byte[body[position]], position + 1
     if length is None:
@@ -176,10 +176,10 @@ def check_headers(body: bytes, position: int, end: int) -> None:
         raise RecordsUnreadable("a header count does not fit its record")
     try:
         for _ in range(count):
-            name_start, at = _nullable(body, at, end)
+            name_start, at = _read_nullable(body, at, end)
             if name_start < 0:
                 raise RecordsUnreadable("a record has a header without a name")
-            _, at = _nullable(body, at, end)
+            _, at = _read_nullable(body, at, end)
     except IndexError:
         raise RecordsUnreadable("the batch's data ends in the middle of a record") from None
     if at != end:
@@ -191,8 +191,8 @@ def header_sizes(body: bytes, span: RecordSpan) -> Iterator[tuple[int, int]]:
     none."""
     count, at = read_varint(body, span.value_end)
     for _ in range(count):
-        name_start, name_end = _nullable(body, at, span.end)
-        value_start, at = _nullable(body, name_end, span.end)
+        name_start, name_end = _read_nullable(body, at, span.end)
+        value_start, at = _read_nullable(body, name_end, span.end)
         yield name_end - name_start, at - value_start if value_start >= 0 else 0
 
 
@@ -209,12 +209,12 @@ def _headers(body: bytes, position: int, end: int) -> list[tuple[str, bytes | No
     count, at = read_varint(body, position)
     headers: list[tuple[str, bytes | None]] = []
     for _ in range(count):
-        name_start, at = _nullable(body, at, end)
+        name_start, at = _read_nullable(body, at, end)
         try:
             name = body[name_start:at].decode()
         except UnicodeDecodeError:
             raise RecordsUnreadable("a record has a header name that is not UTF-8") from None
-        value_start, at = _nullable(body, at, end)
+        value_start, at = _read_nullable(body, at, end)
         headers.append((name, body[value_start:at] if value_start >= 0 else None))
     return headers
 

@@ -1,8 +1,8 @@
 """Kafka's checks for every record of a produced batch, and the batch's real largest timestamp. Pure.
 
-If `native.c` was compiled, `ordinary_headers` accepts whole batches and `largest_timestamp` accepts records,
-quickly and without naming an error. `validation.validate_produce` and `check_records` do the same in Python,
-at 2 µs a record, and name the error. Always change both together.
+If `native.c` was compiled, `check_batches_natively` accepts whole batches and `largest_timestamp` accepts
+records, quickly and without naming an error. `validation.validate_produce` and `check_records` do the same in
+Python, at 2 µs a record, and name the error. Always change both together.
 """
 
 from __future__ import annotations
@@ -87,12 +87,12 @@ _new_header = partial(tuple.__new__, BatchHeader)  # The constructors are Python
 _new_checked = partial(tuple.__new__, Checked)
 
 
-def compiled() -> bool:
+def has_native_checks() -> bool:
     """Whether the fast checks in C are available."""
     return _native is not None
 
 
-def ordinary_headers(
+def check_batches_natively(
     batches: Sequence[memoryview | None], rules: RecordRules, bytes_max: int, transactional: bool
 ) -> list[BatchHeader | None]:
     """Check the headers, CRCs and records of produced batches, with one call into C for all of them.

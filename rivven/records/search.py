@@ -64,7 +64,7 @@ class SearchDecoder(Protocol):
         """Returns the decoded fields to add to a result's key (`part` 0) or value (`part` 1)."""
         ...
 
-    def is_tired(self) -> bool:
+    def is_out_of_time(self) -> bool:
         """Whether the decoder has used up its time, so that the search opens no further batch."""
         ...
 
@@ -101,13 +101,13 @@ def _search(
                 raise RecordsUnreadable("the batch's checksum is wrong")
             body = batch_body(data, position, header)
             inflated += len(body)
-            spans, room = _matching(header, body, wanted, decoder), wanted.limit - len(messages)
+            spans, room = _matching_records(header, body, wanted, decoder), wanted.limit - len(messages)
             if wanted.field:
-                spans = _meeting(FieldCondition(wanted.field), body, spans, decoder)
+                spans = _filter_by_condition(FieldCondition(wanted.field), body, spans, decoder)
             chosen = reversed(deque(spans, room)) if wanted.backwards else islice(spans, room)
             for span in chosen:
-                messages.append(_shown(header, body, span, wanted.whole, decoder))
-                if wanted.whole and (shown := shown + _bytes_of(messages[-1])) >= STEP_BYTES:
+                messages.append(_display_record(header, body, span, wanted.whole, decoder))
+                if wanted.whole and (shown := shown + _message_size(messages[-1])) >= STEP_BYTES:
                     break
         except RecordsUnreadable:
             unreadable += header.record_count
@@ -117,7 +117,7 @@ def _search(
             offset = messages[-1]["offset"]
             first, last = (offset, last) if wanted.backwards else (first, offset)
         searched += min(header.record_count, last - first + 1)
-        if full or inflated >= STEP_BYTES or (decoder and decoder.is_tired()):
+        if full or inflated >= STEP_BYTES or (decoder and decoder.is_out_of_time()):
             edge = first if wanted.backwards else last + 1
             break
     low, high = (wanted.low, edge) if wanted.backwards else (edge, wanted.high)
@@ -144,7 +144,7 @@ def whole_records(
         for span in batch_spans(header, body):
             offset = header.base_offset + span.offset_delta
             if first <= offset < end and (only is None or offset in only):
-                found.append(_whole(header, body, span))
+                found.append(_full_record(header, body, span))
                 if len(found) == limit:
                     return found, offset + 1
         if (inflated := inflated + len(body)) >= STEP_BYTES:
@@ -152,7 +152,7 @@ def whole_records(
     return found, fetched[-1][1].last_offset + 1 if fetched else high
 
 
-def _whole(header: BatchHeader, body: bytes, span: RecordSpan) -> tuple[Any, ...]:
+def _full_record(header: BatchHeader, body: bytes, span: RecordSpan) -> tuple[Any, ...]:
     time = header.max_timestamp if header.log_append_time else header.base_timestamp + span.timestamp_delta
     offset = header.base_offset + span.offset_delta
     if span.end - span.start > WHOLE_BYTES_MAX or read_varint(body, span.value_end)[0] > HEADERS_MAX:
@@ -160,7 +160,7 @@ def _whole(header: BatchHeader, body: bytes, span: RecordSpan) -> tuple[Any, ...
     try:
         return tuple(record_at(body, span, header.base_offset, time))
     except RecordsUnreadable:
-        return offset, time, *_contents(body, span)[:2], None
+        return offset, time, *_field_contents(body, span)[:2], None
 
 
 def committed_batches(batches: list[Batch], aborted: list[tuple[int, int]]) -> Iterator[Batch]:
@@ -177,14 +177,14 @@ def committed_batches(batches: list[Batch], aborted: list[tuple[int, int]]) -> I
             yield position, header
 
 
-def _matching(
+def _matching_records(
     header: BatchHeader, body: bytes, wanted: Wanted, decoder: SearchDecoder | None
 ) -> Iterator[RecordSpan]:
     key, text = wanted.key, wanted.text.lower()
     if decoder and (text or key is not None):
         # A batch has one producer, so its first value tells whether decoding it is worth the time.
         first = next((span for span in batch_spans(header, body) if span.value_start >= 0), None)
-        if first is None or decoder.has_schema(_contents(body, first)):
+        if first is None or decoder.has_schema(_field_contents(body, first)):
             yield from _matching_decoded(header, body, wanted, decoder)
             return
     lower = body.lower() if text else body
@@ -205,31 +205,31 @@ def _matching_decoded(
     key, text = wanted.key, wanted.text.lower()
     for span in batch_spans(header, body):
         if wanted.low <= header.base_offset + span.offset_delta < wanted.high:
-            fields = _contents(body, span)
+            fields = _field_contents(body, span)
             decoded = decoder.searched(fields)
             is_key = key in (None, fields[0]) or (decoded[0] and key in (decoded[0], decoded[0].strip(b'"')))
             if is_key and any(text in (each or b"").lower() for each in (*decoded, *fields)):
                 yield span
 
 
-def _meeting(
+def _filter_by_condition(
     condition: FieldCondition, body: bytes, spans: Iterator[RecordSpan], decoder: SearchDecoder | None
 ) -> Iterator[RecordSpan]:
     for span in spans:
         if 0 < span.value_end - span.value_start <= WHOLE_BYTES_MAX and span.value_start >= 0:
             value = body[span.value_start : span.value_end]
-            if decoder and decoder.has_schema(fields := _contents(body, span)):
+            if decoder and decoder.has_schema(fields := _field_contents(body, span)):
                 value = decoder.searched(fields)[1] or value
             if condition.holds(value):
                 yield span
 
 
-def _bytes_of(message: dict[str, Any]) -> int:
+def _message_size(message: dict[str, Any]) -> int:
     parts = [message["key"], message["value"], *(part for header in message["headers"] for part in header)]
     return sum(len(each["data"]) for part in parts if part for each in (part, part.get("decoded")) if each)
 
 
-def _contents(body: bytes, span: RecordSpan) -> list[bytes | None]:
+def _field_contents(body: bytes, span: RecordSpan) -> list[bytes | None]:
     return [None if start < 0 else body[start:end] for start, end in _fields(body, span)]
 
 
@@ -244,7 +244,7 @@ def _fields(body: bytes, span: RecordSpan) -> Iterator[tuple[int, int]]:
         yield (start if length >= 0 else -1), position
 
 
-def _shown(
+def _display_record(
     header: BatchHeader, body: bytes, span: RecordSpan, whole: bool, decoder: SearchDecoder | None
 ) -> dict[str, Any]:
     fields = _fields(body, span)
@@ -258,7 +258,7 @@ def _shown(
     headers = min(count, HEADERS_MAX) if whole else 0
     key, value = take(limit), take(limit)
     if decoder:
-        contents = _contents(body, span)
+        contents = _field_contents(body, span)
         key, value = (
             each and each | decoder.shown(contents, part, limit) for part, each in enumerate((key, value))
         )

@@ -15,13 +15,13 @@ from rivven.records.batch import (
     CorruptBatch,
     batch_spans,
     crc_matches,
-    inflated,
+    decompressed_view,
     iterate_batches,
     patch_max_timestamp,
 )
 from rivven.records.compression import NONE
-from rivven.records.record_checks import LOOK_CLOSER, RecordRules, largest_timestamp
 from rivven.records.decode_errors import RecordsUnreadable
+from rivven.records.record_checks import LOOK_CLOSER, RecordRules, largest_timestamp
 
 _ANY = RecordRules()
 
@@ -33,7 +33,7 @@ def true_max_timestamp(batch: memoryview, header: BatchHeader) -> int:
     if header.codec == NONE:
         body, start = batch, HEADER_BYTES
     else:
-        body, start = memoryview(inflated(batch, 0, header)), 0
+        body, start = memoryview(decompressed_view(batch, 0, header)), 0
     found = largest_timestamp(body, start, header, _ANY)
     if found == LOOK_CLOSER:  # Often only gaps that compaction left in the offsets.
         spans = batch_spans(header, bytes(body[start:]))

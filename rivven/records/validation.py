@@ -27,10 +27,10 @@ from rivven.records.batch import (
     BatchHeader,
     BytesLike,
     CountsImpossible,
-    inflated,
+    assemble_batch,
+    decompressed_view,
     parse_header,
     patch_max_timestamp,
-    seal_batch,
 )
 from rivven.records.compression import (
     CODECS,
@@ -52,7 +52,7 @@ from rivven.records.record_checks import (
     TimestampOutOfRange,
     TooMuchWork,
     check_records,
-    compiled,
+    has_native_checks,
     largest_timestamp,
     renumbered,
 )
@@ -201,8 +201,8 @@ def check_inline(batch: memoryview, header: BatchHeader, rules: RecordRules, roo
         body: BytesLike = batch[HEADER_BYTES:]
     elif (
         len(batch) > INLINE_BYTES_MAX
-        or not (few or (compiled() and rules.limits is None))
-        or _no_java_client_opens(header, batch)
+        or not (few or (has_native_checks() and rules.limits is None))
+        or _is_linked_lz4(header, batch)
     ):
         return None
     else:
@@ -214,7 +214,7 @@ def check_inline(batch: memoryview, header: BatchHeader, rules: RecordRules, roo
         except InflateLimitExceeded:
             return None
         except RecordsUnreadable as error:
-            raise _unreadable(error) from None
+            raise _decode_error(error) from None
         found = largest_timestamp(body, 0, header, rules)
         if found != LOOK_CLOSER:
             return found
@@ -225,11 +225,11 @@ def check_inline(batch: memoryview, header: BatchHeader, rules: RecordRules, roo
     except TooMuchWork:
         return None
     except RecordsUnreadable as error:
-        raise _unreadable(error) from None
+        raise _decode_error(error) from None
     return checked.largest_timestamp if checked.in_sequence else None
 
 
-def _no_java_client_opens(header: BatchHeader, batch: BytesLike) -> bool:
+def _is_linked_lz4(header: BatchHeader, batch: BytesLike) -> bool:
     """Whether the batch is lz4 with linked blocks, which librdkafka and Rivven read but Java refuses."""
     return header[5] & CODEC_MASK == LZ4 and lz4_is_linked(memoryview(batch)[HEADER_BYTES:])
 
@@ -263,22 +263,22 @@ def open_and_validate(
     record_rules = RecordRules(*rules)
     in_sequence = True
     try:
-        body = inflated(batch, 0, header, inflate_limit)
+        body = decompressed_view(batch, 0, header, inflate_limit)
         largest = largest_timestamp(body, 0, header, record_rules)
         if largest == LOOK_CLOSER:
             if on_thread:
                 raise NeedsPython
             largest, in_sequence = check_records(header, bytes(body), record_rules)
     except RecordsUnreadable as error:
-        raise _unreadable(error) from None
-    if codec is None and in_sequence and not _no_java_client_opens(header, batch):
+        raise _decode_error(error) from None
+    if codec is None and in_sequence and not _is_linked_lz4(header, batch):
         if largest == header.max_timestamp:
             return None
         patched = bytearray(batch)
         patch_max_timestamp(patched, largest)
         return patched
     target = header.codec if codec is None else codec
-    rewritten = seal_batch(
+    rewritten = assemble_batch(
         header._replace(attributes=header.attributes & ~CODEC_MASK | target, max_timestamp=largest),
         compress(target, body if in_sequence else renumbered(header, bytes(body))),
     )
@@ -289,7 +289,7 @@ def open_and_validate(
     return rewritten
 
 
-def _unreadable(error: RecordsUnreadable) -> RivvenError:
+def _decode_error(error: RecordsUnreadable) -> RivvenError:
     """The error for a client whose records do not decode."""
     if error.code is not ErrorCode.INVALID_RECORD:
         return error

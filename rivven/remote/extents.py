@@ -113,9 +113,13 @@ class Extents:
         """Whether a read at this offset can be answered without waiting for the bucket. If not, starts a
         download that calls `wake` when it ends.
         """
-        if self._closed or self._at(offset) is not None or self._failure(offset) is not None:
+        if (
+            self._closed
+            or self._cached_extent_at(offset) is not None
+            or self._recent_failure(offset) is not None
+        ):
             return True
-        if (load := self._begin(offset)) is not None:
+        if (load := self._start_download(offset)) is not None:
             load.wakes.add(wake)
         return False
 
@@ -123,14 +127,16 @@ class Extents:
         """Returns the cached byte range that has `offset`, and downloads it if needed. With `wake`, returns
         None instead of waiting. Raises StorageFailed.
         """
-        while (extent := self._at(offset)) is None:
+        while (extent := self._cached_extent_at(offset)) is None:
             if self._closed:
                 raise NotLeaderOrFollower
-            if (error := self._failure(offset)) is not None:
+            if (error := self._recent_failure(offset)) is not None:
                 failed = self._failed[offset]
                 self._failed[offset] = failed._replace(expires_at=failed.expires_at_once_seen)
-                raise StorageFailed(f"the remote part of this partition cannot be read: {_reason(error)}")
-            if (load := self._begin(offset)) is None:
+                raise StorageFailed(
+                    f"the remote part of this partition cannot be read: {_client_error_text(error)}"
+                )
+            if (load := self._start_download(offset)) is None:
                 raise StorageFailed("too many reads from the bucket are waiting")
             if wake is not None:
                 load.wakes.add(wake)
@@ -145,12 +151,17 @@ class Extents:
         cache = self._archive.store.cache
         size = 0
         for offset in extent.following[: 2 if goes_on else 1]:
-            if offset >= end or offset in self._loads or offset in self._failed or self._at(offset):
+            if (
+                offset >= end
+                or offset in self._loads
+                or offset in self._failed
+                or self._cached_extent_at(offset)
+            ):
                 continue
             if goes_on and cache.has_room(size := size + WIDE_BYTES):
-                self._begin(offset, WIDE_BYTES)
+                self._start_download(offset, WIDE_BYTES)
             elif offset == extent.end and cache.has_room(EXTENT_BYTES):
-                self._begin(offset)
+                self._start_download(offset)
 
     def forget(self, start: int = 0, end: int | None = None) -> None:
         """Evicts the cached byte ranges that overlap the offsets from `start` to before `end`; by default,
@@ -168,16 +179,16 @@ class Extents:
         for task, _ in self._loads.values():
             task.cancel()
 
-    def _at(self, offset: int) -> Extent | None:
+    def _cached_extent_at(self, offset: int) -> Extent | None:
         at = bisect_right(self._loaded, offset, key=_end)
         return self._loaded[at] if at < len(self._loaded) and self._loaded[at].start <= offset else None
 
-    def _failure(self, offset: int) -> RivvenError | None:
+    def _recent_failure(self, offset: int) -> RivvenError | None:
         if offset in self._failed and self._failed[offset].expires_at <= asyncio.get_running_loop().time():
             del self._failed[offset]
         return self._failed[offset].error if offset in self._failed else None
 
-    def _begin(self, offset: int, width: int = 0) -> _Load | None:
+    def _start_download(self, offset: int, width: int = 0) -> _Load | None:
         """Starts the download for an offset unless it runs. Returns None if too many are waiting."""
         if offset not in self._loads:
             task = self._archive.store.cache.spawn(partial(self._run, offset, width or EXTENT_BYTES))
@@ -233,7 +244,7 @@ class Extents:
         # Readers of different offsets in one extent share the download of its first offset.
         if start != offset:
             await self.find(start, None)
-            if self._at(offset) is not None:
+            if self._cached_extent_at(offset) is not None:
                 return
         room = await cache.take(size)
         try:
@@ -245,12 +256,14 @@ class Extents:
         except BaseException:
             cache.release(room)
             raise
-        following = _starts_from(piece, footer, stop)
+        following = _read_ahead_offsets(piece, footer, stop)
         end = following[0]
         blocks = footer.blocks[first:stop]
         aborted = footer.aborted_between(start, end)
         extent = Extent(start, end, piece, origin, data, blocks, aborted, following, room)
-        if (known := self._at(start)) is not None and known.end >= end:  # A read-ahead loaded it first.
+        if (
+            known := self._cached_extent_at(start)
+        ) is not None and known.end >= end:  # A read-ahead loaded it first.
             cache.release(room)
             return
         self.forget(start, end)  # Overlapping extents are narrower, or belong to a replaced piece.
@@ -279,7 +292,7 @@ def _blocks_around(footer: Footer, offset: int, width: int) -> tuple[int, int]:
     return first, bisect_left(numbers, at - at % width + width, key=footer.start_of)
 
 
-def _starts_from(piece: Piece, footer: Footer, number: int) -> list[int]:
+def _read_ahead_offsets(piece: Piece, footer: Footer, number: int) -> list[int]:
     """The start offsets of the read-ahead range that begins at block `number`, and of the range after it."""
     starts: list[int] = []
     while number < len(footer.blocks) and len(starts) < 2:
@@ -288,6 +301,6 @@ def _starts_from(piece: Piece, footer: Footer, number: int) -> list[int]:
     return [*starts, piece.end_offset][:2]
 
 
-def _reason(error: RivvenError) -> str:
+def _client_error_text(error: RivvenError) -> str:
     """The error text for clients. It omits the bucket's name and the object keys."""
     return str(getattr(error, "reason", error.message))

@@ -175,7 +175,7 @@ def decode_head(folder: str, content: bytes) -> ManifestHead:
         raise Altered(f"the manifest {key} was written for another partition, {head.folder[:100]!r}")
     spans = (*head.pages, *head.pieces)
     if spans:
-        covered = spans[0].base_offset <= head.start < spans[0].end_offset and _tiled(spans, head.end)
+        covered = spans[0].base_offset <= head.start < spans[0].end_offset and _is_contiguous(spans, head.end)
     else:
         covered = head.start == head.end
     epochs_ascend = all(
@@ -203,7 +203,7 @@ def decode_page(folder: str, page: Page, content: bytes) -> tuple[Piece, ...]:
     """Decodes a manifest page and checks it against its entry in the head. Raises Altered."""
     key = folder + page.name
     pieces = unpack(key, content, PAGE_MAGIC, tuple[Piece, ...], page.digest)
-    if not pieces or pieces[0].base_offset != page.base_offset or not _tiled(pieces, page.end_offset):
+    if not pieces or pieces[0].base_offset != page.base_offset or not _is_contiguous(pieces, page.end_offset):
         raise Altered(
             f"the manifest {key} does not cover the offsets {page.base_offset} to {page.end_offset} in order"
         )
@@ -211,7 +211,7 @@ def decode_page(folder: str, page: Page, content: bytes) -> tuple[Piece, ...]:
     return pieces
 
 
-def _tiled(spans: Sequence[ManifestEntry], end: int) -> bool:
+def _is_contiguous(spans: Sequence[ManifestEntry], end: int) -> bool:
     """Whether the manifest entries are not empty, follow each other without gap or overlap, and end at
     `end`.
     """

@@ -122,20 +122,20 @@ class Archive:
 
     async def piece_at(self, offset: int) -> Piece | None:
         """Returns the manifest entry of the first uploaded piece that ends after an offset."""
-        span = self._span_at(offset)
+        span = self._entry_at(offset)
         return None if span is None else from_offset(await self.entries(span), offset)[0]
 
     def listed(self, offset: int) -> Piece | None:
         """Returns the first uploaded piece that ends after an offset, without a request to the bucket. None
         if the manifest page is not cached.
         """
-        span = self._span_at(offset)
+        span = self._entry_at(offset)
         if not isinstance(span, Page):
             return span
         pieces: Sequence[Piece] | None = self.store.remembered(self.key(span))
         return None if pieces is None else from_offset(pieces, offset)[0]
 
-    def first_lost(self, offset: int) -> int | None:
+    def first_missing_offset(self, offset: int) -> int | None:
         """The base offset of the first missing or damaged object that may hold records from `offset` on, or
         None.
         """
@@ -146,12 +146,12 @@ class Archive:
         # An object's name begins with its base offset in 20 digits. The fault covers the offsets of the piece
         # there, or of the whole page if the page is at fault or is not cached.
         for base, name in sorted((int(name[:20]), name) for name in names if name[:20].isdecimal()):
-            span = (None if name.endswith(".page") else self.listed(base)) or self._span_at(base)
+            span = (None if name.endswith(".page") else self.listed(base)) or self._entry_at(base)
             if span is not None and span.base_offset <= base and offset < span.end_offset:
                 return base
         return None
 
-    def _span_at(self, offset: int) -> Page | Piece | None:
+    def _entry_at(self, offset: int) -> Page | Piece | None:
         pages = from_offset(self.head.pages, offset)
         pieces = from_offset(self.head.pieces, offset)
         return pages[0] if pages else next(iter(pieces), None)

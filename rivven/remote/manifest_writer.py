@@ -16,7 +16,7 @@ Why races and crashes are safe
 - A write that timed out may still be applied later. So the next change reads the head again, and adopts it if
   it carries this writer's id.
 
-Everything runs on the event loop, and `_changing` admits one change at a time.
+Everything runs on the event loop, and `_lock_for_change` admits one change at a time.
 """
 
 from __future__ import annotations
@@ -31,7 +31,6 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from rivven.errors import StorageFailed
-from rivven.remote.manifest_reader import ATTEMPTS_MAX, Archive
 from rivven.remote.bucket import Altered, Conflict, Missing, NoVerdict
 from rivven.remote.manifest import (
     HEAD_NAME,
@@ -42,6 +41,7 @@ from rivven.remote.manifest import (
     encode_head,
     encode_page,
 )
+from rivven.remote.manifest_reader import ATTEMPTS_MAX, Archive
 from rivven.remote.sealing import PieceKeys
 from rivven.remote.store import RemoteStore
 
@@ -95,16 +95,16 @@ class HeadWriter(Archive):
     async def take_over(self) -> None:
         """Reads the manifest head and fences its earlier writers. Does nothing after the first success."""
         if not self.taken:
-            async with self._changing():
+            async with self._lock_for_change():
                 pass
 
     async def rewrite_head(self) -> None:
         """Writes the manifest's head again, so that the newest key signs it."""
-        async with self._changing():
+        async with self._lock_for_change():
             await self._write(self.head)
 
     @asynccontextmanager
-    async def _changing(self) -> AsyncIterator[None]:
+    async def _lock_for_change(self) -> AsyncIterator[None]:
         """Holds the lock for one change of the manifest, after making sure that the cached head is current
         and this writer's own.
         """
@@ -113,14 +113,14 @@ class HeadWriter(Archive):
             if not self._current:
                 for attempts_left in reversed(range(ATTEMPTS_MAX)):
                     try:
-                        await self._take()
+                        await self._claim_manifest()
                         break
                     except Conflict:  # An earlier leader's write has come in between.
                         if not attempts_left:
                             raise
             yield
 
-    async def _take(self) -> None:
+    async def _claim_manifest(self) -> None:
         """Reads the manifest's head, and writes this writer's id into it unless it is there already. That
         fences earlier leaders.
         """
@@ -184,7 +184,7 @@ class HeadWriter(Archive):
         self._refusals = 0
         self.store.faults.clear(f"{self.folder}*")
 
-    def _name(self, offset: int) -> str:
+    def _new_object_name(self, offset: int) -> str:
         """A name for a new object. Its random part keeps any two uploads from sharing a key."""
         return f"{offset:020d}-{self.epoch}-{self.store.random_bytes(8).hex()}"
 
@@ -195,7 +195,7 @@ class HeadWriter(Archive):
         try:
             await self.store.put(self.key(span), parts)
         except NoVerdict:
-            self._doom([self.key(span)])  # The upload may still be applied, even after a sweep.
+            self._schedule_deletion([self.key(span)])  # The upload may still be applied, even after a sweep.
             raise
 
     async def _replace(self, start: int, end: int, new: Sequence[Piece], /, **changes: Any) -> None:
@@ -230,14 +230,14 @@ class HeadWriter(Archive):
         pages = [await self._put_page(kept[at : at + size]) for at in range(0, paged, size)]
         pieces = tuple(kept[paged:]) if reaches_head_pieces else head.pieces
         await self._write(replace(head, pages=(*before, *pages, *after), pieces=pieces, **changes))
-        self._doom([self.key(span) for span in (*touched, *filter(within, old))])
+        self._schedule_deletion([self.key(span) for span in (*touched, *filter(within, old))])
 
     async def _put_page(self, pieces: Sequence[Piece]) -> Page:
-        page, content = encode_page(self._name(pieces[0].base_offset) + ".page", pieces)
+        page, content = encode_page(self._new_object_name(pieces[0].base_offset) + ".page", pieces)
         await self._put(page, content)
         return page
 
-    def _doom(self, keys: Sequence[str]) -> None:
+    def _schedule_deletion(self, keys: Sequence[str]) -> None:
         """Schedules the deletion of objects that the manifest does not list."""
         if keys:
             self.doomed.append((self.store.clock.monotonic() + DELETE_DELAY_SECONDS, keys))
@@ -253,10 +253,10 @@ class HeadWriter(Archive):
                 if self.doomed and self.doomed[0][0] <= self.store.clock.monotonic():
                     await self.store.delete(self.doomed[0][1])
                     self.doomed.popleft()
-        if self.taken and not self._swept and self.day_is_over():
+        if self.taken and not self._swept and self.is_sweep_due():
             await self.sweep()
 
-    def day_is_over(self) -> bool:
+    def is_sweep_due(self) -> bool:
         """Whether the daily comparison of the bucket's objects with the manifest is due.
 
         The time of the last one must outlast a leadership, so it is a date in the manifest. If a wrong clock
@@ -269,7 +269,7 @@ class HeadWriter(Archive):
 
         Returns the keys that the manifest lists, and those that the bucket has.
         """
-        async with self._changing():
+        async with self._lock_for_change():
             found = set(await self.store.list(self.folder))
             listed = {self.folder + HEAD_NAME}
             for span in (*self.head.pages, *self.head.pieces):
@@ -277,7 +277,7 @@ class HeadWriter(Archive):
             # This write proves that no later leader had taken over before the listing. It also fences this
             # leader's own head writes that are still in flight, which may reference an unlisted object.
             await self._write(replace(self.head, swept_ms=self.store.clock.now_ms()))
-            self._doom(sorted(found.difference(listed, *(keys for _, keys in self.doomed))))
+            self._schedule_deletion(sorted(found.difference(listed, *(keys for _, keys in self.doomed))))
             faults = self.store.faults
             for key in [key for key in found & faults.open.keys() if faults.open[key][0] == Missing.reason]:
                 faults.clear(key)

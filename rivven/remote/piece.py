@@ -4,7 +4,7 @@ The footer divides the batches into blocks, each with a CRC. A reader fetches wh
 first. The partition's manifest has the footer's digest, so the footer can be trusted. A sealed batch is
 stored as a frame, whose header and checksum can be read without the key.
 
-An upload calls `divide` and `describe`. A read calls `decode_footer` and `Footer.check`.
+An upload calls `split_into_blocks` and `describe`. A read calls `decode_footer` and `Footer.check`.
 """
 
 from __future__ import annotations
@@ -104,7 +104,7 @@ def overlapping(aborted: Iterable[Aborted], start: int, end: int) -> list[Aborte
     return sorted(each for each in aborted if each.first_offset < end and each.marker_offset >= start)
 
 
-def divide(
+def split_into_blocks(
     data: Buffer, bound: int, *, sealed: bool, transactions: dict[int, int] | None = None
 ) -> tuple[Block, ...]:
     """Groups the leading batches of `data` that are complete and end below offset `bound` into blocks.

@@ -76,7 +76,7 @@ class BucketProbe:
         """Probes the bucket once, reports or clears its faults, and returns whether it passed."""
         key = FOLDER + self._entropy(8).hex()
         try:
-            await self._try(key)
+            await self._test_operations(key)
         except ForeignPrefix:
             # `check_owner` has reported this already, under a subject of its own.
             self._faults.clear(self._name)
@@ -96,7 +96,7 @@ class BucketProbe:
         self._passed.set()
         return True
 
-    async def _try(self, key: str) -> None:
+    async def _test_operations(self, key: str) -> None:
         bucket = self._bucket
         if self.check_location is not None and (location := await bucket.location()):
             self.check_location(location.lower())

@@ -83,7 +83,7 @@ class RemoteReader:
             if size >= bytes_max and not needs_first_batch:
                 break
             # Batches in hand are returned at once. `ready` starts the download for the client's next fetch.
-            if size and not self._extents.ready(offset, _nobody):
+            if size and not self._extents.ready(offset, _no_wake):
                 break
             try:
                 extent = await self._extents.find(offset, wake)
@@ -92,7 +92,9 @@ class RemoteReader:
                 is_sequential = offset in (self._ended_at, extent.resume_offset)
                 # The copying or decrypting happens on the event loop, so it is done in bounded steps.
                 step_bytes = min(max(bytes_max - size, 0), LOOP_BYTES_MAX)
-                result = self._take(extent, ReadRequest(offset, step_bytes, upper_bound, needs_first_batch))
+                result = self._read_from_extent(
+                    extent, ReadRequest(offset, step_bytes, upper_bound, needs_first_batch)
+                )
             except StorageFailed:
                 if size:  # Return the batches read so far. The reader's next request gets the error.
                     break
@@ -118,7 +120,7 @@ class RemoteReader:
             reported, buffers = fit_to_batches(sorted(aborted), buffers)
         return RemoteBatches(buffers, offset, sorted(reported) if committed_only else None)
 
-    def _take(self, extent: Extent, request: ReadRequest) -> ReadResult | None:
+    def _read_from_extent(self, extent: Extent, request: ReadRequest) -> ReadResult | None:
         """Reads batches from one cached byte range. Returns None if it has none from the requested offset
         on.
         """
@@ -167,7 +169,7 @@ class RemoteReader:
 
     # -- by time ---------------------------------------------------------------------------------------------
 
-    async def first_since(
+    async def offset_for_timestamp(
         self, timestamp: int, start: int, end: int, records_from: int
     ) -> tuple[int, int] | None:
         """Returns (offset, timestamp) of the first record that is not older than `timestamp`, or None.
@@ -199,7 +201,7 @@ class RemoteReader:
         timestamp: int,
         records_from: int,
     ) -> tuple[int, int] | None:
-        """Does the search of `first_since` within some batches of the piece that has this footer."""
+        """Does the search of `offset_for_timestamp` within some batches of the piece that has this footer."""
         async for header, batch in batches:
             # If the piece's batch headers are known to state wrong timestamps, no batch can be ruled out.
             if header.max_timestamp < timestamp and not footer.wrong_timestamps:
@@ -222,10 +224,10 @@ class RemoteReader:
         entries = [entry for entry in from_offset(entries, start) if entry.base_offset < end]
         largest = max((entry.max_timestamp for entry in entries[1:]), default=-1)
         if entries and entries[0].max_timestamp >= max(at_least, largest + 1):
-            largest = await self._largest_within(entries[0], start, largest)
+            largest = await self._max_timestamp_within(entries[0], start, largest)
         return largest if largest >= at_least else None
 
-    async def _largest_within(self, entry: Page | Piece, start: int, largest: int) -> int:
+    async def _max_timestamp_within(self, entry: Page | Piece, start: int, largest: int) -> int:
         """Returns the largest timestamp of a manifest entry's batches from offset `start` on, or `largest`
         if that is greater.
         """
@@ -259,5 +261,5 @@ class RemoteReader:
                 yield header, data[at : at + header.size_bytes]
 
 
-def _nobody() -> None:
+def _no_wake() -> None:
     """A wake callback that does nothing."""

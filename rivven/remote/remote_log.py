@@ -3,8 +3,9 @@
 The *remote log* is the run of the pieces that the manifest lists, from offset `start` to `end`.
 
 This module decides the changes, and the base class `HeadWriter` makes each with one conditional write of the
-head. Its `_changing` admits one change at a time, and first *takes* the manifest, which fences earlier
-leaders. Its `_replace` swaps the pieces in a range of offsets. Its `_doom` deletes unlisted objects later.
+head. Its `_lock_for_change` admits one change at a time, and first *takes* the manifest, which fences earlier
+leaders. Its `_replace` swaps the pieces in a range of offsets. Its `_schedule_deletion` deletes unlisted
+objects later.
 
 - Only stable records are uploaded: committed, durable, and not part of an open transaction.
 - The local log *fits* if it has the same history as the remote log below `end`. After an unclean election it
@@ -28,11 +29,17 @@ from rivven.log.partition_log import PartitionLog
 from rivven.remote.bucket import BucketError, Missing
 from rivven.remote.manifest import Epochs, ManifestHead, Piece, joined_epochs
 from rivven.remote.manifest_writer import HeadWriter
-from rivven.remote.piece import describe, divide
+from rivven.remote.piece import describe, split_into_blocks
 from rivven.remote.reader import RemoteReader
 from rivven.remote.sealing import PieceKeys
 from rivven.remote.store import RemoteStore
-from rivven.remote.upload_source import PendingPiece, batch_mark, bytes_from, read_next_piece, uploadable_end
+from rivven.remote.upload_source import (
+    PendingPiece,
+    batch_fingerprint,
+    bytes_from,
+    read_next_piece,
+    uploadable_end,
+)
 from rivven.workers.threads import on_worker
 
 LARGE_BYTES = 1 << 20
@@ -116,7 +123,7 @@ class RemoteLog(HeadWriter):
         if not self.taken and (uploaded := self.head.last_batch) is not None:
             await self.log.wait_to_open()
             # `uploaded` is (last offset, first timestamp, size). None means that the local log cannot tell.
-            same = await batch_mark(self.log, uploaded[0]) in (None, uploaded)
+            same = await batch_fingerprint(self.log, uploaded[0]) in (None, uploaded)
             self._differs_at = LONG_MAX if same else uploaded[0]
         return exists
 
@@ -125,10 +132,10 @@ class RemoteLog(HeadWriter):
         may not.
         """
         # Only after the takeover can no other leader upload, so only then is the answer final.
-        self._fitted = self._fitted or (self._holds(self.end) and self.taken)
-        return self._fitted or self._holds(self.end)
+        self._fitted = self._fitted or (self._has_same_history(self.end) and self.taken)
+        return self._fitted or self._has_same_history(self.end)
 
-    def _holds(self, end: int) -> bool:
+    def _has_same_history(self, end: int) -> bool:
         """Whether the local log and the manifest have the same history below offset `end`."""
         log = self.log
         if end <= self._log_start():
@@ -141,7 +148,7 @@ class RemoteLog(HeadWriter):
             return False  # No earlier leader can have uploaded records that this leader appended.
         return log.epoch_for_offset(end - 1) == self.epoch_for(end - 1)
 
-    def _check_fit(self) -> None:
+    def _check_continues_remote(self) -> None:
         self._check_open()
         with self.store.reporting("", self.folder):
             if not self.fits():
@@ -155,12 +162,12 @@ class RemoteLog(HeadWriter):
 
         Call it only if the local log has all of the partition's records.
         """
-        async with self._changing():
+        async with self._lock_for_change():
             if self.fits():
                 return
             end = self._log_start()
             async for piece in self.pieces(end):
-                if not self._holds(piece.end_offset):
+                if not self._has_same_history(piece.end_offset):
                     break
                 end = piece.end_offset
             self._check_open()
@@ -205,9 +212,9 @@ class RemoteLog(HeadWriter):
         # The rest of a closed segment cannot grow into a full piece, so it does not wait.
         if number + 1 < len(loaded.segments) and loaded.segments[number + 1].base_offset <= bound:
             return True
-        return self._has(self.store.sizes.piece_bytes, start, bound)
+        return self._has_local_bytes(self.store.sizes.piece_bytes, start, bound)
 
-    def _has(self, size: int, start: int, end: int) -> bool:
+    def _has_local_bytes(self, size: int, start: int, end: int) -> bool:
         """Whether the local log has about `size` bytes or more between two offsets."""
         return self.log.reader.bytes_available(start, end, size) >= size
 
@@ -221,9 +228,9 @@ class RemoteLog(HeadWriter):
         if flush and log.durable_end < (stable := log.stable_end(log.high_watermark())):
             await log.writer.flush(stable)
         bound = uploadable_end(log)
-        large = self._has(LARGE_BYTES, max(self.end, log.log_start_offset), bound)
-        async with self.store.uploading if large else nullcontext(), self._changing():
-            await self._advance(self._log_start())
+        large = self._has_local_bytes(LARGE_BYTES, max(self.end, log.log_start_offset), bound)
+        async with self.store.uploading if large else nullcontext(), self._lock_for_change():
+            await self._advance_start(self._log_start())
             # An upload without a slot for large ones must stay small, even if the estimate was low.
             start = self.end
             limit = min(self.store.sizes.piece_bytes, LONG_MAX if large else 2 * LARGE_BYTES)
@@ -232,7 +239,7 @@ class RemoteLog(HeadWriter):
                 return False
             epochs = self._epochs(self.start, pending.end_offset)
             end = pending.end_offset
-            last_batch = await batch_mark(log, pending.end_offset - 1)
+            last_batch = await batch_fingerprint(log, pending.end_offset - 1)
             piece = await self._upload_piece(start, pending)
             await self._replace(start, end, [piece], end=end, epochs=epochs, last_batch=last_batch)
         return True
@@ -240,15 +247,15 @@ class RemoteLog(HeadWriter):
     async def _upload_piece(self, start: int, pending: PendingPiece) -> Piece:
         header = await self.keys.admit(pending.sealed) if pending.data else b""
         piece, footer = describe(
-            self._name(start), start, pending.end_offset, pending.footer, pending.position, header
+            self._new_object_name(start), start, pending.end_offset, pending.footer, pending.position, header
         )
         await self._put(piece, pending.data, footer)
         return piece
 
     async def replace_from_log(self) -> bool:
         """Re-uploads the remote part from the compacted local log. Returns False if compaction interfered."""
-        async with self.store.uploading, self._changing():
-            await self._advance(self._log_start())
+        async with self.store.uploading, self._lock_for_change():
+            await self._advance_start(self._log_start())
             at = self.start
             new = []
             segments = []
@@ -261,7 +268,7 @@ class RemoteLog(HeadWriter):
                 at = pending.end_offset
             # Segments of different rounds of compaction could hold a record without its tombstone.
             if at < self.end or any(segment.retired for segment in segments):
-                self._doom([self.key(piece) for piece in new])
+                self._schedule_deletion([self.key(piece) for piece in new])
                 return False
             await self._replace(0, self.end, new)
         return True
@@ -277,7 +284,7 @@ class RemoteLog(HeadWriter):
 
         Returns the piece that the manifest lists there now, or None if no piece is wanted.
         """
-        async with self.store.uploading, self._changing():
+        async with self.store.uploading, self._lock_for_change():
             async for old in self.pieces(offset):
                 if old.size and wanted(old):
                     break
@@ -289,7 +296,9 @@ class RemoteLog(HeadWriter):
             data, header, position = changed
             context = self.log.context
             blocks = await on_worker(
-                context.threads, context.readers, lambda: divide(data, old.end_offset, sealed=bool(header))
+                context.threads,
+                context.readers,
+                lambda: split_into_blocks(data, old.end_offset, sealed=bool(header)),
             )
             if (blocks[-1].end if blocks else 0) != len(data):
                 raise ValueError(
@@ -297,7 +306,7 @@ class RemoteLog(HeadWriter):
                 )
             if footer.wrong_timestamps:
                 blocks = tuple(block._replace(max_timestamp=old.max_timestamp) for block in blocks)
-            name = self._name(old.base_offset)
+            name = self._new_object_name(old.base_offset)
             footer = replace(footer, blocks=blocks)
             new, content = describe(name, old.base_offset, old.end_offset, footer, position, header)
             await self._put(new, data, content)
@@ -316,16 +325,16 @@ class RemoteLog(HeadWriter):
             if self.log.durable_end < offset <= self.log.high_watermark():
                 # Flush first, or a power cut could leave a log that ends below the manifest's start offset.
                 await self.log.writer.flush(offset)
-            async with self._changing():
-                await self._advance(offset)
+            async with self._lock_for_change():
+                await self._advance_start(offset)
         finally:
             self._asked_start = 0
 
-    async def _advance(self, offset: int) -> None:
+    async def _advance_start(self, offset: int) -> None:
         """Raises the manifest's start to `offset`, and drops the objects below it. The caller holds
-        `_changing`.
+        `_lock_for_change`.
         """
-        self._check_fit()
+        self._check_continues_remote()
         if offset > self.start:
             end = max(offset, self.end)
             await self._replace(0, offset, (), start=offset, end=end, epochs=self._epochs(offset, end))
@@ -350,7 +359,7 @@ class RemoteLog(HeadWriter):
         async def expired(piece: Piece) -> bool:
             if config.retention_bytes >= 0 and excess >= piece.size:
                 return True
-            return config.retention_ms >= 0 and await self._time_of(piece) < before_ms
+            return config.retention_ms >= 0 and await self._piece_timestamp(piece) < before_ms
 
         if self._oldest is None or self._oldest[0].pages[:1] != head.pages[:1] or not head.pages:
             self._oldest = head, await self.piece_at(0)  # Cached, so that idle checks read no page.
@@ -369,7 +378,7 @@ class RemoteLog(HeadWriter):
             self._upload_times.clear()
         return start
 
-    async def _time_of(self, piece: Piece) -> int:
+    async def _piece_timestamp(self, piece: Piece) -> int:
         """Returns an uploaded piece's largest record timestamp, or its upload time if its records have no
         timestamps.
         """

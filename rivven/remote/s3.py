@@ -239,7 +239,7 @@ class _S3Process:
             with theirs, self._lock:
                 with contextlib.suppress(OSError):  # A larger buffer means fewer context switches.
                     theirs.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, LARGE_BYTES)
-                process, control = self._started()
+                process, control = self._ensure_process()
                 socket.send_fds(control, [b"."], [theirs.fileno()])
             # Use kernel timeouts: with Python's, the thread needs the interpreter lock after every 200 KB.
             for option in (socket.SO_RCVTIMEO, socket.SO_SNDTIMEO):
@@ -264,7 +264,7 @@ class _S3Process:
             process.kill()
             process.wait()
 
-    def _started(self) -> tuple[subprocess.Popen[bytes], socket.socket]:
+    def _ensure_process(self) -> tuple[subprocess.Popen[bytes], socket.socket]:
         if self.closed:
             raise OSError("the request to the bucket was cancelled, as the broker stops")
         if self._running is None or self._running[0].poll() is not None:

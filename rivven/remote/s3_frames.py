@@ -26,10 +26,10 @@ def send(link: socket.socket, fields: Any, parts: Sequence[bytes | bytearray | m
 
 def receive(link: socket.socket, into: memoryview | None = None) -> tuple[Any, Any]:
     """Returns the next frame's JSON and body. The body is read into `into`, if given. Raises OSError."""
-    text_size, body_size = _sizes.unpack(_exactly(link, _sizes.size))
-    fields = json.loads(_exactly(link, text_size))
+    text_size, body_size = _sizes.unpack(_receive_exactly(link, _sizes.size))
+    fields = json.loads(_receive_exactly(link, text_size))
     if into is None:
-        return fields, _exactly(link, body_size)
+        return fields, _receive_exactly(link, body_size)
     rest = into[:body_size]
     while rest:
         if not (count := link.recv_into(rest, 0, socket.MSG_WAITALL)):
@@ -38,7 +38,7 @@ def receive(link: socket.socket, into: memoryview | None = None) -> tuple[Any, A
     return fields, into[:body_size]
 
 
-def _exactly(link: socket.socket, size: int) -> bytes:
+def _receive_exactly(link: socket.socket, size: int) -> bytes:
     """Receives `size` bytes, normally in one system call, so the interpreter lock is retaken only once."""
     data = b""
     while len(data) < size:

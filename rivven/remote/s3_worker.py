@@ -93,7 +93,7 @@ class S3Calls:
         except ClientError as error:
             if error.response.get("Error", {}).get("Code") in EXPIRED:
                 self._made = None
-            return _refusal(error, conditional=bool(arguments.get("conditions"))), []
+            return _classify_error(error, conditional=bool(arguments.get("conditions"))), []
         except (NoCredentialsError, PartialCredentialsError, RivvenError):
             self._made = None  # A boto3 client caches the absence of credentials, so make a new one.
             return ["Denied", "no credentials were found"], []
@@ -134,10 +134,10 @@ class S3Calls:
         )
         client.meta.events.register("before-sign.s3.DeleteObjects", _add_md5)
         for write in ("PutObject", "DeleteObjects"):
-            client.meta.events.register(f"needs-retry.s3.{write}", _stop_if_too_soon)
+            client.meta.events.register(f"needs-retry.s3.{write}", _raise_if_throttled)
             if region is not None:
                 client.meta.events.register(
-                    f"before-send.s3.{write}", partial(_stay_in, client.meta.region_name)
+                    f"before-send.s3.{write}", partial(_refuse_other_region, client.meta.region_name)
                 )
         return client
 
@@ -215,12 +215,12 @@ def _add_md5(request: Any, **_: Any) -> None:
         request.headers["Content-MD5"] = _md5(request.body)
 
 
-def _stop_if_too_soon(response: Any, **_: Any) -> None:
+def _raise_if_throttled(response: Any, **_: Any) -> None:
     if response is not None and response[0].status_code == 429:
         raise _TooSoon
 
 
-def _stay_in(region: str, request: Any, **_: Any) -> None:
+def _refuse_other_region(region: str, request: Any, **_: Any) -> None:
     """Raises _Redirected if a request is signed for another region. boto3 follows and caches redirects."""
     scope = re.search(r"/\d{8}/([^/]+)/\w+/aws4_request", str(request.headers.get("Authorization")))
     declared = "us-east-1" if region == "aws-global" else region
@@ -232,7 +232,7 @@ def _status(error: ClientError) -> int:
     return int(error.response.get("ResponseMetadata", {}).get("HTTPStatusCode", 500))
 
 
-def _refusal(error: ClientError, *, conditional: bool) -> list[str]:
+def _classify_error(error: ClientError, *, conditional: bool) -> list[str]:
     """Maps an S3 error to a BucketError class name and a text. S3's own message may quote credentials."""
     code = error.response.get("Error", {}).get("Code", "")[:60]
     status = _status(error)

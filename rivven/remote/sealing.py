@@ -71,7 +71,7 @@ class NoKeys:
         raise KeyUnavailable("the object in the bucket is encrypted, and this node has no keys")
 
 
-def signed(content: bytes, topic_id: UUID, partition: int, key_id: bytes, tag: Tag) -> bytes:
+def sign_head(content: bytes, topic_id: UUID, partition: int, key_id: bytes, tag: Tag) -> bytes:
     """Returns a manifest head with its signature, which binds the head to its topic and partition."""
     return b"".join((_MAGIC, key_id, tag(topic_id.bytes + partition.to_bytes(4, "big") + content), content))
 
@@ -81,18 +81,20 @@ def signer_of(stored: bytes) -> bytes | None:
     return stored[len(_MAGIC) : _TAG_AT] if stored.startswith(_MAGIC) else None
 
 
-def unchecked(stored: bytes) -> bytes:
+def strip_signature(stored: bytes) -> bytes:
     """Strips the signature from a manifest's head without verifying it, for callers that have no keys and
     only report.
     """
     return stored if signer_of(stored) is None else stored[_HEAD_AT:]
 
 
-def checked(stored: bytes, topic_id: UUID, partition: int, tag: Tag) -> bytes:
+def verify_head(stored: bytes, topic_id: UUID, partition: int, tag: Tag) -> bytes:
     """Verifies the signature of a manifest's head and returns its content. `tag` must use the key that the
     signature names. Raises Altered.
     """
     content = stored[_HEAD_AT:]
-    if not hmac.compare_digest(signed(content, topic_id, partition, signer_of(stored) or b"", tag), stored):
+    if not hmac.compare_digest(
+        sign_head(content, topic_id, partition, signer_of(stored) or b"", tag), stored
+    ):
         raise Altered("the signature of the manifest does not match")
     return content

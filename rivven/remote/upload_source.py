@@ -24,7 +24,7 @@ from rivven.log.reader import first_header_from
 from rivven.log.segment import Segment
 from rivven.log.segment_scan import BatchDamaged, parts_between
 from rivven.records.batch import CorruptBatch
-from rivven.remote.piece import Block, Footer, divide, overlapping
+from rivven.remote.piece import Block, Footer, overlapping, split_into_blocks
 from rivven.workers.threads import on_worker
 
 
@@ -118,7 +118,7 @@ async def bytes_from(log: PartitionLog, offset: int) -> int:
     return rest + sum(each.written_position for each in later)
 
 
-async def batch_mark(log: PartitionLog, offset: int) -> tuple[int, int, int] | None:
+async def batch_fingerprint(log: PartitionLog, offset: int) -> tuple[int, int, int] | None:
     """Returns the last offset, first timestamp and size of the batch at `offset`. Raises KAFKA_STORAGE_ERROR.
 
     Returns None if the log lacks the batch, or if compaction, erasure or a repair may have changed it.
@@ -180,7 +180,7 @@ def _read(
     data = segment.open(context.cache).read_at(position, size)
     if len(data) < size:
         raise BatchDamaged(position, f"the segment file ends before position {position + size}")
-    blocks = divide(data, bound, sealed=sealed is not None, transactions=transactions)
+    blocks = split_into_blocks(data, bound, sealed=sealed is not None, transactions=transactions)
     taken = blocks[-1].end if blocks else 0
     return _BatchesRead(
         sealed, position, memoryview(data)[:taken], blocks, ends_segment=position + taken == written

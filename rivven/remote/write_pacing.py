@@ -64,9 +64,9 @@ class WritePace:
                     await asyncio.sleep(GAP_SECONDS)
             return await call()
         finally:
-            self._note(keys)
+            self._record_write(keys)
 
-    def _note(self, keys: Sequence[str]) -> None:
+    def _record_write(self, keys: Sequence[str]) -> None:
         """Records that these object keys were just written, and forgets the keys whose pause is over."""
         now = self._now()
         free_at = self._free_at

@@ -24,7 +24,7 @@ from rivven.rights.roles import Role, RoleDirectory, realm_text, rules_of
 from rivven.rights.user_resources import in_request_spelling, spellings
 from rivven.text import shell_word
 from rivven.types import WILDCARD, Operation, PatternType, ResourceType
-from rivven_shared.names.resources import doubt_about_acl
+from rivven_shared.names.resources import why_acl_never_matches
 
 ACL_RESOURCES = frozenset({"topic", "group", "cluster", "transactional-id"})
 """The resource types that `rivven acl create` accepts. For other types, only a role is suggested."""
@@ -152,7 +152,7 @@ def _why_no_exact_rule(member: str, action: Action) -> str:
         return "In an ACL, * stands for everybody. Ask about a user or a group with another name."
     if not (member + action.resource_name).isprintable():
         return "A name has characters that do not print, so a copied command would name something else."
-    if doubt_about_acl(member, word, action.resource_name, prefixed=False):
+    if why_acl_never_matches(member, word, action.resource_name, prefixed=False):
         return "A name is not valid, or has a space at an end. Correct it in the client."
     return ""
 

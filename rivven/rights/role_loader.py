@@ -13,7 +13,7 @@ from pathlib import Path
 from rivven.cluster.metadata.roles import Roles
 from rivven.cluster.metadata.service import MetadataService
 from rivven.config.models import Config
-from rivven.core.reloadable_file import FollowedFile, why
+from rivven.core.reloadable_file import FollowedFile, error_reason
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.core.watched_files import WatchedFiles
@@ -90,7 +90,7 @@ class RolesFile:
         try:
             content = self._file.read()
         except (OSError, ValueError) as error:
-            raise ValueError(f"{path}: {why(error)}") from None
+            raise ValueError(f"{path}: {error_reason(error)}") from None
         roles = parse_roles(content, path.name, self._directory.stored_names())
         for warning in roles.warnings()[:100]:
             _log.warning("%s", warning)

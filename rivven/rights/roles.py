@@ -23,8 +23,8 @@ from rivven.core.actions import BUILT_IN_ROLES, EVERY_NAMESPACE, Permit, grants_
 from rivven.rights.authorizer import Subject
 from rivven.types import WILDCARD, AclBinding, Permission
 from rivven_shared.names import never_matches
-from rivven_shared.names.principals import doubt_about_principal
-from rivven_shared.names.resources import doubt_about_resource
+from rivven_shared.names.principals import why_principal_never_matches
+from rivven_shared.names.resources import why_resource_never_matches
 
 REMEMBERED_MAX = 10_000
 """The most users whose roles are cached. The cache is cleared when it is full."""
@@ -71,11 +71,11 @@ class FileRoles:
         used all the same, so that an upgraded broker starts.
         """
         found = [
-            (role.location(number), doubt_about_resource(permit.resource))
+            (role.location(number), why_resource_never_matches(permit.resource))
             for role in self.roles
             for number, permit in enumerate(role.permits)
         ]
-        found += [(binding.where, doubt_about_principal(binding.member)) for binding in self.bindings]
+        found += [(binding.where, why_principal_never_matches(binding.member)) for binding in self.bindings]
         return [f"{where}: {never_matches(doubt)}" for where, doubt in found if doubt]
 
 

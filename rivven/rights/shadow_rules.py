@@ -26,7 +26,7 @@ from rivven.clock import Clock
 from rivven.cluster.metadata.acls import check_binding
 from rivven.config.authorization import AuthorizationConfig
 from rivven.core.extensions import UnknownExtension
-from rivven.core.reloadable_file import FollowedFile, why
+from rivven.core.reloadable_file import FollowedFile, error_reason
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.core.watched_files import WatchedFiles
@@ -95,7 +95,7 @@ class AclFile:
         try:
             content = self._file.read()
         except (OSError, ValueError) as error:
-            raise AclFileProblem(f"{name}: {why(error)}") from None
+            raise AclFileProblem(f"{name}: {error_reason(error)}") from None
         found = parse_rules(content, name)
         for number, binding in enumerate(found, 1):
             try:

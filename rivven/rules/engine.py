@@ -26,10 +26,10 @@ from rivven.records.batch import (
     BatchHeader,
     BytesLike,
     CorruptBatch,
+    assemble_batch,
     batch_body,
     crc_matches,
     parse_header,
-    seal_batch,
 )
 from rivven.records.compression import INFLATE_BYTES_MAX, compress
 from rivven.records.decode_errors import InflateLimitExceeded, RecordsUnreadable
@@ -251,4 +251,4 @@ def _build_batch(header: BatchHeader, records: bytes, count: int) -> bytearray:
     """
     if not count:  # As after compaction: clients expect no codec in an empty batch.
         header = header._replace(attributes=header.attributes & ~CODEC_MASK)
-    return seal_batch(header._replace(record_count=count), compress(header.codec, records))
+    return assemble_batch(header._replace(record_count=count), compress(header.codec, records))

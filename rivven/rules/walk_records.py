@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from rivven.records.compression import INFLATE_BYTES_MAX
-from rivven.records.dead_letter_signature import SEAL_HEADER, seal_of
+from rivven.records.dead_letter_signature import SEAL_HEADER, sign_headers
 from rivven.records.decode_errors import InflateLimitExceeded, RecordsUnreadable
 from rivven.records.job_delays import NOT_BEFORE_HEADER, not_before_ms
 from rivven.records.limits import RECORD_ERRORS_MAX
@@ -355,7 +355,7 @@ class RecordWalker:
         """
         if not self._seal_key or not headers or headers[-1][0] != _SEAL:
             return False
-        return hmac.compare_digest(headers[-1][1] or b"", seal_of(self._seal_key, headers[:-1]))
+        return hmac.compare_digest(headers[-1][1] or b"", sign_headers(self._seal_key, headers[:-1]))
 
     def _inspect_header(self, name: bytes, value: bytes | None) -> tuple[bytes, bytes | None]:
         inspector = self._values.inspector

@@ -12,7 +12,7 @@ import sys
 from collections import Counter
 from collections.abc import Hashable, Iterable, Mapping
 
-from rivven.core.fair_share import Ledger, room, tenant_of_holder, tenant_room
+from rivven.core.fair_share import Ledger, allowance, tenant_allowance, tenant_of_holder
 from rivven.machine.state_machine import JournalRecord
 from rivven.records.record import Record
 
@@ -88,7 +88,7 @@ def room_on_node(ledgers: Iterable[ShardLedger], principal: str, bound: int) -> 
     own = sum(each.tenants.get(tenant, 0) for each in parts) if tenant else held
     # `room(held, used, bound)` is what a holder may still take. If the others hold more than one share, count
     # each of them, largest first, with no more than it could have taken.
-    if used - own > room(0, 0, bound):
+    if used - own > allowance(0, 0, bound):
         totals = Counter[Hashable]()
         for each in parts:
             for who, amount in each.holdings.items():
@@ -96,14 +96,14 @@ def room_on_node(ledgers: Iterable[ShardLedger], principal: str, bound: int) -> 
         del totals[tenant or principal]
         used = 0
         for _, amount in totals.most_common():
-            used += min(amount, room(0, used, bound))
+            used += min(amount, allowance(0, used, bound))
         used += own
     if not tenant:
-        return room(held, used, bound)
+        return allowance(held, used, bound)
     tenants = {tenant}.union(*(each.tenants for each in parts))
     # The principals outside any tenant together count as one more party.
     parties = len(tenants) + any(each.used > each.of_tenants for each in parts)
-    return tenant_room(held, own, parties, used, bound)
+    return tenant_allowance(held, own, parties, used, bound)
 
 
 def text_bytes(*texts: str | None) -> int:

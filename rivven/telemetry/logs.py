@@ -17,7 +17,7 @@ from rivven.telemetry.log_levels import LEVELS, LIBRARY_LEVEL_MIN, is_rivven_rec
 from rivven.telemetry.recent_log_lines import RecentLines
 from rivven.telemetry.redaction import redact_fields, redact_text
 from rivven.text import cell, json_text, visible
-from rivven_shared.file_owners import cure_of
+from rivven_shared.file_owners import ownership_hint
 from rivven_shared.journal_priorities import is_journal, with_priority
 
 LINES_WAITING_MAX = 10_000  # about 2 MB of text when standard error is not read
@@ -216,7 +216,9 @@ def _repair_hint(record: logging.LogRecord) -> str:
     It comes from the record's exceptions, never from its text, which could be a user's.
     """
     errors = (*(record.args or ()), record.exc_info and record.exc_info[1], sys.exception())
-    return next(filter(None, (cure_of(each) for each in errors if isinstance(each, BaseException))), "")
+    return next(
+        filter(None, (ownership_hint(each) for each in errors if isinstance(each, BaseException))), ""
+    )
 
 
 def _utc(seconds: float) -> str:

@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any
 from rivven import NEEDS_WSL
 from rivven.testing.faults import FaultsOnDemand, duration
 from rivven.testing.processes import LOG_NAME, START_SECONDS_MAX, BrokerProcess
-from rivven.testing.tenants import GivenTenants, listed, wanted_tenants, with_groups, with_partitions
+from rivven.testing.tenants import GivenTenants, as_name_list, normalize_tenants, with_groups, with_partitions
 
 if TYPE_CHECKING:
     from rivven_client.connection import Connection
@@ -89,7 +89,7 @@ class Broker(FaultsOnDemand):
             raise ValueError(
                 f"the user name {ADMINISTRATOR} is reserved for the fixture's own user: choose another"
             )
-        self._tenants = wanted_tenants(tenants)
+        self._tenants = normalize_tenants(tenants)
         if self._tenants and users is None:
             users = {}
         self.topics = with_partitions(topics)
@@ -160,7 +160,7 @@ class Broker(FaultsOnDemand):
         """Returns the last 4,000 characters of the broker's log."""
         return (self._directory / LOG_NAME).read_text(errors="replace")[-4000:]
 
-    def _order(self, what: str, **about: Any) -> dict[str, Any]:
+    def _send_command(self, what: str, **about: Any) -> dict[str, Any]:
         """Sends a control command to the broker process (see `controlled_broker`), and returns its response.
 
         Raises ValueError if the broker refuses the command.
@@ -247,16 +247,16 @@ class Broker(FaultsOnDemand):
                 "an expiring login needs a broker with users and tls=True, because it uses a token, which "
                 "is only sent over TLS"
             )
-        token = self._order("token", user=profile.settings["sasl.username"], seconds=duration(seconds))[
-            "token"
-        ]
+        token = self._send_command(
+            "token", user=profile.settings["sasl.username"], seconds=duration(seconds)
+        )["token"]
         return replace(
             profile, settings={**profile.settings, "sasl.mechanism": "PLAIN", "sasl.password": token}
         )
 
     def records(self, topic: str, *, namespace: str | None = None) -> list[Received]:
         """The committed records of the topic, up to the first open transaction of each partition."""
-        return self._read(topic, {}, namespace)
+        return self._read_records(topic, {}, namespace)
 
     @contextmanager
     def assert_produces(self, topic: str, *, namespace: str | None = None) -> Iterator[list[Received]]:
@@ -273,7 +273,7 @@ class Broker(FaultsOnDemand):
             if failed.kind is not FailureKind.NOT_FOUND:  # a first record may make the topic
                 raise
         yield found
-        found += self._read(topic, before, namespace)
+        found += self._read_records(topic, before, namespace)
         assert found, f"nothing was written to {topic}"
 
     def lag(self, group: str, *, namespace: str | None = None) -> int:
@@ -289,13 +289,13 @@ class Broker(FaultsOnDemand):
         BrokerFailed.
         """
         try:
-            members: int = self._order("reset")["members"]
+            members: int = self._send_command("reset")["members"]
         except ValueError as refused:
             raise BrokerFailed(f"{refused}\n{self._log()}") from None
         self._create_topics()
         return members
 
-    def _read(self, topic: str, begin: Mapping[int, int], namespace: str | None) -> list[Received]:
+    def _read_records(self, topic: str, begin: Mapping[int, int], namespace: str | None) -> list[Received]:
         from rivven_client.consumer.record_reader import RecordReader, Start
 
         reader = RecordReader(self.connection(namespace), [topic], start=Start("earliest"), to_the_end=True)
@@ -307,17 +307,19 @@ class Broker(FaultsOnDemand):
     def _create_tenants(self) -> None:
         """Creates the configured tenants. Raises ValueError if the broker refuses a name or a quota."""
         for name, wanted in self._tenants.items():
-            self._order(
+            self._send_command(
                 "tenant", name=name, namespaces=wanted.namespaces, users=wanted.users, quotas=wanted.quotas
             )
 
     def _create_topics(self) -> None:
-        self._fill(None, self.topics, self.queues)
+        self._create_topics_and_queues(None, self.topics, self.queues)
         for tenant, wanted in self._tenants.items():
             for namespace in wanted.namespaces:
-                self._fill(f"{tenant}/{namespace}", wanted.topics, wanted.queues)
+                self._create_topics_and_queues(f"{tenant}/{namespace}", wanted.topics, wanted.queues)
 
-    def _fill(self, namespace: str | None, topics: Mapping[str, int], queues: Mapping[str, str]) -> None:
+    def _create_topics_and_queues(
+        self, namespace: str | None, topics: Mapping[str, int], queues: Mapping[str, str]
+    ) -> None:
         from rivven_client.admin.topics import create_topic
         from rivven_client.jobs.queues import create_queue
 
@@ -400,10 +402,10 @@ class Broker(FaultsOnDemand):
 
     def _certificates_of_clients(self) -> dict[str, str]:
         """Returns the client listener's TLS files: copies of the server's, which a fault may replace."""
-        from rivven.testing.certificates import CERTIFICATE, KEY, show_lasting
+        from rivven.testing.certificates import CERTIFICATE, KEY, install_long_lived
 
         directory = self._directory / "pki"
-        show_lasting(directory)
+        install_long_lived(directory)
         return {"cert_path": str(directory / CERTIFICATE), "key_path": str(directory / KEY)}
 
     def _certificates(self) -> dict[str, str]:
@@ -435,7 +437,8 @@ def _roles(allow: Mapping[str, Mapping[str, Sequence[str]]]) -> dict[str, Any]:
         "roles": {
             user: {
                 "permissions": [
-                    {"resource": resource, "actions": listed(actions)} for resource, actions in may.items()
+                    {"resource": resource, "actions": as_name_list(actions)}
+                    for resource, actions in may.items()
                 ]
             }
             for user, may in allow.items()

@@ -60,7 +60,7 @@ _OWN_TOPICS: Mapping[str, Mapping[str, str]] = {
 }
 
 
-def _of_topics(topics: Topics) -> Iterator[Any]:
+def _undo_topics(topics: Topics) -> Iterator[Any]:
     for topic in topics.by_id.values():
         if topic.kept:
             yield PurgeTopic(topic.topic_id, topic.kept.deleted_ms)
@@ -71,17 +71,17 @@ def _of_topics(topics: Topics) -> Iterator[Any]:
             yield AlterTopicConfigs(topic.name, changes, replace=True)
 
 
-def _of_users(credentials: ScramCredentials) -> Iterator[Any]:
+def _undo_users(credentials: ScramCredentials) -> Iterator[Any]:
     for event in credentials.events():
         yield AlterScram((ScramDeletion(event.user, event.verifier.mechanism.code),))
 
 
-def _of_quotas(quotas: QuotaFamily) -> Iterator[Any]:
+def _undo_quotas(quotas: QuotaFamily) -> Iterator[Any]:
     for entity, values in quotas.values.items():
         yield AlterQuotas((QuotaAlteration(entity, tuple((key, None) for key in values)),))
 
 
-def _of_subjects(subjects: Subjects) -> Iterator[Any]:
+def _undo_subjects(subjects: Subjects) -> Iterator[Any]:
     """Yields the commands that empty the registry, newest versions first, as they refer to older ones.
 
     Schema ids are not reused, as in every registry."""
@@ -94,16 +94,16 @@ def _of_subjects(subjects: Subjects) -> Iterator[Any]:
 
 
 UNDO_COMMANDS: Mapping[type, Callable[[Any], Iterator[Any]]] = {
-    Topics: _of_topics,
+    Topics: _undo_topics,
     BrokerConfigs: lambda own: (AlterBrokerConfigs(scope, (), replace=True) for scope in own.by_scope),
     GroupConfigs: lambda own: (AlterGroupConfigs(group, (), replace=True) for group in own.by_group),
     ClientMetrics: lambda own: (AlterClientMetrics(name, (), replace=True) for name in own.by_name),
     Acls: lambda own: (RemoveAcls(event.bindings) for event in own.events()),
     Tokens: lambda own: (RevokeToken(token.token_id) for token in own if token.revoked_at_ms is None),
-    ScramCredentials: _of_users,
-    QuotaFamily: _of_quotas,
+    ScramCredentials: _undo_users,
+    QuotaFamily: _undo_quotas,
     DataRules: lambda own: iter([PutDataRules((), "reset", own.revision)] if own.rules else []),
-    Subjects: _of_subjects,
+    Subjects: _undo_subjects,
 }
 """For each section of the cluster metadata that clients can change, the function that yields the commands
 to restore its initial state."""
@@ -125,16 +125,16 @@ class Resetting:
         self._metadata = metadata
         self._groups = groups
         self._transactions = transactions
-        self._first = self._out_of_reach()
+        self._first = self._unresettable_state()
         self._kept: dict[str, dict[str, list[ScramVerifier]]] = {}
 
     def keep_users(self, tenant: str) -> None:
         """Records the tenant's current users as part of the initial state that a reset restores."""
         users = self._metadata.image.realms.images[tenant].of(ScramCredentials)
         self._kept[tenant] = {user: users.verifiers(user) for user in users.users()}
-        self._first = self._out_of_reach()
+        self._first = self._unresettable_state()
 
-    def _out_of_reach(self) -> dict[type, list[Any]]:
+    def _unresettable_state(self) -> dict[type, list[Any]]:
         """The state that only the Admin API changes, and that a reset cannot undo."""
         image = self._metadata.image
         others = [family for family in FAMILIES if family not in (*UNDO_COMMANDS, *GOING_ON, Realms)]
@@ -147,9 +147,13 @@ class Resetting:
 
     def lasting(self) -> list[str]:
         """The names of the metadata sections whose changes a reset cannot undo."""
-        return [family.__name__ for family, now in self._out_of_reach().items() if now != self._first[family]]
+        return [
+            family.__name__
+            for family, now in self._unresettable_state().items()
+            if now != self._first[family]
+        ]
 
-    def _of_realms(self) -> Iterator[InRealm]:
+    def _undo_realms(self) -> Iterator[InRealm]:
         """Yields the commands that reset the content of each tenant and namespace.
 
         Tenants, namespaces and roles themselves stay: they are Admin API state.
@@ -160,7 +164,7 @@ class Resetting:
             image, kept = realms.images[realm.name], self._kept.get(realm.name, {})
             users = image.of(ScramCredentials)
             undone = [each for own in _IN_REALMS for each in UNDO_COMMANDS[own](image.of(own))]
-            undone += [each for each in _of_users(users) if each.deletions[0].user not in kept]
+            undone += [each for each in _undo_users(users) if each.deletions[0].user not in kept]
             undone += [
                 StoreScram(user, tuple(own)) for user, own in kept.items() if users.verifiers(user) != own
             ]
@@ -180,7 +184,7 @@ class Resetting:
             found.append(GroupCoordinator.__name__)
         image = self._metadata.image
         found += [family.__name__ for family, undo in UNDO_COMMANDS.items() if any(undo(image.of(family)))]
-        found += [Realms.__name__] if any(self._of_realms()) else []
+        found += [Realms.__name__] if any(self._undo_realms()) else []
         return sorted({*found, *self.lasting()})
 
     async def reset_once(self) -> int:
@@ -196,7 +200,7 @@ class Resetting:
         await asyncio.gather(*(self._transactions.submit(DeleteId(each.transactional_id)) for each in known))
         image = self._metadata.image
         commands = [command for family, undo in UNDO_COMMANDS.items() for command in undo(image.of(family))]
-        await self._metadata.submit_all([*commands, *self._of_realms()])
+        await self._metadata.submit_all([*commands, *self._undo_realms()])
         listed = await self._groups.list_groups()
         return sum(await asyncio.gather(*(self._delete_group(each.group_id) for each in listed)))
 

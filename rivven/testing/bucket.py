@@ -49,7 +49,7 @@ class FakeBucket:
 
     def settle(self) -> None:
         """Let all delayed writes arrive."""
-        self._arrive(self.calls.total() + DELAYED_CALLS_MAX)
+        self._apply_delayed_writes(self.calls.total() + DELAYED_CALLS_MAX)
 
     async def put(
         self, key: str, body: Body | Sequence[Body], *, if_match: str | None = None, if_absent: bool = False
@@ -57,7 +57,7 @@ class FakeBucket:
         data = bytes(body) if isinstance(body, bytes | bytearray | memoryview) else b"".join(body)
 
         def write() -> str:
-            self._check_gap(key)
+            self._check_write_rate(key)
             old = self.objects.get(key)
             differs = if_match is not None and (old is None or _etag(old) != if_match)
             if (differs or (if_absent and old is not None)) and not self.ignores_conditions:
@@ -103,7 +103,7 @@ class FakeBucket:
 
         def remove() -> None:
             for key in keys:
-                self._check_gap(key)
+                self._check_write_rate(key)
                 self.objects.pop(key, None)
 
         await self._call("delete", remove)
@@ -111,42 +111,42 @@ class FakeBucket:
     async def location(self) -> str | None:
         return await self._call("location", lambda: self.region)
 
-    def _check_gap(self, key: str) -> None:
+    def _check_write_rate(self, key: str) -> None:
         if key in self._written_at and self._clock.monotonic() - self._written_at[key] < self.gap_s:
             self.throttled += 1
             raise Throttled(f"{key}: the object was written a moment ago, so this write is throttled")
 
     async def _call(self, name: str, effect: Callable[[], T]) -> T:
         self.calls[name] += 1
-        await self._travel()
+        await self._simulate_latency()
         await self.flowing.wait()
         if self.down or self.refusal is not None:
             raise self.refusal or NoVerdict(f"{name}: the bucket is down")
-        self._arrive(self.calls.total())
+        self._apply_delayed_writes(self.calls.total())
         if name in ("put", "delete") and self._random.random() < self.delay:
             self._late.append((self.calls.total() + self._random.randint(1, DELAYED_CALLS_MAX), effect))
             raise NoVerdict(f"{name}: no answer in time")
         if self._random.random() < self.lose:
             if self._random.random() < 0.5:
-                _unheard(effect)
+                _run_ignoring_errors(effect)
             raise NoVerdict(f"{name}: the answer was lost")
         try:
             return effect()
         finally:
-            await self._travel()
+            await self._simulate_latency()
 
-    async def _travel(self) -> None:
+    async def _simulate_latency(self) -> None:
         for _ in range(self._random.randint(1, 3)):
             await asyncio.sleep(0)
 
-    def _arrive(self, now: int) -> None:
+    def _apply_delayed_writes(self, now: int) -> None:
         due = [effect for when, effect in self._late if when <= now]
         self._late = [late for late in self._late if late[0] > now]
         for effect in due:
-            _unheard(effect)
+            _run_ignoring_errors(effect)
 
 
-def _unheard(effect: Callable[[], object]) -> None:
+def _run_ignoring_errors(effect: Callable[[], object]) -> None:
     try:
         effect()
     except BucketError:

@@ -12,14 +12,14 @@ from pathlib import Path
 CERTIFICATE, KEY = "tests.crt", "tests.key"
 
 
-def show_lasting(directory: Path) -> bytes:
+def install_long_lived(directory: Path) -> bytes:
     """Installs the long-lived certificate and key for clients. Returns the certificate as PEM."""
     shutil.copy(directory / "server.key", directory / KEY)
     shutil.copy(directory / "server.crt", directory / CERTIFICATE)
     return (directory / CERTIFICATE).read_bytes()
 
 
-def show_ending(directory: Path, now_ms: int, seconds: float) -> bytes:
+def install_expiring(directory: Path, now_ms: int, seconds: float) -> bytes:
     """Installs a certificate that expires in `seconds`, rounded up to a whole second. Returns its PEM."""
     from rivven.core.private_files import write_private
     from rivven.tls import pki

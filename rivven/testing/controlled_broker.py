@@ -28,10 +28,10 @@ from rivven.groups.commands import DescribeGroup, GroupDescription, JoinGroup, L
 from rivven.groups.group import GroupState
 from rivven.identity.token_service import TokenTerms
 from rivven.protocol.scram import ITERATIONS_MIN, ScramMechanism, derive_verifier
-from rivven.testing.certificates import show_ending, show_lasting
 from rivven.testing.active_faults import FaultInForce, FaultKind, FaultsInForce
-from rivven.testing.fault_injection import FaultyListener
 from rivven.testing.broker_reset import Resetting
+from rivven.testing.certificates import install_expiring, install_long_lived
+from rivven.testing.fault_injection import FaultyListener
 from rivven.tls.certificate import certificates_in
 from rivven.types import Principal
 
@@ -63,23 +63,23 @@ class SteeredBroker(Broker):
         self._orders = orders
         self._resetting: Resetting | None = None
         self._doing: dict[str, Callable[..., Awaitable[dict[str, Any]]]] = {
-            "begin": self._begin,
-            "end": self._end,
-            "met": self._met,
+            "begin": self._begin_fault,
+            "end": self._end_fault,
+            "met": self._fault_hits,
             "reset": self._reset,
-            "left": self._left,
+            "left": self._remaining_changes,
             "cut": self._close_connections,
             "rebalance": self._rebalance,
-            "token": self._token,
-            "tenant": self._tenant,
+            "token": self._create_token,
+            "tenant": self._create_tenant,
         }
 
     async def start(self) -> None:
         await super().start()
         self._resetting = Resetting(self.services.metadata, self.services.groups, self.services.transactions)
-        self.services.tasks.spawn(self._obey(), "faults on demand")
+        self.services.tasks.spawn(self._serve_commands(), "faults on demand")
 
-    async def _obey(self) -> None:
+    async def _serve_commands(self) -> None:
         reader, writer = await asyncio.open_unix_connection(sock=self._orders)
         try:
             while line := await reader.readline():
@@ -97,7 +97,7 @@ class SteeredBroker(Broker):
 
     # -- faults that last ------------------------------------------------------------------------------------
 
-    async def _begin(self, kind: str, **what: Any) -> dict[str, Any]:
+    async def _begin_fault(self, kind: str, **what: Any) -> dict[str, Any]:
         fault = FaultInForce(FaultKind(kind), **what)
         if fault.kind is FaultKind.CERTIFICATE and self.services.config.listeners[0].tls is None:
             raise SteeringRefused("a certificate fault needs a broker with tls=True")
@@ -107,48 +107,48 @@ class SteeredBroker(Broker):
         elif fault.kind is FaultKind.FULL_DISK:
             self.services.storage.reserve.notice()
         elif fault.kind is FaultKind.CERTIFICATE:
-            await self._show_certificate()
+            await self._install_certificate()
         return {"fault": number}
 
-    async def _met(self, fault: int) -> dict[str, Any]:
+    async def _fault_hits(self, fault: int) -> dict[str, Any]:
         found = self._faults.find(fault)
         return {"met": None if found is None else found.met}
 
-    async def _end(self, fault: int) -> dict[str, Any]:
+    async def _end_fault(self, fault: int) -> dict[str, Any]:
         found = self._faults.end(fault)
         if found is None:
             return {"met": None}
         if found.kind is FaultKind.SILENCE:
             await self._close_connections()  # like a peer that has forgotten the connection
         elif found.kind is FaultKind.FULL_DISK and not self._faults.has(FaultKind.FULL_DISK):
-            await self._have_room()
+            await self._wait_until_accepting()
         elif found.kind is FaultKind.CERTIFICATE:
-            await self._show_certificate()
+            await self._install_certificate()
         return {"met": found.met}
 
-    async def _have_room(self) -> None:
+    async def _wait_until_accepting(self) -> None:
         """Waits, after a full-disk fault, until the log accepts records again.
 
         It triggers the broker's check of free space, which otherwise runs once a second.
         """
         directory = self.services.storage.directory
         assert directory is not None
-        async with _in_time("the disk has no room"):
+        async with _fail_on_timeout("the disk has no room"):
             while not directory.accepting:
                 self.services.storage.reserve.was_used()
                 await asyncio.sleep(POLL_SECONDS)
 
-    async def _show_certificate(self) -> None:
+    async def _install_certificate(self) -> None:
         """Installs the latest fault's expiring certificate, or else the long-lived one, and reloads TLS."""
         tls, fault = self.services.config.listeners[0].tls, self._faults.latest(FaultKind.CERTIFICATE)
         assert tls is not None
         directory = tls.cert_path.parent
         if fault is None:
-            shown = show_lasting(directory)
+            shown = install_long_lived(directory)
         else:
-            shown = show_ending(directory, self.services.clock.now_ms(), fault.amount)
+            shown = install_expiring(directory, self.services.clock.now_ms(), fault.amount)
         [certificate] = certificates_in(shown.decode())
-        async with _in_time("the certificate is not taken"):
+        async with _fail_on_timeout("the certificate is not taken"):
             while self.services.tls.server_chains()[f"listeners.{CLIENTS}.tls"] != (certificate,):
                 await self.services.tls.poll_once()
                 await asyncio.sleep(POLL_SECONDS)
@@ -159,7 +159,7 @@ class SteeredBroker(Broker):
         """Ends all faults and undoes clients' changes. Responds with the number of removed members."""
         assert self._resetting is not None
         for number in self._faults.numbers():
-            await self._end(number)
+            await self._end_fault(number)
         for listener in self._faulty_listeners():
             listener.forget_failed_logins()
         members, left = 0, ["a coordinator that does not answer"]
@@ -174,7 +174,7 @@ class SteeredBroker(Broker):
             await asyncio.sleep(POLL_SECONDS)
         raise SteeringRefused(f"the broker cannot be reset; state is left in: {', '.join(left)}")
 
-    async def _tenant(
+    async def _create_tenant(
         self, name: str, namespaces: list[str], users: dict[str, str], quotas: dict[str, float | str]
     ) -> dict[str, Any]:
         """Make a tenant whose users may do everything in it. A reset returns to this state."""
@@ -192,7 +192,7 @@ class SteeredBroker(Broker):
         self._resetting.keep_users(name)
         return {}
 
-    async def _left(self) -> dict[str, Any]:
+    async def _remaining_changes(self) -> dict[str, Any]:
         assert self._resetting is not None
         return {"left": await self._resetting.left()}
 
@@ -232,7 +232,7 @@ class SteeredBroker(Broker):
         await asyncio.gather(groups.submit(joining), groups.submit(leaving))
         return {}
 
-    async def _token(self, user: str, seconds: float) -> dict[str, Any]:
+    async def _create_token(self, user: str, seconds: float) -> dict[str, Any]:
         """Creates an API token with which `user` can log in for the given number of seconds."""
         owner, life_ms, tokens = Principal("User", user), round(seconds * 1000), self.services.tokens
         name, _, selected = user.rpartition("@")
@@ -246,7 +246,7 @@ class SteeredBroker(Broker):
 
 
 @asynccontextmanager
-async def _in_time(otherwise: str) -> AsyncIterator[None]:
+async def _fail_on_timeout(otherwise: str) -> AsyncIterator[None]:
     try:
         async with asyncio.timeout(CHANGE_SECONDS_MAX):
             yield

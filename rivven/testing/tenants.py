@@ -24,23 +24,25 @@ class WantedTenant:
     quotas: dict[str, float | str] = field(default_factory=dict)
 
 
-def listed(names: Iterable[str]) -> list[str]:
+def as_name_list(names: Iterable[str]) -> list[str]:
     """Returns the names as a list. A single string counts as one name."""
     return [names] if isinstance(names, str) else list(names)
 
 
 def with_partitions(topics: Iterable[str] | Mapping[str, int]) -> dict[str, int]:
-    return dict(topics) if isinstance(topics, Mapping) else dict.fromkeys(listed(topics), 1)
+    return dict(topics) if isinstance(topics, Mapping) else dict.fromkeys(as_name_list(topics), 1)
 
 
 def with_groups(queues: Iterable[str] | Mapping[str, str]) -> dict[str, str]:
-    return dict(queues) if isinstance(queues, Mapping) else {name: name for name in listed(queues)}
+    return dict(queues) if isinstance(queues, Mapping) else {name: name for name in as_name_list(queues)}
 
 
-def wanted_tenants(given: GivenTenants) -> dict[str, WantedTenant]:
+def normalize_tenants(given: GivenTenants) -> dict[str, WantedTenant]:
     """Normalizes the `tenants` argument. Raises ValueError for an unknown option, but checks no names."""
     found: dict[str, WantedTenant] = {}
-    for name, value in (given if isinstance(given, Mapping) else dict.fromkeys(listed(given), ())).items():
+    for name, value in (
+        given if isinstance(given, Mapping) else dict.fromkeys(as_name_list(given), ())
+    ).items():
         options: Mapping[str, Any] = value if isinstance(value, Mapping) else {"namespaces": value}
         if unknown := options.keys() - set(_OPTIONS):
             raise ValueError(
@@ -48,7 +50,7 @@ def wanted_tenants(given: GivenTenants) -> dict[str, WantedTenant]:
             )
         own, slash, namespace = name.partition("/")
         tenant = found.setdefault(own, WantedTenant())
-        more = [*([namespace] if slash else []), *listed(options.get("namespaces", ()))]
+        more = [*([namespace] if slash else []), *as_name_list(options.get("namespaces", ()))]
         tenant.namespaces = list(dict.fromkeys([*tenant.namespaces, *more]))
         tenant.users |= options.get("users", {})
         tenant.topics |= with_partitions(options.get("topics", ()))

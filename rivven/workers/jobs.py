@@ -74,8 +74,10 @@ def job_request(name: str, arguments: tuple[Any, ...]) -> bytes:
     return frame((JOBS[name], name, arguments))
 
 
-def failure(error: Exception) -> tuple[str, Any]:
-    """Convert a job's exception to plain values that can cross the pipe. `raised` converts them back."""
+def encode_exception(error: Exception) -> tuple[str, Any]:
+    """Convert a job's exception to plain values that can cross the pipe. `decode_exception` converts them
+    back.
+    """
     if isinstance(error, InvalidRecord):
         return "invalid-record", (error.message, error.record_errors, int(error.code))
     if isinstance(error, CorruptMessage):
@@ -91,8 +93,8 @@ def failure(error: Exception) -> tuple[str, Any]:
     return "unexpected", f"{type(error).__name__}: {error}"
 
 
-def raised(kind: str, detail: Any) -> Exception:
-    """Rebuilds the exception from the plain values (`failure`) that a worker process has sent."""
+def decode_exception(kind: str, detail: Any) -> Exception:
+    """Rebuilds the exception from the plain values (`encode_exception`) that a worker process has sent."""
     if kind == "invalid-record":
         message, record_errors, code = detail
         refusal = InvalidRecord(message, record_errors)

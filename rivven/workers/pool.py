@@ -26,9 +26,9 @@ from rivven.workers.jobs import (
     WorkerFailed,
     WorkerLost,
     WorkersBusy,
+    decode_exception,
     job_request,
     length_prefix,
-    raised,
     unframe,
 )
 from rivven.workers.registry import JOBS
@@ -192,7 +192,7 @@ class WorkerPool:
             while (taken := await self._next_job()) is not None:
                 who, job = taken
                 try:
-                    process = await self._run_in(process, job)
+                    process = await self._run_in_process(process, job)
                 finally:
                     self._jobs.done(who)
         finally:
@@ -200,7 +200,7 @@ class WorkerPool:
             if process is not None:
                 await process.end()
 
-    async def _run_in(self, process: _Process | None, job: _Job) -> _Process | None:
+    async def _run_in_process(self, process: _Process | None, job: _Job) -> _Process | None:
         """Run one job, in a new process if there is none. Returns the process if it is still alive."""
         if job.future.done():  # The caller was cancelled, and its buffers may be in use again.
             return process
@@ -270,7 +270,7 @@ def _finish(job: _Job, succeeded: bool, value: Any) -> None:
     if succeeded:
         job.future.set_result(value)
     else:
-        job.future.set_exception(raised(*value))
+        job.future.set_exception(decode_exception(*value))
 
 
 def _fail(job: _Job, error: Exception) -> None:
@@ -292,13 +292,13 @@ class _Process:
         """
         process = await cls._spawn(niceness)
         try:
-            await process._ask_ready()
+            await process._wait_until_ready()
         except BaseException:
             await process.end()
             raise
         return process
 
-    async def _ask_ready(self) -> None:
+    async def _wait_until_ready(self) -> None:
         try:
             async with asyncio.timeout(JOB_SECONDS_MAX):
                 with contextlib.suppress(ConnectionError, EOFError):

@@ -20,8 +20,8 @@ from typing import BinaryIO
 from rivven.workers.jobs import (
     FRAME_BYTES_MAX,
     SYNC_FAILED,
+    encode_exception,
     failed_syncs,
-    failure,
     frame,
     length_prefix,
     unframe,
@@ -56,12 +56,12 @@ def run_job(request: bytes) -> bytes:
         import_module(module)  # Its package registers the job in this process.
         framed = frame((True, find_job(name)(*arguments)))
     except Exception as error:  # noqa: BLE001 - whatever a job raises is its answer
-        answer = failure(error)
+        answer = encode_exception(error)
         if answer[0] == "unexpected":
             traceback.print_exc()
         framed = frame((False, answer))
     if failed_syncs:
-        framed = frame((False, (SYNC_FAILED, failure(failed_syncs[0])[1])))
+        framed = frame((False, (SYNC_FAILED, encode_exception(failed_syncs[0])[1])))
     return framed
 
 

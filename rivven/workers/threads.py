@@ -99,7 +99,7 @@ class ThreadWorker:
             raise RuntimeError(f"the worker thread {self._name} is closed, and accepts no more jobs")
         if self._thread is None:
             with self._starting:
-                self._thread = self._thread or _started(f"{self._name}-0", self._run)
+                self._thread = self._thread or _start_thread(f"{self._name}-0", self._run)
         self._jobs.put(job)
 
     def close(self) -> None:
@@ -132,7 +132,7 @@ class SharedThreads:
                 raise RuntimeError(f"the worker thread {self._name} is closed, and accepts no more jobs")
             self._jobs.put(whose_turn(), job)
             if len(self._threads) < min(self._jobs.demand, self._threads_max):
-                self._threads.append(_started(f"{self._name}-{len(self._threads)}", self._run))
+                self._threads.append(_start_thread(f"{self._name}-{len(self._threads)}", self._run))
             self._changed.notify()
 
     def close(self) -> None:
@@ -172,7 +172,7 @@ def times_blocked() -> int | None:
     return None if who is None else resource.getrusage(who).ru_nvcsw
 
 
-def _started(name: str, run: Job) -> threading.Thread:
+def _start_thread(name: str, run: Job) -> threading.Thread:
     thread = threading.Thread(target=run, name=name, daemon=True)
     thread.start()
     return thread
@@ -194,15 +194,15 @@ async def on_worker(threads: Threads, worker: Worker, function: Callable[[], T])
         try:
             result = function()
         except Exception as error:  # noqa: BLE001 - it is raised in the waiter
-            threads.post(partial(settle, future, error))
+            threads.post(partial(resolve_future, future, error))
         else:
-            threads.post(partial(settle, future, None, result))
+            threads.post(partial(resolve_future, future, None, result))
 
     worker.submit(job)
     return await future
 
 
-def settle(future: asyncio.Future[Any], error: Exception | None, result: object = None) -> None:
+def resolve_future(future: asyncio.Future[Any], error: Exception | None, result: object = None) -> None:
     """Set a future's result or exception, unless the future is already done or cancelled."""
     if future.done():
         return

@@ -40,8 +40,8 @@ from rivven_client.admin.security import Rule
 from rivven_client.failures import NotAllowed, Refused
 from rivven_shared.names import never_matches
 from rivven_shared.names.hosts import check_host, is_range
-from rivven_shared.names.principals import doubt_about_principal
-from rivven_shared.names.resources import doubt_about_resource
+from rivven_shared.names.principals import why_principal_never_matches
+from rivven_shared.names.resources import why_resource_never_matches
 
 Actions = Annotated[list[str], Meta(min_length=1)]
 
@@ -248,13 +248,13 @@ class RoleHandler(Handler):
     def complete(self, wanted: DeclaredResource, before: Members | None) -> None:
         stored = {each["resource"] for each in before["permissions"]} if before else set()
         for each in wanted.members.get("permissions", ()):
-            _check_can_match(doubt_about_resource(each["resource"]), wanted, each["resource"] in stored)
+            _check_can_match(why_resource_never_matches(each["resource"]), wanted, each["resource"] in stored)
 
     def exported(self) -> list[Members]:
         found, members = [], dict[str, list[str]]()
         for key in sorted(MemberHandler(self.site).present(None)):
             name, member = member_of(key)
-            if _worth_exporting(f"{member} of {name}", doubt_about_principal(member)):
+            if _worth_exporting(f"{member} of {name}", why_principal_never_matches(member)):
                 members.setdefault(name, []).append(member)
         for (_, _, name), role in sorted(self.present(None).items()):
             own: Members = {}
@@ -262,7 +262,9 @@ class RoleHandler(Handler):
                 permissions = [
                     each
                     for each in role["permissions"]
-                    if _worth_exporting(f"a permission of {name}", doubt_about_resource(each["resource"]))
+                    if _worth_exporting(
+                        f"a permission of {name}", why_resource_never_matches(each["resource"])
+                    )
                 ]
                 own = {**without_empty_values(role), "permissions": permissions}
             if own or name in members:
@@ -328,7 +330,7 @@ class MemberHandler(Handler):
         }
 
     def complete(self, wanted: DeclaredResource, before: Members | None) -> None:
-        _check_can_match(doubt_about_principal(member_of(wanted.key)[1]), wanted, before is not None)
+        _check_can_match(why_principal_never_matches(member_of(wanted.key)[1]), wanted, before is not None)
 
     def check(self, change: PlannedChange, planned: Mapping[ResourceKey, PlannedChange]) -> None:
         self.site.require(self.site.realm)

@@ -50,7 +50,7 @@ def _unmatched_reasons(known: KnownNames, key: ResourceKey) -> list[str]:
     if key.kind == "acl":
         return acl_warnings(known, rule_of(key))
     if key.kind == "quota":
-        return known.about_quota(json.loads(key.name))
+        return known.quota_warnings(json.loads(key.name))
     unknown = known.misspelt(member_of(key)[1])
     return [unknown.told()] if unknown else []
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from rivven.text import hide_secrets, id_in
+from rivven.text import hide_secrets, token_id_in
 from rivven_cli.amounts import DURATION_MS
 from rivven_cli.effects import AccessChange
 from rivven_cli.exits import CommandFailed, Exit
@@ -175,7 +175,7 @@ def _find_token(active: list[dict[str, Any]], wanted: str) -> dict[str, Any]:
     Raises CommandFailed unless there is exactly one.
     """
     if all(token["name"] != wanted for token in active) or hide_secrets(wanted) != wanted:
-        wanted = id_in(wanted)
+        wanted = token_id_in(wanted)
     found = [token for token in active if wanted in (token["id"], token["name"])]
     by_id = [token for token in found if token["id"] == wanted]
     found = by_id or found

@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from rivven.text import id_in, shell_word, span_text, visible
+from rivven.text import duration_text, shell_word, token_id_in, visible
 from rivven_cli.amounts import AuditMoment
 from rivven_cli.authz.dry_run import replay, test
 from rivven_cli.known_names import normalize_principal, plain_name
@@ -64,7 +64,7 @@ def denials(session: CliSession, principal: str | None, since: str, by_address: 
         click.echo("\n\n".join("\n".join(map(visible, _denial_lines(each))) for each in answer["items"]))
     else:
         click.echo(
-            f"No denial in the last {span_text(seconds * 1000)}, or since the broker's start.", err=True
+            f"No denial in the last {duration_text(seconds * 1000)}, or since the broker's start.", err=True
         )
     if not answer["complete"]:
         click.echo("Older denials are left out: name a user, or shorten --since.", err=True)
@@ -78,7 +78,7 @@ def _denial_lines(denial: dict[str, Any]) -> Iterator[str]:
     who, advice = shell_word(denial["principal"]), denial["advice"]
     where = f" in {denial['realm']}" if "realm" in denial else ""
     times = "once" if denial["count"] == 1 else f"{denial['count']} times"
-    ago = span_text(max(0, time.time_ns() // 1_000_000 - denial["last_at_ms"]))
+    ago = duration_text(max(0, time.time_ns() // 1_000_000 - denial["last_at_ms"]))
     client = f", client {shell_word(denial['client_id'])}" if denial["client_id"] else ""
     yield (
         f"# {who} was refused {denial['action']} on {shell_word(denial['resource'])}{where}:"
@@ -149,7 +149,7 @@ def explain(
         "listener": listener,
         "mechanism": mechanism,
         "client_id": client_id,
-        "token_id": token_id and id_in(token_id),
+        "token_id": token_id and token_id_in(token_id),
     }
     query += [(name, value) for name, value in given.items() if value is not None]
     answer = rest.explain(session.admin, query=query)

@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from rivven.text import span_text
+from rivven.text import duration_text
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import (
     confirm,
@@ -85,15 +85,15 @@ def clock_advice(nodes: list[dict[str, Any]], leader: int | None) -> Iterator[tu
                 wrong, offset, other = leader, -offset, f"that of node {number}"
             yield f"the clock of node {wrong} is {_describe_offset(offset)} {other}", "set all by NTP"
         if leap := clock.get("leap_ms"):
-            way, ago = "ahead" if leap > 0 else "back", span_text(clock["leap_age_seconds"] * 1000)
+            way, ago = "ahead" if leap > 0 else "back", duration_text(clock["leap_age_seconds"] * 1000)
             yield (
-                f"the clock of node {number} leaped {span_text(abs(leap))} {way}, {ago} ago",
+                f"the clock of node {number} leaped {duration_text(abs(leap))} {way}, {ago} ago",
                 "look at its time service",
             )
         if clock.get("doubt") == "leap":
             yield (
                 f"node {number} holds back what its clock's leap would delete,"
-                f" for {span_text(clock['hold_seconds'] * 1000)} more",
+                f" for {duration_text(clock['hold_seconds'] * 1000)} more",
                 f"if its clock is right, and you cannot wait: rivven cluster trust-clock {number}",
             )
     if waiting := [
@@ -112,7 +112,7 @@ def _has_clock_jumped(node: dict[str, Any], by_ms: int) -> bool:
 
 
 def _describe_offset(ms: int) -> str:
-    return f"{span_text(abs(ms))} {'ahead of' if ms > 0 else 'behind'}"
+    return f"{duration_text(abs(ms))} {'ahead of' if ms > 0 else 'behind'}"
 
 
 def _date(ms: int) -> str:

@@ -64,7 +64,7 @@ def keygen(name: Path, output: str) -> None:
     from rivven_shared import wasm_signatures as signatures
 
     private, key_file, public_file = os.urandom(32), Path(f"{name}.key"), Path(f"{name}.pub")
-    public = signatures.public_of(private)
+    public = signatures.public_key_of(private)
     if public_file.exists():
         raise CommandFailed(f"{public_file}: File exists", code=Exit.EXISTS)
     with (
@@ -117,7 +117,7 @@ def sign(
             partial.replace(target)
         finally:
             partial.unlink(missing_ok=True)
-    signed = signatures.verify_vendor(signatures.split(data), [signatures.public_of(private)])
+    signed = signatures.verify_vendor(signatures.split(data), [signatures.public_key_of(private)])
     facts = {"name": name, "version": version, "sha256": signed.sha256, "vendor": signed.vendor}
     report_done(output, f"signed {to or file} as {name}/{version} with the key {signed.vendor}", facts)
 

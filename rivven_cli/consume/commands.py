@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from rivven.text import json_shown, json_text, visible
+from rivven.text import escape_json, json_text, visible
 from rivven_cli import completing
 from rivven_cli.amounts import Instant
 from rivven_cli.consume.record_format import RecordFormat
@@ -197,7 +197,7 @@ def _show_decoded(output: str, record: Received, ids: Ids) -> None:
         if name in ids:
             members[f"{name}_schema_id"] = json_text(ids[name])
     line = "{" + ", ".join(f'"{name}": {text}' for name, text in members.items()) + "}"
-    click.echo(json_shown(line)) if output == "json" else show_next(output, json.loads(line))
+    click.echo(escape_json(line)) if output == "json" else show_next(output, json.loads(line))
 
 
 def _compile_grep_pattern(text: str | None) -> re.Pattern[bytes] | None:

@@ -13,8 +13,8 @@ from rivven_client.admin import rest
 from rivven_client.admin.security import allowed_on_cluster, list_rules
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_shared.names import never_matches
-from rivven_shared.names.principals import doubt_about_principal
-from rivven_shared.names.resources import doubt_about_resource, doubt_about_scope
+from rivven_shared.names.principals import why_principal_never_matches
+from rivven_shared.names.resources import why_resource_never_matches, why_scope_never_matches
 from rivven_shared.names.unknown_names import KnownNames
 
 NAMED_MAX = 100
@@ -101,10 +101,10 @@ def _check_roles(session: CliSession, known: KnownNames) -> Doubted:
         for permit in role["permissions"]:
             yield (
                 f"role {role['name']} on {permit['resource']}",
-                _finding(doubt_about_resource(permit["resource"])),
+                _finding(why_resource_never_matches(permit["resource"])),
             )
         for each in rest.list_members(site.api, role["name"], realm=site.realm):
-            finding = _finding(doubt_about_principal(each["member"]), _misspelt(known, each["member"]))
+            finding = _finding(why_principal_never_matches(each["member"]), _misspelt(known, each["member"]))
             yield f"member {each['member']} of role {role['name']}", finding
 
 
@@ -117,13 +117,13 @@ def _check_scopes(session: CliSession, known: KnownNames) -> Doubted:
         for entry in token["scope"] or ():
             yield (
                 f"scope {entry} of token {token['id']}",
-                _finding(doubt_about_scope(entry), known.about_scope([entry])),
+                _finding(why_scope_never_matches(entry), known.scope_warnings([entry])),
             )
 
 
 def _check_quotas(session: CliSession, known: KnownNames) -> Doubted:
     for quota in rest.list_quotas(session.admin):
-        yield f"quota {quota['key']}", _finding("", known.about_quota(quota["entity"]))
+        yield f"quota {quota['key']}", _finding("", known.quota_warnings(quota["entity"]))
 
 
 def _check_policies(session: CliSession) -> Doubted:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from rivven.text import shell_word, span_text
+from rivven.text import duration_text, shell_word
 from rivven_cli.completing import topics as topic_names
 from rivven_cli.erase.people import named_people, payloads_of, people_options
 from rivven_cli.erase.plan import show_plan
@@ -121,7 +121,7 @@ def describe_erasure_wait(session: CliSession) -> str:
     wait_ms = broker_setting(session.connection, "erasure.wait.ms")
     if wait_ms is None:
         return "after the cluster's wait"
-    return f"after a wait of {span_text(int(wait_ms))}" if int(wait_ms) else "at once"
+    return f"after a wait of {duration_text(int(wait_ms))}" if int(wait_ms) else "at once"
 
 
 def _submit_orders(

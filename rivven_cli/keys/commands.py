@@ -340,12 +340,12 @@ def certificate(session: CliSession, id_: str, file: Path, output: str) -> None:
 @output_option
 def verify_certificate(file: Path, public_key: Path, output: str) -> None:
     """Check an erasure certificate, without a broker. Ends with code 16 when it proves nothing."""
-    from rivven.keys.shredding.certificate import CERTIFICATE_BYTES_MAX, CertificateRefused, verify_whole
+    from rivven.keys.shredding.certificate import CERTIFICATE_BYTES_MAX, CertificateRefused, verify_with_parts
 
     try:
         with file.open("rb") as opened:
             content = opened.read(CERTIFICATE_BYTES_MAX + 1)
-        verified = verify_whole(content, public_key.read_bytes())
+        verified = verify_with_parts(content, public_key.read_bytes())
     except CertificateRefused as error:
         raise CommandFailed(f"{file}: {error}", "do not rely on this certificate", Exit.REFUSED) from None
     except OSError as error:

@@ -10,7 +10,7 @@ from typing import IO, Any
 
 import pyarrow as pa
 
-from rivven.text import cell, csv_line, json_shown, json_text, yaml_text
+from rivven.text import cell, csv_line, escape_json, json_text, yaml_text
 from rivven_cli.exits import CommandFailed
 from rivven_cli.output import table_lines
 from rivven_client.tables.engine import QueryEngine
@@ -63,7 +63,7 @@ def _json_objects(batch: pa.RecordBatch) -> str:
         [name + (text or "null") for name, text in zip(names, row, strict=True)] for row in _rows(batch)
     )
     text = ",\n".join("  {" + ", ".join(each) + "}" for each in members)
-    # A JSON value may have these between its tokens, where `json_shown` must not escape them.
+    # A JSON value may have these between its tokens, where `escape_json` must not escape them.
     text = text.replace("\t", " ").replace("\r", " ")
     if "NaN" in text or "Infinity" in text:
         return _TEXT_OR_NO_NUMBER.sub(lambda found: found[1] or f'"{found[2]}"', text)
@@ -73,7 +73,7 @@ def _json_objects(batch: pa.RecordBatch) -> str:
 def _write_json(_engine: QueryEngine, batches: Batches, stream: IO[bytes]) -> None:
     before = "["
     for batch in filter(len, batches):
-        stream.write(f"{before}\n{json_shown(_json_objects(batch))}".encode())
+        stream.write(f"{before}\n{escape_json(_json_objects(batch))}".encode())
         before = ","
     stream.write(b"[]\n" if before == "[" else b"\n]\n")
 

@@ -17,7 +17,7 @@ from rivven_client.arguments import checked
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
 from rivven_shared.names import never_matches
-from rivven_shared.names.resources import doubt_about_acl
+from rivven_shared.names.resources import why_acl_never_matches
 
 MECHANISMS = ("SCRAM-SHA-256", "SCRAM-SHA-512")
 DEFAULT_ITERATIONS = 8192  # Kafka's servers accept 4,096 to 16,384 through this API
@@ -40,7 +40,7 @@ class Rule:
     def doubt(self) -> str:
         """Returns why this ACL can never match, or an empty string if it can."""
         kind, prefixed = self.resource_type.lower(), self.pattern.lower() == "prefixed"
-        return doubt_about_acl(self.principal, kind, self.resource, prefixed)
+        return why_acl_never_matches(self.principal, kind, self.resource, prefixed)
 
 
 @dataclass(frozen=True, slots=True)

@@ -128,7 +128,7 @@ def name_key(text: str) -> str:
     attributes = [attribute for rdn in _parse(text) for attribute in rdn]
     if not attributes:
         return text
-    return ",".join(sorted(f"{oid}={escaped(_folded(value))}" for oid, value in attributes))
+    return ",".join(sorted(f"{oid}={escaped(_normalize_value(value))}" for oid, value in attributes))
 
 
 @lru_cache(maxsize=1_024)
@@ -164,7 +164,7 @@ def likely_name(text: str) -> str | None:
     rdns = _parse(text)
     if not rdns:
         return None
-    written = ["+".join(_written(oid, value) for oid, value in rdn) for rdn in rdns]
+    written = ["+".join(_format_attribute(oid, value) for oid, value in rdn) for rdn in rdns]
     # A certificate may use another string type than the usual one.
     if _DER.sub("#", ",".join(written)) == _DER.sub("#", text):
         return text
@@ -194,17 +194,17 @@ def _parse(text: str) -> list[_Rdn]:
         if separator != "+":
             rdns.append([])
         word = found["type"].lower().removeprefix("oid.")
-        rdns[-1].append((_OIDS.get(word, word), _value(found, escape)))
+        rdns[-1].append((_OIDS.get(word, word), _attribute_value(found, escape)))
         position, separator = found.end(), found["end"]
     return rdns
 
 
-def _value(found: re.Match[str], escape: re.Pattern[str]) -> str:
+def _attribute_value(found: re.Match[str], escape: re.Pattern[str]) -> str:
     if found["quoted"] is not None:
         return escape.sub(_unescaped, found["quoted"])
     text = found["plain"].rstrip()
     if _DER.fullmatch(text):
-        return _string_in(bytes.fromhex(text[1:])) or text
+        return _decode_der_string(bytes.fromhex(text[1:])) or text
     backslashes = len(text) - len(text.rstrip("\\"))
     if backslashes % 2:
         text += " "  # It was escaped, so it belongs to the value.
@@ -224,31 +224,31 @@ def _decoded(data: bytes) -> str:
         return data.decode("latin-1")
 
 
-def _string_in(der: bytes) -> str | None:
+def _decode_der_string(der: bytes) -> str | None:
     tag, length = der[:2]
     content = der[2 + (length & 0x7F if length & 0x80 else 0) :]
-    if der != _der(tag, content):
+    if der != _encode_der(tag, content):
         return None
     if tag in _WIDE_ENCODINGS:
         return content.decode(_WIDE_ENCODINGS[tag], "replace")
     return _decoded(content) if tag in (_UTF8, _PRINTABLE, _TELETEX, _IA5) else None
 
 
-def _der(tag: int, content: bytes) -> bytes:
+def _encode_der(tag: int, content: bytes) -> bytes:
     if len(content) < 0x80:
         return bytes([tag, len(content)]) + content
     length = len(content).to_bytes(4).lstrip(b"\0")
     return bytes([tag, 0x80 | len(length)]) + length + content
 
 
-def _folded(value: str) -> str:
+def _normalize_value(value: str) -> str:
     return " ".join(unicodedata.normalize("NFKC", value).casefold().split())
 
 
-def _written(oid: str, value: str) -> str:
+def _format_attribute(oid: str, value: str) -> str:
     if oid in KEYWORDS:
         return f"{KEYWORDS[oid]}={escaped(value)}"
-    return f"{oid}=#{_der(_USUAL_TAGS.get(oid, _UTF8), value.encode(errors='replace')).hex()}"
+    return f"{oid}=#{_encode_der(_USUAL_TAGS.get(oid, _UTF8), value.encode(errors='replace')).hex()}"
 
 
 def _is_in_openssls_order(text: str, rdns: list[_Rdn]) -> bool:

@@ -52,7 +52,7 @@ def denial_key(principal: str) -> str:
     return principal
 
 
-def doubt_about_principal(principal: str) -> str:
+def why_principal_never_matches(principal: str) -> str:
     """Says why a principal such as ``User:alice`` or ``group:staff`` can never match, or returns "". A comma
     alone is fine, because the names in certificates have commas.
     """

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from rivven_shared.names import NAME_LENGTH_MAX, WordError, stray_characters, without_type
-from rivven_shared.names.principals import doubt_about_principal
+from rivven_shared.names.principals import why_principal_never_matches
 
 RESOURCE_WORDS = ("topic", "group", "cluster", "transactional-id", "user", "delegation-token", "rule")
 
@@ -55,7 +55,7 @@ def _name_pattern(name: str, pattern: str | None) -> tuple[str, bool]:
     return name, prefixed
 
 
-def doubt_about_name(kind: str, name: str, prefixed: bool) -> str:
+def why_name_never_matches(kind: str, name: str, prefixed: bool) -> str:
     """Says why the name or name prefix of a resource, such as a topic, can never match, or returns ""."""
     if name == "*":
         return (
@@ -74,19 +74,19 @@ def doubt_about_name(kind: str, name: str, prefixed: bool) -> str:
     return f"no topic's name can begin with or be {name[:300]!r}{hint}"
 
 
-def doubt_about_resource(resource: str) -> str:
+def why_resource_never_matches(resource: str) -> str:
     """Says why a resource of a role or a scope, such as ``topic:orders-*``, can never match, or returns
     "".
     """
     kind, _, name = resource.partition(":")
     prefixed = name != "*" and name.endswith("*")
-    return name and doubt_about_name(kind.lower(), name[:-1] if prefixed else name, prefixed)
+    return name and why_name_never_matches(kind.lower(), name[:-1] if prefixed else name, prefixed)
 
 
-def doubt_about_scope(entry: str) -> str:
+def why_scope_never_matches(entry: str) -> str:
     """Says why a scope entry (``RESOURCE:ACTIONS`` or ``role:NAME``) may never match, if that is so."""
-    return doubt_about_resource(entry.rpartition(":")[0])
+    return why_resource_never_matches(entry.rpartition(":")[0])
 
 
-def doubt_about_acl(principal: str, kind: str, name: str, prefixed: bool) -> str:
-    return doubt_about_principal(principal) or doubt_about_name(kind, name, prefixed)
+def why_acl_never_matches(principal: str, kind: str, name: str, prefixed: bool) -> str:
+    return why_principal_never_matches(principal) or why_name_never_matches(kind, name, prefixed)

@@ -24,7 +24,7 @@ from typing import NamedTuple
 from rivven_shared.names import without_type
 from rivven_shared.names.certificates import likely_name, name_key, user_key
 from rivven_shared.names.principals import GROUP, PRINCIPAL_TYPES, ROLE, USER, denial_key, split_principal
-from rivven_shared.names.resources import doubt_about_name
+from rivven_shared.names.resources import why_name_never_matches
 
 _SEARCHED_NAMES, _SEARCHED_CHARACTERS = 1_000, 64
 """Among more or longer names, no similar one is sought: that would hold up the event loop."""
@@ -74,7 +74,9 @@ class KnownNames:
     super_users: Collection[str] = ()
     """As principals."""
 
-    def about_acl(self, principal: str, kind: str, name: str, *, prefixed: bool, denies: bool) -> list[str]:
+    def acl_warnings(
+        self, principal: str, kind: str, name: str, *, prefixed: bool, denies: bool
+    ) -> list[str]:
         """Says why an ACL matches nothing. An Allow often comes before its user, so that is not reported."""
         found = []
         if principal != "User:*":
@@ -83,20 +85,20 @@ class KnownNames:
         if denies and name != "*":
             found.append(self.resource(kind, name, prefixed=prefixed))
         told = [each.told() for each in found if each and (denies or each.likely or each.advice)]
-        return told + self.about_super_user(principal) if denies else told
+        return told + self.super_user_warnings(principal) if denies else told
 
-    def about_super_user(self, denied: str) -> list[str]:
+    def super_user_warnings(self, denied: str) -> list[str]:
         """Says so if a denial names a super user."""
         if denied == "User:*" or denial_key(denied) not in map(denial_key, self.super_users):
             return []
         return [f"user:{split_principal(denied)[1]} is a super user, who can be denied nothing but erase"]
 
-    def about_quota(self, entity: Mapping[str, str | None]) -> list[str]:
+    def quota_warnings(self, entity: Mapping[str, str | None]) -> list[str]:
         """Says why a quota applies to nothing. `entity` has the names by type, and None for the default."""
-        found = (self._quota_name(kind, name) for kind, name in entity.items() if name is not None)
+        found = (self._check_quota_name(kind, name) for kind, name in entity.items() if name is not None)
         return [each.told(f"the {each.kind.lower()} '{{}}'") for each in found if each]
 
-    def about_scope(self, scope: Collection[str]) -> list[str]:
+    def scope_warnings(self, scope: Collection[str]) -> list[str]:
         """Names the roles in a token's scope that do not exist."""
         found = (self.principal(kind, name) for kind, name in map(split_principal, scope) if kind == ROLE)
         return [each.told() for each in found if each]
@@ -109,11 +111,11 @@ class KnownNames:
         kind, name = split_principal(principal)
         if kind != USER or USER not in self.complete:
             return principal
-        if name in self._local[USER] or self._may_be_external(USER, name):
+        if name in self._local_names[USER] or self._may_be_external(USER, name):
             return principal
         for prefix in self.subject_prefixes:
             if subject := likely_name(name.removeprefix(prefix)):
-                twin = self._twin(USER, prefix + subject)
+                twin = self._equivalent_name(USER, prefix + subject)
                 # Only the order is taken from a name in use. With other capitals, it is somebody else's.
                 reordered = sorted(twin.removeprefix(prefix).split(",")) == sorted(subject.split(","))
                 return f"{USER}:{twin if reordered else prefix + subject}"
@@ -121,23 +123,27 @@ class KnownNames:
 
     def principal(self, kind: str, name: str) -> UnknownName | None:
         """Returns None if somebody has or may have this name."""
-        if kind not in PRINCIPAL_TYPES or name in self._local[kind] or (kind, name) == (USER, "ANONYMOUS"):
+        if (
+            kind not in PRINCIPAL_TYPES
+            or name in self._local_names[kind]
+            or (kind, name) == (USER, "ANONYMOUS")
+        ):
             return None
-        if mistake := self._wrong_form(kind, name):
+        if mistake := self._check_form(kind, name):
             return mistake
-        twin = self._twin(kind, name)
+        twin = self._equivalent_name(kind, name)
         if twin == name:
             return None
         if twin:
             return UnknownName(kind, name, twin)
         if self._may_be_external(kind, name):
-            return self._mapped(name) if kind == USER else None
+            return self._check_mapped_subject(name) if kind == USER else None
         if kind != USER and kind not in self.complete:
             return None
-        likely = self._by_short_name[kind].get(name.casefold()) or _similar(name, self._local[kind])
+        likely = self._by_short_name[kind].get(name.casefold()) or _similar(name, self._local_names[kind])
         if likely:
             return UnknownName(kind, name, likely)
-        return self._nobodys(kind, name) if kind in self.complete else None
+        return self._advise_on_unknown(kind, name) if kind in self.complete else None
 
     def denied(self, kind: str, name: str) -> UnknownName | None:
         """Like `principal`, for a denial, which holds for a certificate's subject in any spelling."""
@@ -148,23 +154,23 @@ class KnownNames:
         if not user_key(name) or user_key(name) != user_key(unknown.likely):
             return unknown
         # A mapping rule may give the subject another name, unless a grant shows that it keeps its own.
-        if name.startswith(tuple(self.user_prefixes)) and not self._twin(USER, unknown.likely):
-            return self._mapped(name) or unknown
+        if name.startswith(tuple(self.user_prefixes)) and not self._equivalent_name(USER, unknown.likely):
+            return self._check_mapped_subject(name) or unknown
         return self.principal(USER, unknown.likely)
 
     def misspelt(self, principal: str) -> UnknownName | None:
         """Like `principal`, for a grant: a name that is merely not there yet is fine."""
         kind, name = split_principal(principal)
-        if kind not in PRINCIPAL_TYPES or name == "*" or name in self._local[kind]:
+        if kind not in PRINCIPAL_TYPES or name == "*" or name in self._local_names[kind]:
             return None
-        if mistake := self._wrong_form(kind, name):
+        if mistake := self._check_form(kind, name):
             return mistake
-        twin = self._twin(kind, name)
+        twin = self._equivalent_name(kind, name)
         return None if twin in ("", name) else UnknownName(kind, name, twin)
 
     def user_prefix(self, start: str) -> UnknownName | None:
         """Returns None unless `start` is a misspelling of how users' names begin."""
-        names = [*self._in_use(USER), *self.user_prefixes]
+        names = [*self._names_in_use(USER), *self.user_prefixes]
         if any(name.startswith(start) for name in names):
             return None
         if (plain := without_type(USER, start)) != start and not self._prefix_of(USER, start):
@@ -183,7 +189,7 @@ class KnownNames:
             return UnknownName(kind, name, plain)
         if "*" in name:
             return UnknownName(kind, name, advice=_STAR)
-        if doubt := doubt_about_name(kind, name, prefixed):
+        if doubt := why_name_never_matches(kind, name, prefixed):
             return UnknownName(kind, name, advice=doubt)
         if kind != "topic":
             return None
@@ -194,15 +200,15 @@ class KnownNames:
             twins = self._topics_in_lower_case.get(name.lower(), [])
         return UnknownName(kind, name, min(twins)) if twins and name not in twins else None
 
-    def _quota_name(self, kind: str, name: str) -> UnknownName | None:
+    def _check_quota_name(self, kind: str, name: str) -> UnknownName | None:
         if name in ("*", "<default>"):
             return UnknownName(kind, name, advice="the default is null, or <default> in a command")
         if kind == "ip":
-            seen = _as_sockets_say(name)
+            seen = _normalize_address(name)
             return None if seen == name else UnknownName(kind, name, seen)
         return self.principal(USER, name) if kind == "user" else self.resource(kind, name)
 
-    def _wrong_form(self, kind: str, name: str) -> UnknownName | None:
+    def _check_form(self, kind: str, name: str) -> UnknownName | None:
         prefix = self._prefix_of(kind, name)
         rest = name.removeprefix(prefix)
         inner_kind, inner = split_principal(name)
@@ -212,25 +218,27 @@ class KnownNames:
             return UnknownName(kind, name, name.strip())
         if prefix and rest.startswith(prefix):
             return UnknownName(kind, name, rest)
-        if inner_kind and not prefix and self._twin(kind, name) != name:
+        if inner_kind and not prefix and self._equivalent_name(kind, name) != name:
             if inner_kind == kind:
                 return UnknownName(kind, name, inner)
             return UnknownName(kind, name, advice=f"a {inner_kind.lower()} cannot stand for a {kind.lower()}")
         if kind == USER and (self.subject_prefixes or USER not in self.complete):
             subject = likely_name(rest)
             if subject and subject.lower() != rest.lower():  # A mapping rule may change the case.
-                return UnknownName(kind, name, self._twin(USER, prefix + subject) or prefix + subject)
+                return UnknownName(
+                    kind, name, self._equivalent_name(USER, prefix + subject) or prefix + subject
+                )
         return None
 
-    def _mapped(self, name: str) -> UnknownName | None:
+    def _check_mapped_subject(self, name: str) -> UnknownName | None:
         """Finds a whole subject where a mapping leaves only its common name, if that name is in use."""
         if common := _COMMON_NAME.search(name):
-            twin = self._twin(USER, self._prefix_of(USER, name) + common[1])
-            if twin and twin not in self._local[USER]:
+            twin = self._equivalent_name(USER, self._prefix_of(USER, name) + common[1])
+            if twin and twin not in self._local_names[USER]:
                 return UnknownName(USER, name, twin)
         return None
 
-    def _nobodys(self, kind: str, name: str) -> UnknownName | None:
+    def _advise_on_unknown(self, kind: str, name: str) -> UnknownName | None:
         """Advises on a name that no source gives, and that is like no name in use."""
         if kind == USER and self.subject_prefixes:
             prefix = min(self.subject_prefixes)
@@ -258,27 +266,30 @@ class KnownNames:
         subjects = (name[len(prefix) :] for prefix in self.subject_prefixes if name.startswith(prefix))
         return kind == USER and any(likely_name(subject) == subject for subject in subjects)
 
-    def _twin(self, kind: str, name: str) -> str:
+    def _equivalent_name(self, kind: str, name: str) -> str:
         """Returns the name if it is in use, or else one in use that differs only by its spelling, or ""."""
-        twins = [each for each in self._by_words[kind].get(_words(name), ()) if self._is_real(kind, each)]
+        twins = [each for each in self._by_words[kind].get(_words(name), ()) if self._can_exist(kind, each)]
         if name in twins:
             return name
-        return next((each for each in twins if self._key(kind, each) == self._key(kind, name)), "")
+        return next(
+            (each for each in twins if self._comparison_key(kind, each) == self._comparison_key(kind, name)),
+            "",
+        )
 
-    def _is_real(self, kind: str, name: str) -> bool:
+    def _can_exist(self, kind: str, name: str) -> bool:
         """A grant proves no spelling if nobody can have its name."""
-        return name in self._local[kind] or self._may_be_external(kind, name)
+        return name in self._local_names[kind] or self._may_be_external(kind, name)
 
-    def _key(self, kind: str, name: str) -> str:
+    def _comparison_key(self, kind: str, name: str) -> str:
         prefix = self._prefix_of(kind, name)
         return (prefix + name_key(name.removeprefix(prefix))).casefold()
 
-    def _in_use(self, kind: str) -> Iterator[str]:
-        yield from sorted(self._local[kind])
+    def _names_in_use(self, kind: str) -> Iterator[str]:
+        yield from sorted(self._local_names[kind])
         yield from sorted(each[len(kind) + 1 :] for each in self.granted if each.startswith(f"{kind}:"))
 
     @cached_property
-    def _local(self) -> dict[str, frozenset[str]]:
+    def _local_names(self) -> dict[str, frozenset[str]]:
         return {USER: frozenset(self.users), GROUP: frozenset(self.groups), ROLE: frozenset(self.roles)}
 
     @cached_property
@@ -286,7 +297,7 @@ class KnownNames:
         """The names in use, indexed so that only a few must be parsed to find a twin."""
         found: dict[str, dict[frozenset[str], list[str]]] = {kind: {} for kind in PRINCIPAL_TYPES}
         for kind, index in found.items():
-            for name in self._in_use(kind):
+            for name in self._names_in_use(kind):
                 index.setdefault(_words(name), []).append(name)
         return found
 
@@ -295,7 +306,7 @@ class KnownNames:
         """External names in use, by what people call them: without the prefix, or by the common name."""
         found: dict[str, dict[str, str]] = {kind: {} for kind in PRINCIPAL_TYPES}
         for kind, index in found.items():
-            for name in self._in_use(kind):
+            for name in self._names_in_use(kind):
                 if prefix := self._prefix_of(kind, name):
                     index.setdefault(name.removeprefix(prefix).casefold(), name)
                 if common := _COMMON_NAME.search(name):
@@ -320,7 +331,7 @@ def _similar(name: str, names: Collection[str]) -> str:
     return "".join(get_close_matches(name, list(names), 1, 0.75))
 
 
-def _as_sockets_say(text: str) -> str:
+def _normalize_address(text: str) -> str:
     with suppress(ValueError):
         address = ipaddress.ip_address(text)
         return str(getattr(address, "ipv4_mapped", None) or address)

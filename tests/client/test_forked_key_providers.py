@@ -176,8 +176,8 @@ UNTIL_A_RENEWAL = """
 from rivven_keys import vault_session
 
 def use_until_the_token_is_renewed():
-    renewed, prolong = threading.Event(), vault_session.VaultSession._prolong
-    vault_session.VaultSession._prolong = lambda *given: (prolong(*given), renewed.set())
+    renewed, prolong = threading.Event(), vault_session.VaultSession._renew_or_log_in
+    vault_session.VaultSession._renew_or_log_in = lambda *given: (prolong(*given), renewed.set())
     use()
     renewed.wait()
 

@@ -163,7 +163,8 @@ def test_fixture_broker_reset_leaves_no_state_of_any_kind(broker, wire):
     admin.apply_data_rules([{"name": "valid", "topics": ["jobs"], "type": "Validate", "config": {}}])
     # A new family or machine fails here until this test leaves something in it, and `resetting` removes that.
     assert (
-        set(broker._order("left")["left"]) == {kind.__name__ for kind in families + machines} - OUT_OF_REACH
+        set(broker._send_command("left")["left"])
+        == {kind.__name__ for kind in families + machines} - OUT_OF_REACH
     )
     assert broker.reset() == 5
     assert seen_by_clients(wire) == first

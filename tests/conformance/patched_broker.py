@@ -9,7 +9,7 @@ from rivven.api.fetch import FetchHandler
 from rivven.api.produce import ProduceHandler
 from rivven.api.topic_handle import TopicHandle
 from rivven.errors import InvalidRecord
-from rivven.records.batch import HEADER_BYTES, iterate_batches, seal_batch
+from rivven.records.batch import HEADER_BYTES, assemble_batch, iterate_batches
 from rivven_cli.main import run
 
 shipped_check, shipped_read = TopicHandle.check, TopicHandle.read
@@ -27,7 +27,7 @@ async def read(self, *arguments, **named):
     buffers, size, aborted = await shipped_read(self, *arguments, **named)
     data = b"".join(buffers)
     masked = [
-        seal_batch(header, data[at + HEADER_BYTES : at + header.size_bytes].replace(b"secret", b"******"))
+        assemble_batch(header, data[at + HEADER_BYTES : at + header.size_bytes].replace(b"secret", b"******"))
         for at, header in iterate_batches(data)
     ]
     return masked, size, aborted

@@ -9,7 +9,7 @@ import pytest
 from rivven.errors import ErrorCode as E
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven.records.batch import build_batch, iterate_batches, parse_header, seal_batch
+from rivven.records.batch import assemble_batch, build_batch, iterate_batches, parse_header
 from rivven.records.compression import CODECS, NONE, ZSTD, compress
 from tests.conformance.client import Client, batch, fresh, now_ms, produce_request, read_all, records
 
@@ -103,12 +103,12 @@ def changed(records: bytes, position: int, value: int) -> bytes:
 
 def with_header(records: bytes, **fields: int) -> bytes:
     """Header fields replaced under a right CRC."""
-    return bytes(seal_batch(parse_header(records)._replace(**fields), records[61:]))
+    return bytes(assemble_batch(parse_header(records)._replace(**fields), records[61:]))
 
 
 def with_body(payload: bytes, codec: int = NONE) -> bytes:
     """One record by its header, and whatever is given as its bytes."""
-    return bytes(seal_batch(parse_header(ONE)._replace(attributes=codec), payload))
+    return bytes(assemble_batch(parse_header(ONE)._replace(attributes=codec), payload))
 
 
 ONE = batch(b"value")

@@ -16,7 +16,7 @@ import pytest
 from rivven.api.fetch_sessions import SESSIONS_MAX
 from rivven.errors import ErrorCode as E
 from rivven.protocol.api import ApiKey
-from rivven.records.record_checks import compiled
+from rivven.records.record_checks import has_native_checks
 from rivven.types import Operation, PatternType, ResourceType
 from tests.conformance.client import Client, batch, fetch_request, produce_request
 from tests.conformance.web import web_of
@@ -128,7 +128,7 @@ def test_one_user_cannot_take_all_fetch_sessions(admin, greedy):
 
 
 @pytest.mark.nightly
-@pytest.mark.skipif(not compiled(), reason="the checks in Python refuse such a batch")
+@pytest.mark.skipif(not has_native_checks(), reason="the checks in Python refuse such a batch")
 def test_slow_compaction_of_one_topic_does_not_delay_other_topics(broker, admin, greedy):
     settings = {"cleanup.policy": "compact", "segment.ms": "1", "min.cleanable.dirty.ratio": "0"}
     slow, other = admin.create_topic(**settings), admin.create_topic(**settings)

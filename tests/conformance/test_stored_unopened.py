@@ -9,7 +9,7 @@ import pytest
 
 from rivven.log.files import OsFiles
 from rivven.log.upgrade_check import EXAMINATION_NAME, load_examination
-from rivven.records.batch import iterate_batches, patch_max_timestamp, seal_batch
+from rivven.records.batch import assemble_batch, iterate_batches, patch_max_timestamp
 from tests.conformance.client import Client, batch, now_ms
 from tests.conformance.process import LogTail
 from tests.shipped.broker import RIVVEN, ShippedBroker
@@ -51,7 +51,7 @@ def test_batches_stored_by_an_old_version_are_scanned_once_and_unreadable_ones_a
         content = segment.read_bytes()
         position, header = list(iterate_batches(content))[4]
         end = position + header.size_bytes
-        unreadable = seal_batch(header._replace(attributes=1), content[position + 61 : end])
+        unreadable = assemble_batch(header._replace(attributes=1), content[position + 61 : end])
         segment.write_bytes(content[:position] + unreadable + content[end:])
         log = LogTail(broker)
         broker.start()

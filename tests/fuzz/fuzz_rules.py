@@ -22,7 +22,7 @@ if __name__ == "__main__":
     with atheris.instrument_imports(include=["rivven.rules"]):
         import rivven.rules.engine  # noqa: F401
 
-from rivven.records.batch import HEADER_BYTES, batch_spans, iterate_batches, parse_header, seal_batch
+from rivven.records.batch import HEADER_BYTES, assemble_batch, batch_spans, iterate_batches, parse_header
 from rivven.records.decode_errors import RecordsUnreadable
 from rivven.rules.rule import MaskField, Validate
 from rivven.rules.walker import NESTING_MAX
@@ -125,7 +125,7 @@ def exercise(data):
     masking.asked.clear()
     _rules()[1].asked.clear()
     compare(masking, MASK, data)
-    batch = seal_batch(parse_header(batch_of(None, None)), data)
+    batch = assemble_batch(parse_header(batch_of(None, None)), data)
     masked = masking.read(batch)
     [(_, header)] = iterate_batches(masked.batches)
     assert header.record_count + sum(masked.withheld.values()) == 2

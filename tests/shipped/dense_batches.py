@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from rivven.records.batch import Record, build_batch, parse_header, seal_batch
+from rivven.records.batch import Record, assemble_batch, build_batch, parse_header
 from rivven.records.compression import ZSTD, compress
 from rivven.records.record import write_record_tail, write_varint
 
@@ -14,7 +14,7 @@ _KEY_AND_VALUE = b"\x02k\x02v"
 def _sealed(body, count, codec):
     header = parse_header(build_batch([Record(0, time.time_ns() // 1_000_000, b"k", b"v")], codec=codec))
     header = header._replace(last_offset_delta=count - 1, record_count=count)
-    return bytes(seal_batch(header, compress(codec, body)))
+    return bytes(assemble_batch(header, compress(codec, body)))
 
 
 def many_records(count, codec=ZSTD):

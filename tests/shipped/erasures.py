@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from cramjam import snappy
 
-from rivven.records.batch import batch_body, iterate_batches, parse_header, read_records, seal_batch
+from rivven.records.batch import assemble_batch, batch_body, iterate_batches, parse_header, read_records
 from rivven.records.compression import SNAPPY
 from rivven_client.admin.http import path
 from tests.conformance.client import batch, fresh, produce_request
@@ -105,7 +105,7 @@ def plant_gaps(client, topic):
         keys = [b"%d" % (planted.end + at) for at in range(len(values))]
         built = batch(*values, keys=keys, **fields)
         if (header := parse_header(built)).codec == SNAPPY:  # librdkafka writes it without a frame.
-            built = bytes(seal_batch(header, bytes(snappy.compress_raw(batch_body(built, 0, header)))))
+            built = bytes(assemble_batch(header, bytes(snappy.compress_raw(batch_body(built, 0, header)))))
         request = produce_request(topic, built)
         request.transactional_id = None if commit is None else transactional.name
         assert worst(settled(client, 11, request)) == 0

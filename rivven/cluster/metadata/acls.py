@@ -29,7 +29,7 @@ from rivven.types import (
     ResourceType,
 )
 from rivven_shared.names.hosts import check_host, is_range
-from rivven_shared.names.resources import doubt_about_acl
+from rivven_shared.names.resources import why_acl_never_matches
 
 ACLS_MAX = 100_000
 """The limit on ACLs in the cluster. Each takes about 300 bytes of memory.
@@ -277,7 +277,7 @@ def why_never_matches(binding: AclBinding) -> str:
     Kafka stores such ACLs, so they are accepted, although their author meant something else.
     """
     kind, prefixed = TYPE_WORDS[binding.resource_type], binding.pattern_type is PatternType.PREFIXED
-    return doubt_about_acl(binding.principal, kind, binding.resource_name, prefixed)
+    return why_acl_never_matches(binding.principal, kind, binding.resource_name, prefixed)
 
 
 def _check_resource(binding: AclBinding) -> None:

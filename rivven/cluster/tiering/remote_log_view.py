@@ -129,7 +129,7 @@ class RemotePart:
         then be the last copy.
         """
         if self.writer is not None and self.writer.store.faults.open:
-            lost = self.writer.first_lost(self._partition.log.log_start_offset)
+            lost = self.writer.first_missing_offset(self._partition.log.log_start_offset)
             return self.end if lost is None else min(lost, self.end)
         return self.end
 

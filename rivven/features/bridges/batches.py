@@ -24,15 +24,15 @@ from rivven.records.batch import (
     BatchHeader,
     BytesLike,
     CorruptBatch,
+    assemble_batch,
     batch_body,
     batch_spans,
     crc_matches,
-    inflated,
+    decompressed_view,
     iterate_batches,
     parse_header,
     patch_max_timestamp,
     read_records,
-    seal_batch,
 )
 from rivven.records.compression import ZSTD
 from rivven.records.control import read_marker
@@ -163,7 +163,7 @@ def passes_quick_check(batch: memoryview, header: BatchHeader, room: memoryview)
 def passes_compiled_check(batch: memoryview, header: BatchHeader) -> bool:
     """Whether the compiled scanner proves the records valid. Runs on a thread; not for compacted batches."""
     try:
-        return largest_timestamp(inflated(batch, 0, header), 0, header, _ANY_RECORD) != LOOK_CLOSER
+        return largest_timestamp(decompressed_view(batch, 0, header), 0, header, _ANY_RECORD) != LOOK_CLOSER
     except RivvenError:
         return False
 
@@ -236,6 +236,6 @@ def is_same_batch(own: BatchHeader, adopted: BatchHeader) -> bool:
 def empty_batch(start: int, end: int, leader_epoch: int) -> bytearray:
     """Builds a batch without records that spans the offsets from `start` to below `end`."""
     times = NO_TIMESTAMP, NO_TIMESTAMP
-    return seal_batch(
+    return assemble_batch(
         BatchHeader(start, 0, leader_epoch, MAGIC, 0, 0, end - start - 1, *times, -1, -1, -1, 0), b""
     )

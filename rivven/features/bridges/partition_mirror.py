@@ -73,7 +73,7 @@ from rivven.protocol.messages import FetchResponse
 from rivven.protocol.namespaces import local
 from rivven.records.batch import LOCAL_PRODUCER_IDS, BatchHeader, parse_header, patch_offset_and_epoch
 from rivven.records.control import Marker, build_marker, read_marker
-from rivven.records.record_checks import compiled
+from rivven.records.record_checks import has_native_checks
 from rivven.records.validation import INLINE_INFLATED_MAX
 from rivven.workers.pool import WorkerPool
 
@@ -561,7 +561,7 @@ class PartitionCopy:
                 # The cheapest check comes first: on the loop, then on a thread, and last in a worker process.
                 if not batches.passes_quick_check(batch, header, context.room):
                     job = partial(batches.passes_compiled_check, batch, header)
-                    fast = compiled() and batches.has_all_records(header)
+                    fast = has_native_checks() and batches.has_all_records(header)
                     if not (fast and await context.workers.run_on_thread(job)):
                         unsure.append(batch)
                 taken.append(header)

@@ -51,7 +51,7 @@ from rivven.keys.agreed_secret import AgreedSecret
 from rivven.protocol.namespaces import prefix_of
 from rivven.protocol.primitives import Buffer
 from rivven.records.batch import iterate_batches, parse_header
-from rivven.records.dead_letter_signature import seal_key
+from rivven.records.dead_letter_signature import signing_key
 from rivven.rules.rule import DataRule
 from rivven.workers.pool import WorkerPool
 
@@ -179,7 +179,7 @@ class Enforcer:
         """
         if not needs_header_hmac(self._metadata.image, topic, rules):
             return b""
-        return seal_key(await self._secret.get(), owning_namespace(self._metadata.image, topic))
+        return signing_key(await self._secret.get(), owning_namespace(self._metadata.image, topic))
 
     async def _prepare_rules(self, topic: str, rules: tuple[DataRule, ...]) -> _Prepared:
         """Returns a topic's data rules in compiled form, from the cache. They are compiled if the cached form

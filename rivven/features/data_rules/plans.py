@@ -16,7 +16,7 @@ from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
 from rivven.errors import UnknownTopicOrPartition
 from rivven.protocol.namespaces import local, realm_of, tenant_of
 from rivven.records.cache_entries import EXPIRY_HEADER
-from rivven.records.dead_letter_signature import seal_key
+from rivven.records.dead_letter_signature import signing_key
 from rivven.rules.rule import RELATIVES_MAX, DataRule, DetectPii, MaskField, Relatives, RulePlan, Validate
 
 LIGHT_BYTES: Final = 16 << 10
@@ -76,7 +76,7 @@ class TopicPlan:
         key = hmac.digest(secret, b"rivven mask-token 1 %d" % tenant, "sha256") if secret else b""
         subjects = {each: tuple(sorted(ids)) for each, ids in self._ids.items()}
         planned = tuple(map(_exempt_expiry_header, rules)) if name.startswith(CACHE_PREFIX) else rules
-        sealing = seal_key(secret, owner) if secret else b""
+        sealing = signing_key(secret, owner) if secret else b""
         self.encoded = msgpack.encode(RulePlan(name, planned, key, subjects, sealing))
         self.light = len(self.encoded) < LIGHT_BYTES and not any(map(_has_own_regex, rules))
         """Whether these data rules are cheap enough to run on the event loop, for small batches."""

@@ -8,7 +8,7 @@ from contextlib import suppress
 from itertools import pairwise
 
 from rivven.records.batch import build_batch, iterate_batches, read_records
-from rivven.records.dead_letter_signature import SEAL_HEADER, seal_of
+from rivven.records.dead_letter_signature import SEAL_HEADER, sign_headers
 from rivven.records.decode_errors import RecordsUnreadable
 from rivven.records.record import Record, write_record
 from rivven.records.search import STEP_BYTES
@@ -98,7 +98,7 @@ def dead_letters(
         # The seal comes last, because it covers the other headers.
         if seal_key:
             headers.append(
-                (SEAL_HEADER, seal_of(seal_key, ((name.encode(), text) for name, text in headers)))
+                (SEAL_HEADER, sign_headers(seal_key, ((name.encode(), text) for name, text in headers)))
             )
         key, value = (None, None) if record is None else (record.key, record.value)
         # `body` only measures the size.

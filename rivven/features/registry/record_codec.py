@@ -57,7 +57,7 @@ class _SchemaDecoder:
         self.lacking: tuple[set[int | bytes], ...] = (set(), set())
         self.undecoded = 0
 
-    def is_tired(self) -> bool:
+    def is_out_of_time(self) -> bool:
         return self._searching > _LAST_BATCH_SECONDS
 
     def has_schema(self, fields: list[bytes | None]) -> bool:

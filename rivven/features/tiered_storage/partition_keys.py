@@ -16,7 +16,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.log.encryption.sealing import KeyUnavailable, Sealer, SegmentHeader
 from rivven.remote.bucket import Altered
-from rivven.remote.sealing import checked, signed, signer_of
+from rivven.remote.sealing import sign_head, signer_of, verify_head
 
 if TYPE_CHECKING:
     from rivven.features.tiered_storage.key_manager import RemoteKeyManager
@@ -100,7 +100,7 @@ class PartitionKeys:
                 raise
             return content  # An unsigned manifest stays in use while its topic waits for the first key.
         key = self._manager.keys.remote_key(self._topic_id, key_id)
-        return signed(content, self._topic_id, self._partition, key.key_id, key.tag)
+        return sign_head(content, self._topic_id, self._partition, key.key_id, key.tag)
 
     async def verify(self, stored: bytes) -> bytes:
         """Verifies the head of a partition's manifest, and returns it without the signature.
@@ -116,7 +116,7 @@ class PartitionKeys:
                 raise Altered("the manifest is signed with a key that the topic does not have")
             await self._manager.reconcile(self._topic_id)
         tag = self._manager.keys.remote_key(self._topic_id, key_id).tag
-        content = checked(stored, self._topic_id, self._partition, tag)
+        content = verify_head(stored, self._topic_id, self._partition, tag)
         self._signer = key_id.hex()
         self._lowest_round = max(self._lowest_round, round_of(self._signer))
         return content

@@ -378,7 +378,7 @@ class Tiering:
         if log.config.deletes and not _is_upload_enabled(led) and remote.start >= remote.end:
             await remote.advance_start(await retained_start(log, self._clock.expiry_ms(), LONG_MAX))
         await self._advance_log_start(led)
-        daily = remote.day_is_over()
+        daily = remote.is_sweep_due()
         if daily and log.config.compacted and not led.part.is_tiered and remote.size_bytes > log.size_bytes:
             await remote.replace_from_log()
         with suppress(BucketError):  # Already reported. Uploads do not need the permission to delete.

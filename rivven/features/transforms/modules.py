@@ -70,7 +70,7 @@ class WasmService:
 
     async def public_key(self) -> tuple[str, str]:
         """Returns the id and the PEM of the cluster's public signing key."""
-        key = signatures.public_of(await self._private_key())
+        key = signatures.public_key_of(await self._private_key())
         return signatures.key_id(key), signatures.public_pem(key)
 
     @staticmethod

@@ -31,9 +31,11 @@ class TransformsFeature:
 
     async def _announce_successor(self, old: bytes, new: bytes) -> None:
         """Signs the new key with the old one, so that runners which pinned the old key accept the new."""
-        from rivven_shared.wasm_signatures import public_of, succession
+        from rivven_shared.wasm_signatures import public_key_of, sign_key_succession
 
-        await self._s.metadata.submit(ChangeWasm(WasmSuccession(succession(old, public_of(new)))))
+        await self._s.metadata.submit(
+            ChangeWasm(WasmSuccession(sign_key_succession(old, public_key_of(new))))
+        )
 
     @cached_property
     def modules(self) -> WasmService:

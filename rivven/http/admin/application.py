@@ -37,7 +37,7 @@ from rivven.http.admin.request_checks import (
 from rivven.http.admin.routes import DRY_RUN_ROOT, UNSAFE, AdminRequest, AnyRoute, Media, Raw
 from rivven.http.admin.validation import answer_json, validate_request
 from rivven.http.peer import peer_in
-from rivven.text import json_shown
+from rivven.text import escape_json
 
 INVITATION_HEADER = "x-felix-bootstrap-token"
 """The header in which programs written for Felix send a tenant's invitation token."""
@@ -205,7 +205,7 @@ def _add_unconfirmed_nodes(answer: Response, nodes: Sequence[int]) -> None:
 
 def _escape_control_characters(answer: Response) -> Response:
     """Returns the response with control characters escaped, so that its JSON cannot drive a terminal."""
-    body = json_shown(bytes(answer.body).decode()).encode()
+    body = escape_json(bytes(answer.body).decode()).encode()
     if body != answer.body:
         answer.body = body
         answer.headers["content-length"] = str(len(body))

@@ -37,7 +37,7 @@ from rivven.protocol.namespaces import tenant_of
 from rivven.rights.authorizer import Action, Decision, Subject, Verdict, canonical_host
 from rivven.rights.explain import Account, Explainer, parse_question
 from rivven.rights.request_access import Access
-from rivven.text import id_in, is_address
+from rivven.text import is_address, token_id_in
 from rivven.types import CLUSTER_NAME, WILDCARD, Operation, ResourceType
 
 NAME_LENGTH_MAX = 2_048
@@ -336,7 +336,7 @@ class AuthzRoutes:
         """Returns the subject of a login with an API token. Raises a problem if it could not log in."""
         tokens = (self._realms.root if call.realm is None else call.realm.authentication).tokens
         assert tokens is not None
-        token = tokens.lookup(id_in(query.token_id))
+        token = tokens.lookup(token_id_in(query.token_id))
         call.access.mark_self_service()
         if token is None or token.owner != call.subject.principal.plain:
             call.require(Operation.DESCRIBE, ResourceType.CLUSTER)

@@ -18,7 +18,7 @@ from rivven.core.time_slices import this_turn
 from rivven.http.admin.routes import AdminRequest, Input
 from rivven.http.admin.services import AuditServices, TenantTrailAccess
 from rivven.identity.token_text import PREFIX, secret_in
-from rivven.text import id_in
+from rivven.text import token_id_in
 
 _EVENTS_AT_ONCE = 1_000
 _DANGEROUS_CHARACTERS = 40
@@ -80,7 +80,7 @@ class _Judge:
         if text.startswith(PREFIX):
             if (secret := secret_in(text)) is not None:
                 return self._find_by_secret(secret)
-            return self._by_id.get(id_in(text)) if len(text) >= _DANGEROUS_CHARACTERS else None
+            return self._by_id.get(token_id_in(text)) if len(text) >= _DANGEROUS_CHARACTERS else None
         if text.startswith("rvi_") and not self._tenant:
             digest, tenants = hashlib.sha256(text.encode()).hexdigest(), self._image.realms.tenants.values()
             invited = (each.name for each in tenants if is_invited(each, digest, self._now_ms))

@@ -11,7 +11,7 @@ from rivven.core.time_slices import this_turn
 from rivven.http.admin.routes import AdminRequest, Media, Raw, denied
 from rivven.protocol.namespaces import prefix_of
 from rivven.rights.request_access import Access
-from rivven.text import json_shown
+from rivven.text import escape_json
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
 JSON = Media("application/json")
@@ -21,7 +21,7 @@ async def json_with_items(head: Mapping[str, Any], items: Iterable[Any]) -> Raw:
     """A JSON object with the members of `head` and the list `items`."""
     parts = [json.encode({**head, "items": []}).removesuffix(b"]}")]
     async for some in this_turn().slices(items, 50):
-        text = json_shown(json.encode(some)[1:-1].decode()).encode()
+        text = escape_json(json.encode(some)[1:-1].decode()).encode()
         parts.append(b"," + text if len(parts) > 1 else text)
     return Raw(b"".join([*parts, b"]}"]))
 

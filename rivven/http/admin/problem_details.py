@@ -18,7 +18,7 @@ from pydantic import BaseModel, Field
 
 from rivven.config.validation_messages import from_pydantic
 from rivven.errors import BucketNotConfigured, ErasureNotAllowed, ErrorCode, RivvenError
-from rivven.text import hide_secrets, json_shown, truncate_text
+from rivven.text import escape_json, hide_secrets, truncate_text
 
 MEDIA_TYPE = "application/problem+json"
 _WRONG_FIELDS = "a value is wrong or missing"
@@ -112,7 +112,7 @@ class Problem(Exception):
             error=self.error,
             fields=self.fields or None,
         )
-        return json_shown(document.model_dump_json(exclude_none=True)).encode() + b"\n"
+        return escape_json(document.model_dump_json(exclude_none=True)).encode() + b"\n"
 
 
 def _safe_to_send(text: str) -> str:

@@ -55,7 +55,7 @@ def routes(metadata: MetadataService, names: NameSource) -> list[AnyRoute]:
             raise _as_problem(error)
         shown = _quota_info(metadata, entity)
         if any(value is not None for value in call.body.values.values()):
-            shown.warnings = names_for(call, names).about_quota(call.body.entity)
+            shown.warnings = names_for(call, names).quota_warnings(call.body.entity)
         return shown
 
     return [

@@ -25,8 +25,8 @@ from rivven.rights.grants import GrantFinder, abbreviate_lines, source_text
 from rivven.rights.roles import Role, member_text
 from rivven.types import Operation
 from rivven_shared.names import never_matches
-from rivven_shared.names.principals import doubt_about_principal
-from rivven_shared.names.resources import doubt_about_resource
+from rivven_shared.names.principals import why_principal_never_matches
+from rivven_shared.names.resources import why_resource_never_matches
 
 if TYPE_CHECKING:
     from rivven.api.realms import Realm
@@ -188,7 +188,7 @@ class RoleRoutes:
     async def grant(self, call: AdminRequest[Members]) -> ChangedMembers:
         role = self._find(call.path["name"])
         for member in call.body.members:
-            if doubt := doubt_about_principal(member):
+            if doubt := why_principal_never_matches(member):
                 raise Problem(422, never_matches(doubt))
         # A suspended membership is that of an earlier user or role. It must end, so that a new one can begin.
         earlier = [each for each in call.body.members if self._is_suspended(role.name, each)]
@@ -257,7 +257,7 @@ class RoleRoutes:
         old = self._roles.find(name)
         stored = {permit.resource for permit in old.permits} if old else set()
         for permit in permits:
-            if permit.resource not in stored and (doubt := doubt_about_resource(permit.resource)):
+            if permit.resource not in stored and (doubt := why_resource_never_matches(permit.resource)):
                 raise Problem(422, never_matches(doubt))
             if only_in_tenants(permit) and not self._roles.realm:
                 raise Problem(

@@ -33,11 +33,11 @@ from rivven.identity.token_text import NewToken
 from rivven.identity.tokens import canonical_range
 from rivven.rights.rbac import parse_scope
 from rivven.rights.roles import RoleDirectory
-from rivven.text import id_in
+from rivven.text import token_id_in
 from rivven.types import Operation, Principal, ResourceType
 from rivven_shared.names import never_matches
 from rivven_shared.names.principals import ROLE
-from rivven_shared.names.resources import doubt_about_scope
+from rivven_shared.names.resources import why_scope_never_matches
 from rivven_shared.names.unknown_names import KnownNames
 from rivven_shared.token_scopes import has_all_rights_of_owner
 
@@ -129,7 +129,7 @@ class TokenRequest(BaseModel):
             raise ValueError(
                 f"an entry of a token's scope may have at most {SCOPE_CHARACTERS_MAX} characters"
             )
-        if doubt := next(filter(None, map(doubt_about_scope, scope)), ""):
+        if doubt := next(filter(None, map(why_scope_never_matches, scope)), ""):
             raise ValueError(never_matches(doubt))
         try:
             return list(parse_scope(scope))
@@ -299,7 +299,7 @@ def _require(call: AdminRequest, operation: Operation, owner: Principal) -> None
 
 def _find_changeable_token(call: AdminRequest, tokens: TokenService) -> Token:
     _refuse_token_logins(call)
-    token = tokens.find(id_in(call.path["id"]))
+    token = tokens.find(token_id_in(call.path["id"]))
     if token is None:
         raise _unknown_token_error(call)
     _require(call, Operation.CREATE_TOKENS, token.owner)
@@ -307,7 +307,7 @@ def _find_changeable_token(call: AdminRequest, tokens: TokenService) -> Token:
 
 
 async def _find_visible_token(call: AdminRequest, tokens: TokenService) -> Token:
-    token = tokens.find(id_in(call.path["id"]))
+    token = tokens.find(token_id_in(call.path["id"]))
     if token is None:
         raise _unknown_token_error(call)
     call.access.mark_self_service()
@@ -318,7 +318,7 @@ async def _find_visible_token(call: AdminRequest, tokens: TokenService) -> Token
 
 def _unknown_token_error(call: AdminRequest) -> Exception:
     """Returns 404 for an unknown token id, or raises 403 if the caller could not see such a token."""
-    call.require(Operation.DESCRIBE, ResourceType.DELEGATION_TOKEN, id_in(call.path["id"]))
+    call.require(Operation.DESCRIBE, ResourceType.DELEGATION_TOKEN, token_id_in(call.path["id"]))
     return not_found("there is no such token")
 
 
@@ -329,7 +329,7 @@ def _secret_response(info: TokenInfo, new: NewToken) -> TokenSecret:
 def _add_scope_warning(made: TokenSecret, roles: RoleDirectory) -> TokenSecret:
     # A tenant's token may name a role that only one of its namespaces has.
     known = KnownNames(roles=[role.name for role in roles.roles()], complete=() if roles.realm else (ROLE,))
-    if unknown := known.about_scope(made.info.scope or ()):
+    if unknown := known.scope_warnings(made.info.scope or ()):
         made.warning = f"a part of the scope allows nothing: {'; '.join(unknown)}"
     if has_all_rights_of_owner(made.info.scope):
         made.warning = (

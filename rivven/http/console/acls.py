@@ -21,7 +21,7 @@ from rivven.rights.ineffective_denials import why_ineffective
 from rivven.types import WILDCARD, AclBinding, Operation
 from rivven_shared.names import never_matches
 from rivven_shared.names.principals import read_principal
-from rivven_shared.names.resources import doubt_about_acl
+from rivven_shared.names.resources import why_acl_never_matches
 from rivven_shared.names.unknown_names import KnownNames
 
 Word = Annotated[str, Field(min_length=1, max_length=2 * TEXT_LENGTH_MAX)]
@@ -134,7 +134,7 @@ def _acl_creations(rule: NewRule, known: KnownNames) -> tuple[list[Any], list[st
     (pattern,) = parse_resource(rule.resource, rule.pattern)
     kind, prefixed = TYPE_WORDS[pattern.resource_type], pattern.pattern_type is types.PatternType.PREFIXED
     principal = known.respelled(read_principal(rule.principal))
-    if doubt := doubt_about_acl(principal, kind, pattern.name, prefixed):
+    if doubt := why_acl_never_matches(principal, kind, pattern.name, prefixed):
         raise WordError(f"No ACL was added, because {never_matches(doubt)}.")
     creations = [
         m.CreateAclsRequest.AclCreation(
@@ -149,7 +149,7 @@ def _acl_creations(rule: NewRule, known: KnownNames) -> tuple[list[Any], list[st
         for operation in operations_for(rule.action, kind)
     ]
     denies = rule.permission == "deny"
-    found = known.about_acl(principal, kind, pattern.name, prefixed=prefixed, denies=denies)
+    found = known.acl_warnings(principal, kind, pattern.name, prefixed=prefixed, denies=denies)
     if denies:
         found += why_ineffective(operations_for(rule.action, kind)[0].name, kind, rule.host)
     return creations, found

@@ -72,7 +72,7 @@ def routes(kafka: Kafka, names: NameSource) -> list[AnyRoute]:
             (await kafka.send(call, ApiKey.ALTER_CLIENT_QUOTAS, _Alter(entries=[entry]))).entries[0]
         )
         entity = call.body.entity if any(call.body.values.values()) else {}
-        return answer(unmatched=names_for(call, names).about_quota(entity))
+        return answer(unmatched=names_for(call, names).quota_warnings(entity))
 
     return [
         Route("GET", "/quotas", Reach.NAMESPACE, RELAYED, listing, "Quotas", JSON, query=ListQuery),

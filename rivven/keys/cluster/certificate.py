@@ -18,11 +18,11 @@ from rivven.keys.shredding.certificate import (
     FORMAT,
     LIMITS,
     PENDING,
-    of_tenant,
     with_caveats,
     with_remote,
+    with_tenant,
 )
-from rivven.keys.shredding.tenants import NO_TOPIC, described
+from rivven.keys.shredding.tenants import NO_TOPIC, tenant_details
 
 _PARTS = (
     " Each node has its own keys. Every node that has had a copy since the cluster was founded or last"
@@ -61,7 +61,7 @@ class ClusterErasure(NamedTuple):
         )
 
     def fields(self) -> dict[str, Any]:
-        fields, caveats = self._with_bucket(), to_builtins(self.order.caveats)
+        fields, caveats = self._fields_with_remote(), to_builtins(self.order.caveats)
         former = [
             {**each, "node": part["part_of"]["node"]}
             for part in fields["parts"]
@@ -71,12 +71,12 @@ class ClusterErasure(NamedTuple):
             caveats["former_keks"] = former
         return with_caveats(fields, caveats)
 
-    def _with_bucket(self) -> dict[str, Any]:
-        fields = self._of_any_erasure()
+    def _fields_with_remote(self) -> dict[str, Any]:
+        fields = self._common_fields()
         keks = [kek for part in fields["parts"] for kek in part["key_encryption_keys"]]
         if isinstance(self.order, TenantOrder):
-            fields = of_tenant(
-                {**fields, "key_encryption_keys": keks}, described(self.order), statement=_PARTS
+            fields = with_tenant(
+                {**fields, "key_encryption_keys": keks}, tenant_details(self.order), statement=_PARTS
             )
         remotes = [part["remote"] for part in fields["parts"] if "remote" in part]
         if not remotes:
@@ -86,7 +86,7 @@ class ClusterErasure(NamedTuple):
         others.difference_update(kek["key_id"] for kek in keks)
         return with_remote(fields, {**remotes[0], "other_keks": sorted(others)})
 
-    def _of_any_erasure(self) -> dict[str, Any]:
+    def _common_fields(self) -> dict[str, Any]:
         order, parts = self.order, [json.loads(zlib.decompress(part)) for part in self.parts]
         plain = {
             *map(node_of, order.plain),

@@ -24,8 +24,8 @@ from rivven.keys.shredding.record import (
     Erasure,
     ErasurePlan,
     OldKek,
-    bounded,
-    maybe_plain,
+    limit_segment_lists,
+    mark_possibly_plain,
     remote_facts,
     with_formerly_plain,
 )
@@ -108,7 +108,7 @@ class ErasurePlans:
             await log.wait_to_open()
             partitions.append(with_formerly_plain(erased_partition(log), *plain.get(log.partition, ((), 0))))
         if order.caveats.before_restore in ("plain", "unknown"):
-            partitions = maybe_plain(partitions)
+            partitions = mark_possibly_plain(partitions)
         key_ids = {segment.topic_key_id for part in partitions for segment in part.segments}
         # A backup of the key store may have the topic's keys, under any key name that it has had.
         if stored is None:
@@ -125,7 +125,7 @@ class ErasurePlans:
             principal=order.principal,
             requested_ms=order.requested_ms,
             provider=self._provider,
-            partitions=bounded(partitions),
+            partitions=limit_segment_lists(partitions),
             topic_key_ids=tuple(sorted(filter(None, key_ids))),
             old_keks=() if stored is None else (OldKek(stored.key_name, stored.wrapped.key_id),),
             accepted_plaintext=order.accept_plaintext,

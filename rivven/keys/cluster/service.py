@@ -48,7 +48,7 @@ from rivven.keys.secrets import Entropy
 from rivven.keys.shredding.caveats import caveats_of, check_history
 from rivven.keys.shredding.certificate import COMPLETE, PENDING
 from rivven.keys.shredding.record import Erasure
-from rivven.keys.shredding.service import without_keys
+from rivven.keys.shredding.service import no_keys_error
 from rivven_keys.provider import WrappedKey
 
 T = TypeVar("T")
@@ -100,7 +100,7 @@ class ClusterKeys:
         self._links = links
         self._tasks = tasks
         self._entropy = entropy
-        links.serve(Call.KEYS, self._received)
+        links.serve(Call.KEYS, self._handle_peer_request)
 
     @property
     def _orders(self) -> KeyOrders:
@@ -122,7 +122,7 @@ class ClusterKeys:
         return self._local.problem
 
     async def inventory(self) -> KeyInventory:
-        return total_inventory(await self._ask("inventory", KeyInventory), self._metadata.image)
+        return total_inventory(await self._query_nodes("inventory", KeyInventory), self._metadata.image)
 
     async def rewrites(self) -> Sequence[RewriteProgress]:
         # Read the orders first, or a node that starts just after answering would count as finished.
@@ -133,7 +133,7 @@ class ClusterKeys:
             for member in self._orders.awaited(order, self._metadata.image.nodes)
         ]
         return total_progress(
-            await self._ask("rewrites", list[RewriteProgress]), waiting, self._metadata.image
+            await self._query_nodes("rewrites", list[RewriteProgress]), waiting, self._metadata.image
         )
 
     async def check(self, name: str) -> None:
@@ -153,7 +153,7 @@ class ClusterKeys:
         ):
             return
         try:
-            away = self._nodes - (await self._ask("name", object, name)).keys()
+            away = self._nodes - (await self._query_nodes("name", object, name)).keys()
         except RivvenError as error:
             if error.code is not ErrorCode.DUPLICATE_RESOURCE:
                 raise
@@ -170,11 +170,11 @@ class ClusterKeys:
 
     async def rotate(self, name: str) -> Rotated:
         await self._claim_everywhere(name)
-        found, note = await self._order(KeyOrder(self._new_id(), "rotate", name), Rotated)
+        found, note = await self._submit_order(KeyOrder(self._new_id(), "rotate", name), Rotated)
         return replace(found[0], older_keys=sum(each.older_keys for each in found), note=note)
 
     async def rewrap(self) -> Rewrapped:
-        found, note = await self._order(KeyOrder(self._new_id(), "rewrap"), Rewrapped)
+        found, note = await self._submit_order(KeyOrder(self._new_id(), "rewrap"), Rewrapped)
         retirable = tuple(kek for each in found for kek in each.retirable)
         note = " ".join(dict.fromkeys([*(each.note for each in found if each.note), note]))
         return Rewrapped(
@@ -184,7 +184,7 @@ class ClusterKeys:
     async def take_over_passphrase(self, *, remove: bool) -> Sequence[KeyringSealing]:
         """It is no order, because a node that is away could not start to carry it out."""
         try:
-            found = await self._ask("passphrase", KeyringSealing, "remove" if remove else "")
+            found = await self._query_nodes("passphrase", KeyringSealing, "remove" if remove else "")
         except RivvenError as error:
             raise RivvenError(f"{error}; the other nodes do their part regardless", error.code) from None
         for node in self._nodes - found.keys():
@@ -196,12 +196,12 @@ class ClusterKeys:
 
         It is no order, because each node must first get a new configuration from its operator.
         """
-        checked = await self._ask("check-move", MoveCheck)
-        _check_apart(checked)
+        checked = await self._query_nodes("check-move", MoveCheck)
+        _check_keks_not_shared(checked)
         if dry_run:
             found = {node: check.moved for node, check in checked.items()}
         else:
-            found = await self._ask("move", Moved)
+            found = await self._query_nodes("move", Moved)
         silent = "it is down, or has not answered in time"
         return [found.get(node) or Moved(node, "", problem=silent) for node in sorted(self._nodes)]
 
@@ -226,7 +226,7 @@ class ClusterKeys:
 
     async def reencrypt(self, topic: str) -> RewriteProgress:
         topic_id = self._local.encrypted_topic(topic).topic_id
-        await self._order(KeyOrder(self._new_id(), "reencrypt", topic, topic_id), object)
+        await self._submit_order(KeyOrder(self._new_id(), "reencrypt", topic, topic_id), object)
         found = (each for each in await self.rewrites() if each.topic_id == topic_id)
         return next(found, RewriteProgress(topic, topic_id, 0, 0, True))
 
@@ -257,19 +257,19 @@ class ClusterKeys:
     async def rotate_signing(self, name: str) -> PublicKey:
         if name != "erasure":
             return await self._local.rotate_signing(name)
-        found, _ = await self._order(KeyOrder(self._new_id(), "rotate-signing", name), PublicKey)
+        found, _ = await self._submit_order(KeyOrder(self._new_id(), "rotate-signing", name), PublicKey)
         return found[0]
 
     def _new_id(self) -> str:
         return self._entropy(16).hex()
 
-    async def _order(self, order: KeyOrder, kind: type[T]) -> tuple[list[T], str]:
+    async def _submit_order(self, order: KeyOrder, kind: type[T]) -> tuple[list[T], str]:
         """Submit an operation on keys that every node must carry out. Returns the nodes' results, this node's
         first, and a sentence that says which nodes took part.
         """
         await self._metadata.submit(GiveOrder(order))
         try:
-            found = await self._ask("result", kind, order.id)
+            found = await self._query_nodes("result", kind, order.id)
         except RivvenError as error:
             raise RivvenError(f"{error}; the other nodes do their part regardless", error.code) from None
         notes = [f"Done on nodes {', '.join(map(str, sorted(found)))}."]
@@ -309,19 +309,19 @@ class ClusterKeys:
                 caveats=caveats if understood else Caveats(caveats.before_restore),
             )
             await self._metadata.submit(GiveOrder(order, validate_only=True))
-            have_keys = await self._ask("may-shred", bool, found.name)
+            have_keys = await self._query_nodes("may-shred", bool, found.name)
             if not any(have_keys.values()) and not self._metadata.topic_config(found).encryption_enabled:
-                raise without_keys(found)
+                raise no_keys_error(found)
             orders.append(order)
         # All topics of this name have passed their checks. Only now is anything destroyed.
         for order in orders:
             await self._metadata.submit(GiveOrder(order))
-        await self._ask("work", object)
+        await self._query_nodes("work", object)
         order = structs.replace(self._orders.orders[orders[-1].id], caveats=caveats)
-        return await self._signed(order)
+        return await self._signed_certificate(order)
 
     async def certificates(self) -> Sequence[CertificateEntry]:
-        problems = await self._ask("problems", dict[str, str])
+        problems = await self._query_nodes("problems", dict[str, str])
         found = {entry.id: entry for entry in await self._local.certificates() if not entry.part_of}
         for order in self._orders.orders.values():
             if order.operation == "shred" and order.id not in found:
@@ -342,16 +342,16 @@ class ClusterKeys:
         order = self._orders.orders.get(certificate_id)
         if order is None or order.operation != "shred":
             return await self._local.certificate(certificate_id)
-        return await self._signed(order)
+        return await self._signed_certificate(order)
 
-    async def _signed(self, order: KeyOrder) -> bytes:
+    async def _signed_certificate(self, order: KeyOrder) -> bytes:
         return await asyncio.to_thread(
             self._worker.certificate, ClusterErasure.of(order, self._metadata.image)
         )
 
     # -- between nodes ---------------------------------------------------------------------------------------
 
-    async def _ask(self, what: str, kind: type[T], subject: str = "") -> dict[int, T]:
+    async def _query_nodes(self, what: str, kind: type[T], subject: str = "") -> dict[int, T]:
         """Queries this node and all live peers. Returns the answers by node id, or raises the first error."""
         question, own = KeyQuestion(what, subject, self._metadata.index), self._metadata.node_id
         others = sorted(self._nodes & self._metadata.image.nodes.alive - {own})
@@ -381,7 +381,7 @@ class ClusterKeys:
             return Unanswered()
         return result
 
-    async def _received(self, _peer: Peer, request: memoryview) -> Buffers:
+    async def _handle_peer_request(self, _peer: Peer, request: memoryview) -> Buffers:
         question = decoded(request, KeyQuestion)
         await self._reached(question.index)
         answer = await self._answer_or_error(question)
@@ -436,7 +436,7 @@ class ClusterKeys:
         )
 
 
-def _check_apart(checked: Mapping[int, MoveCheck]) -> None:
+def _check_keks_not_shared(checked: Mapping[int, MoveCheck]) -> None:
     owners: dict[str, int] = {}
     for node, check in sorted(checked.items()):
         for claim in check.claims:

@@ -42,7 +42,7 @@ def _total_use(by_node: Mapping[int, TopicKeyUse], image: MetadataImage) -> Topi
         for key, stored in use.sealed.items():
             counted = first.newest if key and key == use.newest else key
             sealed[counted] = sealed.get(counted, NOTHING) + stored
-    hosts = _hosts(first.topic_id, image)
+    hosts = _replica_nodes(first.topic_id, image)
     problems = [f"node {node}: {use.problem}" for node, use in by_node.items() if use.problem]
     return replace(
         first,
@@ -51,7 +51,7 @@ def _total_use(by_node: Mapping[int, TopicKeyUse], image: MetadataImage) -> Topi
         plaintext_history=bool(image.of(Holders).by_topic[first.topic_id].plain)
         or any(use.plaintext_history for use in uses),
         rewriting=any(use.rewriting for use in uses),
-        problem="; ".join([*problems, *_missing(hosts, by_node)]),
+        problem="; ".join([*problems, *_absent_node_problems(hosts, by_node)]),
         only_sealed=all(node in by_node and by_node[node].only_sealed for node in hosts),
     )
 
@@ -73,8 +73,8 @@ def total_progress(
     for topic_id in by_topic.keys() & image.topics_by_id.keys():
         # A node whose replica has moved away still has keys of the topic.
         holders = filter(image.nodes.has_member, image.of(Holders).by_topic[topic_id].members)
-        nodes = _hosts(topic_id, image).union(map(node_of, holders))
-        parts, missing = by_topic[topic_id], _missing(nodes, answers)
+        nodes = _replica_nodes(topic_id, image).union(map(node_of, holders))
+        parts, missing = by_topic[topic_id], _absent_node_problems(nodes, answers)
         total = replace(
             parts[0],
             done_bytes=sum(part.done_bytes for part in parts),
@@ -86,9 +86,9 @@ def total_progress(
     return totals
 
 
-def _hosts(topic_id: UUID, image: MetadataImage) -> set[int]:
+def _replica_nodes(topic_id: UUID, image: MetadataImage) -> set[int]:
     return {node for row in image.topics_by_id[topic_id].rows for node in row.hosts}
 
 
-def _missing(hosts: set[int], answered: Collection[int]) -> list[str]:
+def _absent_node_problems(hosts: set[int], answered: Collection[int]) -> list[str]:
     return [f"node {node} is away or has no keys" for node in sorted(hosts.difference(answered))]

@@ -41,7 +41,7 @@ from rivven.keys.operations import KeyOperationRefused
 from rivven.keys.shredding.certificate import COMPLETE
 from rivven.keys.shredding.files import ErasureFiles
 from rivven.keys.shredding.signing import ErasureSigning
-from rivven.keys.shredding.tenants import about_erased
+from rivven.keys.shredding.tenants import attribute_audit_event
 from rivven.keys.topic_keys import TopicKeys
 
 _log = logging.getLogger("rivven.keys")
@@ -85,13 +85,13 @@ class OrderWorker:
         self._rewriting: set[UUID] = set()
         self._alone = asyncio.Lock()
         self._changed = asyncio.Event()
-        metadata.on_commit(self._committed)
+        metadata.on_commit(self._on_metadata_change)
 
     @property
     def _orders(self) -> KeyOrders:
         return self._metadata.image.of(KeyOrders)
 
-    def _committed(self, events: tuple[Any, ...]) -> None:
+    def _on_metadata_change(self, events: tuple[Any, ...]) -> None:
         for event in events:
             named = isinstance(event, TopicCreated | TopicConfigsChanged) and KEY_SETTING in event.configs
             moved = isinstance(event, Placed) and event.topic_id in self._rewriting
@@ -118,13 +118,13 @@ class OrderWorker:
                         raise RivvenError(
                             f"the rewrap waits, because a failed key rotation comes first: {rotation}"
                         )
-                    await (self._erase(order) if order.operation == "shred" else self._change(order))
+                    await (self._erase(order) if order.operation == "shred" else self._apply_order(order))
                 except (RivvenError, OSError) as error:
                     problems[order.id] = str(error)
                     rotation = str(error) if order.operation == "rotate" else rotation
                     if str(error) != self.problems.get(order.id):
                         _log.error("keys %s %s waits: %s", order.operation, order.name, error)
-                        self._record(order, FAILURE, str(error))
+                        self._audit_order(order, FAILURE, str(error))
             self.problems = problems
             try:
                 await self._archive()
@@ -133,23 +133,23 @@ class OrderWorker:
             except RivvenError as error:
                 _log.error("this node's keys and certificates are not up to date: %s", error)
 
-    async def _change(self, order: KeyOrder) -> None:
+    async def _apply_order(self, order: KeyOrder) -> None:
         """Carries out this node's part of a cluster-wide key operation that destroys no KEK, and reports it
         to the metadata. If only the report fails, the work is not repeated.
         """
         if order.id not in self.results:
             try:
-                self.results[order.id] = await self._result(order)
-                self._record(order, SUCCESS)
+                self.results[order.id] = await self._execute_order(order)
+                self._audit_order(order, SUCCESS)
             except KeyOperationRefused as error:
                 self.results[order.id] = error.with_traceback(None)
                 _log.error("keys %s %s is refused here: %s", order.operation, order.name, error)
-                self._record(order, FAILURE, str(error))
+                self._audit_order(order, FAILURE, str(error))
             if len(self.results) > OPEN_ORDERS_MAX:
                 del self.results[next(iter(self.results))]
         await self._metadata.submit(ReportPart(OrderPart(order.id, self._claims.member)))
 
-    async def _result(self, order: KeyOrder) -> Any:
+    async def _execute_order(self, order: KeyOrder) -> Any:
         match order.operation:
             case "rotate":
                 return await self._local.rotate(order.name)
@@ -222,10 +222,10 @@ class OrderWorker:
             and not orders.awaited(order, image.nodes)
         ]
         for erasure in finished:
-            await asyncio.to_thread(self._keep, erasure)
+            await asyncio.to_thread(self._store_certificate, erasure)
             self._archived.add(erasure.order.id)
 
-    def _keep(self, erasure: ClusterErasure) -> None:
+    def _store_certificate(self, erasure: ClusterErasure) -> None:
         if self._files.read_certificate(erasure.order.id) is None:
             self._files.write_certificate(erasure.order.id, self.certificate(erasure))
         self._files.remove_plan(erasure.order.id)
@@ -234,7 +234,7 @@ class OrderWorker:
         """Returns the cluster's certificate, signed by this node. Blocks. Raises KeyProviderError."""
         return self._signing.signed(erasure.fields())
 
-    def _record(self, order: KeyOrder, result: str, reason: str = "") -> None:
+    def _audit_order(self, order: KeyOrder, result: str, reason: str = "") -> None:
         details = {"operation": order.operation, "name": order.name, "order": order.id}
         event = AuditEvent("key_change", "carry-out", "keys", result, reason=reason, details=details)
-        self._trail.event(about_erased(event, order.name))
+        self._trail.event(attribute_audit_event(event, order.name))

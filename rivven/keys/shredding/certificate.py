@@ -91,7 +91,7 @@ Sign = Callable[[bytes], bytes]
 def certificate_of(erasure: Erasure, key_id: str, sign: Sign) -> bytes:
     """Returns the signed certificate of an erasure whose keys are destroyed. It is deterministic."""
     fields = _fields(erasure)
-    fields = fields if erasure.tenant is None else of_tenant(fields, erasure.tenant)
+    fields = fields if erasure.tenant is None else with_tenant(fields, erasure.tenant)
     return signed(with_caveats(with_remote(fields, erasure.remote), erasure.caveats or {}), key_id, sign)
 
 
@@ -120,7 +120,7 @@ def signed(fields: dict[str, Any], key_id: str, sign: Sign) -> bytes:
     return json.dumps(whole, indent=2, sort_keys=True).encode("ascii") + b"\n"
 
 
-def verify_whole(content: bytes, public_pem: bytes) -> Verified:
+def verify_with_parts(content: bytes, public_pem: bytes) -> Verified:
     """Like `verify`, but also checks each node's part of a cluster certificate, and refuses a lone part."""
     whole = verify(content, public_pem)
     fields = whole.fields
@@ -157,7 +157,7 @@ def verify_whole(content: bytes, public_pem: bytes) -> Verified:
     return whole
 
 
-def of_tenant(fields: dict[str, Any], tenant: dict[str, Any], *, statement: str = "") -> dict[str, Any]:
+def with_tenant(fields: dict[str, Any], tenant: dict[str, Any], *, statement: str = "") -> dict[str, Any]:
     """Adds a tenant's details to a certificate's fields. A node's part omits the list of topics."""
     return {
         **fields,
@@ -199,7 +199,7 @@ def with_caveats(fields: dict[str, Any], caveats: dict[str, Any]) -> dict[str, A
     """
     history, limits = caveats.get("before_restore", ""), []
     plain = [_BEFORE_RESTORE[history]] if history in _BEFORE_RESTORE else []
-    former = [_former_limit(each) for each in caveats.get("former_keks", ())]
+    former = [_former_kek_caveat(each) for each in caveats.get("former_keks", ())]
     if history:
         limits.append(_FORMER_NODES)
     if topics := caveats.get("dead_letter_topics"):
@@ -221,7 +221,7 @@ def with_caveats(fields: dict[str, Any], caveats: dict[str, Any]) -> dict[str, A
     }
 
 
-def _former_limit(former: dict[str, Any]) -> str:
+def _former_kek_caveat(former: dict[str, Any]) -> str:
     which = ", ".join(former["key_ids"]) or "the key-encryption keys"
     if former["lost"]:
         return (

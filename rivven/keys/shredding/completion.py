@@ -22,7 +22,7 @@ from rivven.keys.operations import CertificateEntry
 from rivven.keys.shredding.certificate import CertificateRefused
 from rivven.keys.shredding.files import ErasureFiles
 from rivven.keys.shredding.signing import ErasureSigning
-from rivven.keys.shredding.tenants import about_erased, resource_of
+from rivven.keys.shredding.tenants import attribute_audit_event, resource_of
 from rivven_keys.provider import KekState, KeyLifecycle, KeyProviderError, ProviderUnavailable
 
 CHECK_SECONDS: Final = 3_600.0
@@ -112,16 +112,18 @@ class ErasureCompletion:
                 for kek in keks:
                     if kek not in states:
                         states[kek] = await asyncio.to_thread(provider.state, kek)
-                await self._judge(certificate_id, fields, {kek: states[kek] for kek in keks})
+                await self._complete_if_destroyed(certificate_id, fields, {kek: states[kek] for kek in keks})
             except ProviderUnavailable:
                 raise
             except (KeyProviderError, CertificateRefused) as error:
-                self._stuck(certificate_id, fields, str(error))
+                self._report_stalled(certificate_id, fields, str(error))
 
-    async def _judge(self, certificate_id: str, fields: dict[str, Any], states: dict[str, KekState]) -> None:
+    async def _complete_if_destroyed(
+        self, certificate_id: str, fields: dict[str, Any], states: dict[str, KekState]
+    ) -> None:
         alive = [kek for kek, state in states.items() if state in ("enabled", "disabled")]
         if alive:
-            self._stuck(
+            self._report_stalled(
                 certificate_id,
                 fields,
                 f"{alive[0]} is {states[alive[0]]} at the provider: its destruction was called off",
@@ -143,18 +145,18 @@ class ErasureCompletion:
         self.pending -= 1
         topic = fields["topic"]["name"]
         _log.warning("shredding of %s is complete: certificate %s completes %s", topic, made, certificate_id)
-        self._record(topic, SUCCESS, made, certificate_id)
+        self._audit(topic, SUCCESS, made, certificate_id)
 
-    def _stuck(self, certificate_id: str, fields: dict[str, Any], reason: str) -> None:
+    def _report_stalled(self, certificate_id: str, fields: dict[str, Any], reason: str) -> None:
         if self._problems.get(certificate_id) != reason:
             self._problems[certificate_id] = reason
             topic = fields["topic"]["name"]
             _log.error("the erasure certificate %s of %s stays pending: %s", certificate_id, topic, reason)
-            self._record(topic, FAILURE, certificate_id, certificate_id, reason)
+            self._audit(topic, FAILURE, certificate_id, certificate_id, reason)
 
-    def _record(self, topic: str, result: str, made: str, first: str, reason: str = "") -> None:
+    def _audit(self, topic: str, result: str, made: str, first: str, reason: str = "") -> None:
         details = {"operation": "complete", "certificate_id": made, "completes": first}
         event = AuditEvent(
             "key_change", "erase", resource_of(topic), result, reason=reason, details=details, signed=True
         )
-        self._trail.event(about_erased(event, topic))
+        self._trail.event(attribute_audit_event(event, topic))

@@ -154,7 +154,11 @@ class ErasureFiles:
         for entry in self.certificates():
             if entry.state == PENDING and not entry.completed_by:
                 fields = self._fields(entry.id)
-                if fields is not None and _names_keks(fields) and fields.get("certificate_id") == entry.id:
+                if (
+                    fields is not None
+                    and _has_pending_keks(fields)
+                    and fields.get("certificate_id") == entry.id
+                ):
                     found[entry.id] = fields
         return found
 
@@ -274,7 +278,7 @@ class ErasureFiles:
         key_file.replace(self._files, self._keks, KEKS_MAGIC, payload)
 
 
-def _names_keks(fields: dict[str, Any]) -> bool:
+def _has_pending_keks(fields: dict[str, Any]) -> bool:
     """Whether a certificate lists keys that are yet to be destroyed."""
     try:
         waiting = [key["key_id"] for key in fields["key_encryption_keys"] if not key["destroyed"]]

@@ -153,7 +153,7 @@ class Erasure:
         return frozenset(kek.key_id for kek in self.old_keks)
 
     @property
-    def only_destroys(self) -> bool:
+    def only_destruction_remains(self) -> bool:
         """Whether all that is left is to destroy the old KEKs and to write the certificate."""
         return self.step in (Step.REWRAPPED, Step.DESTROYED)
 
@@ -217,14 +217,14 @@ def with_formerly_plain(
     )
 
 
-def maybe_plain(partitions: Iterable[ErasedPartition]) -> list[ErasedPartition]:
+def mark_possibly_plain(partitions: Iterable[ErasedPartition]) -> list[ErasedPartition]:
     """Mark every partition as possibly once unencrypted. This is for a topic whose history is known only as a
     whole.
     """
     return [replace(partition, plaintext_history=True) for partition in partitions]
 
 
-def bounded(partitions: Iterable[ErasedPartition]) -> tuple[ErasedPartition, ...]:
+def limit_segment_lists(partitions: Iterable[ErasedPartition]) -> tuple[ErasedPartition, ...]:
     """Returns the partitions for an erasure certificate. Their lists of segments are left out if the topic
     has too many segments.
     """

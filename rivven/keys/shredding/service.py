@@ -49,14 +49,14 @@ from rivven.keys.shredding.record import (
     ErasurePlan,
     MalformedErasure,
     OldKek,
-    bounded,
-    maybe_plain,
+    limit_segment_lists,
+    mark_possibly_plain,
     remote_facts,
     with_formerly_plain,
 )
 from rivven.keys.shredding.signing import ErasureSigning
 from rivven.keys.shredding.steps import Shredder
-from rivven.keys.shredding.tenants import about_erased, planned, resource_of
+from rivven.keys.shredding.tenants import attribute_audit_event, plan_erasure, resource_of
 from rivven.keys.shredding.topic_files import TopicErasure
 from rivven.keys.topic_keys import TopicKeys
 from rivven.protocol.namespaces import local
@@ -115,9 +115,9 @@ class TopicShredding:
             topics=topics,
             wrappings=keks,
             provider=keks.provider,
-            issue=self._issue,
+            issue=self._issue_certificate,
             clock=clock,
-            on_stop=self._stopped,
+            on_stop=self._audit_failure,
             copies=copies,
         )
 
@@ -259,7 +259,9 @@ class TopicShredding:
             return
         if self.running is not None:
             raise self.busy()
-        erasure = planned(order, own_id, self._metadata.image.cluster_id, self._keks.provider.name, part_of)
+        erasure = plan_erasure(
+            order, own_id, self._metadata.image.cluster_id, self._keks.provider.name, part_of
+        )
         names = order.key_names or ()
         with self._exclusive(f"the erasure of {order.name}"):
             stored = (topic for topic in self._topic_keys.stored().values() if topic.key_name in names)
@@ -317,11 +319,11 @@ class TopicShredding:
             self._tasks.spawn(self._shredder.retry_until_done(), "shredding")
             return str(error)
 
-    def _stopped(self, erasure: Erasure, reason: str) -> None:
+    def _audit_failure(self, erasure: Erasure, reason: str) -> None:
         """Audits a failed attempt, but only when the reason changes, because attempts keep repeating."""
         if reason != self._recorded:
             self._recorded = reason
-            self._record(erasure, FAILURE, reason, step=str(erasure.step))
+            self._audit(erasure, FAILURE, reason, step=str(erasure.step))
 
     # -- the plan --------------------------------------------------------------------------------------------
 
@@ -329,7 +331,7 @@ class TopicShredding:
         """Plan the erasure without starting it. Raises RivvenError."""
         stored = self._topic_keys.stored().get(topic.topic_id)
         if stored is None:
-            raise without_keys(topic)
+            raise no_keys_error(topic)
         try:
             await self._keks.check_keyring(changes=True)
         except KeyRefused as error:
@@ -360,7 +362,7 @@ class TopicShredding:
         if not accept_plaintext:
             check_history(self._metadata.image, topic)
         if storage_before_restore(self._metadata.image, topic.topic_id) in ("plain", "unknown"):
-            partitions = maybe_plain(partitions)
+            partitions = mark_possibly_plain(partitions)
         segment_keys = {segment.topic_key_id for part in partitions for segment in part.segments}
         key_ids = {key_id.hex() for key_id in stored.key_ids} | {
             key for key in segment_keys if key is not None
@@ -373,7 +375,7 @@ class TopicShredding:
             principal=principal,
             requested_ms=self._clock.now_ms(),
             provider=self._keks.provider.name,
-            partitions=bounded(partitions),
+            partitions=limit_segment_lists(partitions),
             topic_key_ids=tuple(sorted(key_ids)),
             old_keks=await self._keks.to_destroy(names, [OldKek(stored.key_name, stored.wrapped.key_id)]),
             accepted_plaintext=accept_plaintext,
@@ -384,7 +386,7 @@ class TopicShredding:
         """The key names whose KEKs may wrap the topic's keys in any copy of the key store."""
         stored = self._topic_keys.stored().get(topic.topic_id)
         if stored is None:
-            raise without_keys(topic)
+            raise no_keys_error(topic)
         configured = self._metadata.topic_config(topic).encryption_key
         return list(dict.fromkeys((stored.key_name, configured, *stored.former_names)))
 
@@ -404,7 +406,7 @@ class TopicShredding:
 
     # -- the certificate -------------------------------------------------------------------------------------
 
-    async def _issue(self, erasure: Erasure) -> bytes:
+    async def _issue_certificate(self, erasure: Erasure) -> bytes:
         """Sign and store the certificate, and write the erasure to the audit trail."""
         content = await asyncio.to_thread(self._signing.certificate, erasure)
         await asyncio.to_thread(self._files.write_certificate, erasure.id, content)
@@ -413,18 +415,18 @@ class TopicShredding:
         until = erasure.pending_until_ms
         state = "complete" if until is None else f"pending until {timestamp(until)}"
         _log.warning("topic %s is shredded: %s; certificate %s", erasure.topic, state, erasure.id)
-        self._record(erasure, SUCCESS, state=state)
+        self._audit(erasure, SUCCESS, state=state)
         self._recorded = ""
         await self._on_issued()
         return content
 
-    def _record(self, erasure: Erasure, result: str, reason: str = "", **facts: str) -> None:
+    def _audit(self, erasure: Erasure, result: str, reason: str = "", **facts: str) -> None:
         details: dict[str, Fact] = {"operation": "shred", "certificate_id": erasure.id, **facts}
         resource = resource_of(erasure.topic)
         event = AuditEvent(
             "key_change", "erase", resource, result, erasure.principal, reason, details=details, signed=True
         )
-        self._trail.event(about_erased(event, erasure.topic))
+        self._trail.event(attribute_audit_event(event, erasure.topic))
 
 
 def _plain_segments_text(partitions: Sequence[ErasedPartition]) -> str:
@@ -445,7 +447,7 @@ def _plain_segments_text(partitions: Sequence[ErasedPartition]) -> str:
     return f" (segments by partition and offsets {', '.join(found[:SEGMENTS_SHOWN_MAX])}{more})"
 
 
-def without_keys(topic: Topic) -> KeyOperationRefused:
+def no_keys_error(topic: Topic) -> KeyOperationRefused:
     """The error for an attempt to shred a topic that has no keys."""
     command = "delete" if topic.kept is None else f"purge {local(topic.known_as)}"
     return KeyOperationRefused(

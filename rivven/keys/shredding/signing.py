@@ -40,11 +40,11 @@ class ErasureSigning:
 
     def certificate(self, erasure: Erasure) -> bytes:
         """Sign the certificate of a finished erasure. The public key is stored before this returns."""
-        key, key_id = self._present()
+        key, key_id = self._current_key()
         return certificate_of(erasure, key_id, key.sign)
 
     def signed(self, fields: dict[str, Any]) -> bytes:
-        key, key_id = self._present()
+        key, key_id = self._current_key()
         return signed(fields, key_id, key.sign)
 
     def completion(
@@ -65,13 +65,13 @@ class ErasureSigning:
         waiting = {key["key_id"] for key in fields["key_encryption_keys"] if not key["destroyed"]}
         if not waiting <= set(destroyed):
             raise CertificateRefused("the pending certificate names other keys than those that are destroyed")
-        key, key_id = self._present()
+        key, key_id = self._current_key()
         return completion_of(fields, certificate_id, completed_ms, key_id, key.sign)
 
     def public_keys(self) -> list[PublicKey]:
         """Returns the public keys that verify certificates: the current key first, then the former ones."""
         with self._lock:
-            current = self._publish(self._load())
+            current = self._store_public_key(self._load())
             old = sorted(self._secrets.public.all(ERASURE_SIGNING).items())
         return [
             current,
@@ -81,19 +81,19 @@ class ErasureSigning:
     def rotate(self) -> PublicKey:
         """Replaces the signing key and returns the new public key. The old public key is kept."""
         with self._lock:
-            self._publish(self._load())
-            return self._publish(_private(self._secrets.rotate(ERASURE_SIGNING, self._seed)))
+            self._store_public_key(self._load())
+            return self._store_public_key(_private_key(self._secrets.rotate(ERASURE_SIGNING, self._new_seed)))
 
-    def _present(self) -> tuple[Ed25519PrivateKey, str]:
+    def _current_key(self) -> tuple[Ed25519PrivateKey, str]:
         """The current signing key and its id. Its public key is stored before anything is signed."""
         with self._lock:
             key = self._load()
-            return key, self._publish(key).key_id
+            return key, self._store_public_key(key).key_id
 
     def _load(self) -> Ed25519PrivateKey:
-        return _private(self._secrets.load_or_create(ERASURE_SIGNING, self._seed))
+        return _private_key(self._secrets.load_or_create(ERASURE_SIGNING, self._new_seed))
 
-    def _publish(self, key: Ed25519PrivateKey) -> PublicKey:
+    def _store_public_key(self, key: Ed25519PrivateKey) -> PublicKey:
         public = key.public_key()
         pem = public.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
         key_id = key_id_of(public.public_bytes_raw())
@@ -101,9 +101,9 @@ class ErasureSigning:
             self._secrets.public.keep(ERASURE_SIGNING, key_id, pem)
         return PublicKey(key_id, pem.decode("ascii"), True)
 
-    def _seed(self) -> bytes:
+    def _new_seed(self) -> bytes:
         return self._entropy(_SEED_BYTES)
 
 
-def _private(seed: bytes) -> Ed25519PrivateKey:
+def _private_key(seed: bytes) -> Ed25519PrivateKey:
     return Ed25519PrivateKey.from_private_bytes(seed)

@@ -130,7 +130,7 @@ class Shredder:
         assert self.running is not None, "nothing is being shredded"
         steps = (
             (Step.DELETED, self._delete),
-            (Step.FORGOTTEN, self._forget),
+            (Step.FORGOTTEN, self._delete_topic_keys),
             (Step.RENEWED, self.renew),
             (Step.REWRAPPED, self._rewrap),
             (Step.DESTROYED, self._destroy),
@@ -181,19 +181,19 @@ class Shredder:
         else:
             await self._topics.remove(erasure.topic_ids)
 
-    async def _forget(self, erasure: Erasure) -> None:
+    async def _delete_topic_keys(self, erasure: Erasure) -> None:
         if erasure.tenant is None:
             await self._wrappings.forget(erasure.topic_id)
             return
         # Spare existing topics: they belong to a same-named tenant created while this node was down.
-        for topic_id in self._wrappings.topics_under(erasure.tenant["key"]):
+        for topic_id in self._wrappings.topics_wrapped_by(erasure.tenant["key"]):
             if topic_id not in self._topics.existing():
                 await self._wrappings.forget(topic_id)
 
     async def clear(self, erasure: Erasure) -> None:
         """Remove the files and keys of a tenant's deleted topics. This needs no provider."""
         await self._delete(erasure)
-        await self._forget(erasure)
+        await self._delete_topic_keys(erasure)
 
     async def renew(self, erasure: Erasure) -> None:
         """Rotate each key name whose current KEK is to be destroyed, so that a new KEK wraps keys from now
@@ -203,7 +203,7 @@ class Shredder:
             try:
                 current = await asyncio.to_thread(self._provider.current_id, name)
             except KeyGone:
-                if self._needed(erasure, name):
+                if self._is_old_kek_in_use(erasure, name):
                     # Keys under this KEK could never be rewrapped; the keyring may be missing.
                     raise
                 continue  # The key name is no longer used. Its remaining KEKs are destroyed later.
@@ -213,7 +213,7 @@ class Shredder:
                 fresh = await asyncio.to_thread(self._provider.rotate, name)
             except KeyRefused as error:
                 # A keyring that refuses a new KEK would refuse to destroy the old one too.
-                if self._needed(erasure, name) or isinstance(error, KeyFileRefused):
+                if self._is_old_kek_in_use(erasure, name) or isinstance(error, KeyFileRefused):
                     raise
                 continue  # A KEK named by its ARN cannot be rotated, but it wraps only this topic's keys.
             if fresh in erasure.old_ids:
@@ -223,13 +223,15 @@ class Shredder:
                     f" {fresh}; rotate the key in the provider"
                 )
 
-    def _needed(self, erasure: Erasure, name: str) -> bool:
+    def _is_old_kek_in_use(self, erasure: Erasure, name: str) -> bool:
         """Whether an old KEK of the key name `name` still wraps a key other than the erased topic's."""
         return bool(self._wrappings.kek_ids(erasure.topic_id) & erasure.ids_of(name))
 
     async def _rewrap(self, erasure: Erasure) -> None:
         if erasure.tenant is not None:
-            await self._forget(erasure)  # The tenant's keys must not be rewrapped under the new KEK.
+            await self._delete_topic_keys(
+                erasure
+            )  # The tenant's keys must not be rewrapped under the new KEK.
         await self._wrappings.rewrap({*erasure.names, *erasure.old_ids})
         self._check_unused()
 

@@ -23,7 +23,7 @@ NO_TOPIC: Final = UUID(int=0)
 _TENANT: Final = "tenant:"
 
 
-def described(order: TenantOrder) -> dict[str, Any]:
+def tenant_details(order: TenantOrder) -> dict[str, Any]:
     """Returns the tenant's name, key name and topics, for `Erasure.tenant` and the certificate."""
     assert order.key_names is not None
     return {
@@ -34,7 +34,7 @@ def described(order: TenantOrder) -> dict[str, Any]:
     }
 
 
-def planned(
+def plan_erasure(
     order: TenantOrder, own_id: str, cluster_id: str, provider: str, part_of: dict[str, Any] | None
 ) -> Erasure:
     """Returns a tenant's erasure record. Its `old_keks` are added later, from the provider."""
@@ -51,7 +51,7 @@ def planned(
         old_keks=(),
         accepted_plaintext=False,
         part_of=part_of,
-        tenant=described(order),
+        tenant=tenant_details(order),
         caveats=to_builtins(order.caveats) or None,
     )
 
@@ -67,7 +67,7 @@ def resource_of(name: str) -> str:
     return name if name.startswith(_TENANT) else f"topic:{name}"
 
 
-def about_erased(event: AuditEvent, name: str) -> AuditEvent:
+def attribute_audit_event(event: AuditEvent, name: str) -> AuditEvent:
     """Attributes an erasure's audit event to the affected tenant or namespace, if there is one."""
     realm = realm_erased(name)
     return by_operator(event, realm) if realm else event

@@ -55,7 +55,7 @@ class TopicErasure:
                     raise
         # Removing the partitions also removes their caches, decrypted tails and waiting readers.
         await self._replicas.sync_with(self._metadata.image, [topic_id])
-        await self._files_gone([topic_id])
+        await self._wait_for_file_removal([topic_id])
 
     def existing(self) -> Container[UUID]:
         return self._metadata.image.topics_by_id
@@ -68,9 +68,9 @@ class TopicErasure:
                 " erase the tenant again"
             )
         await self._replicas.sync_with(image, topic_ids)
-        await self._files_gone(topic_ids)
+        await self._wait_for_file_removal(topic_ids)
 
-    async def _files_gone(self, topic_ids: Collection[UUID]) -> None:
+    async def _wait_for_file_removal(self, topic_ids: Collection[UUID]) -> None:
         for _ in range(int(FILES_SECONDS_MAX / _POLL_SECONDS)):
             if not await asyncio.to_thread(self._files_of, topic_ids):
                 return
@@ -85,9 +85,9 @@ class TopicErasure:
 
     async def partitions(self, topic: Topic) -> list[ErasedPartition]:
         """Every partition with its segments, as they are now."""
-        return [erased_partition(partition.log) async for partition in self._in_turns(topic)]
+        return [erased_partition(partition.log) async for partition in self._paced_partitions(topic)]
 
-    async def _in_turns(self, topic: Topic) -> AsyncIterator[Partition]:
+    async def _paced_partitions(self, topic: Topic) -> AsyncIterator[Partition]:
         """Yields the topic's partitions, pausing in between so that opening their logs does not hold up the
         event loop.
         """
@@ -95,25 +95,25 @@ class TopicErasure:
             await partition.log.wait_to_open()
             yield partition
 
-    async def has_lost(self, topic: Topic, known: Collection[bytes], *, anywhere: bool) -> bool:
+    async def has_lost_key(self, topic: Topic, known: Collection[bytes], *, anywhere: bool) -> bool:
         """Whether some partition's newest segment is encrypted with a topic key that is not in `known`. With
         `anywhere`, all segments are checked.
         """
-        async for partition in self._in_turns(topic):
+        async for partition in self._paced_partitions(topic):
             segments = partition.log.segments_view() if partition.online else []
             held = [segment for segment in segments if segment.stored_bytes]
             if not all(_is_readable(segment, known) for segment in (held if anywhere else held[-1:])):
                 return True
         return False
 
-    async def begin_segments(self, topic: Topic, known: Collection[bytes], now_ms: int) -> int:
+    async def roll_segments(self, topic: Topic, known: Collection[bytes], now_ms: int) -> int:
         """Start a new segment in each partition whose newest segment is encrypted with a lost key, which is
         one that is not in `known`.
 
         Returns the number of partitions affected. Raises RivvenError.
         """
         begun = 0
-        async for partition in self._in_turns(topic):
+        async for partition in self._paced_partitions(topic):
             held = (
                 [segment for segment in partition.log.segments_view() if segment.stored_bytes]
                 if partition.online
@@ -128,7 +128,7 @@ class TopicErasure:
         """Delete everything up to the end of the last segment whose topic key is not `known`. Returns the
         number of partitions affected. Raises RivvenError."""
         shortened = 0
-        async for partition in self._in_turns(topic):
+        async for partition in self._paced_partitions(topic):
             held = partition.log.segments_view() if partition.online else []
             lost = [
                 segment.end_offset

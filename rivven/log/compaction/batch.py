@@ -32,9 +32,9 @@ from rivven.records.batch import (
     HEADER_BYTES,
     BatchHeader,
     RecordsUnreadable,
+    assemble_batch,
     batch_body,
     batch_spans,
-    seal_batch,
 )
 from rivven.records.compression import INFLATE_BYTES_MAX, compress_like
 from rivven.records.record import RecordSpan, write_record_tail
@@ -215,7 +215,7 @@ def filter_records(
 
 def without_records(header: BatchHeader) -> bytearray:
     """The batch without records, which keeps the producer's epoch and sequence and the offset range."""
-    return seal_batch(header._replace(attributes=header.attributes & ~CODEC_MASK, record_count=0), b"")
+    return assemble_batch(header._replace(attributes=header.attributes & ~CODEC_MASK, record_count=0), b"")
 
 
 def _rewrite(
@@ -238,4 +238,4 @@ def _rewrite(
         changed = changed._replace(max_timestamp=header.base_timestamp + chosen.timestamp_delta_max)
     if horizon is not None:
         changed = changed._replace(attributes=header.attributes | DELETE_HORIZON, base_timestamp=horizon)
-    return seal_batch(changed, compress_like(header.codec, out, batch[HEADER_BYTES:]))
+    return assemble_batch(changed, compress_like(header.codec, out, batch[HEADER_BYTES:]))

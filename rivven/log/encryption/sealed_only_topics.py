@@ -47,7 +47,7 @@ class MarkKeys(Protocol):
         """The topics whose new segments are all encrypted, but which may still have unencrypted ones."""
         ...
 
-    def plain_held_back(self, topic_id: UUID) -> AbstractContextManager[None]:
+    def block_plain_segments(self, topic_id: UUID) -> AbstractContextManager[None]:
         """Returns a context within which the topic begins no unencrypted segment."""
         ...
 
@@ -101,7 +101,7 @@ async def mark_if_only_sealed(keys: MarkKeys, topic_id: UUID, logs: Sequence[Par
     Raises RivvenError if the key store cannot be written.
     """
     # No plain segment may begin between the check of a log and the mark.
-    with keys.plain_held_back(topic_id):
+    with keys.block_plain_segments(topic_id):
         for log in logs:
             if not await _all_sealed(log):
                 return False

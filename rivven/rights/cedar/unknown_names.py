@@ -34,7 +34,7 @@ def unknown_names(policy: Policy, known: KnownNames) -> list[str]:
     found = [*_unknown_in_entities(policy, known), *_wrong_types(policy)]
     found += [_describe_unknown(each, '"{}"') for each in _unknown_in_strings(policy, known) if each]
     if not policy.permits and policy.principal.uid and policy.actions != ((ACTION, "Erase"),):
-        found += known.about_super_user(":".join(policy.principal.uid))
+        found += known.super_user_warnings(":".join(policy.principal.uid))
     return list(dict.fromkeys(found))
 
 

@@ -229,8 +229,8 @@ STEPS = {
     "groups cleared": "rivven.keys.shredding.service:TopicShredding.shred_tenant",
     "planned": "rivven.keys.shredding.steps:Shredder.finish",
     "rewrapped": "rivven.keys.shredding.steps:Shredder._destroy",
-    "destroyed": "rivven.keys.shredding.service:TopicShredding._issue",
-    "certified": "rivven.keys.key_operations:KeyOperations._issued",
+    "destroyed": "rivven.keys.shredding.service:TopicShredding._issue_certificate",
+    "certified": "rivven.keys.key_operations:KeyOperations._on_certificate_issued",
 }
 
 

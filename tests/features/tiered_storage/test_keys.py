@@ -13,7 +13,7 @@ from rivven.keys.key_file import PrivateOsFiles
 from rivven.keys.key_store_backup import export_store, topics_in
 from rivven.log.encryption.sealing import DataKey, open_frame, parse_frame
 from rivven.remote.manifest import decode_head
-from rivven.remote.sealing import signer_of, unchecked
+from rivven.remote.sealing import signer_of, strip_signature
 from rivven_keys.keyring_file import keyring_at
 from rivven_keys.provider import KeyContext, KeyGone, KeyMismatch
 from tests.cluster.served import move
@@ -104,7 +104,7 @@ def objects(seaweed, prefix, folder=""):
 def pieces(copy, topic_id, partition=0):
     """Each listed piece with its object."""
     folder = f"{topic_id}/{partition}/"
-    head = decode_head(folder, unchecked(copy[folder + "head"]))
+    head = decode_head(folder, strip_signature(copy[folder + "head"]))
     return [(piece, copy[folder + piece.name]) for piece in head.pieces]
 
 
@@ -248,7 +248,7 @@ def test_tampered_bucket_manifest_is_refused_and_reencrypting_tiered_data_surviv
         assert broker.stop() == 0
         head = seaweed.read(key)
         for forged, line in (
-            (unchecked(head), "is not signed"),
+            (strip_signature(head), "is not signed"),
             (head[:-1] + bytes([head[-1] ^ 1]), "not match"),
         ):
             seaweed.write(key, forged)

@@ -56,7 +56,9 @@ def pin(admin):
 def fetched(admin, pinned, name, version=1, realm=""):
     """What a runner gets that has pinned this key."""
     data, key = admin.wasm_module_bytes(name, version), admin.wasm_key()
-    return signatures.verify_module(data, signatures.follow([pinned], key.successions), key.cluster_id, realm)
+    return signatures.verify_module(
+        data, signatures.trusted_keys([pinned], key.successions), key.cluster_id, realm
+    )
 
 
 def rotate(broker):

@@ -13,7 +13,7 @@ from confluent_kafka.admin import AdminClient, NewPartitions
 
 from rivven.rules.outcomes import MARKED_READER, WITHHELD_HEADER
 from rivven.types import Operation, ResourceType
-from rivven_shared.wasm_signatures import MODULE_BYTES_MAX, public_of, public_pem, sign_module
+from rivven_shared.wasm_signatures import MODULE_BYTES_MAX, public_key_of, public_pem, sign_module
 from tests.conformance.client import Client, fresh
 from tests.features.transforms import guests
 from tests.features.transforms.modules import import_module, signed
@@ -364,7 +364,7 @@ def test_transform_start_latest_means_deploy_time_and_new_inputs_start_at_the_be
 def test_runner_refuses_transforms_that_its_config_file_does_not_allow(
     tenant_pipe, tmp_path, pins, said, word
 ):
-    (tmp_path / "stranger.pub").write_text(public_pem(public_of(STRANGER)))
+    (tmp_path / "stranger.pub").write_text(public_pem(public_key_of(STRANGER)))
     pipe = tenant_pipe(**pins)
     pipe.deploy(guests.copy())
     pipe.runner.start().says(said)

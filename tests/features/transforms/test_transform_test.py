@@ -20,7 +20,7 @@ def signed(code, key=VENDOR):
 
 @pytest.fixture
 def tried(tmp_path):
-    (tmp_path / "vendor.pub").write_text(signatures.public_pem(signatures.public_of(VENDOR)))
+    (tmp_path / "vendor.pub").write_text(signatures.public_pem(signatures.public_key_of(VENDOR)))
 
     def run(module, lines, *words):
         (tmp_path / "m.wasm").write_bytes(module)

@@ -17,10 +17,10 @@ from rivven.records.batch import (
     TRANSACTIONAL,
     BatchHeader,
     Record,
+    assemble_batch,
     batch_body,
     build_batch,
     parse_header,
-    seal_batch,
 )
 from rivven.records.decode_errors import RecordsUnreadable
 from rivven.records.record_checks import (
@@ -28,16 +28,16 @@ from rivven.records.record_checks import (
     INT64_MIN,
     LOOK_CLOSER,
     RecordRules,
+    check_batches_natively,
     check_records,
-    compiled,
+    has_native_checks,
     largest_timestamp,
-    ordinary_headers,
 )
 from rivven.records.validation import validate_produce
 from tests.effort import examples
 
 pytestmark = pytest.mark.skipif(
-    not compiled(), reason="rivven/records/native.c was not compiled: there was no compiler"
+    not has_native_checks(), reason="rivven/records/native.c was not compiled: there was no compiler"
 )
 
 numbers = st.integers(INT64_MIN, INT64_MAX) | st.sampled_from([-1, 0, 1, INT64_MIN, INT64_MAX, 2**62])
@@ -159,7 +159,7 @@ def some_batch(chance: random.Random) -> memoryview:
     damage = [(chance.randrange(2000), chance.choice("=+-"), chance.randrange(256))]
     edges = {name: chance.choice(EDGES[name]) for name in chance.sample(sorted(EDGES), chance.randrange(3))}
     body = changed(batch[HEADER_BYTES:], damage if chance.random() < 0.15 else [])
-    batch = seal_batch(parse_header(batch)._replace(**edges), body)
+    batch = assemble_batch(parse_header(batch)._replace(**edges), body)
     cut = chance.randrange(HEADER.size + 2) if chance.random() < 0.02 else None
     return memoryview(changed(batch, damage if chance.random() < 0.15 else [])[:cut])
 
@@ -173,6 +173,6 @@ def test_checking_all_batches_of_a_request_in_one_call_matches_checking_each() -
         )
         limits = chance.choice((1 << 20, 1 << 20, *map(len, batches[:1]))), chance.random() < 0.5
         expected = [header_by_python(batch, asked, *limits) for batch in batches]
-        assert ordinary_headers([None, *batches], asked, *limits) == [None, *expected]
-        accepted += filter(None, ordinary_headers(batches, asked, *limits))
+        assert check_batches_natively([None, *batches], asked, *limits) == [None, *expected]
+        accepted += filter(None, check_batches_natively(batches, asked, *limits))
     assert len(accepted) > 500 and any(header.is_transactional for header in accepted)

@@ -10,7 +10,7 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.features.bridges.connection import SourceFailed
 from rivven.features.bridges.source import LATEST
 from rivven.protocol.messages import FetchResponse, MetadataResponse
-from rivven.records.batch import CODEC_MASK, Record, build_batch, parse_header, seal_batch
+from rivven.records.batch import CODEC_MASK, Record, assemble_batch, build_batch, parse_header
 from rivven.records.control import Marker, build_marker
 
 
@@ -46,10 +46,10 @@ class Written:
             base_offset=self.base, leader_epoch=self.epoch, last_offset_delta=self.last - self.base
         )
         if self.emptied:
-            return seal_batch(
+            return assemble_batch(
                 header._replace(record_count=0, attributes=header.attributes & ~CODEC_MASK), b""
             )
-        return seal_batch(header, built[61:])
+        return assemble_batch(header, built[61:])
 
 
 def committed(written):

@@ -21,10 +21,10 @@ from rivven.log.offline.verify import verify
 from rivven.records.batch import (
     LOCAL_PRODUCER_IDS,
     Record,
+    assemble_batch,
     build_batch,
     iterate_batches,
     parse_header,
-    seal_batch,
 )
 from rivven.records.control import Marker
 from rivven.rules.rule import DataRule, Validate
@@ -480,7 +480,7 @@ def damage(source):
     if source.random.random() < 0.5:
         source.damaged[source.end - 1] = good[:-1] + bytes([good[-1] ^ 1])
     else:
-        source.damaged[source.end - 1] = seal_batch(parse_header(good), good[61:-9])
+        source.damaged[source.end - 1] = assemble_batch(parse_header(good), good[61:-9])
 
 
 def write_old_format(source):

@@ -28,12 +28,12 @@ from rivven.log.segment_rewrite_keys import plain_target, read_segment_header, s
 from rivven.records.batch import (
     Record,
     RecordsUnreadable,
+    assemble_batch,
     build_batch,
     iterate_batches,
     parse_header,
     patch_log_append_time,
     read_records,
-    seal_batch,
 )
 from rivven.testing.files import CrashFiles, PowerCut
 from rivven.testing.segment_keys import StaticSegmentKeys
@@ -156,7 +156,7 @@ class Partition:
             return self._keep(build_batch([Record(base, self.now_ms, b"\0\0\0\1", b"\0" * 6)], control=True))
         if kind < 0.10:
             header = parse_header(build_batch([Record(base, self.now_ms, b"k", b"v")]))
-            return self._keep(seal_batch(header, b"\xff" * 20))
+            return self._keep(assemble_batch(header, b"\xff" * 20))
         records = []
         offset = base
         for _ in range(random_.randrange(1, 6)):

@@ -7,7 +7,7 @@ import pytest
 
 from rivven.cluster.metadata.commands import CreatePartitions, CreateTopic, DeleteTopic
 from rivven.cluster.peer_interfaces import Call
-from rivven.core.deadlines import within
+from rivven.core.deadlines import run_with_deadline
 from rivven.core.time_slices import Scheduler
 from rivven.errors import ErrorCode, RivvenError
 from tests.simulation.membership.world import World, simulated
@@ -22,7 +22,7 @@ def request(host, command, seconds):
 
     async def serve():
         try:
-            return await within(seconds * 1000, lambda: host.log.submit(command))
+            return await run_with_deadline(seconds * 1000, lambda: host.log.submit(command))
         except RivvenError as error:
             return error
 
@@ -54,7 +54,7 @@ async def fill_the_queue(world):
     def create(who, number):
         async def serve():
             Scheduler().begin(who)
-            return await within(
+            return await run_with_deadline(
                 60_000, lambda: third.log.submit(CreateTopic(f"t{number}", UUID(int=number), 1))
             )
 

@@ -342,7 +342,7 @@ RULES = [
     Rule(
         the_last_copy_stays_once_its_piece_is_missed,
         RemoteLog,
-        "first_lost",
+        "first_missing_offset",
         NOTHING,
         "the last copy was deleted",
     ),

@@ -149,7 +149,7 @@ WITHOUT_A_RULE = {
     "DeleteRecords saves its start": (RemoteLog, "advance_start", _nothing, "no tier|are back"),
     "objects outlive their entries": (
         HeadWriter,
-        "_doom",
+        "_schedule_deletion",
         lambda own, keys: own.doomed.append((0, keys)),
         "under its readers",
     ),

@@ -11,7 +11,7 @@ from rivven.rights.authorizer import Decision
 from rivven.rules.rule import DataRule, MaskField
 from rivven.telemetry import Metrics
 from rivven.types import Operation
-from rivven.workers.jobs import job_request, raised, unframe
+from rivven.workers.jobs import decode_exception, job_request, unframe
 from rivven.workers.process import run_job
 from tests.conformance.client import read_all
 from tests.unit.api.fetching import Fetched
@@ -49,7 +49,7 @@ class Site(Fetched):
         self.before_job()
         succeeded, value = unframe(run_job(job_request(name, arguments)[4:])[4:])
         if not succeeded:
-            raise raised(*value)
+            raise decode_exception(*value)
         return value
 
     async def submit(self, _command):

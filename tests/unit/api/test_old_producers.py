@@ -186,7 +186,7 @@ async def flush_to_the_bucket(plane: DataPlane) -> None:
 
 async def look_for_lost_keys(plane: DataPlane) -> None:
     topic: Any = plane.image.topics["t"]
-    assert not await TopicErasure(None, plane.replicas, "/data").has_lost(topic, (), anywhere=True)
+    assert not await TopicErasure(None, plane.replicas, "/data").has_lost_key(topic, (), anywhere=True)
 
 
 @pytest.mark.parametrize(

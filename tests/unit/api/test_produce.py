@@ -9,12 +9,12 @@ import pytest
 from rivven.errors import ErrorCode as E
 from rivven.records.batch import (
     Record,
+    assemble_batch,
     build_batch,
     crc_matches,
     iterate_batches,
     parse_header,
     patch_max_timestamp,
-    seal_batch,
 )
 from rivven.records.compression import CODECS
 from rivven.testing.files import Fault
@@ -109,7 +109,7 @@ async def test_produce_succeeds_when_min_insync_replicas_exceeds_the_replica_cou
 
 def _unreadable(batch: memoryview) -> memoryview:
     """The same header over bytes that are not the codec it names, under a right CRC."""
-    return memoryview(seal_batch(parse_header(batch), b"not gzip"))
+    return memoryview(assemble_batch(parse_header(batch), b"not gzip"))
 
 
 async def test_produce_times_out_as_requested_and_a_late_commit_is_harmless(produced: Produced) -> None:

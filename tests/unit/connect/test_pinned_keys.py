@@ -33,7 +33,7 @@ def module(code=CODE, key=KEY, cluster="here", realm="acme/prod"):
 
 
 def pins_in(directory):
-    (directory / "key").write_text(signatures.public_pem(signatures.public_of(KEY)))
+    (directory / "key").write_text(signatures.public_pem(signatures.public_key_of(KEY)))
     return Pins(
         TransformTrust("here", str(directory / "key"), state_dir=str(directory / "state")), "acme/prod"
     )
@@ -85,8 +85,8 @@ def test_transform_runner_refuses_a_module_that_does_not_match_its_signed_deploy
 
 def test_transform_runner_remembers_deployment_serials_and_rotated_signing_keys_across_a_restart(tmp_path):
     first = pins_in(tmp_path)
-    by_itself = signatures.succession(STRANGER, signatures.public_of(STRANGER))
-    first.add_successions([by_itself, signatures.succession(KEY, signatures.public_of(NEXT))])
+    by_itself = signatures.sign_key_succession(STRANGER, signatures.public_key_of(STRANGER))
+    first.add_successions([by_itself, signatures.sign_key_succession(KEY, signatures.public_key_of(NEXT))])
     first.deployment("clean", 5, statement())
     pins = restarted(first, tmp_path)
     assert pins.runner == first.runner

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from rivven.core.fair_share import Ledger, room
+from rivven.core.fair_share import Ledger, allowance
 
 
 def fill(ledger, who, bound, step=1):
@@ -23,8 +23,8 @@ def test_each_principal_can_take_at_most_nine_tenths_of_what_is_free_in_a_shared
 
 @pytest.mark.parametrize("bound", [1, 2, 9, 10, 11, 99, 1000])
 def test_resource_pool_grants_the_same_amount_to_one_large_request_as_to_many_small_ones(bound):
-    assert room(0, 0, bound) == fill(Ledger(), "a", bound)
-    assert (room(0, 0, bound) == bound) == (bound < 10)
+    assert allowance(0, 0, bound) == fill(Ledger(), "a", bound)
+    assert (allowance(0, 0, bound) == bound) == (bound < 10)
 
 
 def test_amount_returned_to_a_resource_pool_can_be_taken_again_and_leaves_no_ledger_entry():

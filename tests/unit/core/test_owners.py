@@ -21,7 +21,7 @@ from rivven.telemetry.logs import configure_logging
 from rivven_cli.file_ownership import restore_ownership_at_exit
 from rivven_cli.main import run
 from rivven_client.stored_profiles import choose_default, store_profile, store_secret
-from rivven_shared.file_owners import user_name, why_failed, with_cure
+from rivven_shared.file_owners import user_name, why_failed, with_ownership_hint
 from tests.architecture.source import ROOT
 from tests.shipped.command import RIVVEN, execute
 
@@ -123,7 +123,9 @@ def test_permission_error_names_the_blocking_path_and_the_command_to_fix_it(fold
     assert as_service(key.read_text) == root.format(tls, 700, tls) + " unless others need that folder"
     tls.chmod(0o755)
     quoted = str(PermissionError(13, "Permission denied", str(key)))
-    said = as_service(lambda: with_cure(f"the metadata cannot be read: {quoted}", "restore a backup"))
+    said = as_service(
+        lambda: with_ownership_hint(f"the metadata cannot be read: {quoted}", "restore a backup")
+    )
     assert "belongs to root:root with mode 600" in said and "backup" not in said
     assert as_service(key.read_text) == root.format(key, 600, key)
     assert as_service((tls / "new").touch).startswith(root.format(tls, 755, tls))

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven.core.reloadable_file import FollowedFile, why
+from rivven.core.reloadable_file import FollowedFile, error_reason
 from rivven.http.metrics_exposition import Exposition
 from rivven.telemetry import Metrics
 
@@ -29,4 +29,4 @@ def test_truncated_watched_config_file_is_refused_and_shown_in_a_metric(tmp_path
 def test_unreadable_watched_config_file_is_reported_with_a_short_reason(tmp_path: Path) -> None:
     with pytest.raises(OSError, match="directory") as caught:
         FollowedFile("auth.names", tmp_path, 20, "", Metrics()).read()
-    assert why(caught.value) == "Is a directory"
+    assert error_reason(caught.value) == "Is a directory"

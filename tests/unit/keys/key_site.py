@@ -51,7 +51,7 @@ class Topics:
         key = self.segment_keys or (None if self.plain else "aa")
         return [partition_of(0, self.plain, [ErasedSegment(0, self.end, 90, key)])]
 
-    async def begin_segments(self, topic: Any, known: Collection[bytes], now_ms: int) -> int:
+    async def roll_segments(self, topic: Any, known: Collection[bytes], now_ms: int) -> int:
         return int(self.strange)
 
     def size(self, topic: Any) -> Stored:

@@ -11,7 +11,7 @@ from rivven.cluster.metadata.key_operations import KeyOrder
 from rivven.keys.cluster.certificate import ClusterErasure
 from rivven.keys.key_file import PrivateOsFiles
 from rivven.keys.secrets import Secrets
-from rivven.keys.shredding.certificate import CertificateRefused, verify_whole
+from rivven.keys.shredding.certificate import CertificateRefused, verify_with_parts
 from rivven.keys.shredding.record import Erasure, OldKek
 from rivven.keys.shredding.signing import ErasureSigning
 
@@ -33,9 +33,9 @@ def test_cluster_erasure_certificate_is_valid_only_if_every_nodes_certificate_in
             parts.append(zlib.compress(json.dumps(part).encode()))
         return one.signed(ClusterErasure("cluster", ORDER, parts, list(waiting), list(lost)).fields())
 
-    assert verify_whole(whole(), b"".join(pems)).fields["state"] == "complete"
+    assert verify_with_parts(whole(), b"".join(pems)).fields["state"] == "complete"
     for excuse in ("waiting", "lost"):
-        verify_whole(whole(signers=[(2, two)], **{excuse: [1]}), b"".join(pems))
+        verify_with_parts(whole(signers=[(2, two)], **{excuse: [1]}), b"".join(pems))
     for content, keys, reason in [
         (whole(), pems[:1], "part 1: the certificate was signed with key"),
         (whole(topic_keys=["more"]), pems, "part 1: the signature does not match"),
@@ -45,4 +45,4 @@ def test_cluster_erasure_certificate_is_valid_only_if_every_nodes_certificate_in
         (whole(signers=[(1, one), (2, one)]), pems, "part 2 is signed with the key of node 1"),
     ]:
         with pytest.raises(CertificateRefused, match=reason):
-            verify_whole(content, b"".join(keys))
+            verify_with_parts(content, b"".join(keys))

@@ -9,7 +9,7 @@ from uuid import uuid4
 import pytest
 
 from rivven.keys.inventory import KnownKek
-from rivven.keys.keks import DAY_MS, Keks, due
+from rivven.keys.keks import DAY_MS, Keks, names_due_for_rotation
 from rivven.keys.shredding.files import ErasureFiles
 from rivven_keys.provider import KekInfo, KeyProviderError, KeyRefused, ProviderUnavailable
 from tests.unit.keys.key_world import TOPIC, World
@@ -107,8 +107,8 @@ def test_current_kek_is_due_for_rotation_once_it_reaches_the_age_limit(
 ) -> None:
     now = 1_000 * DAY_MS
     infos = [KekInfo("k1", now - int(age_days * DAY_MS), "enabled", current)]
-    assert due({"": infos}, 90, now) == expected
+    assert names_due_for_rotation({"": infos}, 90, now) == expected
 
 
 def test_kek_of_unknown_age_is_never_due_for_rotation() -> None:
-    assert due({"": [KekInfo("arn", None, "enabled", True)], "x": []}, 1, 10**15) == []
+    assert names_due_for_rotation({"": [KekInfo("arn", None, "enabled", True)], "x": []}, 1, 10**15) == []

@@ -110,7 +110,7 @@ async def test_no_plaintext_segment_starts_while_the_disk_is_scanned_to_mark_a_t
         world.provider.failure = wrapping
         await keys.prepare({TOPIC: ""})
         assert allowed == [False] * len(allowed) and len(allowed) >= 2
-        with keys.plain_held_back(other := uuid4()):
+        with keys.block_plain_segments(other := uuid4()):
             assert not keys.may_begin_plain(other)
         assert keys.may_begin_plain(other)
 

@@ -21,7 +21,7 @@ from rivven.keys.shredding.record import Erasure, OldKek
 from rivven.keys.topic_keyring import new_remote_key
 from rivven.log.encryption.sealing import KeyUnavailable
 from rivven.remote.bucket import Altered
-from rivven.remote.sealing import checked, signed
+from rivven.remote.sealing import sign_head, verify_head
 from rivven_keys.provider import KeyGone
 from tests.unit.keys.key_site import LOGS, ORDERS, states
 from tests.unit.keys.key_world import PATH, TOPIC, World
@@ -52,13 +52,13 @@ async def test_bucket_encryption_key_encrypts_no_local_segment_and_survives_reti
 
 def test_signed_bucket_manifest_verifies_only_unchanged_and_for_its_own_partition():
     key, other = new_remote_key(0, os.urandom), new_remote_key(0, os.urandom)
-    stored = signed(b"head", TOPIC, 1, key.key_id, key.tag)
-    assert checked(stored, TOPIC, 1, key.tag) == b"head"
+    stored = sign_head(b"head", TOPIC, 1, key.key_id, key.tag)
+    assert verify_head(stored, TOPIC, 1, key.tag) == b"head"
     wrong = [(stored, uuid4(), 1, key.tag), (stored, TOPIC, 2, key.tag), (stored, TOPIC, 1, other.tag)]
     wrong += [(stored[:size], TOPIC, 1, key.tag) for size in range(len(stored))]
     for attempt in wrong:
         with pytest.raises(Altered):
-            checked(*attempt)
+            verify_head(*attempt)
 
 
 async def test_key_store_backup_never_includes_the_keyring_wherever_that_lies():

@@ -12,7 +12,7 @@ from rivven.errors import ErrorCode, OffsetOutOfRange, RivvenError, StorageFaile
 from rivven.log.committer import SyncPlan
 from rivven.log.reader import SKIPPED_BATCHES_MAX
 from rivven.log.retention import delete_expired, delete_records_before
-from rivven.records.batch import crc_matches, parse_header, patch_offset_and_epoch, seal_batch
+from rivven.records.batch import assemble_batch, crc_matches, parse_header, patch_offset_and_epoch
 from rivven.testing.segment_keys import StaticSegmentKeys
 from rivven.workers.threads import times_blocked
 from tests.unit.log.harness import DIRECTORY, NOW, batch_of, broker
@@ -304,7 +304,7 @@ def test_offset_lookup_by_time_skips_emptied_batches(segment_bytes: int) -> None
         for offset, timestamp in enumerate((10, *[90] * empty, 20, 99)):
             batch = bytearray(batch_of(b"x", timestamp=NOW + timestamp))
             if timestamp >= 90:
-                batch = seal_batch(parse_header(batch)._replace(record_count=0), b"")
+                batch = assemble_batch(parse_header(batch)._replace(record_count=0), b"")
             patch_offset_and_epoch(batch, offset, 0)
             b.run(b.log.replica_writer.append_replica(memoryview(batch), offset, NOW))
         b.run(b.log.writer.flush())

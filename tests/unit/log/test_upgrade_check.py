@@ -12,7 +12,7 @@ from rivven.log.corrected_timestamps import times_path
 from rivven.log.partition_notes import LostRange, PartitionNotes
 from rivven.log.retention import delete_expired, delete_records_before
 from rivven.log.upgrade_check import EXAMINATION_NAME, Examiner, load_examination
-from rivven.records.batch import parse_header, seal_batch
+from rivven.records.batch import assemble_batch, parse_header
 from rivven.records.stored_timestamps import with_true_timestamps
 from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.unit.log.harness import NOW, ROOT, Broker, batch_of, broker
@@ -95,7 +95,7 @@ def test_post_upgrade_segment_scan_logs_and_counts_an_unreadable_batch(
 ) -> None:
     with broker() as made:
         good, bad = batch_of(b"a"), batch_of(b"b", b"c")
-        made.commit(good, memoryview(seal_batch(parse_header(bad)._replace(attributes=1), b"not gzip")))
+        made.commit(good, memoryview(assemble_batch(parse_header(bad)._replace(attributes=1), b"not gzip")))
         with caplog.at_level(logging.ERROR):
             examiner = examined(made)
         [line] = [record.getMessage() for record in caplog.records]

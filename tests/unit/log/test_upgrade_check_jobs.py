@@ -9,7 +9,7 @@ from rivven.log.corrected_timestamps import times_path
 from rivven.log.index import SegmentIndex
 from rivven.log.segment_rewrite import SourceSegment
 from rivven.log.upgrade_check_jobs import UNREADABLE_LISTED_MAX, check_batches_decode
-from rivven.records.batch import parse_header, patch_max_timestamp, patch_offset_and_epoch, seal_batch
+from rivven.records.batch import assemble_batch, parse_header, patch_max_timestamp, patch_offset_and_epoch
 from rivven.testing.files import CrashFiles
 from tests.unit.log.harness import NOW, batch_of
 
@@ -46,7 +46,7 @@ def test_post_upgrade_segment_scan_writes_corrections_only_for_wrong_batch_times
 def test_post_upgrade_segment_scan_counts_every_unreadable_batch_and_lists_the_first_ones() -> None:
     files = CrashFiles()
     header = parse_header(batch_of(b"v"))._replace(attributes=2, max_timestamp=-1)
-    bad = [memoryview(seal_batch(header, b"\xff\xff")) for _ in range(UNREADABLE_LISTED_MAX + 5)]
+    bad = [memoryview(assemble_batch(header, b"\xff\xff")) for _ in range(UNREADABLE_LISTED_MAX + 5)]
     lies, count, places = check_batches_decode(files, stored(files, batch_of(b"v"), *bad), 0, keep=False)
     assert lies, "they expire with the time they began at"
     assert (count, len(places)) == (UNREADABLE_LISTED_MAX + 5, UNREADABLE_LISTED_MAX)

@@ -1,12 +1,12 @@
 """The offsets without a record inside batches."""
 
-from rivven.records.batch import Record, build_batch, parse_header, seal_batch
+from rivven.records.batch import Record, assemble_batch, build_batch, parse_header
 from rivven.records.missing_offsets import RANGES_AT_ONCE, missing_in
 
 
 def thinned(base, last, offsets, codec=0):
     built = build_batch([Record(at, 0, None, b"v") for at in offsets], base_offset=base, codec=codec)
-    return bytes(seal_batch(parse_header(built)._replace(last_offset_delta=last - base), built[61:]))
+    return bytes(assemble_batch(parse_header(built)._replace(last_offset_delta=last - base), built[61:]))
 
 
 def test_offset_gap_search_finds_gaps_inside_a_batch_but_not_between_batches():

@@ -50,5 +50,5 @@ def test_native_record_checker_compiled_from_an_older_source_is_not_used(monkeyp
     monkeypatch.setitem(sys.modules, "rivven.records.native", SimpleNamespace(largest_timestamp=max))
     loaded = runpy.run_path(record_checks.__file__)
     batch = memoryview(build_batch([Record(0, 5, None, b"a")]))
-    assert not loaded["compiled"]()
-    assert loaded["ordinary_headers"]([batch], RecordRules(), 1000, False) == [None]
+    assert not loaded["has_native_checks"]()
+    assert loaded["check_batches_natively"]([batch], RecordRules(), 1000, False) == [None]

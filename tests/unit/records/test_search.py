@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rivven.records.batch import Record, build_batch, parse_header, seal_batch
+from rivven.records.batch import Record, assemble_batch, build_batch, parse_header
 from rivven.records.search import HEADERS_MAX, SearchResult, Wanted, search_batches
 
 ALL = Wanted(0, 1, False, 50, None, b"", False)
@@ -43,7 +43,7 @@ def test_backward_message_search_finds_nothing_until_it_has_the_newest_batch():
 
 
 def test_message_search_counts_and_skips_an_unreadable_batch():
-    offsets, found = search([seal_batch(parse_header(batch(0, 1)), b"\xff" * 30), batch(2)], high=3)
+    offsets, found = search([assemble_batch(parse_header(batch(0, 1)), b"\xff" * 30), batch(2)], high=3)
     assert (offsets, found.unreadable, found.low) == ([], 2, 2)
 
 

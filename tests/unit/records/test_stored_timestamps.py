@@ -4,16 +4,16 @@ import pytest
 
 from rivven.records.batch import (
     Record,
+    assemble_batch,
     build_batch,
     crc_matches,
     parse_header,
     patch_log_append_time,
     patch_max_timestamp,
-    seal_batch,
 )
 from rivven.records.compression import CODECS
-from rivven.records.stored_timestamps import true_max_timestamp, with_true_timestamp
 from rivven.records.decode_errors import RecordsUnreadable
+from rivven.records.stored_timestamps import true_max_timestamp, with_true_timestamp
 
 
 @pytest.mark.parametrize("codec", CODECS.values(), ids=CODECS.keys())
@@ -37,13 +37,13 @@ def test_stored_batch_with_log_append_time_needs_no_timestamp_correction() -> No
     batch = memoryview(build_batch([Record(0, 5, b"k", b"v")]))
     patch_log_append_time(batch, 9)
     assert with_true_timestamp(batch, parse_header(batch)) is None
-    empty = memoryview(seal_batch(parse_header(batch)._replace(record_count=0, max_timestamp=3), b""))
+    empty = memoryview(assemble_batch(parse_header(batch)._replace(record_count=0, max_timestamp=3), b""))
     assert true_max_timestamp(empty, parse_header(empty)) == 3
 
 
 def test_timestamp_correction_leaves_an_unreadable_batch_unchanged() -> None:
     header = parse_header(build_batch([Record(0, 5, b"k", b"v")]))
-    batch = memoryview(seal_batch(header._replace(attributes=1), b"not gzip"))
+    batch = memoryview(assemble_batch(header._replace(attributes=1), b"not gzip"))
     assert with_true_timestamp(batch, parse_header(batch)) is None
     with pytest.raises(RecordsUnreadable):
         true_max_timestamp(batch, parse_header(batch))

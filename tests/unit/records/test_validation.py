@@ -11,10 +11,10 @@ from crc32c import crc32c
 from rivven.config.topic_settings import TopicConfig
 from rivven.errors import CorruptMessage, ErrorCode, InvalidRecord, RivvenError
 from rivven.records import record_checks
-from rivven.records.batch import Record, build_batch, crc_matches, parse_header, read_records, seal_batch
+from rivven.records.batch import Record, assemble_batch, build_batch, crc_matches, parse_header, read_records
 from rivven.records.compression import CODECS, GZIP, LZ4, NONE, SNAPPY, ZSTD, compress
 from rivven.records.limits import RECORD_ERRORS_MAX, RecordLimits
-from rivven.records.record_checks import RecordRules, TimestampOutOfRange, compiled
+from rivven.records.record_checks import RecordRules, TimestampOutOfRange, has_native_checks
 from rivven.records.validation import (
     FAST_RECORDS_MAX,
     INLINE_INFLATED_MAX,
@@ -38,7 +38,7 @@ def checks(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> s
     """What holds with and without a compiler."""
     if request.param == "python":
         monkeypatch.setattr(record_checks, "_native", None)
-    elif not compiled():
+    elif not has_native_checks():
         pytest.skip("rivven/records/native.c was not compiled: there was no compiler")
     return str(request.param)
 
@@ -244,7 +244,7 @@ def test_lz4_that_java_clients_refuse_is_rewritten_in_a_form_they_accept() -> No
     """Some libraries link the blocks of a frame unless told otherwise; no Java consumer would get past it."""
     plain = batch()
     linked = cramjam.lz4.compress(bytes(plain[61:]))
-    data = seal_batch(parse_header(plain)._replace(attributes=LZ4), bytes(linked))
+    data = assemble_batch(parse_header(plain)._replace(attributes=LZ4), bytes(linked))
     assert look(data) is None
     stored = open_and_validate(data, ANY, None, 1 << 20)
     assert stored is not None
@@ -375,7 +375,7 @@ def test_produced_batch_whose_payload_does_not_match_its_codec_is_refused() -> N
         (NONE, body[:-1]),
         (NONE, b""),
     ):
-        data = seal_batch(parse_header(batch(count=1))._replace(attributes=codec), payload)
+        data = assemble_batch(parse_header(batch(count=1))._replace(attributes=codec), payload)
         try:
             assert look(data) is None
         except InvalidRecord as error:

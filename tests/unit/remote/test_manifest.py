@@ -19,7 +19,7 @@ from rivven.remote.manifest import (
     encode_page,
     joined_epochs,
 )
-from rivven.remote.piece import BLOCK_BYTES, Block, Footer, decode_footer, describe, divide
+from rivven.remote.piece import BLOCK_BYTES, Block, Footer, decode_footer, describe, split_into_blocks
 from tests.unit.log.harness import batch_of
 
 NAME = f"{0:020d}-0-{'a' * 16}"
@@ -84,9 +84,9 @@ def test_blocks_of_a_bucket_object_hold_complete_batches_up_to_a_size_limit_and_
     for number, batch in enumerate(batches):
         batch[:8] = (10 * number).to_bytes(8)
     data, size = b"".join(batches), len(batches[0])
-    footer = Footer(divide(data, 45, sealed=False), ())
+    footer = Footer(split_into_blocks(data, 45, sealed=False), ())
     assert [block[:3] for block in footer.blocks] == [(11, 2 * size, 9), (31, 4 * size, 7), (41, 5 * size, 5)]
-    assert divide(data[:-1], 99, sealed=False) == footer.blocks
+    assert split_into_blocks(data[:-1], 99, sealed=False) == footer.blocks
     assert [footer.block_of(offset) for offset in (0, 10, 11, 40, 41)] == [0, 0, 1, 2, 3]
     footer.check("key", data[2 * size : 4 * size], 1, 2)
     with pytest.raises(Altered):

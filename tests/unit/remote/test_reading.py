@@ -179,13 +179,13 @@ def test_remote_lookup_by_timestamp_works_from_any_start_offset():
             assert await reader.largest_timestamp(start, t.end, max(times[start:]) + 1) is None
             for time in (0, NOW + 20, NOW + 39, NOW + 40):
                 expected = next((each for each in list(enumerate(times))[start:] if each[1] >= time), None)
-                assert await reader.first_since(time, start, t.end, start) == expected
+                assert await reader.offset_for_timestamp(time, start, t.end, start) == expected
 
         for start in range(0, t.end, 3):
             t.run(ask(start))
         t.remote = t.lead(1, t.new_store())
         t.bucket.down = True
-        assert t.run(t.remote.reader.first_since(NOW + 40, 0, t.end, 0)) is None
+        assert t.run(t.remote.reader.offset_for_timestamp(NOW + 40, 0, t.end, 0)) is None
 
 
 async def taking(shared, who, count=1):

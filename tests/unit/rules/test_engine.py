@@ -2,7 +2,14 @@
 
 import pytest
 
-from rivven.records.batch import HEADER_BYTES, Record, build_batch, iterate_batches, parse_header, seal_batch
+from rivven.records.batch import (
+    HEADER_BYTES,
+    Record,
+    assemble_batch,
+    build_batch,
+    iterate_batches,
+    parse_header,
+)
 from rivven.records.compression import GZIP, compress
 from rivven.records.job_delays import NOT_BEFORE_HEADER
 from rivven.records.limits import RECORD_ERRORS_MAX
@@ -78,9 +85,9 @@ def test_masked_read_of_a_damaged_batch_reveals_no_byte_of_its_records(damage):
     damaged = {
         "crc": batch[:-2] + b"x" + batch[-1:],
         "control": batch[:22] + b"\x20" + batch[23:],
-        "count": seal_batch(header._replace(record_count=3), body),
-        "tail": seal_batch(header, body + CARD),
-        "codec": seal_batch(header._replace(attributes=GZIP), body),
+        "count": assemble_batch(header._replace(record_count=3), body),
+        "tail": assemble_batch(header, body + CARD),
+        "codec": assemble_batch(header._replace(attributes=GZIP), body),
     }[damage]
     masked = Rules(ON_READ).read(damaged, batch_of(SECRET))
     assert CARD not in masked.batches
@@ -92,7 +99,7 @@ def test_masked_read_sends_no_stray_bytes_beside_the_compressed_records():
     batch = batch_of(b"{}")
     packed = compress(GZIP, batch[HEADER_BYTES:])
     named = packed[:3] + b"\x08" + packed[4:10] + CARD + b"\0" + packed[10:]
-    masked = Rules(ON_READ).read(seal_batch(parse_header(batch)._replace(attributes=GZIP), named))
+    masked = Rules(ON_READ).read(assemble_batch(parse_header(batch)._replace(attributes=GZIP), named))
     assert CARD not in masked.batches and records_of(masked.batches) == records_of(batch)
 
 

@@ -25,7 +25,7 @@ from rivven.protocol.namespaces import Translation
 from rivven.records.batch import Record, build_batch, patch_max_timestamp
 from rivven.records.compression import CODECS
 from rivven.records.limits import NO_LIMITS, RecordLimits
-from rivven.records.record_checks import compiled
+from rivven.records.record_checks import has_native_checks
 from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.quotas import (
     FETCH_BYTES,
@@ -381,7 +381,7 @@ async def test_repeated_produce_under_tenant_quotas_makes_few_extra_calls(nodes)
     assert (meter.requests, meter.records.total) == (4, 4)
 
 
-@pytest.mark.skipif(not compiled(), reason="needs the record checks in C, which need a C compiler")
+@pytest.mark.skipif(not has_native_checks(), reason="needs the record checks in C, which need a C compiler")
 @pytest.mark.parametrize("prepares", [True, False])
 async def test_each_additional_batch_in_a_produce_costs_few_calls_outside_the_log(nodes, prepares):
     node, calls = await nodes({}, prepares), []

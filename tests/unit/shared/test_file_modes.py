@@ -17,7 +17,7 @@ as_root = pytest.mark.skipif(os.geteuid() != 0, reason="it takes root to give fi
 def members(monkeypatch):
     found = {os.geteuid()}
     monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
-    monkeypatch.setattr(file_modes, "_members", lambda _: found)
+    monkeypatch.setattr(file_modes, "_group_members", lambda _: found)
     return found
 
 

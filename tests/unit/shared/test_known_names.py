@@ -80,8 +80,8 @@ def test_quota_is_reported_only_if_its_entity_matches_nothing():
     wrong = {"user": ["*", "Mallory"], "topic": ["wa*", "Wages", "a,b"], "client-id": ["a-*"], "ip": ["0::1"]}
     right = {"user": [None, "mallory"], "topic": ["later", "Mixed"], "client-id": ["a b"], "ip": ["::1"]}
     for kind in wrong:
-        assert all(LOCAL.about_quota({kind: name}) for name in wrong[kind])
-        assert not any(LOCAL.about_quota({kind: name}) for name in right[kind])
+        assert all(LOCAL.quota_warnings({kind: name}) for name in wrong[kind])
+        assert not any(LOCAL.quota_warnings({kind: name}) for name in right[kind])
 
 
 @pytest.mark.parametrize("prefix", ["", "x509:", "tls-", "tls/", "x509"])

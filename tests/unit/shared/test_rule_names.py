@@ -3,15 +3,15 @@
 import pytest
 
 from rivven.cluster.metadata.topic_names import name_problem
-from rivven_shared.names.principals import doubt_about_principal
-from rivven_shared.names.resources import doubt_about_name, doubt_about_resource
+from rivven_shared.names.principals import why_principal_never_matches
+from rivven_shared.names.resources import why_name_never_matches, why_resource_never_matches
 
 
 @pytest.mark.parametrize(
     "name", ["a", "A.b_c-1", ".", "..", "...", "a b", "a,b", "é", "a\n", "x" * 249, "x" * 250]
 )
 def test_acl_topic_name_that_no_topic_can_have_is_flagged_as_never_matching(name):
-    assert bool(doubt_about_name("topic", name, False)) == bool(name_problem(name))
+    assert bool(why_name_never_matches("topic", name, False)) == bool(name_problem(name))
 
 
 def test_acl_resources_with_stray_spaces_are_flagged_as_never_matching():
@@ -25,13 +25,13 @@ def test_acl_resources_with_stray_spaces_are_flagged_as_never_matching():
         "group:team *",
         "namespace:*",
     ):
-        assert not doubt_about_resource(fine), fine
+        assert not why_resource_never_matches(fine), fine
     for slip in ("Topic: a", "topic:a *", "topic: *", "group: g", "group:g ", "rule: r", "group:a\u200bb"):
-        assert doubt_about_resource(slip), slip
+        assert why_resource_never_matches(slip), slip
 
 
 def test_acl_principals_with_stray_spaces_or_lists_are_flagged_as_never_matching():
     for fine in ("User:*", "User:CN=a, O=b", "Group:Domain Users", "user:zoë", "Role:r-1"):
-        assert not doubt_about_principal(fine), fine
+        assert not why_principal_never_matches(fine), fine
     for slip in ("User: eve", "User:eve\t", "group:*", "Role:a,b", "User:a,User:b", "user:a; group:b"):
-        assert doubt_about_principal(slip), slip
+        assert why_principal_never_matches(slip), slip

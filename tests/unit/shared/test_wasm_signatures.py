@@ -16,25 +16,25 @@ OF_VENDOR = SIGNED[len(CODE) :]
 
 
 def countersigned(key=CLUSTER, cluster="c", realm="acme/prod"):
-    found = s.verify_vendor(PARTS, [s.public_of(VENDOR)])
+    found = s.verify_vendor(PARTS, [s.public_key_of(VENDOR)])
     return CODE + s.countersignature(key, "clean", 3, found.sha256, PARTS.of_vendor, cluster, realm)
 
 
 def verified(data):
-    return s.verify_module(data, [s.public_of(CLUSTER)], "c", "acme/prod")
+    return s.verify_module(data, [s.public_key_of(CLUSTER)], "c", "acme/prod")
 
 
 def test_wasm_module_with_both_signatures_verifies_to_its_code_and_name():
     found = verified(countersigned())
     assert (found.name, found.version, found.code) == ("clean", 3, CODE)
-    assert found.vendor == s.key_id(s.public_of(VENDOR))
+    assert found.vendor == s.key_id(s.public_key_of(VENDOR))
     assert s.sign_module(countersigned(), VENDOR, "clean", 3) == SIGNED
     assert UPLOAD_BYTES_MAX == s.FILE_BYTES_MAX
 
 
 def test_signed_wasm_statement_matches_the_documented_format():
     _, signature, text = PARTS.of_vendor.split(".", 2)
-    key = Ed25519PublicKey.from_public_bytes(s.public_of(VENDOR))
+    key = Ed25519PublicKey.from_public_bytes(s.public_key_of(VENDOR))
     key.verify(bytes.fromhex(signature), b"rivven vendor 1\0" + text.encode())
 
 
@@ -75,22 +75,22 @@ def test_wasm_module_with_an_invalid_name_is_refused_even_from_a_trusted_vendor(
     claims = {"name": name, "version": version, "sha256": verified(countersigned()).sha256}
     parts = PARTS._replace(of_vendor=s.sign_statement(VENDOR, "vendor", claims))
     with pytest.raises(s.SignatureRefused, match="a module's"):
-        s.verify_vendor(parts, [s.public_of(VENDOR)])
+        s.verify_vendor(parts, [s.public_key_of(VENDOR)])
 
 
 def test_signed_wasm_deployment_cannot_be_used_as_a_key_rotation_statement():
-    pinned = [s.public_of(CLUSTER)]
-    statement = s.sign_statement(CLUSTER, "deployment", {"key": s.public_of(STRANGER).hex()})
+    pinned = [s.public_key_of(CLUSTER)]
+    statement = s.sign_statement(CLUSTER, "deployment", {"key": s.public_key_of(STRANGER).hex()})
     assert s.verify_statement(statement, "deployment", pinned)
-    assert s.follow(pinned, [statement]) == pinned
+    assert s.trusted_keys(pinned, [statement]) == pinned
 
 
 def test_wasm_signing_key_rotation_chain_trusts_only_successors_of_the_pinned_key():
-    keys = [s.public_of(key) for key in (VENDOR, CLUSTER, NEXT)]
-    chain = [s.succession(VENDOR, keys[1]), "noise", s.succession(CLUSTER, keys[2])]
-    chain.append(s.succession(VENDOR, s.public_of(STRANGER)))
-    assert s.follow(keys[1:2], chain) == keys[1:]
-    assert s.follow(keys[:1], chain[:3]) == keys
+    keys = [s.public_key_of(key) for key in (VENDOR, CLUSTER, NEXT)]
+    chain = [s.sign_key_succession(VENDOR, keys[1]), "noise", s.sign_key_succession(CLUSTER, keys[2])]
+    chain.append(s.sign_key_succession(VENDOR, s.public_key_of(STRANGER)))
+    assert s.trusted_keys(keys[1:2], chain) == keys[1:]
+    assert s.trusted_keys(keys[:1], chain[:3]) == keys
 
 
 @pytest.mark.parametrize(
@@ -98,7 +98,7 @@ def test_wasm_signing_key_rotation_chain_trusts_only_successors_of_the_pinned_ke
     [
         "",
         s.private_pem(VENDOR),
-        s.public_pem(s.public_of(VENDOR)) * 2,
+        s.public_pem(s.public_key_of(VENDOR)) * 2,
         s.public_pem(b"\1" + bytes(31)),
         s.public_pem(bytes.fromhex("c7176a703d4dd84fba3c0b760d10670f2a2053fa2c39ccc64ec7fd7792ac037a")),
     ],

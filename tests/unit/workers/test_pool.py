@@ -27,9 +27,9 @@ from rivven.workers.jobs import (
     WorkerFailed,
     WorkerLost,
     WorkersBusy,
-    failure,
+    decode_exception,
+    encode_exception,
     frame,
-    raised,
     unframe,
 )
 from rivven.workers.pool import IDLE_SECONDS, WorkerPool
@@ -349,7 +349,7 @@ def test_worker_pool_runs_only_listed_functions() -> None:
     ids=lambda error: type(error).__name__,
 )
 def test_errors_survive_the_pipe_from_a_worker_process(error: Exception) -> None:
-    back = raised(*unframe(frame(failure(error))[4:]))
+    back = decode_exception(*unframe(frame(encode_exception(error))[4:]))
     assert isinstance(error, type(back))
     assert str(back) == str(error)
     assert getattr(back, "code", None) == getattr(error, "code", None)

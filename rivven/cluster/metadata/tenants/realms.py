@@ -59,7 +59,7 @@ from rivven.cluster.metadata.topics import TopicConfigsChanged, Topics
 from rivven.cluster.metadata.transforms import Transforms
 from rivven.cluster.metadata.users import ScramCredentials, UserSettingsFamily, deleted_users
 from rivven.cluster.metadata.wasm import CODE_BYTES_MAX, WasmModules
-from rivven.core.fair_share import room, tenant_room
+from rivven.core.fair_share import allowance, tenant_allowance
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.machine.command import Command
 from rivven.protocol.namespaces import prefix_for, realm_of, tenant_of
@@ -530,7 +530,7 @@ class Realms:
             reason = f"all schemas together take at most {REGISTRY_BYTES_MAX >> 20} MiB"
             raise RivvenError(reason, ErrorCode.POLICY_VIOLATION)
         held, parties = self._held[tenant, SCHEMA_BYTES], len(self.tenants) + 1
-        if tenant and added > tenant_room(0, held, parties, used, REGISTRY_BYTES_MAX):
+        if tenant and added > tenant_allowance(0, held, parties, used, REGISTRY_BYTES_MAX):
             raise RivvenError(
                 "the tenant has used up its share of the schema registry's storage",
                 ErrorCode.POLICY_VIOLATION,
@@ -541,9 +541,9 @@ class Realms:
         of_root = self.root().of(WasmModules).size
         used, held = self._code_bytes + of_root, self._held[tenant, CODE_BYTES]
         if tenant:
-            free = tenant_room(0, held, len(self.tenants) + 1, used, CODE_BYTES_MAX)
+            free = tenant_allowance(0, held, len(self.tenants) + 1, used, CODE_BYTES_MAX)
         else:
-            free = room(of_root, used, CODE_BYTES_MAX)
+            free = allowance(of_root, used, CODE_BYTES_MAX)
         if added > free:
             reason = f"the module does not fit into your share of the {CODE_BYTES_MAX >> 20} MiB for modules"
             raise RivvenError(f"{reason}; remove one first", ErrorCode.POLICY_VIOLATION)
@@ -756,7 +756,7 @@ class Realms:
         self.check_room(tenant, "namespaces", 1)
         self._check_namespaces()
         # A tenant that took all namespaces would keep the operator from creating another tenant.
-        if not room(self.held(tenant, "namespaces"), len(self.namespaces), NAMESPACES_MAX):
+        if not allowance(self.held(tenant, "namespaces"), len(self.namespaces), NAMESPACES_MAX):
             raise RivvenError(
                 "the tenant has used up its share of the cluster's limit on namespaces",
                 ErrorCode.POLICY_VIOLATION,

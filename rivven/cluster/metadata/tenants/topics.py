@@ -14,7 +14,7 @@ from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.tenants.realms import SOFT_DELETED_PARTITIONS
 from rivven.cluster.metadata.tenants.sharing import Sharing
 from rivven.cluster.metadata.topics import CLUSTER_PARTITIONS_MAX, PARTITIONS_TOTAL_MAX, Topics
-from rivven.core.fair_share import room
+from rivven.core.fair_share import allowance
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol.namespaces import looks_stored, prefix_of, realm_of, tenant_of
 
@@ -50,7 +50,7 @@ def _check_partition_allowance(tenant: str, added: int, image: MetadataImage) ->
         )
         bound = min(CLUSTER_PARTITIONS_MAX, fitting)
     held = image.realms.held(tenant, "partitions") + image.realms.held(tenant, SOFT_DELETED_PARTITIONS)
-    if added > room(held, topics.partition_count, bound):
+    if added > allowance(held, topics.partition_count, bound):
         raise RivvenError(
             "the tenant has used up its share of the cluster's limit on partitions",
             ErrorCode.POLICY_VIOLATION,
@@ -60,9 +60,9 @@ def _check_partition_allowance(tenant: str, added: int, image: MetadataImage) ->
 def _check_settings_allowance(realm: str, group: str, image: MetadataImage) -> None:
     groups = image.of(GroupConfigs).by_group
     # Only a nearly reached limit can cause a refusal, so the tenant's groups are rarely counted.
-    if group not in groups and not room(len(groups), len(groups), GROUPS_MAX):
+    if group not in groups and not allowance(len(groups), len(groups), GROUPS_MAX):
         held = sum(name.startswith(f"@{tenant_of(realm)}/") for name in groups)
-        if not room(held, len(groups), GROUPS_MAX):
+        if not allowance(held, len(groups), GROUPS_MAX):
             raise RivvenError(
                 "the tenant has used up its share of the cluster's limit on groups with settings of their"
                 " own",

@@ -39,7 +39,7 @@ from rivven.audit.trail import seconds_to_next_period
 from rivven.cluster.metadata.audit_trail_heads import AuditHeads, AuditKey, KeepAuditKey
 from rivven.cluster.metadata.tenants.deletions import audit_topic_of
 from rivven.cluster.metadata.tenants.realms import Tenant
-from rivven.core.fair_share import room
+from rivven.core.fair_share import allowance
 from rivven.core.tasks import wait_for_event
 from rivven.core.time_slices import pausing
 from rivven.errors import ErrorCode, RivvenError
@@ -213,7 +213,7 @@ class TenantTrails:
         if event is STOP or "operator" in event.details:
             fits = held < TENANT_EVENTS_MAX + OPERATOR_EVENTS_MAX
         else:
-            fits = held < TENANT_EVENTS_MAX and room(held, self._waiting, ALL_EVENTS_MAX) > 0
+            fits = held < TENANT_EVENTS_MAX and allowance(held, self._waiting, ALL_EVENTS_MAX) > 0
         if fits or (beyond_allowance and self._waiting < ALL_EVENTS_MAX):
             outbox.waiting.append((event, self._s.clock.now_ms() if event.at_ms is None else event.at_ms))
             self._waiting += 1

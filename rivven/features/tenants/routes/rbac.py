@@ -28,8 +28,8 @@ from rivven.rights.rbac import ENGINE
 from rivven.rights.roles import member_text
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 from rivven_shared.names import never_matches
-from rivven_shared.names.principals import doubt_about_principal
-from rivven_shared.names.resources import doubt_about_resource
+from rivven_shared.names.principals import why_principal_never_matches
+from rivven_shared.names.resources import why_resource_never_matches
 
 if TYPE_CHECKING:
     from rivven.features.tenants.rbac import TenantRules
@@ -89,7 +89,7 @@ class RbacRoutes:
         call.access.mark_self_service()  # The body may be refused before `_decide_and_audit` authorizes.
         body = call.body
         role, (realm, permit) = _role(body.subject), _parse_or_refuse(parse_policy, body.action, body.object)
-        if add and (doubt := doubt_about_resource(permit.resource)):
+        if add and (doubt := why_resource_never_matches(permit.resource)):
             raise Problem(422, never_matches(doubt))
         await self._commit(
             call,
@@ -102,7 +102,7 @@ class RbacRoutes:
         body = call.body
         user = f"user:{body.user[2:]}" if body.user.startswith("p:") else body.user
         role, member = _role(body.role), _parse_or_refuse(parse_member, user)
-        if add and (doubt := doubt_about_principal(member)):
+        if add and (doubt := why_principal_never_matches(member)):
             raise Problem(422, never_matches(doubt))
         realm = call.chosen if body.namespace is None else f"{call.path['tenant']}/{body.namespace}"
         await self._commit(

@@ -37,7 +37,7 @@ async def folder_end_offset(store: RemoteStore, topic_id: UUID, era: int, index:
     with store.reporting("reading manifests"):
         try:
             stored = (await store.bucket.get(folder + HEAD_NAME, 0, MANIFEST_BYTES_MAX)).data
-            return decode_head(folder, sealing.unchecked(stored)).end
+            return decode_head(folder, sealing.strip_signature(stored)).end
         except (Missing, Altered):
             return 0
 

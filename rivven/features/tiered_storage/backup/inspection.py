@@ -55,11 +55,11 @@ class _HeldKeys(sealing.NoKeys):
             if self._state is not None and not self._state.plain:
                 raise Altered("the manifest of an encrypted topic has no signature")
         elif (key := self._key_of(self._topic_partition[0], signer)) is not None:
-            return sealing.checked(stored, *self._topic_partition, key.tag)
+            return sealing.verify_head(stored, *self._topic_partition, key.tag)
         elif self._state is None or signer.hex() not in self._state.holders:
             raise Altered("the manifest is signed with a key that the topic does not have")
         self.unchecked = signer is not None
-        return sealing.unchecked(stored)
+        return sealing.strip_signature(stored)
 
 
 class RemoteInspection:

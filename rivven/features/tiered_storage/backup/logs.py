@@ -27,12 +27,12 @@ from rivven.log.retention import delete_records_before
 from rivven.machine.state_machine import JournalRecord
 from rivven.records.batch import (
     BatchHeader,
+    assemble_batch,
     build_batch,
     iterate_batches,
     parse_header,
     patch_offset_and_epoch,
     read_records,
-    seal_batch,
 )
 from rivven.records.control import Marker, build_marker
 from rivven.records.record import Record
@@ -132,7 +132,7 @@ async def _append_new(log: PartitionLog, batches: Iterable[bytearray], epoch: in
 
 def _empty_batch(offset: int, now_ms: int) -> bytearray:
     model = parse_header(build_batch([Record(offset, now_ms, None, None)]))
-    return seal_batch(model._replace(record_count=0), b"")
+    return assemble_batch(model._replace(record_count=0), b"")
 
 
 async def gap_filler_batch(archive: Archive) -> list[bytearray]:

@@ -187,12 +187,12 @@ class RestoredKeys:
     async def sign(self, content: bytes) -> bytes:
         if self._signer is None:
             return content
-        return sealing.signed(content, *self._topic_partition, self._signer, self.key(self._signer).tag)
+        return sealing.sign_head(content, *self._topic_partition, self._signer, self.key(self._signer).tag)
 
     async def verify(self, stored: bytes) -> bytes:
         self._signer = sealing.signer_of(stored)
         if self._signer is not None:
-            return sealing.checked(stored, *self._topic_partition, self.key(self._signer).tag)
+            return sealing.verify_head(stored, *self._topic_partition, self.key(self._signer).tag)
         if not self._plain:
             raise Altered("the manifest of an encrypted topic has no signature")
         self.found_plain = True

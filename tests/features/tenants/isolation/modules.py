@@ -2,8 +2,8 @@
 
 from rivven_shared import wasm_signatures as signatures
 
-_VENDOR, _SPARE = b"v" * 32, signatures.public_of(b"s" * 32)
-VENDOR_PEM = signatures.public_pem(signatures.public_of(_VENDOR))
+_VENDOR, _SPARE = b"v" * 32, signatures.public_key_of(b"s" * 32)
+VENDOR_PEM = signatures.public_pem(signatures.public_key_of(_VENDOR))
 SPARE_PEM, SPARE_ID = signatures.public_pem(_SPARE), signatures.key_id(_SPARE)
 """The routes trust and distrust this vendor, so that the other one stays."""
 

@@ -17,9 +17,9 @@ from rivven.keys.shredding.record import (
     FormerlyPlain,
     MalformedErasure,
     Step,
-    bounded,
     decode,
     encode,
+    limit_segment_lists,
     partition_of,
     with_formerly_plain,
 )
@@ -58,7 +58,7 @@ def test_erasure_record_of_a_newer_version_is_refused_with_its_version_number() 
 def test_largest_erasure_record_fits_into_the_key_store_state_file() -> None:
     segments = [ErasedSegment(10**15 + n, 10**15 + n, 10**9, "ab" * 16) for n in range(SEGMENTS_LISTED_MAX)]
     partitions = tuple(partition_of(n, True, [segment]) for n, segment in enumerate(segments))
-    content = json.dumps(encode(replace(an_erasure(), partitions=bounded(partitions))))
+    content = json.dumps(encode(replace(an_erasure(), partitions=limit_segment_lists(partitions))))
     assert len(content) < KEY_FILE_BYTES_MAX * 3 // 4
 
 
@@ -85,8 +85,8 @@ def test_record_of_another_key_operation_is_not_decoded_as_an_erasure(content: d
 def test_erasure_record_sums_a_topic_with_very_many_segments_by_partition() -> None:
     few = partition_of(0, False, [ErasedSegment(0, 1, 10, "aa")])
     many = partition_of(1, False, [ErasedSegment(n, n + 1, 10, "aa") for n in range(SEGMENTS_LISTED_MAX)])
-    assert bounded([few]) == (few,)
-    short = bounded([few, many])
+    assert limit_segment_lists([few]) == (few,)
+    short = limit_segment_lists([few, many])
     assert [(item.segment_count, item.stored_bytes, item.segments) for item in short] == [
         (1, 10, ()),
         (SEGMENTS_LISTED_MAX, 10 * SEGMENTS_LISTED_MAX, ()),

@@ -8,13 +8,13 @@ from rivven.log.compaction.batch import HORIZON_MS_MAX, Cleaned, CleaningRules, 
 from rivven.log.compaction.key_map import KeyMap
 from rivven.records.batch import (
     Record,
+    assemble_batch,
     build_batch,
     crc_matches,
     parse_header,
     patch_log_append_time,
     patch_max_timestamp,
     read_records,
-    seal_batch,
 )
 from rivven.records.compression import CODECS, GZIP, LZ4
 
@@ -142,9 +142,9 @@ def test_compaction_removes_records_without_a_key() -> None:
 
 def test_compaction_keeps_unreadable_batches_byte_for_byte() -> None:
     gone = rules({b"a": 900, b"k": 900})
-    broken = seal_batch(parse_header(build_batch([Record(10, 1, b"k", b"v")])), b"\xff" * 9)
+    broken = assemble_batch(parse_header(build_batch([Record(10, 1, b"k", b"v")])), b"\xff" * 9)
     assert clean(broken, gone) == Cleaned(Kept.UNREADABLE)
-    boastful = seal_batch(parse_header(broken)._replace(record_count=2**31 - 1), b"\x00" * 20)
+    boastful = assemble_batch(parse_header(broken)._replace(record_count=2**31 - 1), b"\x00" * 20)
     assert clean(boastful, gone) == Cleaned(Kept.UNREADABLE)
 
 

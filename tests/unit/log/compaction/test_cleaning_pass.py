@@ -14,7 +14,14 @@ from rivven.log.compaction import cleaning_pass
 from rivven.log.compaction.cleaning_pass import CompactionPass, PassSettings
 from rivven.log.compaction.key_map import ENTRY_BYTES
 from rivven.log.segment_rewrite import SourceSegment, Target, read_batches
-from rivven.records.batch import Record, build_batch, iterate_batches, parse_header, read_records, seal_batch
+from rivven.records.batch import (
+    Record,
+    assemble_batch,
+    build_batch,
+    iterate_batches,
+    parse_header,
+    read_records,
+)
 from rivven.testing.files import CrashFiles, Fault
 
 OUT = Target("/d/out")
@@ -117,7 +124,7 @@ def test_compaction_streams_batches_of_many_records_instead_of_holding_them_in_m
 ) -> None:
     monkeypatch.setattr(cleaning_pass, "SPANS_HELD_MAX", 2)
     broken = bytearray(batch(3, b"x", b"y", b"z"))
-    broken = seal_batch(parse_header(broken), broken[61:-1] + b"\x7f")
+    broken = assemble_batch(parse_header(broken), broken[61:-1] + b"\x7f")
     files, segments = disk(batch(0, b"a", b"b", b"a") + broken + batch(6, b"b"))
     work = CompactionPass(files, settings())
     assert work.map_keys(segments, 0, 7) == (7, 2, 1)
@@ -128,7 +135,7 @@ def test_compaction_streams_batches_of_many_records_instead_of_holding_them_in_m
 
 
 def test_compaction_counts_and_keeps_unreadable_batches_among_the_uncompacted_records() -> None:
-    broken = bytes(seal_batch(parse_header(batch(1, b"k")), b"\xff" * 30))
+    broken = bytes(assemble_batch(parse_header(batch(1, b"k")), b"\xff" * 30))
     files, segments = disk(batch(0, b"a") + broken + batch(2, b"a"))
     work = CompactionPass(files, settings())
     assert work.map_keys(segments, 0, 3) == (3, 1, 1)

@@ -21,7 +21,14 @@ from rivven.log.encryption.sealing import SEGMENT_MAGIC, parse_segment_header
 from rivven.log.encryption.sealing import seal_batch as seal_frame
 from rivven.log.files import OsFiles
 from rivven.log.segment_rewrite import SourceSegment, read_batches
-from rivven.records.batch import Record, build_batch, iterate_batches, parse_header, read_records, seal_batch
+from rivven.records.batch import (
+    Record,
+    assemble_batch,
+    build_batch,
+    iterate_batches,
+    parse_header,
+    read_records,
+)
 from rivven.testing.segment_keys import StaticSegmentKeys
 from rivven.types import PartitionById
 from rivven.workers.jobs import JobTooLong, WorkerLost
@@ -322,7 +329,7 @@ async def test_log_that_changed_during_a_compaction_pass_keeps_its_files(tmp_pat
 async def test_compactor_counts_and_keeps_unreadable_batches(tmp_path: Path) -> None:
     log = SegmentsOnDisk(tmp_path, 1)
     log.write(b"a", b"a")
-    broken = seal_batch(parse_header(build_batch([Record(2, 5, b"k", b"v")])), b"\xff" * 9)
+    broken = assemble_batch(parse_header(build_batch([Record(2, 5, b"k", b"v")])), b"\xff" * 9)
     (log.directory / f"{2:020d}.log").write_bytes(broken)
     log.end = 3
     task = compactor(log, workers=InlineWorkers())

@@ -36,7 +36,7 @@ class ReencryptionTestKeys(StaticSegmentKeys):
         return set(self._topics) - self.marked - self.unsealed
 
     @contextmanager
-    def plain_held_back(self, topic_id: UUID) -> Iterator[None]:
+    def block_plain_segments(self, topic_id: UUID) -> Iterator[None]:
         self.held_back.append(topic_id)
         try:
             yield

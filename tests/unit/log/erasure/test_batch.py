@@ -7,13 +7,13 @@ from rivven.log.erasure import record_list
 from rivven.log.erasure.batch import Erasing
 from rivven.records.batch import (
     Record,
+    assemble_batch,
     build_batch,
     crc_matches,
     parse_header,
     patch_log_append_time,
     patch_offset_and_epoch,
     read_records,
-    seal_batch,
 )
 from rivven.records.control import Marker, build_marker
 
@@ -71,7 +71,7 @@ def test_erasure_also_removes_records_of_a_batch_that_lie_below_the_given_start_
 
 
 def test_erasure_never_reports_an_unparsable_batch_as_clean():
-    broken = memoryview(seal_batch(parse_header(stored()), b"\xff" * 30))
+    broken = memoryview(assemble_batch(parse_header(stored()), b"\xff" * 30))
     with pytest.raises(CorruptMessage, match="offset 10"):
         Erasing(0, record_list.encode_pairs([(11, 101)])).first_to_erase(broken, parse_header(broken))
     assert kept_of(broken, (20, 0))[0] is broken

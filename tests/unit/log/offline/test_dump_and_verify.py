@@ -12,7 +12,7 @@ from rivven.log.files import File, Lock, OpenMode, WrappedFiles
 from rivven.log.identity import DirectoryLocked
 from rivven.log.offline.dump import BatchDamaged, dump_segment
 from rivven.log.offline.verify import verify
-from rivven.records.batch import parse_header, seal_batch
+from rivven.records.batch import assemble_batch, parse_header
 from rivven.testing.files import CrashFiles
 from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.unit.log.harness import DIRECTORY, ROOT, batch_of, broker
@@ -227,7 +227,7 @@ def test_log_verify_reports_an_unreadable_batch_with_its_offsets(files: CrashFil
     content = files.content(SEGMENT)
     size = len(content) // 4
     header = parse_header(content, size)
-    unreadable = seal_batch(header._replace(attributes=1), content[size + 61 : 2 * size])
+    unreadable = assemble_batch(header._replace(attributes=1), content[size + 61 : 2 * size])
     files.put(SEGMENT, content[:size] + unreadable + content[2 * size :])
     [finding] = verify(files, ROOT).findings
     assert (finding.path, finding.position, finding.damage) == (SEGMENT, size, True)
