@@ -134,7 +134,7 @@ class Backoff:
         """Note a frame that the fast path has accepted, and then left to the handler. Served again, it must
         skip too.
         """
-        self.declined()
+        self.note_declined()
         self.skips += 1
 
 

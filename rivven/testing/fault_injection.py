@@ -80,8 +80,8 @@ class FaultyDispatch(Dispatch):
         answer(response)
         return 0
 
-    def settle(self, call: KafkaRequest, response: Any) -> int:
-        silence_ms = super().settle(call, response)
+    def charge_quotas(self, call: KafkaRequest, response: Any) -> int:
+        silence_ms = super().charge_quotas(call, response)
         if call.context.subject is None or not hasattr(response, "throttle_time_ms"):
             return silence_ms
         asked_ms = round(self._faults.meet(FaultKind.THROTTLE, call.row.key) * 1000)

@@ -79,10 +79,7 @@ def watch_for_promotion(settings: PostgresSettings, primary: Primary, slot: str)
             with suppress(SourceStopped):  # The password's file may be in the middle of a rotation.
                 survey = _query_hosts(settings, others, slot)
                 for other in survey.primaries:
-                    if (
-                        other.timeline >= primary.timeline
-                        and other.server_start_time != primary.server_start_time
-                    ):
+                    if other.timeline >= primary.timeline and other.started != primary.started:
                         promoted.set()
                 for host in set(survey.with_leftover_slot) - warned_of:
                     _warn_of_leftover_slot(host, slot)
@@ -126,7 +123,7 @@ def _query_hosts(settings: PostgresSettings, hosts: Iterable[str], slot: str | N
                     found = Primary(
                         host, int(database.ask(_TIMELINE)[0][0], 16), database.server_start_time()
                     )
-                    primaries.setdefault(found.server_start_time, found)
+                    primaries.setdefault(found.started, found)
         except psycopg2.Error as error:
             faults.append(f"{host}: {error}")
     return _HostSurvey(list(primaries.values()), faults, with_leftover_slot)
