@@ -10,10 +10,10 @@ from contextlib import suppress
 from dataclasses import fields
 from typing import TYPE_CHECKING, Any
 
-from rivven_cli.actions import BUILT_IN_ROLE_NAMES
+from rivven_cli.acl_parsing import BUILT_IN_ROLE_NAMES
 from rivven_cli.output import warn
 from rivven_cli.session import CliSession
-from rivven_cli.unheard import ALONE_SECONDS
+from rivven_cli.unconfirmed_revocations import ALONE_SECONDS
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed
 from rivven_shared.names import without_type

@@ -14,8 +14,8 @@ from typing import Any, TypeVar
 import click
 
 from rivven.text import cell, json_text, visible, yaml_text
-from rivven_cli.amounts import size_text
-from rivven_cli.exits import print_error
+from rivven_cli.exit_codes import print_error
+from rivven_cli.unit_options import size_text
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 

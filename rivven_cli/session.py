@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 
 import click
 
-from rivven_cli.exits import CommandFailed, from_client_failure
+from rivven_cli.exit_codes import CommandFailed, from_client_failure
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
 
@@ -160,7 +160,7 @@ class CliSession:
         if failure.hint:
             return failure.hint
         if failure.kind is FailureKind.DENIED:
-            from rivven_cli.hints import denial_hint, required_rights
+            from rivven_cli.error_hints import denial_hint, required_rights
 
             command = " ".join([*ctx.command_path.split()[1:-1], ctx.command.name or ""])
             if needs := required_rights(command, ctx.params, failure):
@@ -170,7 +170,7 @@ class CliSession:
 
             return f"{failure.kind.value} If so: {NEEDS_ADMIN_SECTION}"
         elif failure.kind is FailureKind.AUTHENTICATION:
-            from rivven_cli.hints import login_hint
+            from rivven_cli.error_hints import login_hint
 
             if "mechanisms:" in failure.reason:
                 return "change the broker's setting, or sasl.mechanism in the client's"

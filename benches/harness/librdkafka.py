@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from typing import ParamSpec, TypeVar
 
-from rivven_cli.bench.batches import BatchProducer, library, read
+from rivven_cli.bench.librdkafka_batches import BatchProducer, library, read
 
 P = ParamSpec("P")
 R = TypeVar("R")

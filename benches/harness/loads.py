@@ -20,9 +20,9 @@ from benches.harness.java import JAVA_BATCHES, JAVA_LIVE
 from benches.harness.librdkafka import yielding
 from benches.harness.live import RECORD_BYTES, Traffic
 from benches.harness.sides import Side
-from rivven_cli.bench.batches import BatchProducer, read
 from rivven_cli.bench.clients import back_to_back
-from rivven_cli.bench.sockets import FETCH_WAIT_S, Crowd
+from rivven_cli.bench.librdkafka_batches import BatchProducer, read
+from rivven_cli.bench.simulated_clients import FETCH_WAIT_S, Crowd
 from rivven_client.connection import Connection
 from rivven_client.profile import Profile
 

@@ -20,8 +20,8 @@ from benches.harness.report import Report, number, table
 from benches.harness.sparse_log import write_sparse_log
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven_cli.bench.batches import BatchProducer
-from rivven_cli.bench.sockets import Crowd
+from rivven_cli.bench.librdkafka_batches import BatchProducer
+from rivven_cli.bench.simulated_clients import Crowd
 from tests.conformance.client import Client, batch, produce_request
 
 SAME, TENFOLD = 1, 10

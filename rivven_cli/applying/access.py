@@ -20,8 +20,8 @@ from rivven.core.actions import Permit, check_role_name, grants_of, only_in_tena
 from rivven.identity.passwords import GENERATED_ITERATIONS, require_complexity
 from rivven.identity.users import check_user_name
 from rivven.protocol.scram import ScramMechanism
-from rivven_cli.actions import RESOURCE_TYPES, parse_principal
-from rivven_cli.applying.things import (
+from rivven_cli.acl_parsing import RESOURCE_TYPES, parse_principal
+from rivven_cli.applying.resources import (
     ApplySite,
     DeclaredResource,
     FileEntry,
@@ -34,7 +34,7 @@ from rivven_cli.applying.things import (
 )
 from rivven_cli.commands.acl import rules_from_arguments
 from rivven_cli.output import warn
-from rivven_cli.unheard import confirming_revocation
+from rivven_cli.unconfirmed_revocations import confirming_revocation
 from rivven_client.admin import dry_runs, rest, security
 from rivven_client.admin.security import Rule
 from rivven_client.failures import NotAllowed, Refused
@@ -412,7 +412,7 @@ class AclHandler(Handler):
             dry_runs.change_rules(self.site.session.connection)
             self._may_alter = True
         if change.wanted and is_range(rule_of(change.key).host) and not self._takes_ranges:
-            from rivven_cli.levels import require_address_ranges
+            from rivven_cli.cluster_levels import require_address_ranges
 
             require_address_ranges(self.site.session.connection)
             self._takes_ranges = True

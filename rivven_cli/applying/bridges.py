@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 
-from rivven_cli.applying.things import (
+from rivven_cli.applying.resources import (
     DeclaredResource,
     FileEntry,
     Handler,

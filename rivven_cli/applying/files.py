@@ -11,8 +11,9 @@ from msgspec import ValidationError, convert, inspect
 
 from rivven.config.strict_yaml import KeyPath, YamlProblem, parse_documents
 from rivven.config.validation_messages import from_msgspec
-from rivven_cli.applying.felix import API_VERSION, DOCUMENTS, NO_MEANING
-from rivven_cli.applying.kinds import SECTIONS
+from rivven_cli.applying.felix_manifests import API_VERSION, DOCUMENTS, NO_MEANING
+from rivven_cli.applying.handlers import SECTIONS
+from rivven_cli.applying.resources import EntryFault, FileEntry, unknown_name_message
 from rivven_cli.applying.strimzi import (
     NO_MEANING_OF_STRIMZI,
     STRIMZI_KINDS,
@@ -21,8 +22,7 @@ from rivven_cli.applying.strimzi import (
     strip_kubernetes_fields,
 )
 from rivven_cli.applying.subjects import SubjectEntry
-from rivven_cli.applying.things import EntryFault, FileEntry, unknown_name_message
-from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.exit_codes import CommandFailed, Exit
 from rivven_cli.output import warn
 
 APPLY_FILE_BYTES_MAX = 16 << 20

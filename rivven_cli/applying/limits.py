@@ -13,7 +13,7 @@ from msgspec import Meta, msgpack, structs
 from rivven.cluster.metadata.quotas import QuotaAlteration, QuotaFamily
 from rivven.rules.rule_parser import RuleFault, document_of, parse_rules, patterns_of
 from rivven.rules.weakened_masks import lifted_masks
-from rivven_cli.applying.things import (
+from rivven_cli.applying.resources import (
     Amount,
     ApplySite,
     DeclaredResource,

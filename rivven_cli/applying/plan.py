@@ -10,13 +10,13 @@ import click
 from rivven.errors import RivvenError
 from rivven_cli.applying.access import rule_of
 from rivven_cli.applying.files import LocatedEntry
-from rivven_cli.applying.guards import check_quotas, check_rights
-from rivven_cli.applying.kinds import HANDLERS, SECTIONS
+from rivven_cli.applying.handlers import HANDLERS, SECTIONS
+from rivven_cli.applying.plan_checks import check_quotas, check_rights
 from rivven_cli.applying.queues import refuse_overlaps
-from rivven_cli.applying.things import ApplySite, DeclaredResource, PlannedChange, ResourceKey
+from rivven_cli.applying.resources import ApplySite, DeclaredResource, PlannedChange, ResourceKey
 from rivven_cli.applying.unknown_names import warn_of_unknown_names
-from rivven_cli.applying.unowned import NOTED_KINDS, unowned_label_key, unowned_resources_in
-from rivven_cli.exits import CommandFailed, Exit, from_client_failure
+from rivven_cli.applying.unowned_resources import NOTED_KINDS, unowned_label_key, unowned_resources_in
+from rivven_cli.exit_codes import CommandFailed, Exit, from_client_failure
 from rivven_client.admin import rest
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind

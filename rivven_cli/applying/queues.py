@@ -11,7 +11,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from rivven.cluster.metadata.group_configs import GROUP_SETTINGS
-from rivven_cli.applying.things import (
+from rivven_cli.applying.resources import (
     Amount,
     ApplySite,
     DeclaredResource,

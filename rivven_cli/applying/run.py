@@ -15,11 +15,11 @@ from rivven.cluster.metadata.ownership.labels import MARKS_PER_STEP_MAX
 from rivven.text import json_text, visible
 from rivven_cli.applying.bridges import BridgeHandler
 from rivven_cli.applying.files import LocatedEntry
-from rivven_cli.applying.kinds import HANDLERS, SECTIONS
+from rivven_cli.applying.handlers import HANDLERS, SECTIONS
 from rivven_cli.applying.limits import warn_of_missing_topics
 from rivven_cli.applying.plan import ApplyPlan
-from rivven_cli.applying.things import ApplySite, Members, PlannedChange, ResourceKey
-from rivven_cli.exits import CommandFailed, Exit, from_client_failure
+from rivven_cli.applying.resources import ApplySite, Members, PlannedChange, ResourceKey
+from rivven_cli.exit_codes import CommandFailed, Exit, from_client_failure
 from rivven_cli.output import show_one, show_rows, warn
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rivven_cli.applying.things import ApplySite, Members, without_empty_values
+from rivven_cli.applying.resources import ApplySite, Members, without_empty_values
 from rivven_cli.output import warn
 from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
 from rivven_client.formats.registry import RegistryApi

@@ -19,8 +19,7 @@ from rivven.schemas.schema import (
     SchemaSource,
     format_of,
 )
-from rivven_cli.applying.subject_export import SUBJECT_SETTINGS, exported_subjects, subject_settings
-from rivven_cli.applying.things import (
+from rivven_cli.applying.resources import (
     ApplySite,
     DeclaredResource,
     FileEntry,
@@ -29,6 +28,7 @@ from rivven_cli.applying.things import (
     PlannedChange,
     ResourceKey,
 )
+from rivven_cli.applying.subject_export import SUBJECT_SETTINGS, exported_subjects, subject_settings
 from rivven_cli.output import warn
 from rivven_cli.schema.commands import LEVELS, plain_reason
 from rivven_cli.schema.files import read_schema

@@ -23,8 +23,7 @@ from rivven.cluster.metadata.tenants.realms import (
 from rivven.identity.passwords import require_complexity
 from rivven.identity.users import check_user_name
 from rivven.text import checked_region
-from rivven_cli.amounts import size_text
-from rivven_cli.applying.things import (
+from rivven_cli.applying.resources import (
     Amount,
     DeclaredResource,
     FileEntry,
@@ -38,6 +37,7 @@ from rivven_cli.applying.things import (
     without_empty_values,
 )
 from rivven_cli.output import warn
+from rivven_cli.unit_options import size_text
 from rivven_client.admin import rest
 from rivven_client.admin.tenants import END_SECONDS
 from rivven_client.failures import ClientFailed

@@ -19,8 +19,7 @@ from rivven.cluster.metadata.topic_settings import KNOWN, canonical
 from rivven.config.settings import LONG_MAX, Setting, SettingKind
 from rivven.config.units import parse_boolean_word, to_plain_number
 from rivven.protocol.namespaces import local, realm_of
-from rivven_cli.applying.losses import settings_that_lose_records
-from rivven_cli.applying.things import (
+from rivven_cli.applying.resources import (
     Amount,
     ApplySite,
     DeclaredResource,
@@ -31,6 +30,7 @@ from rivven_cli.applying.things import (
     ResourceKey,
     unknown_name_message,
 )
+from rivven_cli.applying.retention_changes import settings_that_lose_records
 from rivven_cli.output import warn
 from rivven_client.admin import dry_runs, rest, topics
 from rivven_client.admin.own_rights import is_allowed

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from rivven_cli.applying.access import member_of, rule_of
-from rivven_cli.applying.things import ApplySite, DeclaredResource, ResourceKey
+from rivven_cli.applying.resources import ApplySite, DeclaredResource, ResourceKey
 from rivven_cli.known_names import acl_warnings, known_names
 from rivven_cli.output import warn
 from rivven_shared.names import without_type

@@ -17,13 +17,13 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from rivven.text import cell
-from rivven_cli.amounts import AuditMoment, warn_of_empty_range
 from rivven_cli.audit.follow import follow_logs
 from rivven_cli.audit.remote import RemoteSearch, remote_events, verify_remote, warn_of_missing_trails
 from rivven_cli.audit.tenant import download, is_tenant, tenant_events, write_rosters
-from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.exit_codes import CommandFailed, Exit
 from rivven_cli.output import did_you_mean, output_option, report_done, show_next, show_one, show_rows, warn
 from rivven_cli.session import CliSession, pass_session, session_of
+from rivven_cli.unit_options import AuditMoment, warn_of_empty_range
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed
 from rivven_shared.file_owners import why_failed
@@ -440,7 +440,7 @@ def save(
 
     Each gets a private folder in DIRECTORY, which `search` and `verify` read. Saving again extends a copy.
     """
-    from rivven_cli.audit.saving import save_from_disk, save_from_running_node
+    from rivven_cli.audit.save_trail import save_from_disk, save_from_running_node
 
     if source and only:
         raise click.UsageError("--node cannot be combined with --from: the trail says whose it is.")
@@ -551,7 +551,7 @@ def _report_missing_trails(
     trails: dict[str, list[str]], since: str = "", until: str = ""
 ) -> list[dict[str, Any]]:
     """Names and returns the trails of this time that the files lack."""
-    from rivven_cli.audit.left_out import find_missing_trails
+    from rivven_cli.audit.missing_trails import find_missing_trails
 
     lacks = find_missing_trails(trails, since, until)
     warn_of_missing_trails(lacks)

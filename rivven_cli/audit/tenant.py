@@ -75,7 +75,7 @@ def write_rosters(folders: tuple[Path, ...]) -> None:
     from rivven.audit.file_tail import read_first
     from rivven.audit.trail_roster import ListedTrail, TrailRoster, roster_file
     from rivven.log.files import OsFiles
-    from rivven_cli.audit.left_out import last_line
+    from rivven_cli.audit.missing_trails import last_line
 
     trails = {}
     for folder in folders:

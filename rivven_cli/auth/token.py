@@ -9,9 +9,8 @@ from typing import Any
 import click
 
 from rivven.text import hide_secrets, token_id_in
-from rivven_cli.amounts import DURATION_MS
-from rivven_cli.effects import AccessChange
-from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.access_removal import AccessChange
+from rivven_cli.exit_codes import CommandFailed, Exit
 from rivven_cli.output import (
     confirm,
     dry_run_option,
@@ -23,6 +22,7 @@ from rivven_cli.output import (
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
+from rivven_cli.unit_options import DURATION_MS
 from rivven_client.admin import rest
 from rivven_shared.token_scopes import has_all_rights_of_owner
 
@@ -230,6 +230,6 @@ def _time(ms: int | None) -> str | None:
 
 
 def _principal(text: str) -> str:
-    from rivven_cli.actions import parse_principal
+    from rivven_cli.acl_parsing import parse_principal
 
     return parse_principal(text, bare="User")

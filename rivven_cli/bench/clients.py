@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from rivven_cli.bench.batches import BatchProducer, read
+from rivven_cli.bench.librdkafka_batches import BatchProducer, read
 from rivven_client.admin.groups import target_offsets
 from rivven_client.admin.topics import partition_numbers
 from rivven_client.connection import Connection

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from rivven_cli.amounts import Size, Time
-from rivven_cli.completing import topics
 from rivven_cli.output import output_option, show_one
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
+from rivven_cli.shell_completion import topics
+from rivven_cli.unit_options import Size, Time
 
 if TYPE_CHECKING:
     from rivven_cli.bench.clients import Throughput
@@ -216,7 +216,7 @@ def connections(
 ) -> None:
     """How many small requests a second are answered on many connections."""
     from rivven_cli.bench.clients import WARM_UP_S
-    from rivven_cli.bench.sockets import FETCH_WAIT_S, Crowd
+    from rivven_cli.bench.simulated_clients import FETCH_WAIT_S, Crowd
     from rivven_client.admin.groups import target_offsets
 
     connection = session.connection

@@ -9,7 +9,6 @@ from typing import Any
 
 import click
 
-from rivven_cli.amounts import DURATION_MS
 from rivven_cli.bridge.consents import allow, consents, revoke
 from rivven_cli.output import (
     confirm,
@@ -23,6 +22,7 @@ from rivven_cli.output import (
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
+from rivven_cli.unit_options import DURATION_MS
 from rivven_client.admin import bridges, rest
 
 _COLUMNS = ("name", "state", "address", "into", "topics", "groups", "mirrors")

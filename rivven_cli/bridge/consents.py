@@ -8,7 +8,6 @@ from typing import Any
 
 import click
 
-from rivven_cli.amounts import DURATION_MS
 from rivven_cli.client_directory import CLIENT_FILE, check_directory, write_directory
 from rivven_cli.output import (
     confirm,
@@ -21,6 +20,7 @@ from rivven_cli.output import (
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
+from rivven_cli.unit_options import DURATION_MS
 from rivven_client.admin import rest
 
 _COLUMNS = ("name", "state", "region", "topics", "groups", "unmask", "giver", "expires", "last_used_from")

@@ -7,8 +7,9 @@ from typing import Any
 
 import click
 
+from rivven_cli.cluster.audit_trails import remaining_trails_text, save_option, save_trails, warn_of_trails
 from rivven_cli.cluster.clocks import trust_clock
-from rivven_cli.cluster.local import dev, join, recover
+from rivven_cli.cluster.local_commands import dev, join, recover
 from rivven_cli.cluster.racks import warn_of_lost_racks
 from rivven_cli.cluster.rebalance import rebalance, throttle_option
 from rivven_cli.cluster.restarts import check_restart
@@ -22,11 +23,9 @@ from rivven_cli.cluster.status import (
     status,
     within_option,
 )
-from rivven_cli.cluster.trails import remaining_trails_text, save_option, save_trails, warn_of_trails
-from rivven_cli.cluster.unclean import elect_uncleanly
+from rivven_cli.cluster.unclean_election import elect_uncleanly
 from rivven_cli.commands.remote import restore
-from rivven_cli.completing import topics
-from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.exit_codes import CommandFailed, Exit
 from rivven_cli.output import (
     confirm,
     dry_run_option,
@@ -38,6 +37,7 @@ from rivven_cli.output import (
 )
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
+from rivven_cli.shell_completion import topics
 from rivven_client.admin import rest
 
 _node = click.argument("node", type=click.IntRange(0))

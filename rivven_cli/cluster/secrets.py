@@ -16,10 +16,9 @@ from typing import Any
 
 import click
 
-from rivven_cli.amounts import Time
 from rivven_cli.cluster.status import fetch_status, is_retriable
 from rivven_cli.data_directory import load_config
-from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.exit_codes import CommandFailed, Exit
 from rivven_cli.output import (
     Command,
     confirm,
@@ -31,6 +30,7 @@ from rivven_cli.output import (
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
+from rivven_cli.unit_options import Time
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_shared.file_owners import keep_owner, why_failed

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from rivven_cli.actions import (
+from rivven_cli.acl_parsing import (
     ACTION_WORDS,
     operations_for,
     parse_principal,
@@ -20,7 +20,7 @@ from rivven_cli.actions import (
 from rivven_cli.known_names import normalize_principal, other_spellings, warn_of_acls
 from rivven_cli.output import confirm, dry_run_option, output_option, show_rows, warn, yes_option
 from rivven_cli.session import CliSession, pass_session
-from rivven_cli.unheard import ALONE_SECONDS, confirming_revocation
+from rivven_cli.unconfirmed_revocations import ALONE_SECONDS, confirming_revocation
 from rivven_client.failures import ClientFailed
 from rivven_shared.names import never_matches
 from rivven_shared.names.hosts import check_host, host_key, is_range
@@ -98,7 +98,7 @@ def create(
     from rivven_client.admin.security import create_rules
 
     if dry_run:
-        from rivven_cli.levels import require_address_ranges
+        from rivven_cli.cluster_levels import require_address_ranges
         from rivven_client.admin import dry_runs
 
         dry_runs.change_rules(session.connection)

@@ -9,8 +9,7 @@ from base64 import b64encode
 import click
 
 from rivven.text import visible
-from rivven_cli.amounts import DURATION_MS
-from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.exit_codes import CommandFailed, Exit
 from rivven_cli.output import (
     confirm,
     dry_run_option,
@@ -21,6 +20,7 @@ from rivven_cli.output import (
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
+from rivven_cli.unit_options import DURATION_MS
 from rivven_client.admin import rest
 
 

@@ -10,11 +10,9 @@ from typing import TYPE_CHECKING, Any, get_args
 
 import click
 
-from rivven_cli.amounts import Instant, convert_setting_units, print_parsed_time
-from rivven_cli.completing import groups
-from rivven_cli.completing import topics as topics_known
 from rivven_cli.every_node import EveryNode
-from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.name_value_pairs import parse_name_values
 from rivven_cli.output import (
     confirm,
     dry_run_option,
@@ -26,9 +24,11 @@ from rivven_cli.output import (
     with_name_field,
     yes_option,
 )
-from rivven_cli.pairs import parse_name_values
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
+from rivven_cli.shell_completion import groups
+from rivven_cli.shell_completion import topics as topics_known
+from rivven_cli.unit_options import Instant, convert_setting_units, print_parsed_time
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import click
 
+from rivven_cli.name_value_pairs import parse_name_values
 from rivven_cli.output import (
     confirm,
     dry_run_option,
@@ -14,7 +15,6 @@ from rivven_cli.output import (
     show_rows,
     yes_option,
 )
-from rivven_cli.pairs import parse_name_values
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
 

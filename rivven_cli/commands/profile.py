@@ -7,9 +7,8 @@ from pathlib import Path
 
 import click
 
-from rivven_cli.amounts import convert_setting_units
-from rivven_cli.completing import profiles
-from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.name_value_pairs import parse_name_values
 from rivven_cli.output import (
     confirm,
     dry_run_option,
@@ -20,9 +19,10 @@ from rivven_cli.output import (
     warn,
     yes_option,
 )
-from rivven_cli.pairs import parse_name_values
 from rivven_cli.passwords import ask_password, read_password
 from rivven_cli.session import CliSession, pass_session
+from rivven_cli.shell_completion import profiles
+from rivven_cli.unit_options import convert_setting_units
 
 _FILE = click.Path(path_type=Path, exists=True, dir_okay=False, resolve_path=True)
 DEFAULT_MECHANISM = "SCRAM-SHA-512"

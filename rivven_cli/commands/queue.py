@@ -6,10 +6,10 @@ from dataclasses import asdict
 
 import click
 
-from rivven_cli.amounts import convert_setting_units
+from rivven_cli.name_value_pairs import parse_name_values
 from rivven_cli.output import dry_run_option, output_option, report_done, warn
-from rivven_cli.pairs import parse_name_values
 from rivven_cli.session import CliSession, pass_session
+from rivven_cli.unit_options import convert_setting_units
 
 
 @click.group()

@@ -7,7 +7,6 @@ from typing import Any
 
 import click
 
-from rivven_cli.amounts import convert_setting_units
 from rivven_cli.known_names import normalize_principal, plain_name
 from rivven_cli.output import (
     dry_run_option,
@@ -19,6 +18,7 @@ from rivven_cli.output import (
     warn,
 )
 from rivven_cli.session import CliSession, pass_session
+from rivven_cli.unit_options import convert_setting_units
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed
 from rivven_shared.names import without_type

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from rivven_cli.effects import AccessChange, role_sources
+from rivven_cli.access_removal import AccessChange, role_sources
 from rivven_cli.output import dry_run_option, output_option, report_done, report_dry_run, show_one, show_rows
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest

@@ -12,7 +12,6 @@ from typing import Any
 
 import click
 
-from rivven_cli.amounts import Instant, print_parsed_time
 from rivven_cli.output import (
     confirm,
     dry_run_option,
@@ -25,6 +24,7 @@ from rivven_cli.output import (
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
+from rivven_cli.unit_options import Instant, print_parsed_time
 
 
 @click.group()
@@ -71,7 +71,7 @@ def create(
     output: str,
 ) -> None:
     """Revoke one credential; sessions that rest on it end within a second."""
-    from rivven_cli.effects import AccessChange
+    from rivven_cli.access_removal import AccessChange
     from rivven_client.admin.revocations import create_revocation
 
     named = {

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from rivven.text import cell
-from rivven_cli.amounts import Time
 from rivven_cli.live_sessions import LiveSessions
 from rivven_cli.output import format_field, output_option, show_next, show_rows, warn
 from rivven_cli.session import CliSession, pass_session
+from rivven_cli.unit_options import Time
 from rivven_client.failures import ClientFailed, NotAllowed
 
 if TYPE_CHECKING:

@@ -10,9 +10,8 @@ from typing import Any
 
 import click
 
-from rivven_cli.amounts import Instant, convert_setting_units, print_parsed_time
-from rivven_cli.completing import topics
-from rivven_cli.exits import CommandFailed, from_client_failure
+from rivven_cli.exit_codes import CommandFailed, from_client_failure
+from rivven_cli.name_value_pairs import parse_name_values
 from rivven_cli.output import (
     confirm,
     did_you_mean,
@@ -26,8 +25,9 @@ from rivven_cli.output import (
     with_name_field,
     yes_option,
 )
-from rivven_cli.pairs import parse_name_values
 from rivven_cli.session import CliSession, pass_session
+from rivven_cli.shell_completion import topics
+from rivven_cli.unit_options import Instant, convert_setting_units, print_parsed_time
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import ProfileError
@@ -137,7 +137,7 @@ def list_(session: CliSession, internal: bool, deleted: bool, output: str) -> No
 
 
 def _list_deleted(session: CliSession, output: str) -> None:
-    from rivven_cli.undo import time_text
+    from rivven_cli.topic_restore import time_text
     from rivven_client.admin.deleted_topics import deleted_topics
 
     rows = deleted_topics(session.admin)
@@ -313,7 +313,7 @@ def _alter_replicas(session: CliSession, name: str, replicas: int | str, dry_run
 @pass_session
 def delete(session: CliSession, names: tuple[str, ...], yes: bool, dry_run: bool, output: str) -> None:
     """Delete topics with all their records. It warns of groups that are reading them."""
-    from rivven_cli import undo
+    from rivven_cli import topic_restore
     from rivven_client.admin.topics import delete_topic
 
     _warn_of_readers(session, names)
@@ -328,16 +328,16 @@ def delete(session: CliSession, names: tuple[str, ...], yes: bool, dry_run: bool
         show_rows(output, rows, ("topic", "partitions", "records"))
         return
     confirm(f"Delete {', '.join(names)} with all records?", yes)
-    earlier = undo.soft_deleted_topics(session, names)
+    earlier = topic_restore.soft_deleted_topics(session, names)
     for name in names:
         delete_topic(session.connection, name)
     restorable = (
         []
         if earlier is None
-        else [row for row in undo.soft_deleted_topics(session, names) or () if row not in earlier]
+        else [row for row in topic_restore.soft_deleted_topics(session, names) or () if row not in earlier]
     )
     facts = {"deleted": list(names), **({"kept": restorable} if restorable else {})}
-    report_done(output, [f"deleted {', '.join(names)}", *map(undo.how_to_undo, restorable)], facts)
+    report_done(output, [f"deleted {', '.join(names)}", *map(topic_restore.how_to_undo, restorable)], facts)
 
 
 @topic.command("restore")
@@ -352,9 +352,9 @@ def restore(
     session: CliSession, /, name: str, new_name: str | None, topic_id: str | None, **options: Any
 ) -> None:
     """Bring back a deleted topic during its grace period, with its records, settings and group offsets."""
-    from rivven_cli import undo
+    from rivven_cli import topic_restore
 
-    undo.restore(session, name, new_name, topic_id, **options)
+    topic_restore.restore(session, name, new_name, topic_id, **options)
 
 
 @topic.command("purge")

@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from rivven_cli.amounts import DURATION_MS
 from rivven_cli.every_node import EveryNode
 from rivven_cli.output import (
     confirm,
@@ -18,6 +17,7 @@ from rivven_cli.output import (
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
+from rivven_cli.unit_options import DURATION_MS
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 

@@ -9,8 +9,8 @@ from typing import Any
 
 import click
 
-from rivven_cli.effects import AccessChange, sources_in
-from rivven_cli.exits import CommandFailed, Exit, from_client_failure
+from rivven_cli.access_removal import AccessChange, sources_in
+from rivven_cli.exit_codes import CommandFailed, Exit, from_client_failure
 from rivven_cli.known_names import existing_user, plain_name
 from rivven_cli.output import (
     confirm,
@@ -25,7 +25,7 @@ from rivven_cli.output import (
 )
 from rivven_cli.passwords import generated_password, password_file_option, typed_password
 from rivven_cli.session import CliSession, pass_session
-from rivven_cli.unheard import confirming_revocation
+from rivven_cli.unconfirmed_revocations import confirming_revocation
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed
 from rivven_shared.names import without_type

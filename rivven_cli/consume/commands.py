@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from rivven.text import escape_json, json_text, visible
-from rivven_cli import completing
-from rivven_cli.amounts import Instant
+from rivven_cli import shell_completion
 from rivven_cli.consume.record_format import RecordFormat
-from rivven_cli.consume.stopping import closing_on_signal
-from rivven_cli.exits import CommandFailed
+from rivven_cli.consume.stop_signals import closing_on_signal
+from rivven_cli.exit_codes import CommandFailed
 from rivven_cli.output import output_option, show_next, text_or_base64, warn
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
+from rivven_cli.unit_options import Instant
 
 if TYPE_CHECKING:
     from rivven_client.consumer.record_reader import Received, Start
@@ -30,7 +30,7 @@ _NO_IDS: Ids = {}
 
 
 @click.command()
-@click.argument("topics", nargs=-1, required=True, shell_complete=completing.topics)
+@click.argument("topics", nargs=-1, required=True, shell_complete=shell_completion.topics)
 @click.option("--from-beginning", is_flag=True, help="Start at the oldest record.")
 @click.option(
     "--offset", type=int, help="Start at this offset of every partition; -3 is three before its end."
@@ -41,7 +41,7 @@ _NO_IDS: Ids = {}
 @click.option(
     "--group",
     metavar="NAME",
-    shell_complete=completing.groups,
+    shell_complete=shell_completion.groups,
     help="Read as a member of this group, and commit what was shown.",
 )
 @click.option("--partition", "-p", type=click.IntRange(0), help="Read only this partition.")

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from rivven_cli.completing import topics
+from rivven_cli.doctor.audit_trail import space_findings, trail_findings
 from rivven_cli.doctor.disk import disk_findings
 from rivven_cli.doctor.expiries import expiry_findings
 from rivven_cli.doctor.findings import FAILED, SKIPPED, WARNING, CheckFinding, CheckReport
@@ -24,11 +24,11 @@ from rivven_cli.doctor.restarts import restart_findings
 from rivven_cli.doctor.revocations import check_revocations
 from rivven_cli.doctor.rules import check_rules
 from rivven_cli.doctor.tokens import token_findings
-from rivven_cli.doctor.trail import space_findings, trail_findings
-from rivven_cli.exits import Exit, from_client_failure
-from rivven_cli.hints import login_hint
+from rivven_cli.error_hints import login_hint
+from rivven_cli.exit_codes import Exit, from_client_failure
 from rivven_cli.output import output_option
 from rivven_cli.session import CliSession, pass_session
+from rivven_cli.shell_completion import topics
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_shared.shared_addresses import SHARED_ADDRESS_CURE, shared_addresses
 
@@ -77,7 +77,7 @@ def doctor(session: CliSession, topic: str | None, output: str) -> int:
     if _check_bootstrap_servers(connection, report) and _check_cluster(connection, report):
         _check_test_record(connection, topic, report)
         if ids:
-            from rivven_cli.doctor.ids import id_findings
+            from rivven_cli.doctor.client_ids import id_findings
 
             for finding in id_findings(connection, ids):
                 report.add(finding)

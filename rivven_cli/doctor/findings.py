@@ -7,7 +7,7 @@ from dataclasses import asdict, dataclass
 import click
 
 from rivven.text import visible
-from rivven_cli.exits import Exit
+from rivven_cli.exit_codes import Exit
 from rivven_cli.output import show_rows
 
 OK = "ok"

@@ -94,7 +94,7 @@ def _check_acls(session: CliSession, known: KnownNames) -> Doubted:
 
 
 def _check_roles(session: CliSession, known: KnownNames) -> Doubted:
-    from rivven_cli.applying.things import ApplySite
+    from rivven_cli.applying.resources import ApplySite
 
     site = ApplySite(session)
     for role in rest.list_roles(site.api, realm=site.realm):

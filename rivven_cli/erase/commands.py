@@ -11,10 +11,10 @@ from typing import Any
 import click
 
 from rivven.text import visible
-from rivven_cli.erase.people import payloads_of, people_of, people_options
+from rivven_cli.erase.data_subjects import payloads_of, people_of, people_options
 from rivven_cli.erase.reapply import reapply
 from rivven_cli.erase.records import reading_progress, records
-from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.exit_codes import CommandFailed, Exit
 from rivven_cli.output import (
     confirm,
     dry_run_option,
@@ -28,7 +28,7 @@ from rivven_cli.output import (
 )
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
-from rivven_cli.undo import time_text
+from rivven_cli.topic_restore import time_text
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from rivven.text import visible
-from rivven_cli.erase.people import NamedPeople
+from rivven_cli.erase.data_subjects import NamedPeople
 from rivven_cli.output import show_rows, warn
-from rivven_cli.undo import time_text
+from rivven_cli.topic_restore import time_text
 
 if TYPE_CHECKING:
     from rivven_client.erasure.near_misses import NearMiss

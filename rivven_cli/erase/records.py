@@ -10,10 +10,9 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from rivven.text import duration_text, shell_word
-from rivven_cli.completing import topics as topic_names
-from rivven_cli.erase.people import named_people, payloads_of, people_options
+from rivven_cli.erase.data_subjects import named_people, payloads_of, people_options
 from rivven_cli.erase.plan import show_plan
-from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.exit_codes import CommandFailed, Exit
 from rivven_cli.output import (
     confirm,
     dry_run_option,
@@ -25,7 +24,8 @@ from rivven_cli.output import (
 )
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
-from rivven_cli.undo import time_text
+from rivven_cli.shell_completion import topics as topic_names
+from rivven_cli.topic_restore import time_text
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, WrongArgument
 

@@ -12,15 +12,13 @@ from typing import Any
 import click
 
 from rivven.text import visible
-from rivven_cli.amounts import size_text
-from rivven_cli.certificates import require_unused_path, save_certificate, write_certificate
-from rivven_cli.completing import topics
 from rivven_cli.data_directory import data_dir_option, load_config_and_data_dir
-from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.keys.follow import follow_reencryption
+from rivven_cli.erasure_certificates import require_unused_path, save_certificate, write_certificate
+from rivven_cli.exit_codes import CommandFailed, Exit
 from rivven_cli.keys.move import move
 from rivven_cli.keys.passphrase import passphrase
-from rivven_cli.keys.plain import reencrypt_plain
+from rivven_cli.keys.reencrypt_plaintext import reencrypt_plain
+from rivven_cli.keys.reencrypt_progress import follow_reencryption
 from rivven_cli.output import (
     confirm,
     dry_run_option,
@@ -32,6 +30,8 @@ from rivven_cli.output import (
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
+from rivven_cli.shell_completion import topics
+from rivven_cli.unit_options import size_text
 from rivven_client.admin import rest
 from rivven_shared.file_owners import why_failed
 

@@ -14,15 +14,15 @@ from typing import TYPE_CHECKING, Any, cast
 
 import click
 
-from rivven_cli.completing import topics
-from rivven_cli.exits import CommandFailed, from_client_failure
+from rivven_cli.exit_codes import CommandFailed, from_client_failure
 from rivven_cli.output import output_option, report_done, warn
 from rivven_cli.produce.documents import csv_rows, json_values, with_format_warning
 from rivven_cli.produce.json_records import record_from_json
 from rivven_cli.produce.lines import blocks_of_lines, chunks_of_text, with_warnings
-from rivven_cli.produce.stopping import ProduceStopped, StopRequest, outcome_of_stop
+from rivven_cli.produce.stop_signals import ProduceStopped, StopRequest, outcome_of_stop
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
+from rivven_cli.shell_completion import topics
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
 

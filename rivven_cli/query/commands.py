@@ -13,11 +13,11 @@ from typing import IO, TYPE_CHECKING, Any
 
 import click
 
-from rivven_cli.amounts import Instant, Size, warn_of_empty_range
-from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.exit_codes import CommandFailed, Exit
 from rivven_cli.output import FORMATS, warn
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
+from rivven_cli.unit_options import Instant, Size, warn_of_empty_range
 from rivven_client.failures import WrongArgument
 from rivven_shared.symlinks import file_to_replace
 

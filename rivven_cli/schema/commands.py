@@ -14,7 +14,7 @@ from uuid import UUID
 import click
 
 from rivven.text import visible
-from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.exit_codes import CommandFailed, Exit
 from rivven_cli.output import (
     Command,
     confirm,
@@ -29,7 +29,7 @@ from rivven_cli.output import (
     yes_option,
 )
 from rivven_cli.schema.files import read_schema
-from rivven_cli.schema.importing import import_
+from rivven_cli.schema.registry_import import import_
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.failures import ClientFailed, FailureKind
 

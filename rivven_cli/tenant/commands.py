@@ -10,7 +10,6 @@ from typing import Any
 
 import click
 
-from rivven_cli.amounts import Size, Time
 from rivven_cli.client_directory import check_directory, client_directory_option, write_directory
 from rivven_cli.commands.namespace import (
     describe_contents,
@@ -18,7 +17,7 @@ from rivven_cli.commands.namespace import (
     quota_option,
     remove_quota_option,
 )
-from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.exit_codes import CommandFailed, Exit
 from rivven_cli.output import (
     confirm,
     dry_run_option,
@@ -35,6 +34,7 @@ from rivven_cli.output import (
 from rivven_cli.passwords import password_file_option, read_password
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.tenant.issuer import issuer
+from rivven_cli.unit_options import Size, Time
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_shared.secret_text import new_password_in
@@ -350,7 +350,7 @@ def erase(session: CliSession, name: str, file: Path | None, yes: bool, dry_run:
 
     Its offsets, users and rules are only deleted. An erasure that has begun goes on after a crash.
     """
-    from rivven_cli.certificates import require_unused_path, save_certificate
+    from rivven_cli.erasure_certificates import require_unused_path, save_certificate
     from rivven_client.admin.tenants import END_SECONDS
 
     target = require_unused_path(file or Path(f"erasure-{name}.json"))

@@ -7,7 +7,6 @@ from typing import Any
 
 import click
 
-from rivven_cli.amounts import Time
 from rivven_cli.output import (
     confirm,
     dry_run_option,
@@ -18,6 +17,7 @@ from rivven_cli.output import (
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
+from rivven_cli.unit_options import Time
 from rivven_client.admin import rest
 
 

@@ -16,8 +16,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from rivven.tls import pki
 from rivven.tls.pki import Authority
-from rivven_cli.amounts import DURATION_DAYS
-from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.exit_codes import CommandFailed, Exit
 from rivven_cli.output import dry_run_option, output_option, report_dry_run, show_one, warn
 from rivven_cli.tls.files import format_time
 from rivven_cli.tls.key_files import (
@@ -32,6 +31,7 @@ from rivven_cli.tls.key_files import (
     write_certificates,
     write_pair,
 )
+from rivven_cli.unit_options import DURATION_DAYS
 from rivven_shared.file_owners import why_failed
 
 KEY_KINDS = ("ecdsa-p256", "ecdsa-p384", "rsa-3072", "rsa-4096")

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING
 import click
 from click.core import ParameterSource
 
-from rivven_cli.amounts import DURATION_DAYS
 from rivven_cli.data_directory import load_config
-from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.exit_codes import CommandFailed, Exit
 from rivven_cli.output import output_option, show_one, show_rows
+from rivven_cli.unit_options import DURATION_DAYS
 
 if TYPE_CHECKING:
     from rivven.tls.inspection import CertificateFacts, RevocationListFacts

@@ -8,7 +8,6 @@ from typing import Any
 import click
 
 from rivven_cli.aliases import TransformCommand
-from rivven_cli.amounts import DURATION_MS, Size
 from rivven_cli.output import (
     FORMATS,
     confirm,
@@ -22,6 +21,7 @@ from rivven_cli.output import (
 )
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.transform.testing import try_module
+from rivven_cli.unit_options import DURATION_MS, Size
 from rivven_client.admin import rest
 
 _COLUMNS = ("name", "state", "lag", "module", "version", "serial", "input", "outputs", "deployer", "reason")

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from rivven_cli.bench.sockets import Crowd
+from rivven_cli.bench.simulated_clients import Crowd
 from rivven_client.failures import ClientFailed
 from tests.conformance.client import Client
 from tests.interop.reference import Reference

@@ -120,7 +120,7 @@ NO_WAYS = {
     "It reads only a source's position, and writes nothing.": "rivven_connect.postgres.dry_run",
     "It gives only the names of fields that its caller can read.": "GET /console/api/topics/{topic}/rules",
     "It only removes records, and serves none.": "rivven.features.erasure.bucket_objects",
-    "It is an ordinary client.": "rivven_cli.bench.sockets",
+    "It is an ordinary client.": "rivven_cli.bench.simulated_clients",
     "They name a topic, and neither take nor give a record.": (
         "POST /v1/cluster/elections, POST /v1/cluster/topics/{topic}/replicas, POST /v1/keys/start-over,"
         " POST /v1/keys/reencrypt, POST /v1/keys/shred, POST /v1/remote/verify, GET /v1/topics/{topic}/tiers,"

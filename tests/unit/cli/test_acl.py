@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 import pytest
 
-from rivven_cli.actions import (
+from rivven_cli.acl_parsing import (
     ACTION_WORDS,
     RESOURCE_TYPES,
     operations_for,

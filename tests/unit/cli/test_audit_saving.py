@@ -4,7 +4,7 @@ import pytest
 
 from rivven.audit.chain import Chain, Head
 from rivven.audit.events import AuditEvent
-from rivven_cli.audit.saving import _has_stopped
+from rivven_cli.audit.save_trail import _has_stopped
 
 START, STOP = (AuditEvent("lifecycle", action, "broker") for action in ("start", "stop"))
 CHANGE = AuditEvent("acl_change", "create", "topic:orders")

@@ -21,7 +21,7 @@ MAY_IMPORT_THE_BROKER = {
     "authz/commands.py",
     "authz/dry_run.py",
     "cluster/clocks.py",
-    "cluster/local.py",
+    "cluster/local_commands.py",
     "cluster/restarts.py",
     "cluster/secrets.py",
     "cluster/status.py",
@@ -66,14 +66,14 @@ VOCABULARY = ("rivven.core.actions", "rivven.text", "rivven.tls", "rivven.tls.pk
 """What imports nothing else of the broker: help texts and answers are made of it, and certificates."""
 
 IMPORTED_LATE = (
-    "rivven_cli.audit.left_out",
-    "rivven_cli.audit.saving",
-    "rivven_cli.bench.batches",
+    "rivven_cli.audit.missing_trails",
+    "rivven_cli.audit.save_trail",
+    "rivven_cli.bench.librdkafka_batches",
     "rivven_cli.bench.clients",
-    "rivven_cli.bench.sockets",
-    "rivven_cli.doctor.ids",
-    "rivven_cli.levels",
-    "rivven_cli.sockets",
+    "rivven_cli.bench.simulated_clients",
+    "rivven_cli.doctor.client_ids",
+    "rivven_cli.cluster_levels",
+    "rivven_cli.kafka_sockets",
 )
 """Clients without commands of their own. They are as heavy as what they import, and come as late."""
 HEAVY = ("confluent_kafka", "rich", "yaml")

@@ -9,9 +9,9 @@ import pytest
 from rivven.cluster.metadata.tenants.quotas import quota_changes
 from rivven.errors import InvalidRequest
 from rivven_cli.aliases import ALIASES
-from rivven_cli.amounts import Size, size_text
 from rivven_cli.main import SECTIONS, cli, run
 from rivven_cli.output import show_one
+from rivven_cli.unit_options import Size, size_text
 
 ROOT = Path(__file__).parents[3]
 SYNONYMS = (

@@ -10,10 +10,10 @@ from click.shell_completion import BashComplete
 
 from rivven.config.topic_settings import TOPIC_SETTINGS
 from rivven.config.units import to_plain_number
-from rivven_cli.amounts import DURATION_MS, Instant, Size, Time, convert_setting_units
-from rivven_cli.connecting import connection_options
+from rivven_cli.connect_options import connection_options
 from rivven_cli.main import cli, run
 from rivven_cli.session import session_of
+from rivven_cli.unit_options import DURATION_MS, Instant, Size, Time, convert_setting_units
 from tests.unit.cli.command_tree import every_command
 
 COMMANDS = {" ".join(path): command for path, command in every_command()}

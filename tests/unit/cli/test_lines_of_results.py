@@ -3,7 +3,7 @@
 from inspect import unwrap
 from types import SimpleNamespace
 
-from rivven_cli.certificates import save_certificate
+from rivven_cli.erasure_certificates import save_certificate
 from rivven_cli.keys import commands as keys
 
 

@@ -12,8 +12,8 @@ from rivven.config.timestamps import parse_timestamp
 from rivven.config.units import parse_duration, to_plain_number
 from rivven.errors import InvalidRequest
 from rivven.http.admin.audit import _format_time_bound
-from rivven_cli.amounts import AuditMoment, Instant, Time, print_parsed_time, warn_of_empty_range
 from rivven_cli.main import cli
+from rivven_cli.unit_options import AuditMoment, Instant, Time, print_parsed_time, warn_of_empty_range
 
 NOW = 1_800_000_000_000
 NEW_YEAR = 1_767_225_600_000

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from rivven.log.identity import LOCK_NAME
-from rivven_cli.audit.saving import _has_ended
+from rivven_cli.audit.save_trail import _has_ended
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from rivven.core.actions import Permit, grants_of, parse_member
 from rivven.types import Operation, ResourceType
 from rivven_cli.applying.access import AclHandler, MemberHandler, RoleHandler, UserHandler, rule_of
-from rivven_cli.applying.things import ApplySite, Members, PlannedChange, ResourceKey
+from rivven_cli.applying.resources import ApplySite, Members, PlannedChange, ResourceKey
 from rivven_client.admin import rest, security
 from rivven_client.failures import ClientFailed, FailureKind
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from rivven_cli.applying.things import ResourceKey
+from rivven_cli.applying.resources import ResourceKey
 
 NOTED_KINDS = frozenset({"user", "role", "member", "acl"})
 

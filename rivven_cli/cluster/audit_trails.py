@@ -54,7 +54,7 @@ def warn_of_trails(session: CliSession, nodes: Sequence[int]) -> list[str]:
 
 def save_trails(session: CliSession, nodes: Sequence[int], folder: Path) -> list[str]:
     """Saves the trails of running nodes, and returns the warnings of what remains. Raises CommandFailed."""
-    from rivven_cli.audit.saving import FROM_DISK, save_from_running_node
+    from rivven_cli.audit.save_trail import FROM_DISK, save_from_running_node
 
     warnings = []
     for copy in save_from_running_node(session, folder, nodes):

@@ -22,7 +22,7 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.exceptions import ProtocolError
 from rivven.records.batch import Record, build_batch
-from rivven_cli.sockets import SocketDialler, SocketLink
+from rivven_cli.kafka_sockets import SocketDialler, SocketLink
 from rivven_client.failures import ClientFailed, FailureKind, from_kafka_error
 
 FETCH_WAIT_S = 0.5

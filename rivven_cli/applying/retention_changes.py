@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from rivven.cluster.metadata.topic_settings import CLEANUP_POLICY, TIERED
-from rivven_cli.applying.things import ApplySite, ResourceKey
+from rivven_cli.applying.resources import ApplySite, ResourceKey
 from rivven_client.admin import topics
 from rivven_client.failures import ClientFailed
 

@@ -7,8 +7,8 @@ from typing import Any
 
 import click
 
-from rivven_cli.amounts import Time
-from rivven_cli.completing import profiles
+from rivven_cli.unit_options import Time
+from rivven_cli.shell_completion import profiles
 from rivven_cli.session import connection_option_callback, needs_connection
 
 _OPTIONS: dict[str, dict[str, Any]] = {

@@ -8,7 +8,7 @@ from rivven_cli.applying.limits import QuotaHandler, RuleHandler
 from rivven_cli.applying.queues import QueueHandler
 from rivven_cli.applying.subjects import SubjectHandler
 from rivven_cli.applying.tenants import NamespaceHandler, TenantHandler
-from rivven_cli.applying.things import Handler
+from rivven_cli.applying.resources import Handler
 from rivven_cli.applying.topics import TopicHandler
 
 HANDLERS: tuple[type[Handler], ...] = (

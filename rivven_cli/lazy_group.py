@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import click
 
 from rivven_cli.aliases import add_aliases
-from rivven_cli.connecting import add_connection_options
+from rivven_cli.connect_options import add_connection_options
 
 
 class LazyCommand(NamedTuple):
