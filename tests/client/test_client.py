@@ -232,10 +232,15 @@ async def test_sdk_admin_manages_topics_and_groups(login, topic, broker):
             admin.group(topic)
 
 
+@pytest.mark.timeout(100)  # A send that ignores the deadline would wait for two minutes.
 def test_resilient_client_opens_its_circuit_when_the_cluster_does_not_answer(unused_port_text):
-    started = time.monotonic()
     with sync.ResilientClient(
-        servers=unused_port_text, tls=False, deadline_s=2, failures_max=2, open_s=3
+        servers=unused_port_text,
+        tls=False,
+        deadline_s=2,
+        unreachable_after_s=3600,
+        failures_max=2,
+        open_s=3600,
     ) as client:
         for _ in range(2):
             with pytest.raises(Unavailable, match="not sent"):
@@ -244,7 +249,6 @@ def test_resilient_client_opens_its_circuit_when_the_cluster_does_not_answer(unu
         for call in (lambda: client.send("t", b"x"), client.admin.topics):
             with pytest.raises(CircuitOpen, match="tried again in"):
                 call()
-        assert time.monotonic() - started < 30
 
 
 @pytest.fixture

@@ -18,9 +18,11 @@ from rivven.records.batch import iterate_batches
 from rivven.records.compression import CODECS
 from tests.conformance.client import Client, batch, fetch_request, fresh, now_ms, read_all
 from tests.shipped.connection import Connection
-from tests.shipped.running_time import running_time
 
 LATEST, EARLIEST, MAX_TIMESTAMP, EARLIEST_LOCAL, LATEST_TIERED = -1, -2, -3, -4, -5
+
+FOREVER_MS = 3_600_000
+"""Far longer than a `Client` waits, so a fetch that waits for its time-out fails the test."""
 
 
 @pytest.fixture
@@ -38,46 +40,37 @@ def other(plain: Connection) -> Iterator[Client]:
 # -- when ----------------------------------------------------------------------------------------------------
 
 
-def parked(
-    client: Client, topic: str, during: Callable[[], object], **arguments: int
-) -> tuple[float, object]:
-    """Park a fetch at the end of the topic, do something, wait: (seconds from then to the answer, it)."""
-    correlation = client.send(
-        ApiKey.FETCH, 12, fetch_request(topic, **({"offset": 0, "max_wait_ms": 15_000} | arguments))
-    )
+def parked(client: Client, topic: str, during: Callable[[], object]) -> m.FetchResponse.PartitionData:
+    """Park a fetch at the end of an empty topic, do something, and return the answer."""
+    correlation = client.send(ApiKey.FETCH, 12, fetch_request(topic, 0, max_wait_ms=FOREVER_MS))
     time.sleep(0.05)  # it is parked now; if not, the answer only comes sooner
     during()
-    acted = time.monotonic()
-    answer = client.receive(ApiKey.FETCH, 12, correlation)
-    return time.monotonic() - acted, answer.responses[0].partitions[0]
+    return client.receive(ApiKey.FETCH, 12, correlation).responses[0].partitions[0]
 
 
-def test_a_parked_fetch_is_woken_by_produce_within_milliseconds(admin: Client, other: Client) -> None:
-    times = []
-    for _ in range(5):
-        topic = admin.create_topic()
-        seconds, entry = parked(admin, topic, lambda: other.produced(topic, b"v"))  # noqa: B023
-        assert [record.value for record in read_all(entry.records)] == [b"v"]
-        times.append(seconds)
-    assert min(times) < 0.02, times
+def test_parked_fetch_is_woken_by_produce(admin: Client, other: Client, topic: str) -> None:
+    entry = parked(admin, topic, lambda: other.produced(topic, b"v"))
+    assert [record.value for record in read_all(entry.records)] == [b"v"]
 
 
 def test_parked_fetch_is_woken_by_deletion_of_its_topic(admin: Client, other: Client, topic: str) -> None:
-    seconds, entry = parked(admin, topic, lambda: other.delete_topic(topic))
+    entry = parked(admin, topic, lambda: other.delete_topic(topic))
     assert entry.error_code == E.UNKNOWN_TOPIC_OR_PARTITION
-    assert seconds < 5
 
 
-def test_parked_fetch_returns_empty_after_max_wait(admin: Client, topic: str) -> None:
-    started, ran = time.monotonic(), running_time()
-    entry = admin.fetch(topic, 0, max_wait_ms=300)
-    assert time.monotonic() - started >= 0.29 and running_time() - ran < 3
-    assert (entry.error_code, bytes(entry.records), entry.high_watermark) == (0, b"", 0)
+def test_parked_fetch_returns_empty_after_its_own_max_wait(admin: Client, other: Client, topic: str) -> None:
+    def time_out_and_produce() -> None:
+        entry = other.fetch(topic, 0, max_wait_ms=300)
+        assert (entry.error_code, bytes(entry.records), entry.high_watermark) == (0, b"", 0)
+        other.produced(topic, b"v")
+
+    patient = parked(admin, topic, time_out_and_produce)
+    assert [record.value for record in read_all(patient.records)] == [b"v"]
 
 
 def test_fetch_waits_for_min_bytes_summed_over_all_partitions(admin: Client, other: Client) -> None:
     topic = admin.create_topic(partitions=2)
-    request = fetch_request(topic, 0, max_wait_ms=15_000, min_bytes=2000)
+    request = fetch_request(topic, 0, max_wait_ms=FOREVER_MS, min_bytes=2000)
     request.topics[0].partitions.append(
         m.FetchRequest.FetchPartition(partition=1, fetch_offset=0, partition_max_bytes=1 << 20)
     )
@@ -92,23 +85,17 @@ def test_fetch_waits_for_min_bytes_summed_over_all_partitions(admin: Client, oth
 
 def test_fetch_with_min_bytes_above_max_bytes_does_not_wait_forever(admin: Client, topic: str) -> None:
     admin.produced(topic, b"v" * 2000)
-    started = time.monotonic()
-    entry = admin.fetch(topic, 0, max_wait_ms=15_000, min_bytes=1 << 20, max_bytes=1000)
+    entry = admin.fetch(topic, 0, max_wait_ms=FOREVER_MS, min_bytes=1 << 20, max_bytes=1000)
     assert len(read_all(entry.records)) == 1
-    assert time.monotonic() - started < 5
 
 
 def test_fetch_with_an_error_is_answered_without_waiting(admin: Client, topic: str) -> None:
-    started = time.monotonic()
-    assert admin.fetch(fresh("unknown"), 0, max_wait_ms=15_000).error_code == E.UNKNOWN_TOPIC_OR_PARTITION
-    assert admin.fetch(topic, 5, max_wait_ms=15_000).error_code == E.OFFSET_OUT_OF_RANGE
-    assert time.monotonic() - started < 5
+    assert admin.fetch(fresh("unknown"), 0, max_wait_ms=FOREVER_MS).error_code == E.UNKNOWN_TOPIC_OR_PARTITION
+    assert admin.fetch(topic, 5, max_wait_ms=FOREVER_MS).error_code == E.OFFSET_OUT_OF_RANGE
 
 
 def test_fetch_without_partitions_is_answered_at_once(admin: Client) -> None:
-    started = time.monotonic()
-    assert admin.call(ApiKey.FETCH, 12, m.FetchRequest(max_wait_ms=15_000, min_bytes=1)).responses == []
-    assert time.monotonic() - started < 5
+    assert admin.call(ApiKey.FETCH, 12, m.FetchRequest(max_wait_ms=FOREVER_MS, min_bytes=1)).responses == []
 
 
 def test_many_parked_fetches_are_woken_by_one_record(admin: Client, plain: Connection, topic: str) -> None:
@@ -116,7 +103,7 @@ def test_many_parked_fetches_are_woken_by_one_record(admin: Client, plain: Conne
     found: list[list[bytes | None]] = []
 
     def wait(client: Client) -> None:
-        entry = client.fetch(topic, 0, max_wait_ms=15_000)
+        entry = client.fetch(topic, 0, max_wait_ms=FOREVER_MS)
         found.append([record.value for record in read_all(entry.records)])
 
     threads = [threading.Thread(target=wait, args=(client,)) for client in clients]

@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 import shutil
 import signal
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -292,14 +291,12 @@ def test_broker_waiting_for_its_key_provider_at_start_can_be_stopped(broker: Shi
     pytest.importorskip("boto3")
     kms = {"key_id": "alias/x", "region": "eu-central-1", "endpoint_url": "http://127.0.0.1:9"}
     credentials = {"access_key_id": "env:HOME", "secret_access_key": "env:HOME"}
-    broker.change(storage=encryption(key_source="kms", kms=kms | credentials))
+    broker.change(storage=encryption(key_source="kms", kms=kms | credentials, provider_timeout_secs=3600))
     broker.admin = Account("admin", "unused")  # no first credential can be made without keys
     broker.spawn()
     broker.until(lambda: "no keys yet, trying again" in broker.tail(), 20)
-    begun = time.monotonic()
     broker.signal(signal.SIGTERM)
     assert broker.wait() == 0
-    assert time.monotonic() - begun < 15
     assert not (broker.data / "encryption.key").exists()
 
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import time
-
 import pytest
 
 from rivven.errors import ErrorCode as E
@@ -352,6 +350,4 @@ def test_duplicate_batch_waits_for_its_original_that_is_still_in_flight(admin: C
 def test_produce_is_answered_as_soon_as_it_is_committed_without_waiting_for_its_timeout(
     admin: Client, topic: str
 ) -> None:
-    started = time.monotonic()
-    assert code(admin, topic, batch(b"v"), timeout_ms=15_000) is E.NONE
-    assert time.monotonic() - started < 5
+    assert code(admin, topic, batch(b"v"), timeout_ms=3_600_000) is E.NONE

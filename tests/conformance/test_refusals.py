@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import time
-
 import pytest
 from confluent_kafka import KafkaError, KafkaException, Producer
 
@@ -32,8 +30,8 @@ def test_metadata_answers_illegal_topic_names_with_invalid_topic(
 
 def test_standard_producer_fails_at_once_on_an_illegal_topic_name(plain: Connection) -> None:
     """With UNKNOWN_TOPIC_OR_PARTITION librdkafka goes on asking until the message times out."""
-    producer = Producer(plain.librdkafka() | {"message.timeout.ms": 30_000})
-    started, errors = time.monotonic(), []
+    patience = {"message.timeout.ms": 3_600_000, "topic.metadata.propagation.max.ms": 3_600_000}
+    producer, errors = Producer(plain.librdkafka() | patience), []
     try:
         producer.produce("with space", b"v", on_delivery=lambda error, _message: errors.append(error))
         assert producer.flush(20) == 0
@@ -41,7 +39,6 @@ def test_standard_producer_fails_at_once_on_an_illegal_topic_name(plain: Connect
         errors.append(error.args[0])
     assert errors
     assert errors[0].code() in (KafkaError.TOPIC_EXCEPTION, KafkaError._UNKNOWN_TOPIC)
-    assert time.monotonic() - started < 15
 
 
 @pytest.mark.parametrize("size", [3, 200], ids=["looked at on the loop", "opened in a worker"])

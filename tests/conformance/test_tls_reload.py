@@ -87,14 +87,8 @@ class World:
         self._files += 1
         return ClientFiles(*client.write(self.tls / "clients", str(self._files)))
 
-    def wait_shown(self, leaf: Issued) -> float:
-        """Seconds until every listener shows it."""
-        began = time.monotonic()
-        for port in self.ports():
-            while served_by(port) != leaf.der:
-                assert time.monotonic() - began < PICKED_UP_S, self.broker.tail()
-                time.sleep(0.05)
-        return time.monotonic() - began
+    def wait_shown(self, leaf: Issued) -> None:
+        self.broker.until(lambda: all(served_by(port) == leaf.der for port in self.ports()))
 
     def ports(self) -> list[int]:
         addresses = [*self.broker.ready["listeners"].values(), self.broker.ready["admin"]]
@@ -218,9 +212,7 @@ def test_broken_certificate_and_key_pair_keeps_the_old_one_and_raises_an_alarm(
     log.wait_for("admin.tls")
     for port in world.ports():
         assert served_by(port) == leaf.der
-    world.broker.until(
-        lambda: world.broker.metric('rivven_tls_refused{section="server.tls"}') == 1, PICKED_UP_S
-    )
+    world.broker.until(lambda: world.broker.metric('rivven_tls_refused{section="server.tls"}') == 1)
     refused = wait_for(
         world.broker, lambda item: item["action"] == "reload" and reason in str(item["reason"])
     )
@@ -280,9 +272,7 @@ class TestClients:
         world.revoke()
         for section in ("listeners.ssl.tls", "admin.tls"):
             log.wait_for(f"{section}.crl_path has changed")
-        deadline = time.monotonic() + PICKED_UP_S
-        while is_refused(world.connection(MTLS, client)):
-            assert time.monotonic() < deadline, world.broker.tail()
+        world.broker.until(lambda: not is_refused(world.connection(MTLS, client)))
 
     def test_adding_client_cas_disconnects_no_client(self, world: World) -> None:
         """The first step of changing an authority."""
@@ -291,9 +281,7 @@ class TestClients:
         assert is_refused(world.connection(MTLS, client))
         with Client(world.connection(MTLS, world.clients.issue("old"))) as old:
             world.trust(world.clients, world.others, newcomers)
-            deadline = time.monotonic() + PICKED_UP_S
-            while is_refused(world.connection(MTLS, client)):
-                assert time.monotonic() < deadline
+            world.broker.until(lambda: not is_refused(world.connection(MTLS, client)))
             assert old.metadata().brokers
         self.restore(world, world.clients.issue("old"))
 
@@ -302,9 +290,7 @@ class TestClients:
         brief = Authority("brief", seconds=3.0)
         client = brief.issue("outlives")
         world.trust(world.clients, world.others, brief)
-        deadline = time.monotonic() + PICKED_UP_S
-        while is_refused(world.connection(MTLS, client)):
-            assert time.monotonic() < deadline, world.broker.tail()
+        world.broker.until(lambda: not is_refused(world.connection(MTLS, client)))
         with Client(world.connection(MTLS, client)) as live:
             assert live.metadata().brokers
             end = brief.certificate.not_valid_after_utc.timestamp()

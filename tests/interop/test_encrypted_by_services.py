@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -139,6 +138,11 @@ def broker(tmp_path: Path) -> Iterator[ShippedBroker]:
     made.end()
 
 
+def patient(section: dict[str, Any]) -> dict[str, Any]:
+    """With this section, a start that waits for its provider outlasts the test."""
+    return {"encryption": section["encryption"] | {"provider_timeout_secs": 3600}}
+
+
 def refused(broker: ShippedBroker) -> str:
     """The one line of a start that must not succeed."""
     broker.admin = Account(broker.admin.user, broker.admin.password or "unused")
@@ -261,11 +265,9 @@ def test_key_service_outage_does_not_affect_topics_that_are_already_open(
 def test_missing_key_in_the_key_service_fails_the_start_at_once(
     broker: ShippedBroker, service: Service
 ) -> None:
-    broker.change(storage=service.missing)
+    broker.change(storage=patient(service.missing))
     broker.admin = Account("admin", "unused")  # no first credential can be made without keys
-    begun = time.monotonic()
     assert service.missing_says in refused(broker)
-    assert time.monotonic() - begun < PROVIDER_SECONDS, "no waiting for what waiting does not cure"
     assert not (broker.data / "encryption.key").exists()
 
 
@@ -331,9 +333,9 @@ def test_key_service_denial_blocks_unopened_topics_and_fails_the_next_start(
 ) -> None:
     with server:
         if isinstance(server, ScriptedKms):
-            broker.change(storage=kms_section(server.url, tmp_path))
+            broker.change(storage=patient(kms_section(server.url, tmp_path)))
         else:
-            broker.change(storage=vault_section(server.url, ROOT_TOKEN, tmp_path))
+            broker.change(storage=patient(vault_section(server.url, ROOT_TOKEN, tmp_path)))
         use = EncryptedUse(broker.start())
         use.create("t")
         use.produce("t", 5)
@@ -342,10 +344,8 @@ def test_key_service_denial_blocks_unopened_topics_and_fails_the_next_start(
         use.create("new")
         assert use.error_of_producing("new") == "KAFKA_STORAGE_ERROR"
         assert broker.stop() == 0
-        begun = time.monotonic()
         line = refused(broker)
         assert "AccessDeniedException" in line or "permission denied" in line
-        assert time.monotonic() - begun < PROVIDER_SECONDS
         server.faults.clear()
         broker.start()
         assert len(use.read("t")) == 10

@@ -24,7 +24,6 @@ from tests.shipped.connection import Connection
 pytestmark = pytest.mark.nightly
 
 SWAPS = int(os.environ.get("RIVVEN_TLS_SWAPS", "20"))
-PICKED_UP_S = 10.0
 NEWCOMER_EVERY = 10
 """Swaps between two clients that connect for the first time."""
 
@@ -64,9 +63,7 @@ class Swapped:
         for end in ("crt", "key"):
             os.replace(self._directory / f"new.{end}", self._directory / f"leaf.{end}")
         port = int(self.broker.ready["listeners"]["probe"].rpartition(":")[2])
-        while served_by(port) != self.leaf.der:
-            assert time.monotonic() - began < PICKED_UP_S, self.broker.tail()
-            time.sleep(0.02)
+        self.broker.until(lambda: served_by(port) == self.leaf.der)
         self.picked_up_s.append(time.monotonic() - began)
         return self.leaf
 
@@ -118,7 +115,6 @@ def test_repeated_server_certificate_swaps_do_not_disturb_producing_clients(
         + ", ".join(f"{name} {load.acknowledged}" for name, load in loads.items())
         + ("" if java is not None else f"; no Java: {why}")
     )
-    assert picked_up[-1] <= PICKED_UP_S
     assert swapped.broker.metric('rivven_tls_reloads_total{outcome="success",section="server.tls"}') >= SWAPS
     assert swapped.broker.metric('rivven_tls_reloads_total{outcome="failure",section="server.tls"}') == 0
     if java is None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import click
@@ -142,13 +141,14 @@ def test_cli_without_any_profile_explains_how_to_create_one(capsys: pytest.Captu
     assert "rivven server --dev" in lines[1]
 
 
-def test_cli_reports_an_unreachable_server_within_seconds(capsys: pytest.CaptureFixture[str]) -> None:
-    started = time.monotonic()
-    code, lines = failure(["--bootstrap-server", "127.0.0.1:1", "--timeout", "1", "topic", "list"], capsys)
+def test_cli_reports_an_unreachable_server_without_waiting_for_its_timeout(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("rivven_client.connection.UNREACHABLE_AFTER_S", 0.5)
+    code, lines = failure(["--bootstrap-server", "127.0.0.1:1", "--timeout", "3600", "topic", "list"], capsys)
     assert code == Exit.UNREACHABLE
     assert "cannot connect to 127.0.0.1:1" in lines[0]
     assert "is the server running" in lines[1]
-    assert time.monotonic() - started < 10
 
 
 def test_invalid_client_settings_give_a_one_line_error(

@@ -3,7 +3,6 @@
 import asyncio
 import logging
 import os
-import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -16,6 +15,7 @@ from tests.unit.descriptors import open_files
 from tests.unit.waiting import until
 
 LONG_S = 20.0
+FOREVER_S = 3600.0
 
 
 def directory(path: Path) -> WatchedDirectory:
@@ -29,9 +29,7 @@ def instances() -> int:
 
 
 async def hears(listener: EventListener) -> None:
-    began = time.monotonic()
-    await listener.heard(LONG_S)
-    assert time.monotonic() - began < LONG_S
+    assert not await silent(listener, LONG_S)
 
 
 async def quiet(*listeners: EventListener) -> None:
@@ -43,9 +41,12 @@ async def quiet(*listeners: EventListener) -> None:
 
 
 async def silent(listener: EventListener, seconds: float) -> bool:
-    began = time.monotonic()
-    await listener.heard(seconds)
-    return time.monotonic() - began >= seconds
+    try:
+        async with asyncio.timeout(seconds):
+            await listener.heard(FOREVER_S)
+    except TimeoutError:
+        return True
+    return False
 
 
 @pytest.fixture

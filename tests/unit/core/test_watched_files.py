@@ -11,6 +11,7 @@ import pytest
 
 from rivven.core import watched_files
 from rivven.core.watched_files import SETTLE_CHECKS_MAX, SETTLE_S, WatchedFiles
+from tests.unit.waiting import until
 
 
 class Watch:
@@ -103,7 +104,9 @@ async def test_failing_file_watcher_callback_is_logged_and_the_next_change_is_se
     assert calls == ["bb", "ccc", "ccc"]
 
 
-async def test_file_watcher_reports_a_file_being_written_once_it_is_complete(tmp_path: Path) -> None:
+async def test_file_watcher_reports_a_file_being_written_once_it_is_complete(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Emptied first and filled in pieces, as editors and shells do it."""
     path = tmp_path / "denied"
     path.write_text("one\n")
@@ -118,9 +121,14 @@ async def test_file_watcher_reports_a_file_being_written_once_it_is_complete(tmp
     watcher = WatchedFiles("test", before_each_look, lambda: seen.append(path.read_text()))
     watcher.mark()
     stages += ["", "one\n", "one\ntwo\n"]
-    began = time.monotonic()
+    pauses: list[tuple[str, float]] = []
+
+    async def pause(seconds: float) -> None:
+        pauses.append((path.read_text(), seconds))
+
+    monkeypatch.setattr(asyncio, "sleep", pause)
     await watcher.poll_once()
-    assert time.monotonic() - began > 2 * SETTLE_S, "the writer is given time between the looks"
+    assert pauses == [("", SETTLE_S), ("one\n", SETTLE_S), ("one\ntwo\n", SETTLE_S)]
     assert seen == ["one\ntwo\n"]
 
 
@@ -176,19 +184,16 @@ async def test_hanging_file_system_blocks_no_other_file_watcher(
 
     def hanging(*arguments: object, **named: object) -> os.stat_result:
         if threading.current_thread() is watch.watcher._thread:
-            assert answers.wait(20)
+            answers.wait()
         return stat(*arguments, **named)  # type: ignore[arg-type]
 
     monkeypatch.setattr(watched_files.os, "stat", hanging)
     monkeypatch.setattr(watched_files, "HANGS_S", 0.05)
     path.write_text("bb")
-    began = time.monotonic()
     look = asyncio.create_task(watch.look())
     try:
         assert await other.look() == 1, "the loop runs, and so do the others"
-        while "the file system does not answer" not in caplog.text:
-            assert time.monotonic() - began < 10
-            await asyncio.sleep(0.01)
+        await until(lambda: "the file system does not answer" in caplog.text)
         assert not look.done()
     finally:
         answers.set()

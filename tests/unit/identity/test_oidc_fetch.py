@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-import time
+import threading
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from http.server import BaseHTTPRequestHandler
@@ -121,21 +121,20 @@ async def test_oidc_fetch_refuses_an_invalid_http_response(
     assert issuer.requests == ["/keys"]
 
 
-async def test_oidc_fetch_cuts_off_a_response_that_trickles_in(issuer: ScriptedIssuer) -> None:
+async def test_oidc_fetch_cuts_off_a_response_that_trickles_in(
+    issuer: ScriptedIssuer, stop: threading.Event
+) -> None:
     """The limit is over everything: a byte now and then does not move it."""
 
     def drip(handler: BaseHTTPRequestHandler) -> bool:
         handler.send_response(200)
         handler.end_headers()
-        for _ in range(200):
+        while not stop.wait(0.05):  # The answer never ends within the test.
             handler.wfile.write(b" ")
-            time.sleep(0.05)
         return True
 
     issuer.script = drip
-    started = time.monotonic()
     assert "no complete answer within 0.5 s" in await failure(source(issuer, discovery=False), 0.5)
-    assert time.monotonic() - started < 5, "the whole answer takes 10 s"
 
 
 async def test_oidc_fetch_refuses_a_certificate_from_an_untrusted_ca(
