@@ -40,7 +40,7 @@ from rivven.api.topic_handle import TopicHandle
 from rivven.audit.request_context import CURRENT
 from rivven.features.data_rules import enforcer, topic_rules
 from rivven.protocol import messages as m
-from rivven.protocol.api import ApiKey
+from rivven.protocol.api import APIS, ApiKey
 from rivven.protocol.codec import parse_response, parse_response_header
 from rivven.records.batch import iterate_batches
 from rivven.rights.authorizer_chain import AuthorizerChain
@@ -50,13 +50,13 @@ from rivven.rights.tenant_meters import Meters
 from rivven.telemetry import Metrics
 from rivven.types import Principal
 from tests.seeds import seeds
-from tests.simulation.fetch.world import NAMES, World
+from tests.simulation.fetch.world import NAMES, World, version_for
 from tests.unit.server.world import Wired, framed, no_raw_tokens
 
 STEPS = 300
-USUAL_SEEDS = 13
+VERSIONS = range(APIS[ApiKey.FETCH].min, APIS[ApiKey.FETCH].max + 1)
+USUAL_SEEDS = len(VERSIONS)
 SEEDS = seeds(USUAL_SEEDS)
-VERSIONS = (4, 5, 7, 9, 11, 11, 12, 12, 13, 15, 16, 17, 18)
 Asked = m.FetchRequest.FetchPartition
 
 
@@ -214,7 +214,7 @@ class Consumer:
 
     def __init__(self, seed, world):
         self.random, self.world = Random(f"consumer {seed}"), world
-        self.version = VERSIONS[seed % len(VERSIONS)]
+        self.version = version_for(seed, VERSIONS)
         self.in_session = self.version >= 7 and seed % 3 > 0
         self.positions, self.sent = {}, {}
         self.session_id = self.epoch = self.isolation = 0

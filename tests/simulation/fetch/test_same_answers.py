@@ -21,7 +21,7 @@ from rivven.core.time_slices import Scheduler
 from rivven.errors import ErrorCode as E
 from rivven.features.data_rules import enforcer, topic_rules
 from rivven.protocol import messages as m
-from rivven.protocol.api import ApiKey
+from rivven.protocol.api import APIS, ApiKey
 from rivven.protocol.codec import parse_response, write_response
 from rivven.records.batch import iterate_batches
 from rivven.rights.authorizer_chain import AuthorizerChain
@@ -57,7 +57,7 @@ class Consumer:
 
     def __init__(self, world, in_session):
         self.world, self.random, self.in_session = world, world.random, in_session
-        self.version = self.random.choice((10, 12, 16))
+        self.version = self.random.choice((10, 12, APIS[ApiKey.FETCH].max))
         self.rack = self.random.choice(("", "here", "here", "there")) if self.version > 10 else ""
         self.reference, self.connection = Reference(world.handles, world.topology), context().session
         self.positions, self.sent, self.session_id, self.epoch, self.isolation = {}, {}, 0, 0, 0

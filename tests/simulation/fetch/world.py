@@ -29,6 +29,14 @@ from tests.unit.cluster.data_plane import NOW_MS, View
 NAMES, PARTITIONS = "abc", 4
 
 
+def version_for(seed, versions):
+    """The first seeds take the versions in turn, from the newest down.
+
+    Each further round is shifted by one, so that a version meets all that the seed's remainders decide.
+    """
+    return versions[::-1][(seed + seed // len(versions)) % len(versions)]
+
+
 class Ample:
     """A memory budget that limits nothing, because the reference has none."""
 

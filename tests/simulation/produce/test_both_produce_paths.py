@@ -15,7 +15,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from rivven.api import topic_handle
+from rivven.api import produce_fast_path, topic_handle
 from rivven.api.api_table import Row, Table
 from rivven.api.authorization_gate import Gate
 from rivven.api.dispatch import Dispatch
@@ -30,7 +30,7 @@ from rivven.features.data_rules.topic_rules import TopicRules
 from rivven.log.bulk_append import NOT_APPENDED, AppendPass
 from rivven.log.producers import Producers
 from rivven.protocol import messages as m
-from rivven.protocol.api import ApiKey
+from rivven.protocol.api import APIS, ApiKey
 from rivven.records.batch import Record, build_batch
 from rivven.records.compression import CODECS
 from rivven.rights.authorizer_chain import AuthorizerChain
@@ -42,15 +42,16 @@ from rivven.telemetry import Metrics
 from rivven.testing.files import Fault
 from rivven.types import Operation, Principal
 from tests.seeds import seeds
-from tests.simulation.fetch.world import NAMES, PARTITIONS, World
+from tests.simulation.fetch.world import NAMES, PARTITIONS, World, version_for
 from tests.unit.cluster.data_plane import NOW_MS
 from tests.unit.log.logged import contents
 from tests.unit.server.prepared import AtOnce
 from tests.unit.server.world import Wired, framed, no_raw_tokens
 
 STEPS = 250
-SEEDS = seeds(8)
-VERSIONS = (13, 9, 7, 12, 5, 8, 11)
+VERSIONS = range(produce_fast_path.VERSIONS.start, APIS[ApiKey.PRODUCE].max + 1)
+"""Older versions have no fast path. A new one fails here until it has."""
+SEEDS = seeds(len(VERSIONS))
 ONLY_JSON = DataRule("json", ("*",), Validate())
 SETTINGS = [
     {},
@@ -231,7 +232,7 @@ async def end_tasks(brokers):
 
 async def run_history(seed):
     """Returns how many requests took each path on the fast broker, and how many batches took a pass."""
-    random, seen, version = Random(f"history {seed}"), Counter(), VERSIONS[seed % len(VERSIONS)]
+    random, seen, version = Random(f"history {seed}"), Counter(), version_for(seed, VERSIONS)
     brokers = fast, general = Broker(seed, fast=True), Broker(seed, fast=False)
 
     def can_bulk_append(context, config, real=topic_handle.can_bulk_append):
