@@ -1,4 +1,5 @@
-"""Checks what has changed: `make quick`. The linter, the types and the nearest tests run side by side.
+"""Checks what has changed: `make quick`. The linter, the types, the source's rules and the nearest tests run
+side by side.
 
 Clues in the text rank the tests, which needs no earlier run and no map. A tracer such as pytest-testmon needs
 a traced run of the whole suite in each clone. It would also have to follow brokers, which are processes that
@@ -26,6 +27,24 @@ FILES_MAX = 30
 
 SLOW_MAX = 4
 """So many slow tests run too, since only those see a command or the SDK at work."""
+
+ALWAYS = (
+    "tests/architecture",
+    "tests/dev/test_formats.py::test_formats_page_names_magics_and_versions_match_the_code",
+    "tests/dev/test_soak_jobs.py",
+    "tests/features/tenants/test_classified.py",
+    "tests/generated/test_access.py",
+    "tests/unit/app/test_limits_page.py",
+    "tests/unit/app/test_pools.py",
+    "tests/unit/config/test_across_nodes.py",
+    "tests/unit/config/test_documentation.py",
+    "tests/unit/tls/test_expiry.py::test_every_certificate_of_a_bridge_or_a_source_connector_is_listed",
+    "tests/unit/tls/test_expiry.py::test_every_setting_that_names_a_certificate_is_in_the_table",
+)
+"""Their fast tests check the source's rules, and the hand-kept lists that CONTRIBUTING.md names.
+
+Any change can break them, and no clue points at them.
+"""
 
 NO_TESTS = 5
 """The exit code of pytest when it has selected nothing."""
@@ -63,6 +82,10 @@ def changes_since(commit: str) -> dict[str, str]:
 
 def is_test(path: str) -> bool:
     return re.fullmatch(r"tests/(.*/)?test_\w+\.py", path) is not None
+
+
+def runs_always(file: str) -> bool:
+    return any(Path(file).is_relative_to(each) for each in ALWAYS)
 
 
 def module_of(path: str) -> str:
@@ -184,7 +207,8 @@ def select(changes: dict[str, str], files: int) -> tuple[list[str], list[str]]:
     nearest = [test for test in project.nearest(changes) if test not in taken][:files]
     # A test that starts a cluster would take the whole minute.
     single = [test for test in nearest if "mark.cluster" not in project.texts[test]]
-    return nearest, edited + nearest_slow(single, changes) + seeded
+    fast = [test for test in nearest if not runs_always(test)]
+    return fast, edited + nearest_slow(single, changes) + seeded
 
 
 def commands(changed: Iterable[str], fast: list[str], whole: list[str]) -> dict[str, list[str]]:
@@ -195,10 +219,11 @@ def commands(changed: Iterable[str], fast: list[str], whole: list[str]) -> dict[
         found["lint"] = [f"{tools}/ruff", "check", "."]
         if not all(path.startswith("tests/") for path in code):
             found["types"] = [f"{tools}/mypy"]
-            found["import contracts"] = [f"{tools}/lint-imports"]
     pytest = [sys.executable, "-m", "pytest", "-q"]
+    only_fast = ["-m", "not slow and not nightly"]
+    found["rules and lists"] = [*pytest, *only_fast, *ALWAYS]  # One process, which parses the source once.
     if fast:
-        options = ["-n", "2", "--dist", "loadfile", "-m", "not slow and not nightly"]
+        options = ["-n", "2", "--dist", "loadfile", *only_fast]
         found[f"the {len(fast)} nearest test files"] = [*pytest, *options, *fast]
     if whole:
         found["changed tests, slow tests and simulations"] = [*pytest, "-m", "not nightly", *whole]
@@ -237,7 +262,7 @@ def main(arguments: list[str]) -> int:
     changes = changes_since(commit)
     fast, whole = select(changes, given.files)
     if given.list:
-        print(*fast, *whole, sep="\n")
+        print(*ALWAYS, *fast, *whole, sep="\n")
         return 0
     print(f"quick: changed files since {commit[:8]}: {len(changes)}", flush=True)
     return 0 if run(commands(changes, fast, whole)) else 1

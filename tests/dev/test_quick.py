@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.architecture.source import ROOT
 from tools import quick
 
 FILES = {
@@ -45,9 +46,25 @@ def selected(files=quick.FILES_MAX):
     return quick.select(quick.changes_since(quick.fork_point(None)), files)
 
 
-def test_make_quick_runs_nothing_without_a_change(repository):
+def test_make_quick_checks_only_rules_and_lists_without_a_change(repository):
     assert selected() == ([], [])
-    assert quick.commands([], [], []) == {}
+    [command] = quick.commands([], [], []).values()
+    assert {"tests/architecture", "tests/unit/app/test_limits_page.py"} <= set(command)
+
+
+def test_make_quick_does_not_run_an_architecture_test_again_as_a_near_one(repository):
+    Path("tests/architecture").mkdir()
+    Path("tests/architecture/test_door.py").write_text("import shop.door\n")
+    commit()
+    Path("shop/door.py").write_text("BELL = 'gong'\n")
+    assert selected() == (["tests/test_other.py"], [])
+
+
+@pytest.mark.parametrize("test", quick.ALWAYS)
+def test_what_make_quick_always_runs_exists(test):
+    path, _, function = test.partition("::")
+    assert (ROOT / path).exists()
+    assert not function or f"def {function}(" in (ROOT / path).read_text()
 
 
 def test_make_quick_runs_tests_that_import_a_changed_module_nearest_first(repository):
