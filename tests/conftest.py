@@ -22,6 +22,7 @@ from tests import leaks
 from tests.effort import SHARE
 from tests.heap import freeze_heap, warn_of_garbage
 from tests.interop.programs import JavaPrograms, NodePrograms, java_programs, node_programs
+from tests.scheduling import Scheduling
 from tests.shipped.client_certificates import ClientAuthority
 from tests.shipped.command import LAUNCHER
 from tests.shipped.issuer import ScriptedIssuer
@@ -104,6 +105,11 @@ def pytest_configure(config: pytest.Config) -> None:
     settings.load_profile("shared")
     config.stash[_STDERR] = os.dup(2)  # Nothing captures it yet.
     config.pluginmanager.register(leaks)  # pytest calls no hook of this file for a session fixture.
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Scheduling | None:
+    return Scheduling(config, log) if config.getoption("dist") == "loadfile" else None
 
 
 def pytest_timeout_set_timer(item: pytest.Item, settings: Any) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import gc
+import re
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -69,6 +70,11 @@ class Module:
         """(line, dotted name with import aliases resolved) of every name and attribute used. What is asked of
         the result of a call is written `().attribute`."""
         return _uses(self.tree)
+
+    def uses_of(self, pattern: str) -> list[tuple[int, str]]:
+        """The uses whose whole name matches a regular expression."""
+        names = set(filter(re.compile(pattern).fullmatch, _used_names(self.tree)))
+        return [use for use in self.uses() if use[1] in names] if names else []
 
 
 @cache
@@ -190,6 +196,11 @@ def _uses(tree: ast.Module) -> tuple[tuple[int, str], ...]:
             first, dot, rest = name.partition(".")
             found.append((node.lineno, aliases.get(first, first) + dot + rest))
     return tuple(found)
+
+
+@cache
+def _used_names(tree: ast.Module) -> frozenset[str]:
+    return frozenset(name for _, name in _uses(tree))
 
 
 def _dotted(node: ast.Attribute | ast.Name) -> str | None:

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import ast
-import re
+import fnmatch
 from dataclasses import dataclass, field
-from fnmatch import fnmatch
 
 import pytest
 
-from tests.architecture.source import Module, modules, select
+from tests.architecture.source import Module, by_name, modules, select
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,13 +22,14 @@ class Rule:
     within: tuple[str, ...] = ("*",)
 
     def broken_by(self, module: Module) -> list[str]:
-        if not any(fnmatch(module.name, pattern) for pattern in self.within) or self.allows(module.name):
+        if not any(fnmatch.fnmatchcase(module.name, pattern) for pattern in self.within) or self.allows(
+            module.name
+        ):
             return []
-        expression = re.compile(self.pattern)
-        return [f"{module.path}:{line} {name}" for line, name in module.uses() if expression.fullmatch(name)]
+        return [f"{module.path}:{line} {name}" for line, name in module.uses_of(self.pattern)]
 
     def allows(self, name: str) -> bool:
-        return any(fnmatch(name, pattern) for pattern in self.allowed)
+        return any(fnmatch.fnmatchcase(name, pattern) for pattern in self.allowed)
 
 
 SIMULATED = (
@@ -242,8 +242,8 @@ def test_restricted_calls_appear_only_in_their_permitted_modules(rule: Rule) -> 
 def test_every_exemption_from_the_banned_calls_is_still_needed(rule: Rule) -> None:
     strict = Rule(rule.name, rule.pattern, rule.why, {}, rule.within)
     for pattern, reason in rule.allowed.items():
-        users = [m for m in modules() if fnmatch(m.name, pattern) and strict.broken_by(m)]
-        assert users, f"nothing in {pattern} needs the exception any more: {reason}"
+        is_used = any(strict.broken_by(by_name()[name]) for name in fnmatch.filter(by_name(), pattern))
+        assert is_used, f"nothing in {pattern} needs the exception any more: {reason}"
 
 
 def test_source_code_rebinds_no_global_variable() -> None:

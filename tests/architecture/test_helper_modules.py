@@ -1,6 +1,10 @@
 """Tests share helper modules, and import no other test."""
 
+import re
+
 from tests.architecture.source import ROOT, file_imports
+
+IMPORT = re.compile(r"\n *(?:from \S+ import \([^)]*|from \S+ import .*|import .*)")
 
 
 def imported_tests(names: frozenset[str]) -> list[str]:
@@ -17,11 +21,11 @@ def test_no_file_imports_a_test_module() -> None:
 
 def names_a_test(text: str) -> bool:
     """Parsing every file would take seconds."""
-    return "test_" in text.replace("def test_", "")
+    return any("test_" in statement for statement in IMPORT.findall(f"\n{text}"))
 
 
 def test_check_for_imported_test_modules_detects_both_import_forms(tmp_path) -> None:
     path = tmp_path / "sample.py"
     path.write_text("from tests.a import test_b, c\nimport tests.test_d\n")
-    assert names_a_test(path.read_text())
+    assert all(map(names_a_test, [*path.read_text().splitlines(), "from a import (\n    test_b,\n)"]))
     assert imported_tests(file_imports(path)) == ["tests.a.test_b", "tests.test_d"]

@@ -6,7 +6,6 @@ A duration belongs on `monotonic`, and what is destroyed by age on `expiry_ms`: 
 from __future__ import annotations
 
 import ast
-import re
 from collections.abc import Callable, Iterator
 from fnmatch import fnmatch
 
@@ -63,14 +62,12 @@ JUDGE_BY_THE_DATE = {
 }
 """By reason: the modules that compare `now_ms` with something, or subtract it."""
 
-_RAW = re.compile(
-    r"time\.time(_ns)?|datetime\.(datetime|date)\.(now|utcnow|today)|.*\.SystemClock|.*\.own\.now_ms"
-)
+_RAW = r"time\.time(_ns)?|datetime\.(datetime|date)\.(now|utcnow|today)|.*\.SystemClock|.*\.own\.now_ms"
 _FILE_TIMES = ("st_mtime", "st_mtime_ns", "getmtime", "modified_ms")
 
 
 def raw_reads(module: Module) -> Iterator[int]:
-    yield from (line for line, name in module.uses() if _RAW.fullmatch(name))
+    yield from (line for line, _ in module.uses_of(_RAW))
     yield from (n.lineno for n in module.of(ast.Attribute) if n.attr in _FILE_TIMES)
 
 
