@@ -113,12 +113,10 @@ def _threads() -> set[threading.Thread]:
 
 
 def _is_exempt(thread: threading.Thread) -> bool:
-    if isinstance(
-        thread, threading._DummyThread
-    ):  # A native thread that has called Python is listed forever.
+    # A native thread that has once called Python stays listed as a dummy, also after its end.
+    if isinstance(thread, threading._DummyThread):
         return True
-    # All file watchers share it, and it ends up to two seconds after the last. Each has a thread of its own
-    # too.
+    # It ends up to two seconds after the last file watcher. A leaked watcher shows by its own thread.
     return thread.name == "file-events"
 
 
