@@ -150,5 +150,5 @@ if not TYPE_CHECKING:  # A type checker would accept every misspelt name through
     def __getattr__(name: str) -> Any:
         """Import a public name on first use (PEP 562)."""
         if name not in _MODULE_BY_NAME:
-            raise import_module(f"{__name__}.absent_names").missing_name(__name__, name)
+            raise import_module(f"{__name__}.import_hints").missing_name(__name__, name)
         return getattr(import_module(f"{__name__}.{_MODULE_BY_NAME[name]}"), name)
