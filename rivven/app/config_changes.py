@@ -1,7 +1,7 @@
 """Says at a reload what the next start would make of the configuration file.
 
 A running broker keeps its configuration, so a changed key waits for a restart. Whether that would succeed is
-found out by `restarts`.
+found out by `restart_check_setup`.
 """
 
 from __future__ import annotations

@@ -16,7 +16,8 @@ OWN_MEMORY_BYTES = 256 << 20
 """An allowance for the interpreter, the worker processes and a modest number of partitions."""
 
 DESCRIPTORS_MIN = 1024
-"""The file descriptor limit from which `limiting.connections_max` can leave the log all that it needs."""
+"""The file descriptor limit from which `client_limits.connections_max` can leave the log all that it needs.
+"""
 
 CLOCK_SLACK_SECONDS = 60
 EARLIEST_TIME = 1_735_689_600

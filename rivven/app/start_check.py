@@ -1,7 +1,7 @@
 """Checks every file and extension that a configuration names, without starting the broker.
 
 It uses the same code as a start, so that both agree. It writes nothing, binds no address and contacts no
-server. A running broker also compares the configuration with its ports and data: see `next_start`.
+server. A running broker also compares the configuration with its ports and data: see `start_dry_run`.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ def start_problems(config: Config) -> list[StartFailed]:
 
 
 def findings(config: Config, facts: Mapping[str, Any]) -> dict[str, Any]:
-    """The check for a running broker, which `next_start` calls off its event loop and gives its `facts`."""
+    """The check for a running broker, which `start_dry_run` calls off its event loop with its `facts`."""
     known = _Known(facts)
     failures = asyncio.run(_problems(config, known))
     return {

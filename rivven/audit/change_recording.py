@@ -1,8 +1,8 @@
 """Takes the changes of one request through the audit trail, from their intents to their results.
 
-Most are written twice, and refused if their user's share of the trail is used up (`flood`). There are two
-exceptions: routine repeats are counted (`repeats`), and a request that only takes access away is *spared*
-that refusal.
+Most are written twice, and refused if their user's share of the trail is used up (`flood_guard`). There are
+two exceptions: routine repeats are counted (`repeated_changes`), and a request that only takes access away is
+*spared* that refusal.
 """
 
 from __future__ import annotations

@@ -88,7 +88,7 @@ def _gzip_member(content: bytes, plain_bytes: int, latest: str) -> bytes:
 class CompressedFile:
     """Reads the uncompressed content of a compressed audit file.
 
-    Implements `tail.Readable`, and raises DamagedFile.
+    Implements `file_tail.Readable`, and raises DamagedFile.
     """
 
     def __init__(self, file: File, path: str) -> None:

@@ -75,7 +75,7 @@ KEYS_MAX: Final = 50_000
 As many are counted by the hour.
 
 Pool (Connections and requests): kinds of steady use that the audit trail counts by the hour. Refusal: none:
-further kinds are counted by the minute. Share: nine tenths. Kept in: audit.aggregation.
+further kinds are counted by the minute. Share: nine tenths. Kept in: audit.decision_counts.
 """
 
 SEEN_MAX: Final = 100_000

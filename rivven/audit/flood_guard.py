@@ -25,8 +25,9 @@ a small floor, and what is repaid. A restart must not renew the floors, so the c
 | less than its limit | written once an hour for each resource; repeats are counted, without client ids |
 | more | counted by the hour and the action, without names; a line says at once that this has begun |
 
-Changes are not counted here (`repeats` counts routine ones). A user must wait instead, once its changes hold
-more than the room that is left, and more than its group's changes lack of a quarter of the bound.
+Changes are not counted here (`repeated_changes` counts routine ones). A user must wait instead, once its
+changes hold more than the room that is left, and more than its group's changes lack of a quarter of the
+bound.
 
 Anybody can ask for a change that fails, and its intent is written before that is known. So both lines of a
 failed change move to another account, with a limit like that of denials. Beyond it the user must wait too.

@@ -28,7 +28,6 @@ from dataclasses import dataclass, field, replace
 from hashlib import sha256
 from typing import Final
 
-from rivven.audit.decision_counts import COUNTED_SINCE, COUNTED_UNTIL, HOUR_MS
 from rivven.audit.change_kinds import (
     EXCHANGED_TOKEN,
     LOG_STARTS,
@@ -37,6 +36,7 @@ from rivven.audit.change_kinds import (
     may_be_routine,
     was_routine,
 )
+from rivven.audit.decision_counts import COUNTED_SINCE, COUNTED_UNTIL, HOUR_MS
 from rivven.audit.events import LIST_ITEMS_MAX, SUCCESS, AuditEvent, Fact, timestamp
 from rivven.core.fair_share import Ledger
 
@@ -45,7 +45,7 @@ WRITTEN_FIRST: Final = 10
 
 SERIES_BYTES_MAX: Final = 16 << 20
 """Pool (Connections and requests): bytes of repeated changes that the audit trail counts. Refusal: none:
-further ones are written in full. Share: nine tenths. Kept in: audit.repeats.
+further ones are written in full. Share: nine tenths. Kept in: audit.repeated_changes.
 """
 
 ADDRESSES_SHOWN: Final = 20

@@ -1,4 +1,4 @@
-"""The metrics of source connectors, from their status reports. `source_board` fills and bounds them."""
+"""The metrics of source connectors, from their status reports. `source_status` fills and bounds them."""
 
 from __future__ import annotations
 

@@ -24,7 +24,7 @@ SOURCES_MAX: Final = 1_000
 
 Pool (Admin API and console): source connectors that report their status: for the root, and as many for all
 tenants. Refusal: the oldest report of the user or tenant with the most is forgotten. Share: all; when full,
-the principal with the most is evicted first. Kept in: telemetry.source_board.
+the principal with the most is evicted first. Kept in: telemetry.source_status.
 """
 
 _WORKING: Final = ("snapshot", "streaming")

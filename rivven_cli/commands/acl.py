@@ -1,4 +1,4 @@
-"""`rivven acl`: add, list and remove ACLs. `actions.py` parses their principals, resources and actions."""
+"""`rivven acl`: add, list and remove ACLs. `acl_parsing` parses their principals, resources and actions."""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ READ_THE_MACHINE = {
         app.processes.supervisor
         features.tiered_storage.backup.restore features.tiered_storage.backup.restored_directory testing.*""",
     "judges a certificate, as OpenSSL does": "peers.tls_setup",
-    "date a figure": "http.metrics_exposition telemetry.stalls",
+    "date a figure": "http.metrics_exposition telemetry.loop_stalls",
     "use only the monotonic clock": "api.topology features.registry.record_codec",
     "notices that a file has changed": "core.watched_files",
     "keep or judge a segment's time, which `set_segment_mtime` has taken from the broker's clock": """
@@ -42,9 +42,10 @@ JUDGE_BY_THE_DATE = {
         features.caches.index http.admin.transactions records.job_delays records.validation
         rights.cedar.engine""",
     "show an age or a period": """
-        api.quorum app.history features.tenants.usage.audit_events features.tiered_storage.backup.bucket_check
+        api.quorum app.usage_history features.tenants.usage.audit_events
+        features.tiered_storage.backup.bucket_check
         features.tiered_storage.backup.writer http.admin.source_connectors http.console.transactions
-        http.metrics_exposition telemetry.history transactions.service""",
+        http.metrics_exposition telemetry.usage_history transactions.service""",
     "notice a wrong clock, or a date that one has written": """
         audit.file_sink core.timestamp_ages core.agreed_clock features.bridges.partition_mirror groups.offsets
         groups.share.groups log.compaction.compactor log.retention records.cache_entries
@@ -52,7 +53,8 @@ JUDGE_BY_THE_DATE = {
     "announce ends, which are dates": "app.credential_expiry core.expiries http.admin.expiries",
     "pauses between early counts; too early does no harm": "audit.decision_counts",
     "date counts, estimate growth, or repeat a look or a warning; too early does no harm": """
-        app.audit_upkeep audit.flood audit.repeats audit.space features.tenants.audit.writer""",
+        app.audit_retention audit.flood_guard audit.repeated_changes audit.disk_space
+        features.tenants.audit.writer""",
     "notice that the machine has slept": "audit.trail cluster.membership.heartbeats",
     "roll, rotate or sweep by a stored date; too early does no harm": """
         cluster.metadata.erasure_rules cluster.metadata.remote_folders keys.keks log.bulk_append
