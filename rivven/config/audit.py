@@ -199,7 +199,7 @@ class AuditConfig(Strict):
         return names
 
     @model_validator(mode="after")
-    def _agrees_with_itself(self) -> AuditConfig:
+    def _check_consistency(self) -> AuditConfig:
         files = [output for output in self.outputs if output.type == "file"]
         if len(files) > 1:
             raise ValueError("output: one file is enough, because every output gets the same audit lines")

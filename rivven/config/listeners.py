@@ -131,7 +131,7 @@ class ListenerConfig(Strict):
         return list(dict.fromkeys(name.upper() for name in names))
 
     @model_validator(mode="after")
-    def _agrees_with_itself(self) -> ListenerConfig:
+    def _check_consistency(self) -> ListenerConfig:
         if self.advertised is None and self.address.host in WILDCARD_HOSTS:
             raise ValueError(
                 "the listener binds to all addresses: advertised must name the one clients can reach"

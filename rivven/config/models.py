@@ -314,7 +314,7 @@ class Config(Strict):
         return {name: _setting_text(str(name), value) for name, value in values.items()}
 
     @model_validator(mode="after")
-    def _agrees_with_itself(self) -> Config:
+    def _check_consistency(self) -> Config:
         self._check_listeners()
         self._check_issuers()
         self._check_admin_urls()

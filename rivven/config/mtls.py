@@ -44,7 +44,7 @@ class MtlsMapping(Strict):
     )
 
     @model_validator(mode="after")
-    def _agrees_with_itself(self) -> MtlsMapping:
+    def _check_consistency(self) -> MtlsMapping:
         if (self.type == "rules") != bool(self.rules):
             raise ValueError("`rules` can be given only with `type: rules`, and that type needs them")
         return self

@@ -112,7 +112,7 @@ class OidcIssuerConfig(Strict):
         return url
 
     @model_validator(mode="after")
-    def _agrees_with_itself(self) -> OidcIssuerConfig:
+    def _check_consistency(self) -> OidcIssuerConfig:
         if self.discovery_url is not None and self.jwks_url is not None:
             raise ValueError("jwks_url replaces discovery: remove it or discovery_url")
         if self.group_roles and self.groups_claim is None:

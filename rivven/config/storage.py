@@ -98,7 +98,7 @@ class KmsConfig(Strict):
         return url if url is None else check_url(url)
 
     @model_validator(mode="after")
-    def _agrees_with_itself(self) -> KmsConfig:
+    def _check_consistency(self) -> KmsConfig:
         for name in _AWS_FIELDS if self.provider == "gcp" else ("credentials",):
             if getattr(self, name) != KmsConfig.model_fields[name].default:
                 raise ValueError(f"{name}: the setting does not apply to the KMS provider {self.provider}")
@@ -245,7 +245,7 @@ class PreviousProviderConfig(Strict):
     )
 
     @model_validator(mode="after")
-    def _agrees_with_itself(self) -> PreviousProviderConfig:
+    def _check_consistency(self) -> PreviousProviderConfig:
         _check_provider(self)
         return self
 
@@ -327,7 +327,7 @@ class EncryptionConfig(Strict):
         )
 
     @model_validator(mode="after")
-    def _agrees_with_itself(self) -> EncryptionConfig:
+    def _check_consistency(self) -> EncryptionConfig:
         _check_provider(self)
         if self.previous is not None and provider_location(self.previous) == provider_location(self):
             raise ValueError(f"previous: {provider_location(self)} is the present provider too")
@@ -397,7 +397,7 @@ class RemoteConfig(Strict):
         return value if seconds is None else seconds
 
     @model_validator(mode="after")
-    def _agrees_with_itself(self) -> RemoteConfig:
+    def _check_consistency(self) -> RemoteConfig:
         _check_credentials(self)
         if self.endpoint_url is not None:
             try:

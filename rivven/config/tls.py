@@ -106,7 +106,7 @@ class TlsConfig(CertificatePair):
         return names
 
     @model_validator(mode="after")
-    def _agrees_with_itself(self) -> TlsConfig:
+    def _check_consistency(self) -> TlsConfig:
         if (self.client_auth == "none") != (self.ca_path is None):
             raise ValueError("ca_path must be set if client_auth is optional or required, and only then")
         if self.crl_path is not None and self.ca_path is None:
