@@ -269,10 +269,10 @@ class GcpKmsProvider:
                 self._primary(self._resource_name(""))
             except KeyGone as default:  # A service that does not know the default key proves nothing.
                 raise KeyRefused(str(default)) from None
-            if self._settling.proves(key_id):
+            if self._settling.trusts_not_found(key_id):
                 raise
             raise _not_visible_yet(error) from None
-        self._settling.shown(key_id)
+        self._settling.mark_confirmed(key_id)
         if _state(version) == "enabled" and self._settling.recent(key_id):
             return self._scheduled.get(key_id, version)  # A restored version would be disabled.
         return version

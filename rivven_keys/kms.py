@@ -285,7 +285,7 @@ class KmsProvider:
             if found == "enabled":  # a stale answer: a cancelled deletion leaves the key disabled
                 return "pending-destruction"
             if found == "disabled":
-                self._settling.shown(key_id, changed_since=True)
+                self._settling.mark_confirmed(key_id, changed_since=True)
         return found
 
     def deletion_ms(self, key_id: str) -> int | None:
@@ -303,10 +303,10 @@ class KmsProvider:
         try:
             found = self._metadata(key_id)
         except KeyGone as error:
-            if self._settling.proves(key_id):
+            if self._settling.trusts_not_found(key_id):
                 raise
             raise _not_visible_yet(error) from None
-        self._settling.shown(key_id)
+        self._settling.mark_confirmed(key_id)
         return found
 
     def describe(self, key: str) -> list[KekInfo]:

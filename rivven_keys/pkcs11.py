@@ -176,12 +176,12 @@ class Pkcs11Provider:
                 raise KeyRefused(str(error)) from None
         else:
             if _find(versions, key_id) is not None:
-                self._settling.shown(key_id)
+                self._settling.mark_confirmed(key_id)
                 return "enabled"
             if number < versions[-1].number:
                 return "destroyed"
         missing = f"the token {self._config.token} has no key {key_id}"
-        if self._settling.proves(key_id):
+        if self._settling.trusts_not_found(key_id):
             raise KeyGone(missing)
         raise ProviderUnavailable(
             f"{missing}, or the key is not known everywhere yet in the HSM; try again later"

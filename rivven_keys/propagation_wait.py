@@ -56,7 +56,7 @@ class Settling:
                 if len(self._changed) > REMEMBERED_MAX:
                     del self._changed[next(iter(self._changed))]
 
-    def shown(self, name: str, *, changed_since: bool = False) -> None:
+    def mark_confirmed(self, name: str, *, changed_since: bool = False) -> None:
         """Record that the key service has confirmed that the key exists. `changed_since` means that the
         service reports a later change of the key than this process made.
         """
@@ -72,7 +72,7 @@ class Settling:
             at = self._changed.get(name)
         return at is not None and self._clock.monotonic() - at < SETTLE_SECONDS
 
-    def proves(self, name: str) -> bool:
+    def trusts_not_found(self, name: str) -> bool:
         """Whether the key service's "not found" can be trusted to mean that the key no longer exists."""
         if self.recent(name):
             return False

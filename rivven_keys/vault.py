@@ -295,7 +295,7 @@ class VaultProvider:
             gone, final = KeyGone(f"{name} has no version {version}"), not self._others_rotate
         except KeyGone as error:
             gone, final = error, True
-        if final and self._settling.proves(name):
+        if final and self._settling.trusts_not_found(name):
             raise gone
         raise ProviderUnavailable(f"{gone}, or the key is not known everywhere yet in Vault; try again later")
 

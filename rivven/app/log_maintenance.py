@@ -63,7 +63,7 @@ def start_compaction(s: Services) -> Compactor:
             return
         for partition in s.replicas:
             log = partition.log
-            if partition.soft_deleted or (log.config.min_compaction_lag_ms and examiner.waits(log)):
+            if partition.soft_deleted or (log.config.min_compaction_lag_ms and examiner.is_pending(log)):
                 continue
             # A new leader builds a cache's index from the log, so every replica keeps its history short.
             if log.config.compacted and local(partition.topic_name).startswith(CACHE_PREFIX):

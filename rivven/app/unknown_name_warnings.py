@@ -112,12 +112,12 @@ class BrokerNames:
         roles = KnownNames(roles=self._meaningful_role_names(), complete=(ROLE,))
         for binding in s.roles.bindings():
             if binding.source == "users-file" and (unknown := roles.principal(ROLE, binding.role)):
-                yield f"auth.users_file: {binding.member}: {unknown.told()}"
+                yield f"auth.users_file: {binding.member}: {unknown.as_clause()}"
             elif binding.source == "file" and (unknown := known.misspelt(binding.member)):
-                yield f"{binding.where}: {unknown.told()}"
+                yield f"{binding.where}: {unknown.as_clause()}"
         for principal in s.config.authorization.super_users:
             if unknown := known.misspelt(principal):
-                yield f"authorization.super_users: {unknown.told()}"
+                yield f"authorization.super_users: {unknown.as_clause()}"
         for word, names in (("user", known.users), ("group", known.groups)):
             for name in names:
                 if without_type(word, name) != name and f"{word.title()}:{name}" not in known.granted:

@@ -41,7 +41,7 @@ _log = logging.getLogger("rivven.files")
 class FileEvents:
     """Events of directories for any number of listeners, by one thread and one instance of inotify.
 
-    The thread runs while there is a listener. If events are unavailable, `told` is False.
+    The thread runs while there is a listener. If events are unavailable, `is_watching` is False.
     """
 
     def __init__(self, start_s: float = START_S, retry_s: float = RETRY_S, pause_s: float = PAUSE_S) -> None:
@@ -62,7 +62,7 @@ class FileEvents:
         """A listener for the running loop, without directories yet. Use it as a context manager."""
         return EventListener(self)
 
-    def told(self, directories: frozenset[WatchedDirectory]) -> bool:
+    def is_watching(self, directories: frozenset[WatchedDirectory]) -> bool:
         """Whether all of these directories are being watched now, so that their changes cause events."""
         return bool(directories) and directories <= self._told
 
@@ -194,12 +194,12 @@ class EventListener:
             self._events.listen(self)
 
     @property
-    def told(self) -> bool:
+    def is_watching(self) -> bool:
         """Whether file system events work for this listener's directories, so that no event means no
         change."""
-        return self._events.told(self.directories)
+        return self._events.is_watching(self.directories)
 
-    async def heard(self, timeout_s: float) -> None:
+    async def wait_for_change(self, timeout_s: float) -> None:
         """Wait until something may have changed since the last call, or until the timeout."""
         await wait_for_event(self._heard, timeout_s)
         self._heard.clear()

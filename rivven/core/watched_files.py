@@ -162,8 +162,8 @@ class WatchedFiles:
         """Waits until the next check of the files is due, and returns the seconds waited."""
         loop = asyncio.get_running_loop()
         began = loop.time()
-        if listener.told:
-            await listener.heard(max(0.0, min(self._slow_s, self._reread_s - self._unread_s)))
+        if listener.is_watching:
+            await listener.wait_for_change(max(0.0, min(self._slow_s, self._reread_s - self._unread_s)))
         # After a quiet period the first event causes a check at once. Many events never cause more checks
         # than polling would.
         if (rested_s := loop.time() - began) < self._interval_s:

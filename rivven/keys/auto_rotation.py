@@ -85,7 +85,7 @@ class KeyAge:
             if names_due_for_rotation({name: described[name]}, own.get(name, self._days), now_ms, ages)
         ]
         made = []
-        if names or self._keks.behind(described):  # An earlier rotation may lack its rewrap.
+        if names or self._keks.needs_rewrap(described):  # An earlier rotation may lack its rewrap.
             with self._exclusive("a rotation by age"):
                 for name in names:
                     try:

@@ -68,7 +68,7 @@ class Keks:
         """The KEKs that currently wrap a key, optionally ignoring the keys of one topic."""
         return self._topic_keys.kek_ids(besides)
 
-    async def described(self, names: Sequence[str] | None = None) -> dict[str, list[KekInfo]]:
+    async def keks_by_name(self, names: Sequence[str] | None = None) -> dict[str, list[KekInfo]]:
         """Returns the provider's KEKs by key name; none for an unknown name. Raises KeyProviderError."""
         found = {}
         for name in self.names() if names is None else names:
@@ -91,7 +91,7 @@ class Keks:
             return None
         return {metadata.key_id, *(topic.wrapped.key_id for topic in stored.values()), *self.kek_ids()}
 
-    async def shown(self) -> list[KnownKek]:
+    async def list_all(self) -> list[KnownKek]:
         """Returns every KEK that the provider lists, that wraps a key, or that a shredding would destroy.
 
         No state is assumed: see `keys.kek_states`. Raises KeyProviderError.
@@ -125,7 +125,7 @@ class Keks:
         found = []
         for name in names:
             try:
-                infos = (await self.described([name]))[name]
+                infos = (await self.keks_by_name([name]))[name]
             except KeyRefused:
                 try:
                     current = await asyncio.to_thread(self.provider.current_id, name)
@@ -149,12 +149,12 @@ class Keks:
         problems: list[Exception] = []
         for name in self.names():
             try:
-                found |= await self.described([name])
+                found |= await self.keks_by_name([name])
             except KeyProviderError as error:
                 problems.append(error)
         return found, problems
 
-    async def known(self, described: Mapping[str, Sequence[KekInfo]]) -> dict[str, str]:
+    async def add_to_history(self, described: Mapping[str, Sequence[KekInfo]]) -> dict[str, str]:
         """Add the `described` KEKs to the key store's history of KEKs. Returns the key name of each KEK that
         was used and is not destroyed, by its id.
         """
@@ -179,8 +179,8 @@ class Keks:
         It leaves out those that are beyond the provider's reach. Raises KeyProviderError.
         """
         await self._record_losses()
-        described = await self.described(names)
-        known = await self.known(described)
+        described = await self.keks_by_name(names)
+        known = await self.add_to_history(described)
         found = {kek: name for kek, name in known.items() if name in names}
         found |= {kek.key_id: kek.name for kek in used}
         listed = {info.key_id for infos in described.values() for info in infos}
@@ -192,7 +192,7 @@ class Keks:
         found = {kek: name for kek, name in found.items() if kek not in former}
         own_names = {key_name_of(self.provider.name, kek) for kek in unlisted}
         own_names -= {key_name_of(self.provider.name, kek) for kek in listed}
-        for name, infos in (await self.described(sorted(filter(None, own_names)))).items():
+        for name, infos in (await self.keks_by_name(sorted(filter(None, own_names)))).items():
             found |= {info.key_id: name for info in infos if info.state != "destroyed"}
         return tuple(OldKek(name, kek) for kek, name in found.items())
 
@@ -210,7 +210,7 @@ class Keks:
         """
         records = await self.former()
         if any(not record.lost and record.provider == self.provider.location for record in records):
-            listed = {info.key_id for infos in (await self.described(names)).values() for info in infos}
+            listed = {info.key_id for infos in (await self.keks_by_name(names)).values() for info in infos}
             records = [
                 record
                 for record in records
@@ -364,7 +364,7 @@ class Keks:
         erasure = await asyncio.to_thread(self._files.load_erasure)
         return frozenset() if erasure is None else erasure.old_ids
 
-    def behind(self, described: Mapping[str, Sequence[KekInfo]]) -> bool:
+    def needs_rewrap(self, described: Mapping[str, Sequence[KekInfo]]) -> bool:
         """Whether any key is wrapped by a KEK that is not the current one of its name."""
         current = {name: info.key_id for name, infos in described.items() for info in infos if info.current}
         used = [("", self.metadata_kek)]
@@ -377,7 +377,7 @@ class Keks:
 
     def topics_wrapped_by(self, name: str) -> list[UUID]:
         """Returns the topics whose keys are, or will be, wrapped under the key name `name`."""
-        return self._topic_keys.under(name)
+        return self._topic_keys.topics_wrapped_by(name)
 
     async def forget(self, topic_id: UUID) -> None:
         """Remove a topic's keys, durably. Raises KeyProviderError."""

@@ -87,7 +87,7 @@ class KeyUses:
     async def _inventory_of(
         self, topics: Sequence[tuple[Topic, Mapping[str | None, Stored], bool]], needed: Container[str] | None
     ) -> KeyInventory:
-        keks = await self._keks.shown()
+        keks = await self._keks.list_all()
         in_use = self._keks.kek_ids()
         self._log_failing_keks({kek.key_id: kek.state for kek in keks if kek.key_id in in_use})
         rewriting = set(self._topic_keys.rewriting())

@@ -199,7 +199,7 @@ class TopicKeys:
         topic = self._held.topics.get(topic_id)
         return topic is None or topic.may_begin_plain
 
-    def older(self, topic_id: UUID) -> set[bytes]:
+    def older_key_ids(self, topic_id: UUID) -> set[bytes]:
         """Returns the ids of the topic's superseded keys: all but the newest and those for objects in the
         bucket.
         """
@@ -343,7 +343,7 @@ class TopicKeys:
                 await self._held.run(partial(self._held.store.write_topic, changed))
                 topic.stored = changed
 
-    def unmarked(self) -> set[UUID]:
+    def unmarked_topics(self) -> set[UUID]:
         """Returns the topics that encrypt new segments, but may still have older unencrypted segments."""
         return {
             topic.topic_id
@@ -441,7 +441,7 @@ class TopicKeys:
         waiting = (topic for topic in self._held.waiting if topic.may_use(only))
         return {topic.topic_id: topic.file_error or topic.failure for topic in waiting}
 
-    def under(self, name: str) -> list[UUID]:
+    def topics_wrapped_by(self, name: str) -> list[UUID]:
         """Returns the topics whose keys are, or will be, wrapped under the key name `name`."""
         return [
             topic.topic_id

@@ -267,14 +267,17 @@ class AppendPass:
                 if log.progress_listener is not None:
                     log.progress_listener(log)
             else:
-                log.writer.cover(loaded, segment, file, stored, position, end)
+                log.writer.schedule_sync(loaded, segment, file, stored, position, end)
                 log.writer.wrote(loaded, end, end - base)
 
     def _schedule_sync(self, written: Iterator[_Written]) -> None:
         """For a strict topic, has the next round make the batches durable, and fills `_ends`."""
         for log, loaded, segment, file, stored, position, _, end in written:
             # A writer whose bytes are copied into the write-ahead log has nothing to add to the round.
-            if not log.writer.cover(loaded, segment, file, stored, position, end) or loaded.directory_dirty:
+            if (
+                not log.writer.schedule_sync(loaded, segment, file, stored, position, end)
+                or loaded.directory_dirty
+            ):
                 self._context.committer.mark_dirty(log.writer)
             self._ends[log] = end
             if log.written_listener is not None:

@@ -92,7 +92,7 @@ class HotMemory:
             del self._allowances[allowance.topic]
             self._charge(allowance, -allowance.credit)
 
-    def cover(self, allowance: _TopicAllowance) -> None:
+    def make_room(self, allowance: _TopicAllowance) -> None:
         """Find room for a topic that has cached more than it reserved: reserve free memory, or else evict its
         own oldest batches.
         """
@@ -192,7 +192,7 @@ class HotTail:
         self._positions.append(self._positions[-1] + size)
         allowance.credit -= size + ENTRY_BYTES
         if allowance.credit < 0:
-            self._memory.cover(allowance)
+            self._memory.make_room(allowance)
 
     def add_decrypted(self, buffers: list[Buffer], next_offset: int) -> None:
         """Cache the plaintext of a batch that was written encrypted. The buffers must not change."""
@@ -213,7 +213,7 @@ class HotTail:
         self._positions.append(self._positions[-1] + size)
         allowance.credit -= size + ENTRY_BYTES
         if allowance.credit < 0:
-            self._memory.cover(allowance)
+            self._memory.make_room(allowance)
 
     def read(self, offset: int, max_bytes: int, upper_bound: int, at_least_one: bool) -> ReadResult | None:
         """Read cached batches from `offset` on, with the limits and the result of `LogReader.read`.

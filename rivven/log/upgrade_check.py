@@ -164,7 +164,7 @@ class Examiner:
         self._damaged: set[PartitionById] = set()
         """Damaged partitions wait for the next start, because reading them again would find nothing new."""
 
-    def waits(self, log: PartitionLog) -> bool:
+    def is_pending(self, log: PartitionLog) -> bool:
         """Whether the timestamps of a partition's batches still have to be checked."""
         return log.key in self._waiting
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 
 from rivven.records.batch import batch_body, batch_spans, iterate_batches
-from rivven.records.search import STEP_BYTES
 from rivven.records.decode_errors import RecordsUnreadable
+from rivven.records.search import STEP_BYTES
 
 RANGES_AT_ONCE = 512
 """The most ranges of offsets without a record that one search of batches returns. This bounds a coordinator's

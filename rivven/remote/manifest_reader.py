@@ -132,7 +132,7 @@ class Archive:
         span = self._entry_at(offset)
         if not isinstance(span, Page):
             return span
-        pieces: Sequence[Piece] | None = self.store.remembered(self.key(span))
+        pieces: Sequence[Piece] | None = self.store.get_cached(self.key(span))
         return None if pieces is None else from_offset(pieces, offset)[0]
 
     def first_missing_offset(self, offset: int) -> int | None:

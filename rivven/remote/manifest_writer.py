@@ -244,7 +244,7 @@ class HeadWriter(Archive):
         for key in keys:
             self.store.faults.clear_below(key)
 
-    async def tidy(self) -> None:
+    async def delete_unlisted(self) -> None:
         """Deletes the unlisted objects whose delay is over, and compares the bucket with the manifest once a
         day. An idle partition makes no requests.
         """

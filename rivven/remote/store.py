@@ -295,6 +295,6 @@ class RemoteStore:
             self._remembered_bytes -= self._remembered.popitem(last=False)[1][1]
         return value
 
-    def remembered(self, key: str) -> Any:
+    def get_cached(self, key: str) -> Any:
         """Returns the cached manifest page or object footer for `key`, or None. Makes no request."""
         return self._remembered.get(key, (None,))[0]

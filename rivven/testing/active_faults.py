@@ -64,7 +64,7 @@ class FaultsInForce:
         """Whether a fault of this kind applies to requests of this API."""
         return bool(self._faults) and self.latest(kind, api) is not None
 
-    def meet(self, kind: FaultKind, api: int) -> float:
+    def apply_to_request(self, kind: FaultKind, api: int) -> float:
         """Applies the matching fault to one request: counts it and returns its amount, or 0 if none."""
         found = self.latest(kind, api) if self._faults else None
         if found is None:

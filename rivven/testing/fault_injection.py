@@ -52,8 +52,8 @@ class FaultyDispatch(Dispatch):
                 and response.topics
                 and self._faults.has(FaultKind.ERROR, key)
             ):
-                _refuse_topics(response, ErrorCode(int(self._faults.meet(FaultKind.ERROR, key))))
-        late = self._faults.meet(FaultKind.DELAY, key)
+                _refuse_topics(response, ErrorCode(int(self._faults.apply_to_request(FaultKind.ERROR, key))))
+        late = self._faults.apply_to_request(FaultKind.DELAY, key)
         if late:
             await asyncio.sleep(late)
         if self._faults.has(FaultKind.SILENCE):
@@ -61,7 +61,7 @@ class FaultyDispatch(Dispatch):
         return response
 
     def start(self, call: KafkaRequest, respond: Callable[[Any], None]) -> int:
-        late = self._faults.meet(FaultKind.DELAY, ApiKey.PRODUCE)
+        late = self._faults.apply_to_request(FaultKind.DELAY, ApiKey.PRODUCE)
 
         def answer(response: Any) -> None:
             if self._faults.has(FaultKind.SILENCE):
@@ -84,7 +84,7 @@ class FaultyDispatch(Dispatch):
         silence_ms = super().charge_quotas(call, response)
         if call.context.subject is None or not hasattr(response, "throttle_time_ms"):
             return silence_ms
-        asked_ms = round(self._faults.meet(FaultKind.THROTTLE, call.row.key) * 1000)
+        asked_ms = round(self._faults.apply_to_request(FaultKind.THROTTLE, call.row.key) * 1000)
         if asked_ms <= silence_ms:
             return silence_ms
         response.throttle_time_ms = asked_ms
@@ -98,7 +98,7 @@ class FaultyDispatch(Dispatch):
         if key is ApiKey.FETCH and version >= ERROR_OF_ALL_SINCE and request.session_epoch > 0:
             # An incremental fetch omits unchanged partitions. Force a full fetch, whose partitions then fail.
             return RESPONSES[key](error_code=ErrorCode.FETCH_SESSION_ID_NOT_FOUND)
-        code = ErrorCode(int(self._faults.meet(FaultKind.ERROR, key)))
+        code = ErrorCode(int(self._faults.apply_to_request(FaultKind.ERROR, key)))
         if key is not ApiKey.FETCH or code in OF_FETCH_SESSIONS:
             return call.row.failure(request, version, code)
         response = fetch_failed(request, ERROR_OF_ALL_SINCE - 1, code)

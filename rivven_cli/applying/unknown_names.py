@@ -52,7 +52,7 @@ def _unmatched_reasons(known: KnownNames, key: ResourceKey) -> list[str]:
     if key.kind == "quota":
         return known.quota_warnings(json.loads(key.name))
     unknown = known.misspelt(member_of(key)[1])
-    return [unknown.told()] if unknown else []
+    return [unknown.as_clause()] if unknown else []
 
 
 def _names_after_apply(known: KnownNames, wanted: Mapping[ResourceKey, DeclaredResource]) -> KnownNames:

@@ -173,7 +173,7 @@ def _add_members(session: CliSession, name: str, members: tuple[str, ...]) -> li
     meant = [normalize_principal(session, each) for each in members]
     changed: list[str] = rest.add_members(session.admin, name, meant)["changed"]
     for unknown in filter(None, map(known.misspelt, meant)):
-        warn(f"warning: {unknown.told()}")
+        warn(f"warning: {unknown.as_clause()}")
     _warn_of_tokens(session, changed)
     return changed
 

@@ -80,7 +80,7 @@ def _finding(doubt: str, unknown: Sequence[str] = ()) -> str:
 
 def _misspelt(known: KnownNames, principal: str) -> list[str]:
     unknown = known.misspelt(principal)
-    return [unknown.told()] if unknown else []
+    return [unknown.as_clause()] if unknown else []
 
 
 def _check_acls(session: CliSession, known: KnownNames) -> Doubted:

@@ -45,7 +45,7 @@ class UnknownName(NamedTuple):
     likely: str = ""
     advice: str = ""
 
-    def told(self, form: str = "") -> str:
+    def as_clause(self, form: str = "") -> str:
         """Returns the finding as a clause. `form` writes a name, as ``User::"{}"`` does."""
         form = form or f"{self.kind.lower()}:{{}}"
         unknown = f"{form.format(self.name[:300])} is not known"
@@ -84,7 +84,7 @@ class KnownNames:
             found.append(judge(*split_principal(principal)))
         if denies and name != "*":
             found.append(self.resource(kind, name, prefixed=prefixed))
-        told = [each.told() for each in found if each and (denies or each.likely or each.advice)]
+        told = [each.as_clause() for each in found if each and (denies or each.likely or each.advice)]
         return told + self.super_user_warnings(principal) if denies else told
 
     def super_user_warnings(self, denied: str) -> list[str]:
@@ -96,12 +96,12 @@ class KnownNames:
     def quota_warnings(self, entity: Mapping[str, str | None]) -> list[str]:
         """Says why a quota applies to nothing. `entity` has the names by type, and None for the default."""
         found = (self._check_quota_name(kind, name) for kind, name in entity.items() if name is not None)
-        return [each.told(f"the {each.kind.lower()} '{{}}'") for each in found if each]
+        return [each.as_clause(f"the {each.kind.lower()} '{{}}'") for each in found if each]
 
     def scope_warnings(self, scope: Collection[str]) -> list[str]:
         """Names the roles in a token's scope that do not exist."""
         found = (self.principal(kind, name) for kind, name in map(split_principal, scope) if kind == ROLE)
-        return [each.told() for each in found if each]
+        return [each.as_clause() for each in found if each]
 
     def respelled(self, principal: str) -> str:
         """Returns a principal as the broker writes it, if it is a subject as openssl or keytool print it.

@@ -106,9 +106,9 @@ async def live(directory: Path, seed: int, ready: int) -> None:
                 case 0:
                     await keys.renew(topic)
                 case 1:
-                    for key_id in keys.older(topic):
+                    for key_id in keys.older_key_ids(topic):
                         ledger.note("retired", str(topic), key_id.hex())
-                    await keys.retire(topic, keys.older(topic))
+                    await keys.retire(topic, keys.older_key_ids(topic))
                 case 2:
                     mine.provider.rotate("")
                     report = await keys.rewrap()

@@ -382,7 +382,7 @@ class Tiering:
         if daily and log.config.compacted and not led.part.is_tiered and remote.size_bytes > log.size_bytes:
             await remote.replace_from_log()
         with suppress(BucketError):  # Already reported. Uploads do not need the permission to delete.
-            await remote.tidy()
+            await remote.delete_unlisted()
 
 
 def _is_upload_enabled(led: LedPart) -> bool:

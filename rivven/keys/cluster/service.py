@@ -285,7 +285,7 @@ class ClusterKeys:
         """Raise the error with which the metadata would refuse to shred this topic. Unlike `shred`, it does
         not ask the nodes, because their check creates keys.
         """
-        for found in self._local.shredding.erasables(topic):
+        for found in self._local.shredding.topics_to_erase(topic):
             if not accept_plaintext:
                 check_history(self._metadata.image, found)
             order = KeyOrder(self._new_id(), "shred", found.known_as, found.topic_id, "", accept_plaintext)
@@ -293,7 +293,7 @@ class ClusterKeys:
 
     async def shred(self, topic: str, principal: str, *, accept_plaintext: bool, sees: Sees) -> bytes:
         orders: list[KeyOrder] = []
-        for found in self._local.shredding.erasables(topic):
+        for found in self._local.shredding.topics_to_erase(topic):
             if not accept_plaintext:
                 check_history(self._metadata.image, found)
             caveats = caveats_of(self._metadata.image, found, sees, [each.id for each in orders])

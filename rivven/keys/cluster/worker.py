@@ -168,7 +168,7 @@ class OrderWorker:
             if self._replicas.partitions_of(topic.name):
                 await self._local.reencrypt(topic.name)
             elif self._topic_keys.newest(topic.topic_id):
-                await self._topic_keys.retire(topic.topic_id, self._topic_keys.older(topic.topic_id))
+                await self._topic_keys.retire(topic.topic_id, self._topic_keys.older_key_ids(topic.topic_id))
         return None
 
     async def _finish_without_replicas(self) -> None:
@@ -184,7 +184,7 @@ class OrderWorker:
                 continue
             await self._replicas.sync_with(image, [topic_id])
             if all(stored != topic_id for stored, _ in self._replicas.directory.stored()):
-                await self._topic_keys.retire(topic_id, self._topic_keys.older(topic_id))
+                await self._topic_keys.retire(topic_id, self._topic_keys.older_key_ids(topic_id))
                 await self._topic_keys.set_rewriting(topic_id, False)
 
     async def _erase(self, order: KeyOrder) -> None:

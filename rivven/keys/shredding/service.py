@@ -151,7 +151,7 @@ class TopicShredding:
             text += f", which waits after the step {self.running.step}: {self.problem}"
         return KeysBusy(text)
 
-    def erasables(self, topic: str) -> list[Topic]:
+    def topics_to_erase(self, topic: str) -> list[Topic]:
         """Returns the topics that shredding this name must erase: deleted topics of the name that are still
         in their grace period, and then the live topic.
         """
@@ -178,7 +178,7 @@ class TopicShredding:
         """Raise the error with which `shred` would refuse this topic now. Nothing is destroyed."""
         if self.running is not None:
             raise self.busy()
-        for found in self.erasables(topic):
+        for found in self.topics_to_erase(topic):
             await self._plan(found, "", accept_plaintext)
 
     async def shred(self, topic: str, principal: str, *, accept_plaintext: bool, sees: Sees) -> bytes:
@@ -188,7 +188,7 @@ class TopicShredding:
         """
         if self.running is not None:
             raise self.busy()
-        every = self.erasables(topic)
+        every = self.topics_to_erase(topic)
         if len(every) > 1:  # Check all before destroying any.
             for found in every:
                 await self._plan(found, principal, accept_plaintext)

@@ -86,7 +86,7 @@ class ReencryptionKeys(RewritingKeys, MarkKeys, Protocol):
         """Forget these topic keys: no segment uses them any more. Raises RivvenError."""
         ...
 
-    def older(self, topic_id: UUID) -> set[bytes]:
+    def older_key_ids(self, topic_id: UUID) -> set[bytes]:
         """Ids of the topic's keys that are not the newest."""
         ...
 
@@ -282,7 +282,7 @@ class Reencryptor:
         The order matters. List the old keys first, as no new segment uses them. Then wait for the writes
         under them, and only then check the files.
         """
-        older = self._keys.older(topic_id)
+        older = self._keys.older_key_ids(topic_id)
         logs = self._logs_of(topic_id)
         for log in logs:
             await log.writer.flush(log.log_end_offset)

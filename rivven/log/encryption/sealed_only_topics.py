@@ -43,7 +43,7 @@ _log = logging.getLogger("rivven.log")
 class MarkKeys(Protocol):
     """The methods of `keys.topic_keys.TopicKeys` that mark a topic as having only encrypted segments."""
 
-    def unmarked(self) -> set[UUID]:
+    def unmarked_topics(self) -> set[UUID]:
         """The topics whose new segments are all encrypted, but which may still have unencrypted ones."""
         ...
 
@@ -81,7 +81,7 @@ class SealedSurvey:
         """Finds the encrypted topics that have no unencrypted segment left, and records that they must never
         have one again.
         """
-        unmarked = self._keys.unmarked()
+        unmarked = self._keys.unmarked_topics()
         topics: dict[UUID, list[PartitionLog]] = {}
         for log in self._logs():
             if log.topic_id in unmarked:

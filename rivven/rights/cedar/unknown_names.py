@@ -41,7 +41,7 @@ def unknown_names(policy: Policy, known: KnownNames) -> list[str]:
 def _describe_unknown(unknown: UnknownName, form: str) -> str:
     if "*" in unknown.name:
         unknown = unknown._replace(advice='a * is a wildcard only after like, as in resource.name like "a*"')
-    return unknown.told(form)
+    return unknown.as_clause(form)
 
 
 def _unknown_in_entities(policy: Policy, known: KnownNames) -> Iterator[str]:

@@ -235,7 +235,7 @@ async def pieces_are_replaced(world):
 
 def without_deletion(monkeypatch):
     monkeypatch.setattr(ObjectErasure, "_delete", nothing)
-    monkeypatch.setattr(manifest_writer.HeadWriter, "tidy", nothing)
+    monkeypatch.setattr(manifest_writer.HeadWriter, "delete_unlisted", nothing)
 
 
 @rule(without_deletion, backup=True)

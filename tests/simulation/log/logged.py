@@ -21,7 +21,7 @@ def with_wal_everywhere(monkeypatch, seed: int = 0) -> list[int]:
     def want(context) -> None:
         if context.wal._state is not _State.STOPPED:
             # An idle one ends, and one partition would not bring it back.
-            context.wal.missed()
+            context.wal.count_missed_sync()
             context.threads.later(chance.uniform(0.5, 3), lambda: want(context))
 
     def open_logged(*arguments, limits=None, **more) -> LogDirectory:

@@ -103,7 +103,7 @@ def cut_at_every_operation(before: TopicConfig) -> None:
         finish(life, promised)
         if cut > 1:
             assert key_ids(life) == {keys.newest(TOPIC)}
-            assert len(keys.older(TOPIC)) == 0
+            assert len(keys.older_key_ids(TOPIC)) == 0
         life.broker.kill()
     assert cut > 30
 

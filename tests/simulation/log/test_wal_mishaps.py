@@ -175,7 +175,7 @@ RULES = {
         lambda *_: Targets([], [], []),
         LOST,
     ),
-    "frames are no leftovers": (wal_inspection, "survey", _leftovers_unless_named, LOST),
+    "frames are no leftovers": (wal_inspection, "inspect_wal", _leftovers_unless_named, LOST),
     "the witness is saved": (wal, "_save_if_possible", lambda _: None, "unnoticed|an older log was taken"),
     "the frames must reach the witness": (
         wal_inspection,

@@ -12,7 +12,7 @@ from rivven.log.writer import LogWriter
 from tests.simulation.log.world import World
 
 REAL = {
-    "cover": LogWriter.cover,
+    "schedule_sync": LogWriter.schedule_sync,
     "head": checkpoint._encode_header,
     "mark": DurableEnds.mark,
     "replay": wal_replay.replay,
@@ -64,7 +64,7 @@ def _going_on_after_a_torn_frame(log, *arguments):
 
 def _copying_behind_a_hole(writer, loaded, *arguments):
     dirty, loaded.dirty = loaded.dirty, {}
-    copied = REAL["cover"](writer, loaded, *arguments)
+    copied = REAL["schedule_sync"](writer, loaded, *arguments)
     loaded.dirty = dirty | loaded.dirty
     return copied
 
@@ -96,7 +96,7 @@ RULES = {
     "a frame is synced": (WriteAheadLog, "_write", _unsynced_frame),
     "a frame without room is replaced by syncs": (WriteAheadLog, "_write", _ignoring_a_full_disk),
     "no frame follows a torn one": (WriteAheadLog, "_write", _going_on_after_a_torn_frame),
-    "nothing is copied behind unsynced bytes": (LogWriter, "cover", _copying_behind_a_hole),
+    "nothing is copied behind unsynced bytes": (LogWriter, "schedule_sync", _copying_behind_a_hole),
     "a checkpoint syncs the segments": (wal_files, "sync_group", lambda *_: None),
     "a hurried checkpoint syncs them too": (wal_files.LoggedFile, "sync", lambda _: None),
     "a file gets its new salt before new frames": (WalFile, "save_header", _header_only_at_first),

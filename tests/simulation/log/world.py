@@ -161,7 +161,7 @@ class World:
 
     def want_wal(self) -> None:
         if self.logged and self.random.random() < 0.9:
-            self.logs[0].context.wal.missed()
+            self.logs[0].context.wal.count_missed_sync()
             if self.random.random() < 0.8:
                 self.threads.run_until_idle()
 

@@ -34,7 +34,7 @@ async def hears(listener: EventListener) -> None:
 
 async def quiet(*listeners: EventListener) -> None:
     """Wait until all are told of changes, and what was before is known."""
-    await until(lambda: all(listener.told for listener in listeners))
+    await until(lambda: all(listener.is_watching for listener in listeners))
     for listener in listeners:
         while not await silent(listener, 0.2):
             pass
@@ -43,7 +43,7 @@ async def quiet(*listeners: EventListener) -> None:
 async def silent(listener: EventListener, seconds: float) -> bool:
     try:
         async with asyncio.timeout(seconds):
-            await listener.heard(FOREVER_S)
+            await listener.wait_for_change(FOREVER_S)
     except TimeoutError:
         return True
     return False
@@ -61,7 +61,7 @@ async def events() -> AsyncIterator[FileEvents]:
 async def test_file_event_listener_cancelled_during_an_event_ends(events: FileEvents, steps: int) -> None:
     """Of the loop, between the two. Otherwise the watcher would go on for ever, and the broker with it."""
     with events.listener() as listener:
-        hearing = asyncio.create_task(listener.heard(LONG_S))
+        hearing = asyncio.create_task(listener.wait_for_change(LONG_S))
         await asyncio.sleep(0.01)
         listener.wake()
         for _ in range(steps):
@@ -102,7 +102,7 @@ async def test_new_file_event_listener_is_woken_once_for_earlier_changes(
     with events.listener() as listener:
         listener.listen(frozenset({directory(tmp_path)}))
         await hears(listener)
-        assert listener.told
+        assert listener.is_watching
 
 
 async def test_all_file_event_listeners_share_one_thread_and_one_inotify_instance(
@@ -113,7 +113,7 @@ async def test_all_file_event_listeners_share_one_thread_and_one_inotify_instanc
         for listener, name in ((one, "a"), (other, "b")):
             (tmp_path / name).mkdir()
             listener.listen(frozenset({directory(tmp_path / name)}))
-        await until(lambda: one.told and other.told)
+        await until(lambda: one.is_watching and other.is_watching)
         await until(lambda: 0 < instances() <= earlier + 1)
         assert len(threads.alive()) == 1
 
@@ -121,7 +121,7 @@ async def test_all_file_event_listeners_share_one_thread_and_one_inotify_instanc
 async def test_file_event_listener_without_directories_starts_no_thread(events: FileEvents) -> None:
     threads = NewThreads("file-events")
     with events.listener() as listener:
-        assert not listener.told
+        assert not listener.is_watching
         assert not threads.alive()
 
 
@@ -133,7 +133,7 @@ async def test_file_event_listener_adds_a_directory_and_keeps_the_earlier_ones(
         listener.listen(frozenset({directory(tmp_path)}))
         await quiet(listener)
         listener.listen(frozenset({directory(tmp_path), directory(tmp_path / "later")}))
-        assert not listener.told, "not yet"
+        assert not listener.is_watching, "not yet"
         await quiet(listener)
         for path in (tmp_path / "a", tmp_path / "later/a"):
             path.write_text("a")
@@ -153,14 +153,14 @@ async def test_file_event_listener_stops_relying_on_events_when_its_directory_is
         await quiet(listener, witness)
         told: list[bool] = []
         wake = listener.wake
-        listener.wake = lambda: (told.append(listener.told), wake())  # type: ignore[method-assign, assignment]
+        listener.wake = lambda: (told.append(listener.is_watching), wake())  # type: ignore[method-assign, assignment]
         place.rename(tmp_path / "away") if how == "moved" else place.rmdir()
         if how == "made anew":
             place.mkdir()
         await hears(listener)
         assert told[0] is False, "when it is woken it polls already"
         if how != "made anew":
-            await until(lambda: not witness.told)  # nor can the others be told while it is asked for
+            await until(lambda: not witness.is_watching)  # nor can the others be told while it is asked for
         place.mkdir(exist_ok=True)
         listener.listen(frozenset({directory(place)}))
         await quiet(listener)

@@ -217,7 +217,7 @@ async def test_files_are_polled_where_file_events_are_unreliable(
 class Mute(FileEvents):
     """As when the system loses events: it is listened to, and says nothing."""
 
-    def told(self, directories: frozenset[WatchedDirectory]) -> bool:
+    def is_watching(self, directories: frozenset[WatchedDirectory]) -> bool:
         return bool(directories)
 
     def _start(self) -> None:

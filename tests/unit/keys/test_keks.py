@@ -40,19 +40,22 @@ async def test_rotating_a_new_kek_name_creates_its_first_kek(keks: Keks) -> None
     made = await keks.rotate("payments")
     assert (made.previous_id, made.older_keys) == ("", 0)
     assert (await keks.rotate("payments")).previous_id == made.key_id
-    assert [payment.current for payment in (await keks.described(["payments"]))["payments"]] == [False, True]
+    assert [payment.current for payment in (await keks.keks_by_name(["payments"]))["payments"]] == [
+        False,
+        True,
+    ]
 
 
 async def test_keks_stay_known_after_the_provider_stops_listing_them(keks: Keks, world: World) -> None:
     first = keks.metadata_kek
     second = (await keks.rotate("")).key_id
     world.provider.describe = lambda key: [KekInfo(second, 1, "enabled", True)]  # type: ignore[method-assign]
-    described = await keks.described()
-    assert await keks.known(described) == {first: "", second: ""}
+    described = await keks.keks_by_name()
+    assert await keks.add_to_history(described) == {first: "", second: ""}
 
 
 async def test_key_name_unknown_to_the_provider_has_no_keks(keks: Keks) -> None:
-    found = await keks.described(["", "payments"])
+    found = await keks.keks_by_name(["", "payments"])
     assert found["payments"] == []
     assert len(found[""]) == 1
     assert keks.names() == [""]
@@ -63,9 +66,9 @@ async def test_provider_that_cannot_describe_keys_is_shown_with_its_current_kek(
 ) -> None:
     current = keks.metadata_kek
     world.provider.failure = lambda call, _use: KeyRefused("cannot describe") if call == "describe" else None
-    assert await keks.shown() == [KnownKek("", current, "enabled", True)]
+    assert await keks.list_all() == [KnownKek("", current, "enabled", True)]
     with pytest.raises(KeyRefused):
-        await keks.described()
+        await keks.keks_by_name()
 
 
 @pytest.mark.parametrize("failure", [ProviderUnavailable("down"), KeyRefused("denied")])

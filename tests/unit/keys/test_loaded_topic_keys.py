@@ -301,7 +301,7 @@ async def change_keys(keys: TopicKeys, change: str) -> None:
         case "renew":
             await keys.renew(TOPIC)
         case "retire":
-            await keys.retire(TOPIC, keys.older(TOPIC))
+            await keys.retire(TOPIC, keys.older_key_ids(TOPIC))
         case "rewrap":
             await keys.rewrap()
         case _:

@@ -45,7 +45,7 @@ async def test_new_encrypted_topic_has_the_encrypted_only_flag_from_its_first_ke
         assert keys.may_begin_plain(TOPIC) and not keys.only_sealed(TOPIC)
         await keys.prepare({TOPIC: ""})
         assert keys.only_sealed(TOPIC) and not keys.may_begin_plain(TOPIC) and stored_mark(world)
-        assert not keys.unmarked()
+        assert not keys.unmarked_topics()
     async with world.broker() as keys:
         assert keys.only_sealed(TOPIC), "no provider has to say so"
 
@@ -73,9 +73,9 @@ async def test_topic_with_an_existing_directory_gets_no_encrypted_only_flag_with
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
         assert not keys.only_sealed(TOPIC) and not stored_mark(world)
-        assert keys.unmarked() == {TOPIC} and keys.may_begin_plain(TOPIC)
+        assert keys.unmarked_topics() == {TOPIC} and keys.may_begin_plain(TOPIC)
         assert await keys.mark_only_sealed(TOPIC)
-        assert keys.only_sealed(TOPIC) and stored_mark(world) and not keys.unmarked()
+        assert keys.only_sealed(TOPIC) and stored_mark(world) and not keys.unmarked_topics()
 
 
 async def test_topic_written_while_waiting_for_its_keys_gets_no_encrypted_only_flag(world: World) -> None:
@@ -138,7 +138,7 @@ async def test_encrypted_only_flag_is_not_set_for_a_frozen_unencrypted_or_unknow
         assert not await keys.mark_only_sealed(TOPIC), "its keys are about to be destroyed"
         keys.thaw(TOPIC)
         await keys.prepare({TOPIC: None})
-        assert not await keys.mark_only_sealed(TOPIC) and not keys.unmarked()
+        assert not await keys.mark_only_sealed(TOPIC) and not keys.unmarked_topics()
         await keys.forget(TOPIC)
         with pytest.raises(KeyUnavailable):
             await keys.mark_only_sealed(TOPIC)
@@ -164,7 +164,7 @@ async def test_encrypted_only_flag_survives_key_renewal_retirement_and_rewrap(wo
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
         await keys.renew(TOPIC)
-        await keys.retire(TOPIC, keys.older(TOPIC))
+        await keys.retire(TOPIC, keys.older_key_ids(TOPIC))
         await keys.set_rewriting(TOPIC, True)
         await keys.set_rewriting(TOPIC, False)
         world.provider.rotate("")
@@ -192,7 +192,7 @@ async def test_disabling_encryption_removes_the_encrypted_only_flag_and_enabling
         await keys.prepare({TOPIC: None})
         assert not keys.only_sealed(TOPIC) and keys.may_begin_plain(TOPIC) and not stored_mark(world)
         await keys.prepare({TOPIC: ""})
-        assert not keys.only_sealed(TOPIC) and keys.unmarked() == {TOPIC}
+        assert not keys.only_sealed(TOPIC) and keys.unmarked_topics() == {TOPIC}
 
 
 async def test_encrypted_only_flag_is_removed_while_provider_is_down(world: World) -> None:
@@ -296,7 +296,7 @@ async def test_topic_key_file_of_an_earlier_version_has_no_encrypted_only_flag(w
         world.store.write_topic(replace(stored, only_sealed=False))
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
-        assert not keys.only_sealed(TOPIC) and keys.unmarked() == {TOPIC}
+        assert not keys.only_sealed(TOPIC) and keys.unmarked_topics() == {TOPIC}
 
 
 @pytest.mark.parametrize("failures", [0, 2])

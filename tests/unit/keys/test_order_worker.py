@@ -55,5 +55,5 @@ async def test_reencryption_on_a_node_without_a_replica_drops_the_old_key_unless
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
         assert all(opens(keys, segment) for segment in segments)
-        assert keys.newest(TOPIC) != old and keys.older(TOPIC) == ({old} if returns else set())
+        assert keys.newest(TOPIC) != old and keys.older_key_ids(TOPIC) == ({old} if returns else set())
     assert rewritten == (["orders"] if returns else [])

@@ -38,7 +38,7 @@ async def test_bucket_encryption_key_encrypts_no_local_segment_and_survives_reti
         with pytest.raises(KeyUnavailable):
             keys.remote_key(TOPIC, own)
         await keys.renew(TOPIC)
-        await keys.retire(TOPIC, keys.older(TOPIC))
+        await keys.retire(TOPIC, keys.older_key_ids(TOPIC))
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
         assert keys.remote_key(TOPIC, key.key_id).encoded() == key.encoded()

@@ -122,14 +122,14 @@ async def test_new_topic_key_is_used_at_once_and_the_old_one_decrypts_until_it_i
         second = await keys.renew(TOPIC)
         new = sealed(keys)
         assert (old[0].topic_key_id, new[0].topic_key_id) == (first, second)
-        assert keys.older(TOPIC) == {first}
+        assert keys.older_key_ids(TOPIC) == {first}
     world.provider.calls.clear()
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
         assert world.provider.calls["unwrap"] == 2, "one for the metadata key, one for both topic keys"
         assert opens(keys, old) and opens(keys, new)
         await keys.retire(TOPIC, {first, second})
-        assert keys.older(TOPIC) == set() and keys.newest(TOPIC) == second
+        assert keys.older_key_ids(TOPIC) == set() and keys.newest(TOPIC) == second
         keys._data_keys.clear()
         with pytest.raises(KeyUnavailable):
             opens(keys, old)
@@ -143,7 +143,7 @@ async def test_topic_key_renewal_is_refused_at_the_maximum_number_of_keys_per_to
             await keys.renew(TOPIC)
         with pytest.raises(KeyRefused, match="re-encrypt"):
             await keys.renew(TOPIC)
-        await keys.retire(TOPIC, keys.older(TOPIC))
+        await keys.retire(TOPIC, keys.older_key_ids(TOPIC))
         await keys.renew(TOPIC)
 
 

@@ -36,7 +36,7 @@ def logging_broker(*args: Any, reserve_bytes: int = 0, seed: int = 1, **kwargs: 
 def want_wal(b: Broker) -> None:
     """Let the directory see enough syncs that a write-ahead log would have saved."""
     for _ in range(WANTED_SYNCS):
-        b.log.context.wal.missed()
+        b.log.context.wal.count_missed_sync()
     b.settle()
 
 

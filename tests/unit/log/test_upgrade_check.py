@@ -51,9 +51,9 @@ def test_retention_and_time_lookups_use_record_timestamps_once_old_segments_are_
             made.commit(claiming(claimed, b"v" * 100, b"v", timestamp=stamp))
         assert len(made.log.segments_view()) > 3
         examiner = examiner_of(made)
-        assert examiner.waits(made.log)
+        assert examiner.is_pending(made.log)
         made.run(examiner.run())
-        assert not examiner.waits(made.log)
+        assert not examiner.is_pending(made.log)
         files = made.stop()
     with broker(files, config=SMALL) as made:
         for number in range(0, 40, 7):
@@ -87,7 +87,7 @@ def test_post_upgrade_segment_scan_has_nothing_to_examine_in_a_new_data_director
     with broker() as made:
         examined(made)
         made.commit(batch_of(b"v"))
-        assert not examiner_of(made).waits(made.log)
+        assert not examiner_of(made).is_pending(made.log)
 
 
 def test_post_upgrade_segment_scan_logs_and_counts_an_unreadable_batch(
@@ -126,7 +126,7 @@ def test_post_upgrade_segment_scan_decrypts_encrypted_segments() -> None:
         made.commit(claiming(-1, b"v", timestamp=NOW - 3 * DAY))
         examiner = examiner_of(made, keys=keys)
         made.run(examiner.run())
-        assert not examiner.waits(made.log)
+        assert not examiner.is_pending(made.log)
         assert made.files.exists(times_path(made.log.segments_view()[0].path))
         made.run(delete_expired(made.log, NOW))
         assert made.log.log_start_offset == 1
@@ -141,7 +141,7 @@ def test_post_upgrade_segment_scan_reads_a_damaged_segment_only_once_per_start()
         examiner = examiner_of(made, workers)
         made.run(examiner.run())
         assert workers.read == 1
-        assert examiner.waits(made.log), "the next start looks again"
+        assert examiner.is_pending(made.log), "the next start looks again"
 
 
 def test_post_upgrade_segment_scan_starts_over_when_its_state_file_is_damaged() -> None:
@@ -151,7 +151,7 @@ def test_post_upgrade_segment_scan_starts_over_when_its_state_file_is_damaged() 
         file = made.files.open(f"{ROOT}/{EXAMINATION_NAME}", "write")
         file.write((b"\xff",), 20)
         assert load_examination(made.files, ROOT) is None
-        assert examiner_of(made).waits(made.log)
+        assert examiner_of(made).is_pending(made.log)
 
 
 def test_min_compaction_lag_protects_young_records_after_a_restart() -> None:

@@ -83,7 +83,7 @@ class Tiers:
 
     def wait(self, seconds, remote=None):
         self.clock.ms += seconds * 1000
-        self.run((remote or self.remote).tidy())
+        self.run((remote or self.remote).delete_unlisted())
 
     def reasons(self):
         return {reason for reason, _ in self.faults.values()}

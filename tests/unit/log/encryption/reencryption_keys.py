@@ -32,7 +32,7 @@ class ReencryptionTestKeys(StaticSegmentKeys):
     def may_begin_plain(self, topic_id: UUID) -> bool:
         return super().may_begin_plain(topic_id) and topic_id not in self.held_back
 
-    def unmarked(self) -> set[UUID]:
+    def unmarked_topics(self) -> set[UUID]:
         return set(self._topics) - self.marked - self.unsealed
 
     @contextmanager
@@ -49,7 +49,7 @@ class ReencryptionTestKeys(StaticSegmentKeys):
         self.marked.add(topic_id)
         return True
 
-    def older(self, topic_id: UUID) -> set[bytes]:
+    def older_key_ids(self, topic_id: UUID) -> set[bytes]:
         return set(self._topics.get(topic_id, [])[:-1]) - set(self.retired)
 
     async def retire(self, topic_id: UUID, key_ids: set[bytes]) -> None:

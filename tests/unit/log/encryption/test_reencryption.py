@@ -376,7 +376,7 @@ def test_reencryption_keeps_a_key_that_only_a_closed_partition_uses(site: Site) 
     site.reencrypt()
     assert site.finished()
     assert site.keys.retired == []
-    assert old in site.keys.older(TOPIC)
+    assert old in site.keys.older_key_ids(TOPIC)
 
 
 def test_deleting_a_topic_during_its_reencryption_causes_no_failure(site: Site) -> None:
