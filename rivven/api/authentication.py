@@ -15,7 +15,7 @@ from rivven.api.cluster_ids import is_id_of_cluster
 from rivven.api.context import RequestContext
 from rivven.api.permissions import Open
 from rivven.api.session import Session
-from rivven.clock import Clock, counted_from_now
+from rivven.clock import Clock, steady_clock
 from rivven.errors import ErrorCode
 from rivven.identity.authenticator import (
     CERTIFICATE_MECHANISM,
@@ -172,7 +172,7 @@ class AuthenticationHandlers:
     def _accept(self, session: Session, exchange: SaslExchange, step: Authenticated) -> None:
         mechanism = exchange.mechanism or ""
         first = not session.authenticated
-        session.use_clock(counted_from_now(self._clock))
+        session.use_clock(steady_clock(self._clock))
         session.set_identity(step, mechanism)
         self._metrics.authenticated(mechanism)
         if first:
@@ -244,8 +244,8 @@ class CertificateIdentities:
             if session.exchange is None:
                 session.become_anonymous()
             return
-        session.use_clock(counted_from_now(self._clock))
-        peer = self._certificates.peer(chain, self._trust, counted_from_now(self._clock))
+        session.use_clock(steady_clock(self._clock))
+        peer = self._certificates.peer(chain, self._trust, steady_clock(self._clock))
         distrusted = peer.problem()
         if distrusted is not None:
             self._close(session, distrusted)

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from rivven.clock import Clock, counted_from_now
+from rivven.clock import Clock, steady_clock
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.token_records import Token, TokenStored
 from rivven.cluster.metadata.tokens import USES_MAX, RecordTokenUses, Tokens
@@ -99,7 +99,7 @@ class ApiTokens:
 
     def _schedule_recheck(self, token: Token) -> None:
         """Record when the sessions of this changed token must be checked again."""
-        self._changed_at[token.token_id] = counted_from_now(self._clock)
+        self._changed_at[token.token_id] = steady_clock(self._clock)
         for end in self._recheck_times(token):
             heapq.heappush(self._ends, end)
         if len(self._ends) > 4 * len(self._tokens) + 1_000:  # drop expiries left by renewals

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 
 from rivven.api.session import ListenerFacts, Session
-from rivven.clock import Clock, counted_from_now
+from rivven.clock import Clock, steady_clock
 from rivven.core.fair_share import Ledger
 from rivven.http.admin.authentication import protect_from_eviction
 from rivven.http.admin.dispatch import LISTENER
@@ -71,7 +71,7 @@ class Logins:
             own[0].session.end("replaced by a newer login to the console")
         if not self._has_room(identity.principal):
             raise Problem(503, "too many people are logged in to this console")
-        steady_date = counted_from_now(self._clock)
+        steady_date = steady_clock(self._clock)
         now, now_ms = self._clock.monotonic(), steady_date()
         end_ms = now_ms + LIFETIME_SECONDS * 1000
         end_ms = min(end_ms, identity.expires_at_ms or end_ms)

@@ -23,7 +23,7 @@ from urllib.parse import urlencode
 
 from msgspec import Struct
 
-from rivven.clock import Clock, counted_from_now
+from rivven.clock import Clock, steady_clock
 from rivven.config.admin import SsoConfig
 from rivven.http.admin.authentication import RequestAuthentication
 from rivven.http.admin.problem_details import Problem
@@ -81,7 +81,7 @@ class SingleSignOn:
         self._oidc = oidc
         self._authentication = authentication
         self._clock = clock
-        self._ticket_ms = counted_from_now(clock)
+        self._ticket_ms = steady_clock(clock)
         self._entropy = entropy
         self._used: dict[str, None] = {}
         self._calls = Counter[str]()
