@@ -131,7 +131,7 @@ class Twin:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_append_pass_and_general_path_leave_equal_outcomes_files_and_state(seed, monkeypatch):
-    for module in ("append_pass", "writer", "write_queue"):
+    for module in ("bulk_append", "writer", "write_queue"):
         monkeypatch.setattr(f"rivven.log.{module}.new_nonces", lambda count: [bytes(12)] * count)
     chance, seen = random.Random(seed), Counter()
     with ExitStack() as stack:
