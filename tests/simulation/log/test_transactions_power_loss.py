@@ -253,7 +253,7 @@ RULES = {
         lambda self, end: min([end, *self.open.values()]),
     ),
     "failed markers are taken back": (
-        "transactions.PartitionTransactions.cut",
+        "transactions.PartitionTransactions.truncate",
         lambda self, _: self.sort_open(),
     ),
     "lost indexes are rebuilt": ("reader.rebuild_entries", lambda *_: []),
