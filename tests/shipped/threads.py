@@ -25,4 +25,4 @@ def background_calls():
     A consumer that is closed while its broker is away finishes on one. That takes up to a minute unless the
     broker comes back, so an outage test waits for them before it stops its broker.
     """
-    return NewThreads("(_fulfil)")
+    return NewThreads("(_run_into_future)")

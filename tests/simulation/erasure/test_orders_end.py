@@ -232,7 +232,7 @@ def test_steady_stream_of_erasure_orders_lets_the_first_one_finish(queued, monke
 
     monkeypatch.setattr(eraser, "SETTLE_SECONDS", 6)
     if not queued:
-        monkeypatch.setattr("rivven.features.erasure.schedule.queued_behind", lambda *_: False)
+        monkeypatch.setattr("rivven.features.erasure.schedule.must_queue", lambda *_: False)
     ErasingWorld(size=4, backup=True).prepare(monkeypatch).run(story)
 
 

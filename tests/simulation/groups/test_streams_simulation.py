@@ -22,10 +22,10 @@ from tests.simulation.groups.consumer_world import (
     Client,
     World,
     check_that_the_date_decides_nothing,
-    finish,
     flat,
     nested,
     run,
+    run_to_completion,
 )
 
 SEEDS = seeds(10)
@@ -122,7 +122,9 @@ def test_streams_assignor_balances_tasks_and_moves_only_those_that_a_new_member_
     def assigned(sizes, standbys, members):
         return [
             each._replace(before=new)
-            for each, new in zip(members, finish(sticky(sizes, "a", standbys, members)), strict=True)
+            for each, new in zip(
+                members, run_to_completion(sticky(sizes, "a", standbys, members)), strict=True
+            )
         ]
 
     def active(member):
@@ -143,6 +145,6 @@ def test_streams_assignor_promotes_a_standby_task_on_the_member_that_holds_it():
     members = [
         CandidateProcess(str(index), nested({(TaskRole("a", False), index)}), {}) for index in (2, 0, 1)
     ]
-    assert finish(sticky({"a": 3}, "a", 0, members)) == [
+    assert run_to_completion(sticky({"a": 3}, "a", 0, members)) == [
         {TaskRole("a", True): {index}} for index in (2, 0, 1)
     ]

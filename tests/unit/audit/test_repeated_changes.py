@@ -8,8 +8,8 @@ import pytest
 
 from rivven.api.audit_events import DELETE_RECORDS
 from rivven.api.authorization_gate import Gate
-from rivven.audit.decision_counts import HOUR_MS
 from rivven.audit.change_recording import RecordedRequest
+from rivven.audit.decision_counts import HOUR_MS
 from rivven.audit.events import AuditEvent
 from rivven.audit.flood_guard import TrailBudget
 from rivven.audit.repeated_changes import WRITTEN_FIRST, RepeatedChanges
@@ -92,7 +92,7 @@ async def test_count_is_written_when_the_hour_ends_and_its_series_goes_on(reques
     for _ in range(2):
         await requests.repeat(PURGE, 5)
         requests.world.clock.ms += HOUR_MS
-        requests.trail._period()
+        requests.trail._on_period_timer()
         await requests.world.run()
     purges = [event for event in requests.sink.events if event["event_type"] == "records_delete"]
     assert [event["details"]["count"] for event in purges[2 * WRITTEN_FIRST :]] == [5, 5]

@@ -125,11 +125,11 @@ def metadata_with_orders(count: int, state: str) -> Any:
 
 
 async def test_erasure_worker_handles_only_a_few_orders_per_event_loop_turn(monkeypatch: Any) -> None:
-    rules = SimpleNamespace(nodes_of=lambda *_: [1], layout_of=lambda *_: "")
+    rules = SimpleNamespace(nodes_of=lambda *_: [1], epochs_digest=lambda *_: "")
     monkeypatch.setattr(eraser, "erasure_rules", rules)
     monkeypatch.setattr(eraser.Eraser, "_clean_disk", nothing)
     monkeypatch.setattr(eraser.Eraser, "_clean_bucket", nothing)
-    placed, laid_out = counting(monkeypatch, rules, "nodes_of"), counting(monkeypatch, rules, "layout_of")
+    placed, laid_out = counting(monkeypatch, rules, "nodes_of"), counting(monkeypatch, rules, "epochs_digest")
     tools = SimpleNamespace(throttle=SimpleNamespace(spent=0, rate=1))
     worker = eraser.Eraser(metadata_with_orders(10, "running"), None, tools, None, None, None, None)
 
@@ -144,8 +144,8 @@ async def test_erasure_scheduler_compares_only_a_few_waiting_orders_per_event_lo
     monkeypatch: Any,
 ) -> None:
     monkeypatch.setattr(schedule, "POLL_SECONDS", 0.001)
-    monkeypatch.setattr(schedule, "queued_behind", lambda *_: True)
-    metadata, compared = metadata_with_orders(40, "waiting"), counting(monkeypatch, schedule, "queued_behind")
+    monkeypatch.setattr(schedule, "must_queue", lambda *_: True)
+    metadata, compared = metadata_with_orders(40, "waiting"), counting(monkeypatch, schedule, "must_queue")
     submitted = counting(monkeypatch, metadata, "submit_all")
     running = asyncio.ensure_future(
         schedule.ErasureSchedule(metadata, DataPlane().clock, lambda: True, print, 0.0).run()

@@ -18,7 +18,7 @@ from rivven.groups.groups import GroupMachine
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.settings import GroupSettings
 from rivven.machine.state_machine import Wake
-from tests.simulation.groups.consumer_world import World, finish, flat, new_image, subscription
+from tests.simulation.groups.consumer_world import World, flat, new_image, run_to_completion, subscription
 from tests.unit.groups.store import MemoryStore
 from tests.unit.moments import at
 
@@ -37,10 +37,10 @@ def test_assignors_give_every_partition_to_one_subscriber_and_are_sticky(assigno
             )
             for first in (0, 2, 4)
         ]
-        targets = finish(assignor(pools, targets))
+        targets = run_to_completion(assignor(pools, targets))
         loads = [len(flat(target)) for target in targets]
         assert sum(loads) == sum(sum(pool.sizes.values()) for pool in pools)
-        assert finish(assignor(pools, targets)) == targets
+        assert run_to_completion(assignor(pools, targets)) == targets
         for sizes, members in pools:
             for key, size in sizes.items():
                 assert sorted(index for each in members for index in targets[each].get(key, ())) == list(
@@ -51,11 +51,11 @@ def test_assignors_give_every_partition_to_one_subscriber_and_are_sticky(assigno
 
 
 def test_uniform_assignor_moves_only_a_newcomers_share_and_range_splits_topics_alike():
-    before = finish(uniform([TopicPool({A: 6, B: 6}, range(2))], [{}] * 2))
-    *after, new = finish(uniform([TopicPool({A: 6, B: 6}, range(3))], [*before, {}]))
+    before = run_to_completion(uniform([TopicPool({A: 6, B: 6}, range(2))], [{}] * 2))
+    *after, new = run_to_completion(uniform([TopicPool({A: 6, B: 6}, range(3))], [*before, {}]))
     assert all(flat(now) < flat(old) for now, old in zip(after, before, strict=True))
     assert len(new[A]) == len(new[B]) == 2
-    assert finish(by_range([TopicPool({A: 3, B: 3}, range(2))], before)) == [
+    assert run_to_completion(by_range([TopicPool({A: 3, B: 3}, range(2))], before)) == [
         {A: {0, 1}, B: {0, 1}},
         {A: {2}, B: {2}},
     ]
@@ -103,7 +103,9 @@ class Calm(World):
 
     def classic_join(self, assignor="range"):
         protocols = ((assignor, subscription(NAMES)),)
-        return finish(self.ask(c.JoinGroup("g", "", "1", "", "", 9_000, 9_000, "consumer", protocols, "i")))
+        return run_to_completion(
+            self.ask(c.JoinGroup("g", "", "1", "", "", 9_000, 9_000, "consumer", protocols, "i"))
+        )
 
 
 def test_group_upgrade_is_prevented_by_the_migration_policy_or_custom_assignor_data():
@@ -112,17 +114,17 @@ def test_group_upgrade_is_prevented_by_the_migration_policy_or_custom_assignor_d
         (Calm(), bytes(9) + b"\1x", "their own"),
     ):
         world.classic_join("stream")
-        finish(world.ask(c.SyncGroup("g", 1, "i-1", assignments=(("i-1", data),))))
+        run_to_completion(world.ask(c.SyncGroup("g", 1, "i-1", assignments=(("i-1", data),))))
         with pytest.raises(RivvenError, match=reason):
-            finish(world.ask(join("m")))
+            run_to_completion(world.ask(join("m")))
         assert world.consumers is None
 
 
 def test_static_member_that_switches_group_protocol_leaves_no_stale_session_timer():
     world = Calm()
     world.classic_join()
-    finish(world.ask(c.SyncGroup("g", 1, "i-1", assignments=(("i-1", b""),))))
-    finish(world.ask(replace(join("m"), instance_id="i")))
+    run_to_completion(world.ask(c.SyncGroup("g", 1, "i-1", assignments=(("i-1", b""),))))
+    run_to_completion(world.ask(replace(join("m"), instance_id="i")))
     much_later = at(2**50)
     for event in world.machine.decide(Wake(), None, much_later).events:
         world.machine.apply(event)
@@ -135,16 +137,16 @@ def test_oversized_classic_group_is_not_upgraded_to_the_consumer_protocol(monkey
     world = Calm()
     world.classic_join()
     with pytest.raises(RivvenError, match="too large"):
-        finish(world.ask(join("m")))
+        run_to_completion(world.ask(join("m")))
 
 
 @pytest.mark.parametrize("downgrades", [True, False])
 def test_migration_policy_decides_whether_a_consumer_group_is_downgraded(downgrades):
     world = Calm(downgrades=downgrades)
-    finish(world.ask(join("m")))
+    run_to_completion(world.ask(join("m")))
     generation = world.classic_join().generation
-    finish(world.submit(c.LeaveGroup("g", (("m", None),))))
-    assert finish(world.ask(c.Heartbeat("g", generation, "i-1"))).name == "REBALANCE_IN_PROGRESS"
+    run_to_completion(world.submit(c.LeaveGroup("g", (("m", None),))))
+    assert run_to_completion(world.ask(c.Heartbeat("g", generation, "i-1"))).name == "REBALANCE_IN_PROGRESS"
     assert (world.consumers is None) == downgrades
 
 
@@ -153,32 +155,34 @@ def test_offsets_of_subscribed_topics_expire_only_after_the_group_is_empty():
 
     def expired_after(ms):
         world.now += ms
-        return finish(world.submit(c.ExpireOffsets(("g",))))
+        return run_to_completion(world.submit(c.ExpireOffsets(("g",))))
 
-    finish(world.submit(c.CommitOffsets("g", tuple(c.OffsetToCommit(name, 0, 1, 0, "") for name in "ab"))))
-    finish(world.ask(join("m")))
+    run_to_completion(
+        world.submit(c.CommitOffsets("g", tuple(c.OffsetToCommit(name, 0, 1, 0, "") for name in "ab")))
+    )
+    run_to_completion(world.ask(join("m")))
     assert (expired_after(100), list(world.machine.offsets["g"])) == (1, ["a"])
-    finish(world.submit(c.LeaveGroup("g", (("m", None),))))
+    run_to_completion(world.submit(c.LeaveGroup("g", (("m", None),))))
     assert (expired_after(99), expired_after(1)) == (0, 1)
     assert not world.replayed().group_ids()
 
 
 def test_while_the_group_journal_is_unwritable_members_stay_and_nobody_joins():
     world, resolved = Calm(), c.Resolved(0, c.Subscription(NAMES), NAMES)
-    beat = c.ConsumerHeartbeat("g", "m", finish(world.ask(join("m"))).epoch, "", "")
-    stays = finish(world.submit(c.MemberRequest(beat, 0, resolved, writable=False)))
+    beat = c.ConsumerHeartbeat("g", "m", run_to_completion(world.ask(join("m"))).epoch, "", "")
+    stays = run_to_completion(world.submit(c.MemberRequest(beat, 0, resolved, writable=False)))
     assert stays.epoch == beat.epoch
     with pytest.raises(RivvenError, match="cannot write"):
-        finish(world.submit(c.MemberRequest(join("n"), 0, resolved, writable=False)))
+        run_to_completion(world.submit(c.MemberRequest(join("n"), 0, resolved, writable=False)))
     assert list(world.members) == ["m"]
 
 
 def test_classic_members_with_malformed_or_oversized_subscriptions_are_refused():
     world = Calm()
-    finish(world.ask(join("m")))
+    run_to_completion(world.ask(join("m")))
 
     def joined(member_id, metadata):
-        return finish(
+        return run_to_completion(
             world.ask(
                 c.JoinGroup("g", member_id, "", "", "", 9_000, 9_000, "consumer", (("range", metadata),))
             )
