@@ -36,8 +36,8 @@ ALWAYS = (
     "tests/generated/test_access.py",
     "tests/unit/app/test_limits_page.py",
     "tests/unit/app/test_pools.py",
-    "tests/unit/config/test_across_nodes.py",
     "tests/unit/config/test_documentation.py",
+    "tests/unit/config/test_node_consistency.py",
     "tests/unit/tls/test_expiry.py::test_every_certificate_of_a_bridge_or_a_source_connector_is_listed",
     "tests/unit/tls/test_expiry.py::test_every_setting_that_names_a_certificate_is_in_the_table",
 )
