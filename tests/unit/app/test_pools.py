@@ -23,7 +23,7 @@ MODULES = {
     if module.name.startswith("rivven.") and not module.name.startswith("rivven.testing")
 }
 
-SHARING = {"Ledger", "room", "FairQueue", "MemoryBudget", "ConnectionFairShares"}
+SHARING = {"Ledger", "allowance", "FairQueue", "MemoryBudget", "ConnectionFairShares"}
 QUEUES = {"Queue", "SimpleQueue", "Semaphore", "BoundedSemaphore", "ThreadPoolExecutor", "WorkerPool"}
 NOT_FOR_USERS = {
     "core.fair_share": "the rule itself",
