@@ -7,8 +7,8 @@ from rivven.cluster.metadata.nodes import LEVEL_FEATURE
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.exceptions import ProtocolError
-from rivven_cli.output import warn
 from rivven_cli.kafka_sockets import SocketDialler
+from rivven_cli.output import warn
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
 

@@ -7,9 +7,9 @@ from typing import Any
 
 import click
 
-from rivven_cli.unit_options import Time
-from rivven_cli.shell_completion import profiles
 from rivven_cli.session import connection_option_callback, needs_connection
+from rivven_cli.shell_completion import profiles
+from rivven_cli.unit_options import Time
 
 _OPTIONS: dict[str, dict[str, Any]] = {
     "--profile": {

@@ -13,10 +13,10 @@ from rivven.api.admin_address import mark_as_configured
 from rivven.api.authorization_gate import Gate
 from rivven.app.console import ConsoleParts
 from rivven.app.groups import shards_loading
-from rivven.app.unknown_name_warnings import BrokerNames
 from rivven.app.network import Network
 from rivven.app.process_tuning import freeze_late_imports
 from rivven.app.services import Services, Stage
+from rivven.app.unknown_name_warnings import BrokerNames
 from rivven.audit.events import AUTHENTICATION, FAILURE, AuditEvent
 from rivven.audit.trail import AuditTrail
 from rivven.cluster.metadata.service import MetadataService

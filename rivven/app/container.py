@@ -7,7 +7,7 @@
 The clients' folder is a copy that every start writes anew. It holds the password and no key. Its files are
 readable by all, because containers run as any user: whoever mounts the folder is meant to log in.
 
-Data without the profile's mark (`container_marker_path`) is that of a configured broker, whose file is
+Data without the profile's mark (`container_marker`) is that of a configured broker, whose file is
 missing. That broker must not come up with other settings, and no empty one may take its place.
 """
 

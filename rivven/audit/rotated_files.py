@@ -22,7 +22,13 @@ import posixpath
 import re
 from typing import Final
 
-from rivven.audit.compressed_format import BLOCK_BYTES, CompressedFile, block_member, first_member, latest_time
+from rivven.audit.compressed_format import (
+    BLOCK_BYTES,
+    CompressedFile,
+    block_member,
+    first_member,
+    latest_time,
+)
 from rivven.audit.file_tail import Readable
 from rivven.log.files import File, Files
 from rivven_shared.symlinks import DanglingLink

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 
-from rivven.audit.rotated_files import CLOSED_SUFFIX, open_lines
 from rivven.audit.file_tail import read_first, read_tail
+from rivven.audit.rotated_files import CLOSED_SUFFIX, open_lines
 from rivven.log.files import Files
 
 

@@ -1,7 +1,7 @@
 """Counters, gauges and histograms as plain objects: an update is an addition, nothing else.
 
-Values are read by http.metrics_exposition when somebody asks. Each instrument is updated by one thread only (the
-event loop, or the committer for its own); readers may see a value one update old. No third-party package
+Values are read by http.metrics_exposition when somebody asks. Each instrument is updated by one thread only
+(the event loop, or the committer for its own); readers may see a value one update old. No third-party package
 is touched here: the hot path pays for an integer, start-up for nothing.
 """
 

@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping
 from typing import Any, Literal
 
 from rivven_cli.applying.bridges import BridgeEntry
-from rivven_cli.applying.tenants import RealmEntry, TenantEntry
 from rivven_cli.applying.resources import Amount, FileEntry, LoginEntry, Members, parse_amount
+from rivven_cli.applying.tenants import RealmEntry, TenantEntry
 from rivven_cli.applying.topics import Count, StreamTopicEntry
 
 API_VERSION = "felix.io/v1"

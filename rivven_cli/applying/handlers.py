@@ -6,9 +6,9 @@ from rivven_cli.applying.access import AclHandler, MemberHandler, RoleHandler, U
 from rivven_cli.applying.bridges import BridgeHandler
 from rivven_cli.applying.limits import QuotaHandler, RuleHandler
 from rivven_cli.applying.queues import QueueHandler
+from rivven_cli.applying.resources import Handler
 from rivven_cli.applying.subjects import SubjectHandler
 from rivven_cli.applying.tenants import NamespaceHandler, TenantHandler
-from rivven_cli.applying.resources import Handler
 from rivven_cli.applying.topics import TopicHandler
 
 HANDLERS: tuple[type[Handler], ...] = (

@@ -39,7 +39,7 @@ class Answers:
             self.down |= {self.dying} & set(move["after"])
 
     def carry_out(self, at_once=1):
-        session = SimpleNamespace(admin=self, patient_admin=lambda _seconds: self)
+        session = SimpleNamespace(admin=self, admin_with_timeout=lambda _seconds: self)
         return cluster_rebalance._Rebalance(session, PLAN, at_once, None).run_moves(None)
 
 
@@ -69,7 +69,7 @@ def test_offline_node_blocks_only_its_own_moves_in_a_cluster_rebalance(trouble, 
 def test_cluster_rebalance_exit_code_tells_whether_moves_remain(monkeypatch, down, code):
     monkeypatch.setattr(cluster_rebalance, "_plan", lambda _session: {"items": PLAN})
     answers = Answers(down=down)
-    session = SimpleNamespace(admin=answers, patient_admin=lambda _seconds: answers)
+    session = SimpleNamespace(admin=answers, admin_with_timeout=lambda _seconds: answers)
     assert unwrap(cluster_rebalance.rebalance.callback)(session, 1, None, None, True, False, "json") == code
 
 
@@ -81,7 +81,7 @@ def test_cluster_rebalance_skips_an_outdated_move(capsys):
 
 def rebalanced(monkeypatch, answers, plan, dry_run=False):
     monkeypatch.setattr(cluster_rebalance, "_plan", lambda _session: {"items": plan})
-    session = SimpleNamespace(admin=answers, patient_admin=lambda _seconds: answers)
+    session = SimpleNamespace(admin=answers, admin_with_timeout=lambda _seconds: answers)
     return unwrap(cluster_rebalance.rebalance.callback)(session, 8, None, None, True, dry_run, "table")
 
 

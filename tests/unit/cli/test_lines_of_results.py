@@ -8,7 +8,7 @@ from rivven_cli.keys import commands as keys
 
 
 def answering(**answer):
-    return SimpleNamespace(patient_admin=lambda _seconds: SimpleNamespace(post=lambda *_: answer))
+    return SimpleNamespace(admin_with_timeout=lambda _seconds: SimpleNamespace(post=lambda *_: answer))
 
 
 def test_keys_rotate_and_rewrap_print_their_results_as_separate_lines(capsys):

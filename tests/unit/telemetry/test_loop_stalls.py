@@ -10,7 +10,6 @@ import time
 import weakref
 
 from rivven.telemetry.instruments import Histogram
-from rivven.telemetry.metrics import Metrics
 from rivven.telemetry.loop_stalls import (
     CAUSES_MAX,
     NOT_RUNNING,
@@ -19,6 +18,7 @@ from rivven.telemetry.loop_stalls import (
     innermost_function_name,
     running_function_name,
 )
+from rivven.telemetry.metrics import Metrics
 
 
 def hold_the_loop(seconds: float) -> None:
