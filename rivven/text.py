@@ -49,8 +49,11 @@ If a word runs into its header, the match begins at the claims and includes the 
 """
 BASE64_SECRET: Final = r"[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]="  # noqa: S105 - a pattern
 """Matches a 32-byte secret in base64: a delegation token's HMAC, a SCRAM password or a cluster secret."""
-_GENERATED: Final = r"(?=.{0,46}[A-Z])(?:[A-HJ-NP-Za-km-z2-9]{11}-){3}[A-HJ-NP-Za-km-z2-9]{11}"
-"""Matches a password that Rivven has generated."""
+_GENERATED: Final = r"(?=.{11}-)(?=.{0,46}[A-Z])(?:[A-HJ-NP-Za-km-z2-9]{11}-){3}[A-HJ-NP-Za-km-z2-9]{11}"
+"""Matches a password that Rivven has generated.
+
+The first lookahead only saves time: it spares most positions the second, which costs twenty times as much.
+"""
 
 _TOKENS: Final = (
     ("rvn_", API_TOKEN, rf"\1{HIDDEN}"),
