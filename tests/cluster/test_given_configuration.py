@@ -14,24 +14,26 @@ from tests.shipped.earlier import RELEASED, program_of
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(300)]
 
 WAIT = "cluster status --wait --within 120"
+QUICK_WAIT = f"{WAIT} --no-restart-check"
+"""For the way back to a healthy cluster. A restart check may start an interpreter on each node."""
 
 
 @pytest.fixture(scope="module")
 def running(tmp_path_factory):
     with ShippedCluster(tmp_path_factory.mktemp("given")) as nodes:
+        is_healthy(nodes)
         yield nodes
 
 
 @pytest.fixture
 def nodes(running):
     """The shared cluster, which is healthy before and after each test."""
-    is_healthy(running)
     yield running
-    is_healthy(running)
+    is_healthy(running, QUICK_WAIT)
 
 
-def is_healthy(nodes):
-    status = Terminal(nodes[1]).json(WAIT)
+def is_healthy(nodes, wait=WAIT):
+    status = Terminal(nodes[1]).json(wait)
     assert status["config_problems"] == [] and status["healthy"], status["advice"]
 
 
@@ -51,7 +53,7 @@ def test_secret_that_is_overwritten_in_place_is_named_as_refused(nodes):
         assert before not in json.dumps(status) and after not in json.dumps(status)
     finally:
         nodes.secret_path.write_text(before)
-    is_healthy(nodes)
+    is_healthy(nodes, QUICK_WAIT)
     assert nodes[1].metric("rivven_changes_refused") == 0
 
 
@@ -76,7 +78,7 @@ def test_node_that_alone_accepts_a_second_secret_is_not_healthy(nodes):
         assert not rivven.json(WAIT)["healthy"]
     finally:
         nodes.change(2, accepted_secret=None)
-    nodes.until(lambda: rivven.json(WAIT)["healthy"])
+    nodes.until(lambda: rivven.json(QUICK_WAIT)["healthy"])
 
 
 def test_broken_configuration_file_is_named(nodes):
@@ -131,7 +133,7 @@ def test_skipped_step_of_a_rotation_is_named_while_the_connections_still_stand(n
         nodes.change(3, secret=old, accepted_secret=f"file:{new}")
         rivven("cluster status")  # A node refuses to drop the secret in use, so it goes back in two steps.
         nodes.change(3, accepted_secret=None)
-    nodes.until(lambda: rivven.json(WAIT)["healthy"])
+    nodes.until(lambda: rivven.json(QUICK_WAIT)["healthy"])
 
 
 def test_node_that_missed_a_rotation_is_told_from_a_failed_network(nodes):
