@@ -2,11 +2,14 @@
 
 import pytest
 
+from rivven.log.open_pacing import WORK_PER_PAUSE
 from tests.shipped.cluster import ShippedCluster
 
 pytestmark = pytest.mark.slow
 
-PARTITIONS, PRODUCERS = 16, 9_000
+PARTITIONS = 8
+PRODUCERS = WORK_PER_PAUSE
+"""With so many, a pause is due after each log."""
 RETENTION_MS = 777_000_000
 """It tells the test's topic from the broker's own."""
 
