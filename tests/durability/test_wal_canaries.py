@@ -20,12 +20,15 @@ pytestmark = [pytest.mark.slow, pytest.mark.durability]
 
 PLAIN = {"encryption.enabled": "false"}
 SETTINGS = {"delete.topic.grace.ms": 86_400_000, "log.cleaner.backoff.ms": 100}
+QUICK_DECOYS = {"auth": {"scram": {"decoy_shapes": [{"iterations": 4096, "salt_bytes": 32}]}}}
+"""The clients of an erased tenant try to log in again, and compute as many hash rounds as they are told."""
 
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory):
     place = tmp_path_factory.mktemp("canaries")
-    with ShippedBroker(place / "broker", settings=SETTINGS, extra=encrypted(place)).unharmed() as broker:
+    extra = encrypted(place) | QUICK_DECOYS
+    with ShippedBroker(place / "broker", settings=SETTINGS, extra=extra).unharmed() as broker:
         Reference(broker.connection()).create_topic("wide", WIDE)
         assert not wal_files(broker), "an idle broker pays for the log"
         yield broker

@@ -77,7 +77,9 @@ def test_users_read_all_their_permitted_records_from_an_earlier_versions_directo
     broker: ShippedBroker,
 ) -> None:
     """Alice may read `orders` by a rule and `latest` by a role."""
-    alice = broker.connection(account=Account("alice", PASSWORD))
+    Client(broker.connection(account=Account("alice", PASSWORD))).close()  # Her stored password works.
+    with Client(broker.connection()) as admin:  # A new one spares librdkafka the many hash rounds.
+        alice = broker.connection(account=admin.create_user("alice"))
     *orders, latest = stored(alice, ("orders", 0), ("orders", 1), ("latest", 0))
     for partition in (0, 1):
         assert orders[partition] == [
