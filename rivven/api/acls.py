@@ -16,7 +16,7 @@ from rivven.cluster.metadata.acls import check_filter, find_exact_acl, matching_
 from rivven.cluster.metadata.commands import CreateAcls, InitialiseCluster, RemoveAcls
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.service import MetadataService
-from rivven.core.time_slices import TimeSlice, this_turn
+from rivven.core.time_slices import TimeSlice, current_time_slice
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol import messages as m
 from rivven.types import AclBinding, AclFilter, Operation, PatternType, Permission, ResourceType
@@ -78,9 +78,9 @@ class AclHandlers:
         except RivvenError as error:
             return m.DescribeAclsResponse(error_code=error.code, error_message=error.message)
         resources: dict[tuple[int, str, int], _Resource] = {}
-        for rule in await _matching_acls(this_turn(), self._metadata.image, asked):
-            if this_turn().over():
-                await this_turn().next()
+        for rule in await _matching_acls(current_time_slice(), self._metadata.image, asked):
+            if current_time_slice().over():
+                await current_time_slice().next()
             pattern = (int(rule.resource_type), rule.resource_name, int(rule.pattern_type))
             resource = resources.get(pattern)
             if resource is None:
@@ -106,7 +106,7 @@ class AclHandlers:
             self._check_enabled()
         except RivvenError as error:
             return _create_failed(request, 0, error.code)
-        turn = this_turn()
+        turn = current_time_slice()
         results = [_Created(error_message=None)] * len(request.creations)
         # Denials are added first, so that no intermediate state allows too much.
         denials, others = list[int](), list[int]()
@@ -134,10 +134,10 @@ class AclHandlers:
                 # A no-op command brings this node's metadata up to date. Otherwise an ACL that the node has
                 # not seen yet would survive, although the response says that none is left.
                 await self._metadata.submit(InitialiseCluster(self._metadata.image.cluster_id))
-                await this_turn().after_command()
+                await current_time_slice().after_command()
         except RivvenError as error:
             return _delete_failed(request, 0, error.code)
-        response, turn = m.DeleteAclsResponse(), this_turn()
+        response, turn = m.DeleteAclsResponse(), current_time_slice()
         removed: dict[AclBinding, None] = {}
         for asked in map(_decode_filter, request.filters):
             try:

@@ -11,7 +11,7 @@ from rivven.api.topology import Topology
 from rivven.cluster.metadata.topic_names import is_soft_deleted
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.rights import cluster_right_shortcuts
@@ -132,7 +132,7 @@ class ClusterHandlers:
 
         A node has one log directory, so only a move to that same one succeeds.
         """
-        response, turn = m.AlterReplicaLogDirsResponse(), this_turn()
+        response, turn = m.AlterReplicaLogDirsResponse(), current_time_slice()
         for directory in request.dirs:
             for topic in directory.topics:
                 result = _MovedTopic(topic_name=topic.name)
@@ -167,7 +167,7 @@ class ClusterHandlers:
         if not self._disk.online:
             result.error_code = ErrorCode.KAFKA_STORAGE_ERROR
             return response
-        turn = this_turn()
+        turn = current_time_slice()
         wanted: dict[str, dict[int, Partition]] = {}
         if request.topics is None:
             # A kept partition belongs to a deleted topic that can still be restored, and is not listed.

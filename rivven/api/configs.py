@@ -58,10 +58,10 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.replicas import Replicas
 from rivven.core.fair_share import Ledger, allowance
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
 from rivven.protocol import messages as m
-from rivven.protocol.namespaces import local
+from rivven.protocol.namespaces import strip_namespace_prefix
 from rivven.rights import cluster_right_shortcuts
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
@@ -209,7 +209,7 @@ class ConfigHandlers:
     ) -> m.DescribeConfigsResponse:
         """Every setting with its value, source and, when asked for, synonyms and documentation."""
         context.access.used = True  # An empty request needs no authorisation.
-        response, turn = m.DescribeConfigsResponse(), this_turn()
+        response, turn = m.DescribeConfigsResponse(), current_time_slice()
         topics = context.names.pin().topics
         for asked in request.resources:
             if turn.over():
@@ -218,12 +218,15 @@ class ConfigHandlers:
                 error_message=None, resource_type=asked.resource_type, resource_name=asked.resource_name
             )
             response.results.append(result)
-            if asked.resource_type == ConfigResource.TOPIC and local(asked.resource_name) == ADMIN_RESOURCE:
+            if (
+                asked.resource_type == ConfigResource.TOPIC
+                and strip_namespace_prefix(asked.resource_name) == ADMIN_RESOURCE
+            ):
                 entries = admin_entries(self._admin_url, context.session.listener, self._metadata)
                 result.configs = [_encode_config_entry(entry, False, False) for entry in entries]
                 continue
             try:
-                name = local(asked.resource_name)
+                name = strip_namespace_prefix(asked.resource_name)
                 if asked.resource_type == ConfigResource.TOPIC and name.startswith(MASKS_RESOURCE):
                     masking = described_masking(context, name.removeprefix(MASKS_RESOURCE), self.rules_of)
                     result.configs = [_Entry(name="masked", value=masking.value, read_only=True)]
@@ -274,7 +277,7 @@ class ConfigHandlers:
         key = next(iter(asked.configuration_keys or ()), "")
         if asked.resource_type != ConfigResource.TOPIC or not key.startswith("rivven.bridge."):
             return None
-        if local(asked.resource_name) == BRIDGE_RESOURCE:
+        if strip_namespace_prefix(asked.resource_name) == BRIDGE_RESOURCE:
             return await self.bridges().settings(context, None, key)
         if code := context.names.refusal(_DESCRIBE, asked):
             raise RivvenError(DENIED, code)
@@ -332,11 +335,11 @@ class ConfigHandlers:
             if kind not in ConfigResource.__members__.values():
                 return _list_failed(request, context.api_version, ErrorCode.UNSUPPORTED_VERSION)
             if kind == ConfigResource.TOPIC:
-                names = await this_turn().through(
+                names = await current_time_slice().through(
                     visible(cluster_right_shortcuts.LIST_TOPIC_CONFIGS, context.names.topics())
                 )
             elif kind == ConfigResource.GROUP:
-                names = await this_turn().through(
+                names = await current_time_slice().through(
                     visible(
                         cluster_right_shortcuts.LIST_GROUP_CONFIGS,
                         self._metadata.image.of(GroupConfigs).by_group,
@@ -351,7 +354,7 @@ class ConfigHandlers:
                     if kind == ConfigResource.BROKER or not context.names.prefix
                     else []
                 )
-            async for some in this_turn().slices(names):
+            async for some in current_time_slice().slices(names):
                 response.config_resources += [
                     _Listed(resource_name=name, resource_type=int(kind)) for name in some
                 ]
@@ -376,7 +379,7 @@ class ConfigHandlers:
         self, context: RequestContext, request: _AlterRequest, result: type[_Result]
     ) -> list[_Result]:
         context.access.used = True
-        entries, turn = [], this_turn()
+        entries, turn = [], current_time_slice()
         replace = isinstance(request, m.AlterConfigsRequest)
         mentions: Counter[str] = Counter()
         resources: Sequence[_Resource] = request.resources
@@ -467,7 +470,7 @@ class ConfigHandlers:
                 )
             ):
                 own += len(
-                    await this_turn().through(
+                    await current_time_slice().through(
                         context.names.visible(Operation.ALTER_CONFIGS, ResourceType.GROUP, groups)
                     )
                 )

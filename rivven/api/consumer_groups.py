@@ -12,7 +12,7 @@ from rivven.api.group_members import MemberRequests
 from rivven.api.groups import random_id
 from rivven.api.permissions import DESCRIBE_TOPIC, Require, Rule, Split
 from rivven.cluster.metadata.group_configs import check_level
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.groups.commands import ConsumerHeartbeat, HeartbeatReply, Partitions
 from rivven.groups.service import GroupCoordinator
@@ -88,7 +88,7 @@ class ConsumerGroupHandlers:
         if reply.assignment is not None:
             topics = [
                 _Beat.TopicPartitions(topic_id=key, partitions=indexes)
-                async for some in this_turn().slices(reply.assignment.items())
+                async for some in current_time_slice().slices(reply.assignment.items())
                 for key, indexes in some
             ]
             response.assignment = _Beat.Assignment(topic_partitions=topics)
@@ -128,9 +128,9 @@ class ConsumerGroupHandlers:
                     member_type=0 if member.classic else 1,
                 )
             )
-            if this_turn().over():
-                await this_turn().next()
-        await this_turn().through(context.names.require_stored(Operation.DESCRIBE, named))
+            if current_time_slice().over():
+                await current_time_slice().next()
+        await current_time_slice().through(context.names.require_stored(Operation.DESCRIBE, named))
         return entry
 
 
@@ -138,7 +138,7 @@ async def _assignment(
     context: RequestContext, partitions: Mapping[uuid.UUID, Collection[int]], named: set[str]
 ) -> _Describe.Assignment:
     assignment = _Describe.Assignment()
-    async for some in this_turn().slices(partitions.items()):
+    async for some in current_time_slice().slices(partitions.items()):
         for topic_id, indexes in some:
             if topic := context.names.by_id(topic_id):
                 named.add(topic.name)
@@ -157,7 +157,7 @@ async def describe_each(
     entry_type: type[_Group],
 ) -> list[_Group]:
     """Returns one entry for each consumer, share or streams group asked for. Each can fail on its own."""
-    entries, turn = [], this_turn()
+    entries, turn = [], current_time_slice()
     for group_id in dict.fromkeys(request.group_ids):
         try:
             entry = await describe(group_id)
@@ -182,7 +182,7 @@ async def _subscribed_topics(
             f"a consumer's subscription may have at most {TOPICS_MAX} topic names and {MEMBER_BYTES_MAX}"
             " bytes"
         )
-    await this_turn().through(context.names.require(DESCRIBE_TOPIC, request))
+    await current_time_slice().through(context.names.require(DESCRIBE_TOPIC, request))
     return interned(frozenset(names))
 
 
@@ -192,7 +192,7 @@ async def _owned_partitions(
     if topics is None:
         return None
     owned: dict[uuid.UUID, list[int]] = {}
-    turn = this_turn()
+    turn = current_time_slice()
     for topic in topics:
         owned.setdefault(topic.topic_id, []).extend(topic.partitions)
         if turn.over():

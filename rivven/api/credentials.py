@@ -8,7 +8,7 @@ from rivven.api.context import RequestContext
 from rivven.api.permissions import Require, denial_text
 from rivven.cluster.metadata.commands import AlterScram, ScramDeletion, ScramUpsertion
 from rivven.cluster.metadata.service import MetadataService
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
 from rivven.identity.users import Users, check_user_name
 from rivven.protocol import messages as m
@@ -32,14 +32,14 @@ def _describe_failed(
     return m.DescribeUserScramCredentialsResponse(error_code=code, error_message=denial_text(code))
 
 
-def _changes(request: m.AlterUserScramCredentialsRequest) -> list[_Deletion | _Upsertion]:
+def _credential_changes(request: m.AlterUserScramCredentialsRequest) -> list[_Deletion | _Upsertion]:
     return [*request.deletions, *request.upsertions]
 
 
 def _alter_failed(
     request: m.AlterUserScramCredentialsRequest, _version: int, code: ErrorCode
 ) -> m.AlterUserScramCredentialsResponse:
-    users = dict.fromkeys(change.name for change in _changes(request))
+    users = dict.fromkeys(change.name for change in _credential_changes(request))
     return m.AlterUserScramCredentialsResponse(
         results=[_Altered(user=user, error_code=code, error_message=denial_text(code)) for user in users]
     )
@@ -67,7 +67,7 @@ class CredentialHandlers:
         self, context: RequestContext, request: m.DescribeUserScramCredentialsRequest
     ) -> m.DescribeUserScramCredentialsResponse:
         """Returns the mechanisms and iterations of the named users, or of all users if none is named."""
-        response, turn = m.DescribeUserScramCredentialsResponse(error_message=None), this_turn()
+        response, turn = m.DescribeUserScramCredentialsResponse(error_message=None), current_time_slice()
         mentions: Counter[str] = Counter()
         async for some in turn.slices(request.users or ()):
             mentions.update(user.name for user in some)
@@ -97,10 +97,10 @@ class CredentialHandlers:
         self, context: RequestContext, request: m.AlterUserScramCredentialsRequest
     ) -> m.AlterUserScramCredentialsResponse:
         """Set and delete credentials; one result per user, whose changes happen together or not at all."""
-        turn = this_turn()
+        turn = current_time_slice()
         results: dict[str, RivvenError | None] = {}
         changes: dict[str, list[_Deletion | _Upsertion]] = {}
-        async for some in turn.slices(_changes(request), USERS_AT_ONCE):
+        async for some in turn.slices(_credential_changes(request), USERS_AT_ONCE):
             for entry in some:
                 results[entry.name] = results.get(entry.name) or self._refusal(entry)
                 changes.setdefault(entry.name, []).append(entry)

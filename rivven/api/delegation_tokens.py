@@ -10,7 +10,7 @@ from __future__ import annotations
 from rivven.api.context import RequestContext
 from rivven.api.permissions import Filter
 from rivven.cluster.metadata.token_records import Token
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
 from rivven.identity.token_service import TokenService, TokenTerms, may_manage_tokens, visible_tokens
 from rivven.protocol import messages as m
@@ -162,7 +162,7 @@ class DelegationTokenHandlers:
         wanted = None
         if request.owners is not None:
             wanted = dict[Principal, None]()
-            async for some in this_turn().slices(request.owners):
+            async for some in current_time_slice().slices(request.owners):
                 wanted |= {Principal(owner.principal_type, owner.principal_name): None for owner in some}
         now_ms = self._tokens.now_ms()
         asked = (
@@ -171,7 +171,7 @@ class DelegationTokenHandlers:
             if token.state(now_ms) == "active" and _matches_owner_filter(token, wanted)
         )
         shown = [_describe_token(token) for token in await visible_tokens(context.access, asked)]
-        await this_turn().release(wanted or {})
+        await current_time_slice().release(wanted or {})
         return m.DescribeDelegationTokenResponse(tokens=shown)
 
     def _requester(self, context: RequestContext) -> Principal:

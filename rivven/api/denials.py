@@ -19,7 +19,7 @@ from msgspec import Struct
 from rivven.audit.events import Asked, Asking, Decided, action_word, principal_text, resource_text
 from rivven.clock import Clock
 from rivven.core.fair_share import Ledger
-from rivven.protocol.namespaces import local
+from rivven.protocol.namespaces import strip_namespace_prefix
 from rivven.rights.authorizer import SentAction, Subject
 from rivven.telemetry.logs import get_logger
 from rivven.text import hide_secrets, truncate_text, visible
@@ -108,7 +108,7 @@ class RecentDenials:
         assert isinstance(subject, Subject)
         name, kind = action.resource_name, action.resource_type
         if kind in _PREFIXED and self._has_tenants():
-            name = local(name)
+            name = strip_namespace_prefix(name)
         shown = _sanitize_text(name, NAME_LENGTH_MAX)
         who = replace(subject.principal, realm=realm) if realm else subject.principal
         facts = action.operation, kind, shown, shown == name, type(action) is SentAction, decision.engine

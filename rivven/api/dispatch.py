@@ -15,7 +15,7 @@ A decoded request is a *call* (`KafkaRequest`).
 |----------------------------------|----------------------------------------------------------------------|
 | a repeated Produce or a Fetch    | offered to `session.prepared`, which does not decode it (`fast_paths`) |
 | any other short Produce          | `_decode` starts it at once, and a callback gets the response        |
-| everything else                  | the connection runs the coroutine `_answer`, which may pause or wait |
+| everything else                  | the connection runs the coroutine `_answer_frame`, which may wait    |
 
 A request is *long* if it cannot be decoded in one step. `accept` then raises LongRequest before it authorises
 anything, and `_accept_long` begins again with pauses.
@@ -337,11 +337,11 @@ class Dispatch:
     ) -> PendingAnswer | None:
         """Decode and serve a frame. `known` is the prepared Produce that has declined it, if any."""
         if session.expects_raw_token:
-            return partial(self._answer, session, frame, mute)
+            return partial(self._answer_frame, session, frame, mute)
         if frame[0:2] != PRODUCE_KEY:
             if frame[0:2] == _FETCH_KEY:
                 self._metrics.took_path(_FETCH, "general")
-            return partial(self._answer, session, frame, mute)
+            return partial(self._answer_frame, session, frame, mute)
         if session.may_postpone_produce:  # No fast path exists before the first Produce.
             session.may_postpone_produce = False
             self._postpone_if_in_debt(session, frame)
@@ -349,10 +349,10 @@ class Dispatch:
         try:
             call = self.accept(session, frame)
         except LongRequest:
-            return partial(self._answer, session, frame, mute, long=True)
+            return partial(self._answer_frame, session, frame, mute, long=True)
         assert isinstance(call, KafkaRequest)
         if call.refused is not None:
-            return partial(self._answer, session, frame, mute, call)
+            return partial(self._answer_frame, session, frame, mute, call)
         if call.row.prepare is not None and (prepared := self._request_cache(call)):
             if known is None and len(prepared.produces) < PRODUCES_MAX:
                 known = call.row.prepare(call.context, call.request)
@@ -373,7 +373,7 @@ class Dispatch:
             failed()
         return None
 
-    async def _answer(
+    async def _answer_frame(
         self,
         session: Session,
         frame: memoryview,

@@ -34,7 +34,7 @@ from rivven.core.fair_share import Ledger, allowance
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol import messages as m
 from rivven.protocol.fetch_layout import Row
-from rivven.protocol.namespaces import local
+from rivven.protocol.namespaces import strip_namespace_prefix
 from rivven.types import Principal
 
 NO_SESSION: Final = 0
@@ -513,7 +513,7 @@ def fits_a_session(request: m.FetchRequest) -> bool:
     allowance = PARTITIONS_OF_ONE_MAX
     for topic in request.topics:
         allowance -= max(1, len(topic.partitions))
-        if allowance < 0 or len(local(topic.topic)) > NAME_CHARACTERS_MAX:
+        if allowance < 0 or len(strip_namespace_prefix(topic.topic)) > NAME_CHARACTERS_MAX:
             return False
     return True
 

@@ -8,7 +8,7 @@ from typing import cast
 
 from rivven.api.context import RequestContext
 from rivven.api.name_filters import matching_names
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import RivvenError
 from rivven.groups.commands import (
     ConsumerHeartbeat,
@@ -85,7 +85,7 @@ class MemberRequests:
                     local = map(translation.local_topic, filter(translation.knows, names))
                     names = frozenset(map(translation.stored_topic, local))
                 names = names.union(matches.get(reply.pattern, ()))
-                visible = await this_turn().through(
+                visible = await current_time_slice().through(
                     context.names.visible(Operation.DESCRIBE, ResourceType.TOPIC, names)
                 )
                 resolved = Resolved(rights, reply, interned(frozenset(visible)), matches)
@@ -93,7 +93,7 @@ class MemberRequests:
                 await coordinator.assign(command.group_id)
                 command, assigned = reply.command, True
             elif isinstance(reply, Unprepared):
-                prepared = await this_turn().through(reply.steps)
+                prepared = await current_time_slice().through(reply.steps)
             elif isinstance(reply, MemberRefused):
                 raise RivvenError(reply.message, reply.error)
             else:

@@ -13,7 +13,7 @@ from uuid import UUID
 from rivven.api.context import RequestContext
 from rivven.api.group_members import charged_principal
 from rivven.api.permissions import Each, Require, Rule, Split
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.commands import CommitOffsets, DeleteOffsets, OffsetTable, OffsetToCommit
 from rivven.groups.events import CommittedOffset
@@ -143,7 +143,7 @@ class GroupOffsetHandlers:
         commit = partial(self._commit, context, request)
         topics = await self.commit_each(request, commit, _Committed, _CommittedTopic)
         if context.api_version >= IDS_FROM:
-            turn = this_turn()
+            turn = current_time_slice()
             for asked, answer in zip(request.topics, topics, strict=True):
                 answer.topic_id = asked.topic_id
                 if not context.names.by_id(asked.topic_id):
@@ -162,7 +162,7 @@ class GroupOffsetHandlers:
     ) -> list[_Topic]:
         """Commit the offsets of an OffsetCommit or TxnOffsetCommit, and return the topics of its response.
         An unknown partition does not fail the others."""
-        topics, turn = [], this_turn()
+        topics, turn = [], current_time_slice()
         entries: list[_CommitEntry] = []
         offsets: list[OffsetToCommit] = []
         for topic in request.topics:
@@ -247,8 +247,8 @@ class GroupOffsetHandlers:
                     context, table, group.topics, _GroupFetched, _GroupFetchedTopic
                 )
             response.groups.append(entry)
-            if this_turn().over():
-                await this_turn().next()
+            if current_time_slice().over():
+                await current_time_slice().next()
         return response
 
     async def _confirmed_offset_table(
@@ -275,7 +275,7 @@ class GroupOffsetHandlers:
         entry_type: type[_FetchEntry],
         topic_type: Callable[..., _Topic],
     ) -> list[_Topic]:
-        turn, by_id, answers = this_turn(), context.api_version >= IDS_FROM, []
+        turn, by_id, answers = current_time_slice(), context.api_version >= IDS_FROM, []
         async for name, topic_id, indexes, code in _requested_topics(context, table, topics):
             known, entries = {} if code else table.get(name, {}), []
             for index in indexes:
@@ -294,7 +294,7 @@ class GroupOffsetHandlers:
         self, context: RequestContext, request: m.OffsetDeleteRequest
     ) -> m.OffsetDeleteResponse:
         """Delete a group's committed offsets, except for topics that it still subscribes to."""
-        response, turn = m.OffsetDeleteResponse(), this_turn()
+        response, turn = m.OffsetDeleteResponse(), current_time_slice()
         entries: list[_Deleted] = []
         partitions: list[tuple[str, int]] = []
         for topic in request.topics:
@@ -336,7 +336,9 @@ async def _requested_topics(
     view = names.pin() if context.api_version >= IDS_FROM else None
     if topics is None:
         stored = {name: sorted(partitions) for name, partitions in sorted(table.items())}
-        for name in await this_turn().through(names.visible(Operation.DESCRIBE, ResourceType.TOPIC, stored)):
+        for name in await current_time_slice().through(
+            names.visible(Operation.DESCRIBE, ResourceType.TOPIC, stored)
+        ):
             if view is None or name in view.topics:
                 yield name, view.topics[name].topic_id if view else m.NULL_UUID, stored[name], ErrorCode.NONE
     for asked in topics or ():

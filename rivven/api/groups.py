@@ -17,7 +17,7 @@ from rivven.api.group_members import MemberRequests
 from rivven.api.permissions import Each, Failure, Filter, Require, Rule, Split
 from rivven.api.topology import Topology
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC, TRANSACTION_TOPIC
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.commands import (
     DeleteGroup,
@@ -33,7 +33,7 @@ from rivven.groups.commands import (
 from rivven.groups.group import GroupState
 from rivven.groups.service import GroupCoordinator
 from rivven.protocol import messages as m
-from rivven.protocol.namespaces import local
+from rivven.protocol.namespaces import strip_namespace_prefix
 from rivven.rights import cluster_right_shortcuts
 from rivven.shards.sharding import shard_of
 from rivven.transactions.service import Transactions
@@ -149,9 +149,11 @@ class FindCoordinatorHandler:
         self, context: RequestContext, request: m.FindCoordinatorRequest
     ) -> m.FindCoordinatorResponse:
         """Returns the coordinator of each group or transactional id. All but NO_GROUP need Describe."""
-        found, turn, topology = [], this_turn(), self._topology
+        found, turn, topology = [], current_time_slice(), self._topology
         keys = request.coordinator_keys if context.api_version >= 4 else [request.key]
-        free = request.key_type == KEY_GROUP and len(keys) == 1 and local(keys[0]) == NO_GROUP
+        free = (
+            request.key_type == KEY_GROUP and len(keys) == 1 and strip_namespace_prefix(keys[0]) == NO_GROUP
+        )
         context.access.used |= free
         for key, refusal in (
             [(keys[0], None)] if free else context.names.authorise_each(_DESCRIBE_KEY, request)
@@ -313,7 +315,7 @@ class GroupAdminHandlers:
         self, context: RequestContext, request: m.DescribeGroupsRequest
     ) -> m.DescribeGroupsResponse:
         """Describe groups. An unknown one gets GROUP_ID_NOT_FOUND, or before v6 the state Dead."""
-        response, turn = m.DescribeGroupsResponse(), this_turn()
+        response, turn = m.DescribeGroupsResponse(), current_time_slice()
         for group_id in request.groups:
             entry = await self._describe(group_id, context.api_version)
             if request.include_authorized_operations and entry.error_code == ErrorCode.NONE:
@@ -373,12 +375,12 @@ class GroupAdminHandlers:
             groups = [group for group in groups if group.group_type in types]
         if states:
             groups = [group for group in groups if group.state.lower() in states]
-        groups = await this_turn().through(
+        groups = await current_time_slice().through(
             context.names.listed(cluster_right_shortcuts.LIST_GROUPS, groups, attrgetter("group_id"))
         )
         # An older node's console expects capitalised types. The console's listener has port 0.
         response, console = m.ListGroupsResponse(), context.session.listener.advertised_port == 0
-        async for some in this_turn().slices(groups):
+        async for some in current_time_slice().slices(groups):
             response.groups += [
                 _Listed(
                     group_id=group.group_id,
@@ -394,7 +396,7 @@ class GroupAdminHandlers:
         self, context: RequestContext, request: m.DeleteGroupsRequest
     ) -> m.DeleteGroupsResponse:
         """Delete groups that have no members, together with their offsets."""
-        response, turn = m.DeleteGroupsResponse(), this_turn()
+        response, turn = m.DeleteGroupsResponse(), current_time_slice()
         for group_id in request.groups_names:
             try:
                 while (error := await self._coordinator.submit(DeleteGroup(group_id))) is None:
@@ -417,7 +419,7 @@ def _log_reason(what: str, group_id: str, member_id: str, reason: str | None) ->
 
 async def _lowercase_set(names: list[str] | None) -> set[str]:
     found: set[str] = set()
-    async for some in this_turn().slices(names or ()):
+    async for some in current_time_slice().slices(names or ()):
         found.update(name.lower() for name in some)
     return found
 

@@ -16,7 +16,7 @@ from rivven.api.permissions import Each
 from rivven.api.topology import NO_QUORUM, Brokers, Topology
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.replicas import Replicas
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol import messages as m
 from rivven.protocol.metadata_cache import SharedTopic, TopicWithOperations
@@ -81,7 +81,7 @@ class MetadataHandler:
             brokers=[_Broker(**endpoint._asdict()) for endpoint in brokers.endpoints.values()],
         )
         wants_operations = request.include_topic_authorized_operations
-        asked, image, turn = request.topics, context.names.pin(), this_turn()
+        asked, image, turn = request.topics, context.names.pin(), current_time_slice()
         if len(self._entries) > 2 * len(image.topics) + 16:
             self._entries = {}
         # The codec accepts a shared entry wherever a plain topic entry is expected.
@@ -133,7 +133,7 @@ class MetadataHandler:
         if asked is None:  # Tools list all topics over one connection, and expect it to last.
             self._topology.disconnect_if_stuck(context, response, close=False)
             return
-        names, topology, turn = context.names, self._topology, this_turn()
+        names, topology, turn = context.names, self._topology, current_time_slice()
         names.pin()  # The request may have created topics.
         seen, needed, in_vain = set[str](), {brokers.node_id, brokers.controller}, False
         for item in asked:
@@ -195,7 +195,7 @@ class MetadataHandler:
 
     async def _describe(self, brokers: Brokers, topic: Topic) -> SharedTopic:
         """Build the topic's entry, and cache it for later responses."""
-        stamp, turn = self._cache_version(brokers, topic), this_turn()
+        stamp, turn = self._cache_version(brokers, topic), current_time_slice()
         entry = _Topic(name=topic.name, topic_id=topic.topic_id, is_internal=topic.internal)
         for index in range(topic.partitions):
             if turn.over():

@@ -26,7 +26,7 @@ from uuid import UUID
 
 from rivven.api.permissions import DENIED_CODES, ENTITIES, RESOURCE_TYPES, Each
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.tenants.sharing import TopicExport, export_behind
+from rivven.cluster.metadata.tenants.sharing import TopicExport, export_granting_read
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS, name_problem
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import Topics, TopicsView
@@ -124,7 +124,7 @@ class Names:
         """
         image = self._image()
         if self.prefix and stored in image.translation_for(self.prefix).aliases:
-            return export_behind(image, realm_of(self.prefix), stored)
+            return export_granting_read(image, realm_of(self.prefix), stored)
         return None
 
     def knows(self, stored: str) -> bool:

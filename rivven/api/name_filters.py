@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final, TypeVar
 
 from rivven.api.name_authorization import filter_with_pauses
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
 from rivven.rights.request_access import Access
 from rivven.types import Operation, ResourceType
@@ -39,7 +39,9 @@ async def visible_names(
 
     It serves callers without a Kafka request, such as the routes of the Admin API.
     """
-    return set(await this_turn().through(filter_with_pauses(access, operation, resource_type, names, str)))
+    return set(
+        await current_time_slice().through(filter_with_pauses(access, operation, resource_type, names, str))
+    )
 
 
 async def matching_names(pattern: str, names: Iterable[T], shown: Callable[[T], str] = str) -> list[T]:
@@ -47,7 +49,7 @@ async def matching_names(pattern: str, names: Iterable[T], shown: Callable[[T], 
 
     Each name is matched as `shown` presents it to the caller. Raises INVALID_REGULAR_EXPRESSION.
     """
-    turn, left, found = this_turn(), list(names), []
+    turn, left, found = current_time_slice(), list(names), []
     compiled = _compile(pattern)
     bytes_max = MATCH_STEPS_MAX // compiled.programsize
     for name in left:

@@ -12,7 +12,7 @@ from rivven.api.permissions import Split
 from rivven.api.topic_handle import BUCKET_SECONDS, TopicHandles
 from rivven.cluster.partition import Partition
 from rivven.cluster.partition_waiters import FetchWaiter
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError
 from rivven.protocol import messages as m
 from rivven.rights import cluster_right_shortcuts
@@ -90,7 +90,7 @@ class OffsetHandlers:
 
         A time after the last record gives offset -1, without an error.
         """
-        response, turn = m.ListOffsetsResponse(), this_turn()
+        response, turn = m.ListOffsetsResponse(), current_time_slice()
         deadline = asyncio.get_running_loop().time() + NEW_LEADER_SECONDS
         committed_only = request.isolation_level == READ_COMMITTED
         remote: list[tuple[_Lookup, _Offset]] = []
@@ -113,7 +113,7 @@ class OffsetHandlers:
                     if asked.timestamp not in (EARLIEST, EARLIEST_LOCAL):
                         await wait_for_high_watermark(partition, deadline)
                     bound = partition.last_stable_offset if committed_only else partition.high_watermark
-                    lookup = partial(self._look_up, context, partition, asked.timestamp, bound, entry)
+                    lookup = partial(self._look_up_offset, context, partition, asked.timestamp, bound, entry)
                     if partition.log_start_offset < partition.local_start_offset:
                         remote.append((lookup, entry))
                     else:
@@ -140,7 +140,7 @@ class OffsetHandlers:
         self, context: RequestContext, request: m.OffsetForLeaderEpochRequest
     ) -> m.OffsetForLeaderEpochResponse:
         """The end offset of an epoch, so that a consumer can detect truncation (KIP-320)."""
-        response, turn = m.OffsetForLeaderEpochResponse(), this_turn()
+        response, turn = m.OffsetForLeaderEpochResponse(), current_time_slice()
         for topic in request.topics:
             entries = []
             for asked in topic.partitions:
@@ -163,7 +163,7 @@ class OffsetHandlers:
             response.topics.append(_EpochTopic(topic=topic.topic, partitions=entries))
         return response
 
-    async def _look_up(
+    async def _look_up_offset(
         self, context: RequestContext, partition: Partition, timestamp: int, bound: int, entry: _Offset
     ) -> None:
         since = _SPECIAL_SINCE.get(timestamp)
@@ -235,6 +235,6 @@ async def wait_for_high_watermark(partition: Partition, deadline: float) -> None
         ) from None
     finally:
         partition.remove_fetch_waiter(waiter)
-        this_turn().again()
+        current_time_slice().again()
     if not partition.leads:
         raise NotLeaderOrFollower

@@ -21,7 +21,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import CLUSTER_PARTITIONS_MAX, PARTITIONS_TOTAL_MAX, Topics
 from rivven.core.fair_share import allowance
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
 from rivven.rights.request_access import Access
 from rivven.types import CLUSTER_NAME, Operation, Principal, ResourceType
@@ -81,7 +81,7 @@ class PartitionFairShares:
 
         A dry run first finds the command's defaults and replica placement.
         """
-        metadata, turn = self._metadata, this_turn()
+        metadata, turn = self._metadata, current_time_slice()
         plans = await metadata.submit_all([replace(command, validate_only=True) for command in commands])
         topics = metadata.image.of(Topics)
         used = Sizes({None: topics.partition_count})
@@ -119,7 +119,7 @@ class PartitionFairShares:
         topics, held = self._metadata.image.view().topics, Sizes()
         names = await visible_names(access, Operation.CREATE, ResourceType.TOPIC, topics)
         names |= await visible_names(access, Operation.ALTER, ResourceType.TOPIC, topics)
-        async for some in this_turn().slices(names, 1):
+        async for some in current_time_slice().slices(names, 1):
             held.update(_partition_counts(topics[some[0]]))
         return held
 

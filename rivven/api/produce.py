@@ -141,7 +141,7 @@ class ProduceHandler:
         timeout_ms = request.timeout_ms if request.timeout_ms > 0 else DEFAULT_TIMEOUT_MS
         # Without a timeout of its own, a request on a single node waits only for the disk.
         timed = acks and (request.timeout_ms > 0 or self._topology is not None)
-        answer = partial(self._answer, context, acks, topics, wait, respond)
+        answer = partial(self._send_response, context, acks, topics, wait, respond)
         wait.then(answer, self.timers, timeout_ms if timed else None)
 
     def _select_ready_batches(
@@ -170,7 +170,7 @@ class ProduceHandler:
                 continue
             # Cheap test first: is there a transaction, an opening, or a reserved slot?
             may_wait = request.transactional_id or batch[3] or batch[0].slots
-            if not may_wait or not self._defer(context, request, wait, position, batch):
+            if not may_wait or not self._defer_append(context, request, wait, position, batch):
                 ready.append((position, batch))
         return ready
 
@@ -182,7 +182,7 @@ class ProduceHandler:
             self._untimely.note(topic, context.principal, error, context.now_ms)
         wait.settle(position, error)
 
-    def _answer(
+    def _send_response(
         self,
         context: RequestContext,
         acks: int,
@@ -223,7 +223,7 @@ class ProduceHandler:
                 position += 1
         return response
 
-    def _defer(
+    def _defer_append(
         self,
         context: RequestContext,
         request: m.ProduceRequest,

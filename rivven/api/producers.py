@@ -9,7 +9,7 @@ from rivven.api.topology import NO_QUORUM
 from rivven.api.transactions import error_code_for_version
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.replicas import Replicas
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol import messages as m
 from rivven.shards.transactional_records import ProducerEpoch
@@ -115,7 +115,7 @@ class ProducerHandlers:
         self, context: RequestContext, request: m.DescribeProducersRequest
     ) -> m.DescribeProducersResponse:
         """Returns the state of the producers that each requested partition knows."""
-        response, turn = m.DescribeProducersResponse(), this_turn()
+        response, turn = m.DescribeProducersResponse(), current_time_slice()
         for topic in request.topics:
             partitions = []
             for index in topic.partition_indexes:
@@ -145,6 +145,6 @@ class ProducerHandlers:
                 coordinator_epoch=entry.transaction.coordinator_epoch,
                 current_txn_start_offset=entry.transaction.first_offset,
             )
-            async for some in this_turn().slices(partition.log.active_producers())
+            async for some in current_time_slice().slices(partition.log.active_producers())
             for producer_id, entry in some
         ]

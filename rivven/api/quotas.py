@@ -8,7 +8,7 @@ from rivven.api.context import RequestContext
 from rivven.api.permissions import Require, denial_text
 from rivven.cluster.metadata.quotas import ENTITY_TYPES, AlterQuotas, QuotaAlteration, QuotaFamily
 from rivven.cluster.metadata.service import MetadataService
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.protocol import messages as m
 from rivven.types import Operation, QuotaEntity, ResourceType
@@ -26,7 +26,7 @@ def _describe_failed(_request: m.DescribeClientQuotasRequest, _version: int, cod
 
 
 def _alter_failed(request: m.AlterClientQuotasRequest, _version: int, code: ErrorCode) -> _Altered:
-    return _Altered(entries=[_answer(entry, code, denial_text(code)) for entry in request.entries])
+    return _Altered(entries=[_alteration_result(entry, code, denial_text(code)) for entry in request.entries])
 
 
 DESCRIBE_CLIENT_QUOTAS_RULES = (
@@ -51,10 +51,10 @@ class QuotaHandlers:
             raise InvalidRequest("an entity type is named twice in the quota filter")
         if unknown := wanted.keys() - ENTITY_TYPES:
             raise RivvenError(f"there is no quota entity type {min(unknown)}", ErrorCode.UNSUPPORTED_VERSION)
-        matches = {kind: _matcher(component) for kind, component in wanted.items()}
+        matches = {kind: _entity_name_matcher(component) for kind, component in wanted.items()}
         stored = self._metadata.image.of(QuotaFamily).values
         entries: list[_Described.EntryData] = []
-        async for some in this_turn().slices(list(stored.items())):
+        async for some in current_time_slice().slices(list(stored.items())):
             entries += [
                 _Described.EntryData(
                     entity=[
@@ -73,15 +73,15 @@ class QuotaHandlers:
         self, context: RequestContext, request: m.AlterClientQuotasRequest
     ) -> _Altered:
         """Set and remove quotas; one result per entity."""
-        turn = this_turn()
+        turn = current_time_slice()
         answers: list[_Altered.EntryData] = []
         alterations: list[tuple[int, QuotaAlteration]] = []
         for entry in request.entries:
             try:
                 alterations.append((len(answers), _decode_alteration(entry)))
-                answers.append(_answer(entry, ErrorCode.NONE, None))
+                answers.append(_alteration_result(entry, ErrorCode.NONE, None))
             except InvalidRequest as refused:
-                answers.append(_answer(entry, refused.code, refused.message))
+                answers.append(_alteration_result(entry, refused.code, refused.message))
             if turn.over():
                 await turn.next()
         for start in range(0, max(1, len(alterations)), ENTITIES_AT_ONCE):
@@ -90,7 +90,7 @@ class QuotaHandlers:
             replies = await self._metadata.submit(command)
             for (index, _), error in zip(some, replies, strict=True):
                 if error is not None:
-                    answers[index] = _answer(request.entries[index], error.code, error.message)
+                    answers[index] = _alteration_result(request.entries[index], error.code, error.message)
             if turn.over():
                 await turn.next()
         await turn.release(alterations)
@@ -104,7 +104,9 @@ def _sort_like_kafka(keys: Collection[str]) -> list[str]:
     return sorted(keys, key=lambda key: (key != first, key == last, key))
 
 
-def _matcher(component: m.DescribeClientQuotasRequest.ComponentData) -> Callable[[str | None], bool]:
+def _entity_name_matcher(
+    component: m.DescribeClientQuotasRequest.ComponentData,
+) -> Callable[[str | None], bool]:
     match component.match_type:
         case 0:
             if component.match is None:
@@ -140,7 +142,7 @@ def _decode_alteration(entry: m.AlterClientQuotasRequest.EntryData) -> QuotaAlte
     )
 
 
-def _answer(
+def _alteration_result(
     entry: m.AlterClientQuotasRequest.EntryData, code: ErrorCode, message: str | None
 ) -> _Altered.EntryData:
     return _Altered.EntryData(

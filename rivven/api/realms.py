@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from rivven.api.authorization_gate import Gate
 from rivven.api.permissions import Reach
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.metadata.tenants.sharing import export_behind
+from rivven.cluster.metadata.tenants.sharing import export_granting_read
 from rivven.core.tasks import Tasks
 from rivven.identity.authenticator import Credential, Deferred, Step
 from rivven.identity.authenticator_services import AuthenticationServices
@@ -108,7 +108,7 @@ class Realm:
     def readable_alias(self, stored: str) -> str | None:
         """The name by which this namespace imports a topic, as long as the owner exports it."""
         alias = self.translation.aliases.get(stored)
-        return alias if alias and export_behind(self.metadata.root.image, self.name, stored) else None
+        return alias if alias and export_granting_read(self.metadata.root.image, self.name, stored) else None
 
     def gate_for(self, reach: Reach, principal: Principal, credential: Credential) -> Gate:
         """Returns the gate that authorises a request in this tenant or namespace.

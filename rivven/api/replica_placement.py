@@ -16,7 +16,7 @@ from rivven.cluster.metadata.nodes import NODES_MAX
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow
 from rivven.cluster.metadata.placement import ElectLeaders, Reassign
 from rivven.cluster.metadata.service import MetadataService
-from rivven.core.time_slices import pausing, this_turn
+from rivven.core.time_slices import current_time_slice, iterate_with_pauses
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol import messages as m
 from rivven.rights import cluster_right_shortcuts
@@ -87,11 +87,11 @@ class PlacementHandlers:
             return _elect_failed(request, context.api_version, ErrorCode.INVALID_REQUEST)
         unclean, named = request.election_type == UNCLEAN, request.topic_partitions
         if named is None:
-            due = self._rows_where(
+            due = self._matching_partition_states(
                 context, lambda row: row.leader == NO_LEADER if unclean else row.leader != row.replicas[0]
             )
             named = [request.TopicPartitions(topic=name, partitions=list(rows)) async for name, rows in due]
-        response, turn = m.ElectLeadersResponse(), this_turn()
+        response, turn = m.ElectLeadersResponse(), current_time_slice()
         changes: list[tuple[_Elected, tuple[UUID, int]]] = []
         for asked in named:
             topic, result = self._metadata.image.topics.get(asked.topic), _ElectedTopic(topic=asked.topic)
@@ -119,8 +119,10 @@ class PlacementHandlers:
         # A request may name a partition many times, and its replicas are asked once.
         partitions = list(dict.fromkeys(partition for _, partition in changes))
         plans = await self._unclean.elect_winners(await self._unclean.plan(partitions))
-        refusals = {plan.logs.partition: plan.refusal async for plan in pausing(plans, ROWS_AT_ONCE)}
-        async for entry, partition in pausing(changes, ROWS_AT_ONCE):
+        refusals = {
+            plan.logs.partition: plan.refusal async for plan in iterate_with_pauses(plans, ROWS_AT_ONCE)
+        }
+        async for entry, partition in iterate_with_pauses(changes, ROWS_AT_ONCE):
             if refusal := refusals[partition]:
                 _refuse(entry, refusal.code, refusal.message)
 
@@ -128,7 +130,7 @@ class PlacementHandlers:
         self, _context: RequestContext, request: m.AlterPartitionReassignmentsRequest
     ) -> m.AlterPartitionReassignmentsResponse:
         """Start reassignments, or cancel those with null replicas. It does not wait for completion."""
-        response, turn = m.AlterPartitionReassignmentsResponse(error_message=None), this_turn()
+        response, turn = m.AlterPartitionReassignmentsResponse(error_message=None), current_time_slice()
         changes: list[tuple[_Reassigned, tuple[tuple[UUID, int], tuple[int, ...] | None]]] = []
         node_id = self._metadata.node_id
         response.allow_replication_factor_change = request.allow_replication_factor_change
@@ -163,8 +165,11 @@ class PlacementHandlers:
         self, context: RequestContext, request: m.ListPartitionReassignmentsRequest
     ) -> m.ListPartitionReassignmentsResponse:
         """Returns the ongoing reassignments of the named partitions, or of all."""
-        response, turn = m.ListPartitionReassignmentsResponse(error_message=None), this_turn()
-        moving = {name: rows async for name, rows in self._rows_where(context, lambda row: row.moving)}
+        response, turn = m.ListPartitionReassignmentsResponse(error_message=None), current_time_slice()
+        moving = {
+            name: rows
+            async for name, rows in self._matching_partition_states(context, lambda row: row.moving)
+        }
         if request.topics is not None:
             named: dict[str, dict[int, PartitionRow]] = {}
             for asked in request.topics:
@@ -189,10 +194,10 @@ class PlacementHandlers:
                 ]
         return response
 
-    async def _rows_where(
+    async def _matching_partition_states(
         self, context: RequestContext, condition: Callable[[PartitionRow], bool]
     ) -> AsyncIterator[tuple[str, dict[int, PartitionRow]]]:
-        turn = this_turn()
+        turn = current_time_slice()
         for name, topic in context.names.topics().items():
             if found := {index: row for index, row in enumerate(topic.rows) if condition(row)}:
                 yield name, found
@@ -209,7 +214,7 @@ class PlacementHandlers:
         `changes` pairs each partition's response entry with its change, and a refusal is written into that
         entry.
         """
-        turn = this_turn()
+        turn = current_time_slice()
         failure: RivvenError | None = None
         async for some in turn.slices(changes, ROWS_AT_ONCE):
             if failure is None:

@@ -26,7 +26,7 @@ _RETRIED = (ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.NOT_ENOUGH_REPLICAS, Err
 _SEQUENCE_MASK = 0x7FFF_FFFF
 
 
-def _loop_ms() -> int:
+def _event_loop_time_ms() -> int:
     return round(1000 * asyncio.get_running_loop().time())
 
 
@@ -69,7 +69,7 @@ class SequenceGaps:
         if partition.log.usable().producers.get(header.producer_id) is not None:
             return
         key = partition.log.key, partition.leader_epoch, header.producer_id, header.producer_epoch
-        steady_ms = _loop_ms()
+        steady_ms = _event_loop_time_ms()
         if key in self._unknown:
             since_ms, lowest = self._unknown[key]
             if sequence == lowest or steady_ms - since_ms >= PATIENCE_MS:
@@ -103,7 +103,7 @@ class SequenceGaps:
         if missing not in self._refused and not inherited:
             return error
         gap = partition.topic_id, partition.index, partition.leader_epoch, known.last_offset
-        steady_ms = _loop_ms()
+        steady_ms = _event_loop_time_ms()
         since_ms = self._since_ms.setdefault(gap, steady_ms)
         if len(self._since_ms) > REMEMBERED:
             del self._since_ms[next(iter(self._since_ms))]

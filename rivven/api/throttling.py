@@ -214,7 +214,7 @@ class Throttling:
             else context.fetched or None
         )
         sizes = _produced_bytes_by_topic(request) if isinstance(request, m.ProduceRequest) else fetched or {}
-        if usage.mutations and _all_refused(response):
+        if usage.mutations and _were_all_items_refused(response):
             usage.mutations = 0  # Otherwise a caller without any right could use up a namespace's rate.
         # A share fetch that got nothing waits too, or it would be repeated until the debt is paid.
         fetches = fetched is not None or context.api_key == ApiKey.SHARE_FETCH
@@ -376,7 +376,7 @@ class Throttling:
         return 0
 
 
-def _all_refused(response: object) -> bool:
+def _were_all_items_refused(response: object) -> bool:
     match response:
         case m.CreateTopicsResponse():
             codes = [each.error_code for each in response.topics]

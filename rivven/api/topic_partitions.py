@@ -11,7 +11,7 @@ from rivven.api.permissions import DESCRIBE_TOPIC
 from rivven.api.topology import Brokers, Topology
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.replicas import Replicas
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, InvalidRequest
 from rivven.protocol import messages as m
 from rivven.types import Operation, ResourceType
@@ -60,7 +60,7 @@ class TopicPartitionsHandler:
                     "the cursor of the DescribeTopicPartitions request has a negative partition index"
                 )
         room = max(1, min(request.response_partition_limit, PARTITIONS_PER_ANSWER_MAX))
-        response, turn = m.DescribeTopicPartitionsResponse(), this_turn()
+        response, turn = m.DescribeTopicPartitionsResponse(), current_time_slice()
         brokers = self._topology.brokers(context.session.listener)
         before = None
         for asked in await self._sorted_requested_topics(context, request.topics):
@@ -96,11 +96,11 @@ class TopicPartitionsHandler:
         """The requested topics by name, with any repeats. They are sorted in parts to avoid a long stall."""
         context.names.pin()
         if not asked:
-            visible = await this_turn().through(
+            visible = await current_time_slice().through(
                 context.names.visible(Operation.DESCRIBE, ResourceType.TOPIC, context.names.topics())
             )
             asked = (_Asked(name=name) for name in visible)
-        parts = this_turn().slices(asked, NAMES_SORTED_AT_ONCE)
+        parts = current_time_slice().slices(asked, NAMES_SORTED_AT_ONCE)
         return merge(*[sorted(some, key=_NAME) async for some in parts], key=_NAME)
 
     def _describe_topic(

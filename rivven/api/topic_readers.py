@@ -14,7 +14,7 @@ from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.cluster.metadata.topic_settings import PROTECTION, WHILE_READ
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.peer_interfaces import Buffers, Call, Links, decoded
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.groups import GroupMachine
 from rivven.groups.offsets import CONSUMER, subscribed_topics
@@ -80,7 +80,7 @@ class TopicReaders:
         wanted = {key for topic in topics for key in topic}
         for index in shards:
             machine = await self._groups.current(index, since)
-            async for group_id in pausing(machine.group_ids(), 16):
+            async for group_id in iterate_with_pauses(machine.group_ids(), 16):
                 found |= wanted.intersection(_topics_read_by_group(machine, group_id, self._groups.image()))
         return [topic_id for topic_id, name in topics if topic_id in found or name in found]
 

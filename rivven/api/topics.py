@@ -30,7 +30,7 @@ from rivven.cluster.metadata.topic_settings import PROTECTION, UNPROTECTED, WHIL
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
-from rivven.core.time_slices import TimeSlice, this_turn
+from rivven.core.time_slices import TimeSlice, current_time_slice
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError, TopicIsMirror, UnknownTopicOrPartition
 from rivven.protocol import messages as m
 from rivven.protocol.namespaces import realm_of, tenant_of
@@ -168,7 +168,7 @@ class TopicHandlers:
 
         v5+ adds the effective settings if the caller may see them.
         """
-        response, turn = m.CreateTopicsResponse(), this_turn()
+        response, turn = m.CreateTopicsResponse(), current_time_slice()
         unique, repeated = await _split_off_duplicates(turn, request.topics)
         async for names in turn.slices(repeated):
             response.topics += [_failed_creation(name, _duplicate_topic_error()) for name in names]
@@ -278,7 +278,7 @@ class TopicHandlers:
         self, context: RequestContext, request: m.CreatePartitionsRequest
     ) -> m.CreatePartitionsResponse:
         """Handles CreatePartitions: adds partitions to topics, and returns one result for each topic name."""
-        response, turn = m.CreatePartitionsResponse(), this_turn()
+        response, turn = m.CreatePartitionsResponse(), current_time_slice()
         unique, repeated = await _split_off_duplicates(turn, request.topics)
         async for names in turn.slices(repeated):
             response.results += [_create_partitions_result(name, _duplicate_topic_error()) for name in names]
@@ -315,7 +315,7 @@ class TopicHandlers:
     ) -> m.DeleteTopicsResponse:
         """Delete by name or id. The answer does not reveal topics that the caller may not describe."""
         context.access.used = True  # An empty request needs no authorisation.
-        response, turn = m.DeleteTopicsResponse(), this_turn()
+        response, turn = m.DeleteTopicsResponse(), current_time_slice()
         context.names.pin()
         topics, seen = list[Topic](), set[UUID]()
         mentions: Counter[str | UUID | bytes] = Counter()
@@ -392,7 +392,7 @@ class TopicHandlers:
         if not (guarded := [topic for topic in topics if _overridable_protection(topic) == WHILE_READ]):
             return topics
         refusals = await self._readers(guarded)
-        await this_turn().after_command()
+        await current_time_slice().after_command()
         response.responses += [
             _failed_deletion(topic.name, topic.topic_id, refusals[topic.topic_id], context.api_version)
             for topic in guarded
@@ -419,7 +419,7 @@ class TopicHandlers:
         self, context: RequestContext, request: m.DeleteRecordsRequest
     ) -> m.DeleteRecordsResponse:
         """Advance the log start offsets, and answer with the new one of each partition."""
-        response, turn = m.DeleteRecordsResponse(), this_turn()
+        response, turn = m.DeleteRecordsResponse(), current_time_slice()
         deadline = asyncio.get_running_loop().time() + request.timeout_ms / 1000
         replicated: list[tuple[Partition, _Shrunk]] = []
         for topic in request.topics:

@@ -16,7 +16,7 @@ from rivven.api.context import RequestContext
 from rivven.api.session import ListenerFacts
 from rivven.clock import SystemClock
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, without
+from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, exclude_nodes
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
@@ -289,7 +289,7 @@ def read_replica(partition: Partition, offset: int, near: Collection[int]) -> in
     remote = partition.remote
     if remote is not None and remote.is_tiered and (remote.log is None or offset < remote.end):
         return -1  # Followers may have deleted the offset, and only the leader reads the bucket.
-    for node in without(row.in_sync(near), row.removing):
+    for node in exclude_nodes(row.in_sync(near), row.removing):
         if partition.follower_end(node) >= offset:
             return node
     return -1

@@ -8,7 +8,7 @@ from rivven.api.context import RequestContext
 from rivven.api.name_filters import matching_names
 from rivven.api.permissions import Filter, Require, Split
 from rivven.cluster.replicas import Replicas
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol import messages as m
 from rivven.records.control import Marker
@@ -76,7 +76,7 @@ class TransactionAdminHandlers:
         self, _context: RequestContext, request: m.WriteTxnMarkersRequest
     ) -> m.WriteTxnMarkersResponse:
         """Abort a transaction that hangs in a partition. Only a coordinator may commit one."""
-        response, turn = m.WriteTxnMarkersResponse(), this_turn()
+        response, turn = m.WriteTxnMarkersResponse(), current_time_slice()
         async for (marker,) in turn.slices(request.markers, 1):
             result = _Marked(producer_id=marker.producer_id)
             response.markers.append(result)
@@ -117,7 +117,7 @@ class TransactionAdminHandlers:
         self, context: RequestContext, request: m.DescribeTransactionsRequest
     ) -> m.DescribeTransactionsResponse:
         """Describe transactions, leaving out the topics that the caller may not describe."""
-        response, turn = m.DescribeTransactionsResponse(), this_turn()
+        response, turn = m.DescribeTransactionsResponse(), current_time_slice()
         for name in dict.fromkeys(request.transactional_ids):
             try:
                 known = await self._transactions.submit(DescribeTransaction(name))
@@ -136,7 +136,7 @@ class TransactionAdminHandlers:
         context.access.used = True  # there may be nothing to list
         states, producers = set(request.state_filters), set(request.producer_id_filters)
         response = m.ListTransactionsResponse(unknown_state_filters=list(states - _STATE_NAMES))
-        async for some in this_turn().slices(
+        async for some in current_time_slice().slices(
             await self._transactions.list_transactions(context.names.prefix), 100
         ):
             wanted = [
@@ -148,7 +148,7 @@ class TransactionAdminHandlers:
                     request.duration_filter < 0 or context.now_ms - known.started_ms > request.duration_filter
                 )
             ]
-            visible = await this_turn().through(
+            visible = await current_time_slice().through(
                 context.names.visible(
                     Operation.DESCRIBE, ResourceType.TRANSACTIONAL_ID, wanted, attrgetter("transactional_id")
                 )
@@ -173,7 +173,9 @@ class TransactionAdminHandlers:
 
 async def _describe_transaction(context: RequestContext, known: StoredTransaction) -> _Described:
     topics = by_topic(known.partitions)
-    visible = await this_turn().through(context.names.visible(Operation.DESCRIBE, ResourceType.TOPIC, topics))
+    visible = await current_time_slice().through(
+        context.names.visible(Operation.DESCRIBE, ResourceType.TOPIC, topics)
+    )
     return _Described(
         transactional_id=known.transactional_id,
         transaction_state=known.state.value,

@@ -11,7 +11,7 @@ from rivven.api.group_offsets import GroupOffsetHandlers
 from rivven.api.permissions import Each, Require, Split
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.cluster.replicas import Replicas
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.commands import CommitOffsets, OffsetToCommit
 from rivven.groups.service import GroupCoordinator
@@ -125,7 +125,7 @@ class TransactionHandlers:
         self, context: RequestContext, request: m.AddPartitionsToTxnRequest
     ) -> m.AddPartitionsToTxnResponse:
         """Add partitions to a transaction, all or none. Each needs Write on its topic."""
-        response, turn = m.AddPartitionsToTxnResponse(), this_turn()
+        response, turn = m.AddPartitionsToTxnResponse(), current_time_slice()
         partitions: set[tuple[str, int]] = set()
         accepted: list[_Added] = []
         code = ErrorCode.NONE

@@ -14,10 +14,10 @@ from msgspec import msgpack
 from rivven.app.services import Services
 from rivven.cluster.metadata.partition_state import NO_LEADER
 from rivven.cluster.peer_interfaces import Buffers, Call, Peer, decoded
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import RivvenError
 from rivven.groups.lag import LargestLags, Progress, TopicLag, lags_in
-from rivven.protocol.namespaces import local, realm_of, tenant_of
+from rivven.protocol.namespaces import realm_of, strip_namespace_prefix, tenant_of
 from rivven.telemetry.lag_metrics import LAG_SERIES_MAX, LagMetrics
 from rivven.text import hide_secrets, truncate_text, visible
 
@@ -45,7 +45,7 @@ class ConsumerLag:
         return [msgpack.encode(await self._local_offset_bounds(decoded(request, list[UUID])))]
 
     async def _measure(self) -> None:
-        s, turn = self._s, this_turn()
+        s, turn = self._s, current_time_slice()
         names = {topic async for _, topic, _ in self._offsets()}
         ids = {name: topic.topic_id for name in names if (topic := s.metadata.image.topics.get(name))}
         bounds = await self._offset_bounds(list(ids.values()))
@@ -68,7 +68,7 @@ class ConsumerLag:
     async def _offsets(self) -> AsyncIterator[tuple[str, str, Progress]]:
         if self._s.membership is not None and not self._s.membership.leased:
             return  # Other nodes may coordinate these groups by now, and report them.
-        turn = this_turn()
+        turn = current_time_slice()
         for machine in self._s.groups.committed():
             for group in list(machine.offsets):
                 for topic, offsets in list(machine.offsets_of(group).items()):
@@ -90,13 +90,13 @@ class ConsumerLag:
         If a leader does not answer, the values of a local in-sync replica are used.
         """
         s, asked = self._s, defaultdict[int, list[UUID]](list)
-        async for (topic_id,) in this_turn().slices(ids, 1):
+        async for (topic_id,) in current_time_slice().slices(ids, 1):
             if topic := s.metadata.image.topics_by_id.get(topic_id):
                 for leader in {row.leader for row in topic.rows} - {NO_LEADER, s.metadata.node_id}:
                     asked[leader].append(topic_id)
         found = await self._local_offset_bounds(ids, following=True)
         for answer in await asyncio.gather(*(self._request_bounds(*each) for each in asked.items())):
-            async for some in this_turn().slices(answer.items(), 16):
+            async for some in current_time_slice().slices(answer.items(), 16):
                 for topic_id, bounds in some:
                     found[topic_id].update(bounds)
         return found
@@ -111,7 +111,7 @@ class ConsumerLag:
             return {}
 
     async def _local_offset_bounds(self, ids: Iterable[UUID], *, following: bool = False) -> _Bounds:
-        s, found, turn = self._s, _Bounds(), this_turn()
+        s, found, turn = self._s, _Bounds(), current_time_slice()
         for topic_id in ids:
             topic, found[topic_id] = s.metadata.image.topics_by_id.get(topic_id), {}
             async for some in turn.slices(s.replicas.partitions_of(topic.name) if topic else ()):
@@ -124,7 +124,11 @@ class ConsumerLag:
 
 def _lag_series(lag: TopicLag) -> tuple[tuple[str, ...], int]:
     realm = realm_of(lag.group)
-    return (*(realm.split("/") if realm else ()), _group_label(local(lag.group)), lag.topic), lag.records
+    return (
+        *(realm.split("/") if realm else ()),
+        _group_label(strip_namespace_prefix(lag.group)),
+        lag.topic,
+    ), lag.records
 
 
 def _group_label(name: str) -> str:

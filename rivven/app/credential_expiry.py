@@ -17,7 +17,7 @@ from rivven.cluster.metadata.tenants.idp_issuers import IdpIssuers
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.cluster.metadata.transforms import Transforms
 from rivven.core.expiries import DAY_MS, Expiries, Expiry
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.identity.token_expiry import token_expiry
 from rivven.tls.expiry import outgoing_expiries
 from rivven.tls.expiry_entries import CERTIFICATE_NOTICE_MS, certificates_of, expiry_times
@@ -62,7 +62,7 @@ async def _token_expiries(s: Services) -> Expiries:
     now_ms, image = s.clock.now_ms(), s.metadata.image
     connected = {
         credential.id
-        async for session in pausing(list(s.sessions.all()), _PER_TURN)
+        async for session in iterate_with_pauses(list(s.sessions.all()), _PER_TURN)
         for credential in session.credentials
         if credential.kind == "token"
     }
@@ -73,7 +73,7 @@ async def _token_expiries(s: Services) -> Expiries:
     for tenant in ["", *_active_tenants(s)]:
         if (own := image.realms.images.get(tenant) if tenant else image) is None:
             continue  # It was dropped meanwhile.
-        async for stored in pausing(list(own.of(Tokens)), _PER_TURN):
+        async for stored in iterate_with_pauses(list(own.of(Tokens)), _PER_TURN):
             # The root's uses are known at once. A tenant's are stored within a minute.
             token = stored if tenant else s.tokens.find(stored.token_id) or stored
             if (entry := token_expiry(token, connected, now_ms, tenant)) is not None:
@@ -90,7 +90,7 @@ async def _issuer_expiries(s: Services) -> Expiries:
         if issuer.ca_pem
     ]
     found: list[Expiry] = []
-    async for tenant, pem in pausing(bundles, 1):
+    async for tenant, pem in iterate_with_pauses(bundles, 1):
         ends_ms = (end_ms for end_ms, _ in expiry_times(certificates_of(pem)))
         found += _tenant_expiry(tenant, "tenants.issuers.ca_pem", ends_ms, _ISSUER_EFFECT, s.clock.now_ms())
     return _most_urgent(found)

@@ -10,7 +10,7 @@ from typing import Any
 
 from rivven import __version__
 from rivven.app.services import Services
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.http.metrics_exposition import Exposition
 from rivven.telemetry.log_levels import LEVELS, LOGGERS, level_name
 from rivven.telemetry.logs import recent_log
@@ -53,7 +53,7 @@ def _describe_logger(name: str, now_ms: int) -> dict[str, Any]:
 
 async def _versions() -> dict[str, Any]:
     packages = set()
-    async for [package] in this_turn().slices(distributions(), 1):
+    async for [package] in current_time_slice().slices(distributions(), 1):
         if "Version" in (found := package.metadata):
             packages.add(f"{found['Name']} {found['Version']}")
     return {

@@ -13,7 +13,7 @@ from rivven.log.compaction.compactor import Compactor
 from rivven.log.damage_check import LogChecker
 from rivven.log.partition_log import PartitionLog
 from rivven.log.upgrade_check import Examiner
-from rivven.protocol.namespaces import local
+from rivven.protocol.namespaces import strip_namespace_prefix
 from rivven.telemetry.storage_metrics import COMPACTION_TOTALS
 
 if TYPE_CHECKING:
@@ -66,7 +66,7 @@ def start_compaction(s: Services) -> Compactor:
             if partition.soft_deleted or (log.config.min_compaction_lag_ms and examiner.is_pending(log)):
                 continue
             # A new leader builds a cache's index from the log, so every replica keeps its history short.
-            if log.config.compacted and local(partition.topic_name).startswith(CACHE_PREFIX):
+            if log.config.compacted and strip_namespace_prefix(partition.topic_name).startswith(CACHE_PREFIX):
                 log.roll_early_if_due(s.clock.now_ms())
             yield log
 

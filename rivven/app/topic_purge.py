@@ -20,13 +20,13 @@ from rivven.cluster.metadata.nodes import PURGED_REPLICAS_LEVEL, SOFT_DELETE_LEV
 from rivven.cluster.metadata.placement import PurgeReplicas
 from rivven.cluster.metadata.soft_delete import choose_purges, next_early_purge, oldest_first
 from rivven.cluster.metadata.topic_state import SoftDeletion, Topic
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.core.timestamp_ages import Ages
 from rivven.errors import RivvenError
 from rivven.log.disk_reserve import BYTES_MIN
 from rivven.log.free_space import RESUME_FACTOR
 from rivven.log.partition_removal import DELETED_SUFFIX
-from rivven.protocol.namespaces import local, realm_of
+from rivven.protocol.namespaces import realm_of, strip_namespace_prefix
 
 CHECK_SECONDS = 0.5
 
@@ -102,7 +102,7 @@ class GracePeriods:
         s, nodes = self._s, self._s.metadata.image.nodes
         node_id, topics = s.metadata.node_id, {topic.topic_id: topic for topic, _ in self._soft_deleted}
         spare, last, waiting = Counter[UUID](), Counter[UUID](), Counter[UUID]()
-        async for topic in pausing(topics.values()):
+        async for topic in iterate_with_pauses(topics.values()):
             for partition in s.replicas.partitions_of(topic.name):
                 row, sizes = topic.rows[partition.index] if topic.rows else None, waiting
                 if row is None or row.has_last_copy(node_id):
@@ -182,5 +182,7 @@ class GracePeriods:
 
     def _audit(self, topic: Topic, action: str, reason: str) -> None:
         name, details = topic.known_as, {"topic_id": str(topic.topic_id)}
-        event = AuditEvent("topic_delete", action, f"topic:{local(name)}", reason=reason, details=details)
+        event = AuditEvent(
+            "topic_delete", action, f"topic:{strip_namespace_prefix(name)}", reason=reason, details=details
+        )
         self._s.trail.record(by_operator(event, realm) if (realm := realm_of(name)) else event)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 
 from rivven.app.services import Services
-from rivven.core.time_slices import pausing, this_turn
-from rivven.protocol.namespaces import local, realm_of
+from rivven.core.time_slices import current_time_slice, iterate_with_pauses
+from rivven.protocol.namespaces import realm_of, strip_namespace_prefix
 from rivven.telemetry.tenant_metrics import OTHERS
 from rivven.telemetry.topic_metrics import TopicMetrics
 from rivven.telemetry.topic_ranking import TopicRanking, TopicSample
@@ -30,8 +30,8 @@ class TopicUsage:
         await asyncio.wait([self._measuring])
 
     async def _measure(self) -> None:
-        s, turn, root, tenants = self._s, this_turn(), list[TopicSample](), list[TopicSample]()
-        async for topic in pausing(list(s.metadata.image.topics_by_id.values())):
+        s, turn, root, tenants = self._s, current_time_slice(), list[TopicSample](), list[TopicSample]()
+        async for topic in iterate_with_pauses(list(s.metadata.image.topics_by_id.values())):
             partitions = s.replicas.partitions_of(topic.name)
             if not partitions or partitions[0].topic_id != topic.topic_id:
                 continue
@@ -42,7 +42,9 @@ class TopicUsage:
                 root.append(TopicSample((DELETED,), traffic, size, pooled=True))
             elif realm := realm_of(topic.name):
                 tenant, _, namespace = realm.partition("/")
-                tenants.append(TopicSample((tenant, namespace, local(topic.name)), traffic, size))
+                tenants.append(
+                    TopicSample((tenant, namespace, strip_namespace_prefix(topic.name)), traffic, size)
+                )
                 root.append(TopicSample((TENANTS,), traffic, size, pooled=True))
             else:
                 root.append(TopicSample((topic.name,), traffic, size))

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Mapping
 
 from rivven.app.services import Services
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.telemetry.usage_history import NODE, STEP_MS, Charts, History
 
 
@@ -24,7 +24,7 @@ class Recorder:
             await asyncio.sleep((STEP_MS - clock.now_ms() % STEP_MS + 50) / 1000)
             keys = {NODE, *(number for number, meter in self._s.meters.items() if meter.tenant is not None)}
             history.keep_only(keys)
-            async for some in this_turn().slices(keys, 50):
+            async for some in current_time_slice().slices(keys, 50):
                 for key in some:
                     history.note(key, clock.now_ms(), await self._usage_figures(key))
 
@@ -35,6 +35,6 @@ class Recorder:
         if key != NODE:
             return meter.figures() if (meter := self._s.meters.get(key)) else {}
         figures, stored = self._s.metrics.traffic(), 0
-        async for some in this_turn().slices(list(self._s.replicas), 200):
+        async for some in current_time_slice().slices(list(self._s.replicas), 200):
             stored += sum(partition.log.disk_bytes for partition in some)
         return figures | {"storage": stored}

@@ -13,7 +13,7 @@ from rivven.audit.change_kinds import may_give_access, takes_access_away
 from rivven.audit.events import FAILURE, INTENT, AuditEvent
 from rivven.audit.repeated_changes import ResourceChange, group_by_resource, resource_key, with_intents
 from rivven.audit.trail import AuditTrail
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 
 
 class RecordedRequest:
@@ -30,7 +30,7 @@ class RecordedRequest:
         """Stores the intents. Raises AuditUnavailable, and then the changes must not be made."""
         trail = self._trail
         due: list[AuditEvent] = []
-        async for of_resource in pausing(group_by_resource(intents).values()):
+        async for of_resource in iterate_with_pauses(group_by_resource(intents).values()):
             change = trail.repeats.begin(of_resource)
             if trail.impaired:
                 change.held_back = False  # A repeat is refused like any change that cannot be recorded.

@@ -14,7 +14,7 @@ from typing import Final, Protocol
 
 import orjson
 
-from rivven.protocol.namespaces import local, realm_of
+from rivven.protocol.namespaces import realm_of, strip_namespace_prefix
 from rivven.text import hide_secrets, truncate_text
 from rivven.types import AUDITED_CHANGES, CLUSTER_NAME, Operation, Principal, ResourceType
 
@@ -199,7 +199,7 @@ def _name_within_realm(realm: str, name: str) -> str:
     owner = realm_of(name)
     if not owner:
         return name
-    return local(name) if f"{owner}/".startswith(f"{realm}/") else ""
+    return strip_namespace_prefix(name) if f"{owner}/".startswith(f"{realm}/") else ""
 
 
 def by_operator(event: AuditEvent, realm: str) -> AuditEvent:

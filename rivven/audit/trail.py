@@ -37,7 +37,7 @@ from rivven.audit.request_context import current_request_id
 from rivven.audit.sinks import AuditUnavailable, ShareUsedUp, SinkQueue
 from rivven.clock import Clock
 from rivven.core.fair_share import Ledger, allowance
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import ErrorCode
 from rivven.protocol.namespaces import tenant_of
 from rivven.workers.threads import Cancellable, Threads
@@ -419,7 +419,7 @@ class AuditTrail:
 
     async def record_repeats(self, tenant: str | None = None, *, for_report: bool = False) -> None:
         """Queues the open counts of repeated changes, or those of one tenant."""
-        async for lines in pausing(self.repeats.take(tenant)):
+        async for lines in iterate_with_pauses(self.repeats.take(tenant)):
             self._record_counted([replace(line, for_report=for_report) for line in lines])
 
     def _record_due_repeats(self, due: Iterator[list[AuditEvent]]) -> None:

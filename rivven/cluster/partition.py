@@ -116,7 +116,7 @@ class Partition:
         self._own_tail()
         self.high_watermark = log.acknowledgeable_end
         log.high_watermark = lambda: self.high_watermark
-        log.progress_listener = self._progressed
+        log.progress_listener = self._on_log_progress
         log.failure_listener = self._rolled_back
         self._woken_start = log.log_start_offset
         """The log start offset at which the fetch waiters were last woken."""
@@ -401,7 +401,7 @@ class Partition:
                 for waiter in [*self._fetch_waiters]:
                     waiter.wake(self)
 
-    _progressed = _advance
+    _on_log_progress = _advance
     """The callback for the progress of the log. It runs for each batch, so on a single node it is `_advance`
     itself, which saves a call.
     """

@@ -32,7 +32,7 @@ from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC, is_soft_delet
 from rivven.cluster.metadata.topic_settings import running_config
 from rivven.cluster.partition import Partition
 from rivven.config.topic_settings import TopicConfig
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import NotLeaderOrFollower, RivvenError, UnknownTopicOrPartition
 from rivven.log.directory import LogDirectory
 from rivven.log.encryption.sealing import SegmentKeys
@@ -268,7 +268,7 @@ class Replicas:
 
     def follow_name(self, topic_id: UUID) -> None:
         """Applies a rename at once, without I/O: hides a soft-deleted topic, or shows a restored one."""
-        name, topic = self._names.get(topic_id), self._committed(topic_id)
+        name, topic = self._names.get(topic_id), self._committed_topic(topic_id)
         if name is not None and topic is not None and name != topic.name:
             hosted = self._topics[name]
             if topic.version >= hosted.version:
@@ -322,18 +322,18 @@ class Replicas:
         """Syncs the topics with the image. Returns those that changed while their keys were loading."""
         due = {
             key: topic
-            async for key in pausing(ids)
-            if (topic := self._committed(key)) and not self._is_up_to_date(topic)
+            async for key in iterate_with_pauses(ids)
+            if (topic := self._committed_topic(key)) and not self._is_up_to_date(topic)
         }
         await self._load_keys(
             topic for topic in due.values() if self._node_id is None or not self._matches_metadata(topic)
         )
         again = []
         async with self._lock:
-            async for topic_id in pausing(ids):
-                if topic_id in self._names and self._committed(topic_id) is None:
+            async for topic_id in iterate_with_pauses(ids):
+                if topic_id in self._names and self._committed_topic(topic_id) is None:
                     await self._remove(self._topics[self._names[topic_id]])
-            async for topic_id in pausing(ids):
+            async for topic_id in iterate_with_pauses(ids):
                 self._unchecked.discard(topic_id)
                 try:
                     if topic_id in due and not await self._host_newest(due[topic_id]):
@@ -346,14 +346,14 @@ class Replicas:
                     self.unhosted.discard(topic_id)
         return again
 
-    def _committed(self, topic_id: UUID) -> TopicView | None:
+    def _committed_topic(self, topic_id: UUID) -> TopicView | None:
         return None if self._image is None else self._image.topics_by_id.get(topic_id)
 
     def _newest_topic(self, topic: TopicView) -> TopicView | None:
         """Returns the topic's newest metadata, or None if it was deleted."""
         if self._image is None or self._image.version < topic.version:
             return topic
-        return self._committed(topic.topic_id)
+        return self._committed_topic(topic.topic_id)
 
     def _is_up_to_date(self, topic: TopicView) -> bool:
         known = self._topics.get(topic.name)
@@ -388,7 +388,7 @@ class Replicas:
         if self._keys is None:
             return
         wanted: dict[UUID, str | None] = {}
-        async for topic in pausing(topics):
+        async for topic in iterate_with_pauses(topics):
             config = running_config(topic.configs, self._defaults)
             if self._assigned_indexes(topic):
                 wanted[topic.topic_id] = config.encryption_key if config.encryption_enabled else None
@@ -398,7 +398,7 @@ class Replicas:
     async def reconfigure_all(self, defaults: Mapping[str, str], image: ImageView) -> None:
         """Applies the current configuration to every log, after the broker's topic defaults have changed."""
         self._defaults = defaults
-        async for hosted in pausing(list(self._topics.values())):
+        async for hosted in iterate_with_pauses(list(self._topics.values())):
             if hosted.topic_id in image.topics_by_id:
                 self._configure(hosted)
                 await self._review_all(hosted)
@@ -411,7 +411,7 @@ class Replicas:
             return  # A newer image was applied while this call waited for keys outside the lock.
         # Another topic has this name here. If it still exists, `_rename_topic` moves it out of the way.
         if hosted is not None and hosted.topic_id != topic.topic_id:
-            if self._committed(hosted.topic_id) is None:
+            if self._committed_topic(hosted.topic_id) is None:
                 await self._remove(hosted)
             hosted = None
             if self._newest_topic(topic) is None:
@@ -430,7 +430,8 @@ class Replicas:
         missing = [index for index in wanted if index not in hosted.by_index]
         logs = await self._directory.open_partitions(topic.topic_id, missing, self._config_of(hosted))
         made = [
-            self._kind(hosted.name, topic.topic_id, log.partition, log) async for log in pausing(logs, 512)
+            self._kind(hosted.name, topic.topic_id, log.partition, log)
+            async for log in iterate_with_pauses(logs, 512)
         ]
         config = self._config_of(hosted)  # The defaults or the name may have changed meanwhile.
         for partition in made:
@@ -499,7 +500,7 @@ class Replicas:
 
     async def _review_all(self, hosted: _HostedTopic) -> None:
         if self.review is not None:
-            async for partition in pausing(hosted.partitions):
+            async for partition in iterate_with_pauses(hosted.partitions):
                 self.review(partition)
 
     def _assigned_indexes(self, topic: TopicView) -> Sequence[int]:
@@ -541,7 +542,7 @@ class Replicas:
             partition.retire()
             self.with_remote.pop(partition, None)
         if self.review is not None:
-            async for partition in pausing(partitions):
+            async for partition in iterate_with_pauses(partitions):
                 self.review(partition)
         return await self._delete([(hosted.topic_id, index) for index in indexes], hosted.name)
 
@@ -567,7 +568,7 @@ class Replicas:
             await self._delete(
                 (topic_id, index)
                 for topic_id, index in sorted(self._directory.stored())
-                if (topic := self._committed(topic_id))
+                if (topic := self._committed_topic(topic_id))
                 and index < len(topic.rows)
                 and self._node_id not in topic.rows[index].hosts
                 and self.partition(topic.name, index) is None

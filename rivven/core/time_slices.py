@@ -1,5 +1,5 @@
 """Splits long work on the event loop into time slices. Code that loops over a client's input gets
-`this_turn`, checks `over` in the loop, and awaits `next` when the slice is over.
+`current_time_slice`, checks `over` in the loop, and awaits `next` when the slice is over.
 
 All long work of a broker shares one slice per loop iteration, and clients are served in rotation. A hundred
 connections of one client therefore delay others no more than one does, and so do all users of one tenant.
@@ -41,7 +41,7 @@ T = TypeVar("T")
 _CURRENT: ContextVar[TimeSlice | None] = ContextVar("rivven_turn", default=None)
 
 
-async def pausing(items: Iterable[T], every: int = 64) -> AsyncIterator[T]:
+async def iterate_with_pauses(items: Iterable[T], every: int = 64) -> AsyncIterator[T]:
     """Yield the items and let other tasks run in between. This is for work that belongs to no request."""
     for count, item in enumerate(items, 1):
         yield item
@@ -59,8 +59,8 @@ class Scheduler:
         self._scheduled = False
 
     def begin(self, whose: Hashable = None) -> TimeSlice:
-        """Begin possibly long work on behalf of the principal `whose`. From now on `this_turn` returns its
-        first slice.
+        """Begin possibly long work on behalf of the principal `whose`. From now on `current_time_slice`
+        returns its first slice.
         """
         turn = TimeSlice(self, whose)
         _CURRENT.set(turn)
@@ -133,13 +133,13 @@ class _PatientCollector:
             self._threshold = None
 
 
-def this_turn() -> TimeSlice:
+def current_time_slice() -> TimeSlice:
     """The time slice of the current context."""
     turn = _CURRENT.get()
     return turn if turn is not None else Scheduler().begin()
 
 
-def whose_turn() -> Hashable:
+def time_slice_owner() -> Hashable:
     """The principal for whom the current context works, or None for the broker's own work."""
     turn = _CURRENT.get()
     return None if turn is None else turn.whose

@@ -223,12 +223,12 @@ class WatchedFiles:
         if self._thread is None:
             # A daemon thread, so that it cannot block the broker's shutdown if it hangs.
             self._thread = threading.Thread(
-                target=_serve, args=(self._calls,), name=f"files-{self._name}", daemon=True
+                target=_run_checker_thread, args=(self._calls,), name=f"files-{self._name}", daemon=True
             )
             self._thread.start()
             weakref.finalize(self, self._calls.put, None)
         found: concurrent.futures.Future[_Result] = concurrent.futures.Future()
-        self._calls.put(lambda: _call(function, found))
+        self._calls.put(lambda: _call_into_future(function, found))
         waiting = asyncio.wrap_future(found)
         done, _ = await asyncio.wait({waiting}, timeout=HANGS_S)
         if not done:
@@ -287,7 +287,7 @@ def refused_changes() -> list[str]:
     return [line for watched in _RUNNING.copy() for line in watched.refused()]
 
 
-def _serve(calls: _Calls) -> None:
+def _run_checker_thread(calls: _Calls) -> None:
     """Runs the thread that checks one watcher's files. It must hold no reference that keeps the watcher
     alive."""
     while (call := calls.get()) is not None:
@@ -295,7 +295,7 @@ def _serve(calls: _Calls) -> None:
         del call
 
 
-def _call(function: Callable[[], _Result], found: concurrent.futures.Future[_Result]) -> None:
+def _call_into_future(function: Callable[[], _Result], found: concurrent.futures.Future[_Result]) -> None:
     if not found.set_running_or_notify_cancel():
         return
     try:

@@ -211,7 +211,7 @@ class GroupMachine:
             )
         if isinstance(judged, Pool):
             message = f"the user has used up its share of the broker's {judged.value}"
-            return _answer(ticket, MemberRefused(message, ErrorCode.GROUP_MAX_SIZE_REACHED))
+            return _outcome_with_reply(ticket, MemberRefused(message, ErrorCode.GROUP_MAX_SIZE_REACHED))
         return judged
 
     def _free_bytes(self, pool: Pool, principal: str, new: bool) -> int:
@@ -331,7 +331,7 @@ class GroupMachine:
         if command.group_id in self.share_groups and isinstance(command, JoinGroup | ConsumerHeartbeat):
             classic = isinstance(command, JoinGroup)
             code = ErrorCode.INCONSISTENT_GROUP_PROTOCOL if classic else ErrorCode.GROUP_ID_NOT_FOUND
-            return _answer(
+            return _outcome_with_reply(
                 ticket, MemberRefused("the group is a share group, which only share consumers can join", code)
             )
         if command.group_id in self.consumer_groups or isinstance(command, ConsumerHeartbeat):
@@ -340,9 +340,9 @@ class GroupMachine:
                     request, self.group(command.group_id, now.steady_ms), ticket, now
                 )
             except RivvenError as error:
-                return _answer(ticket, MemberRefused(error.message, error.code))
+                return _outcome_with_reply(ticket, MemberRefused(error.message, error.code))
             if outcome.events and not request.writable:
-                return _answer(
+                return _outcome_with_reply(
                     ticket,
                     MemberRefused(
                         "the coordinator cannot write: its disk is full, or too few replicas are in sync",
@@ -356,7 +356,7 @@ class GroupMachine:
         group = self.group(command.group_id, now.steady_ms)
         error = joining.check(command, group, self._settings)
         if error is not ErrorCode.NONE:
-            return _answer(ticket, JoinReply(error, command.member_id))
+            return _outcome_with_reply(ticket, JoinReply(error, command.member_id))
         transition = Transition(group or Group(command.group_id), self._settings, now)
         joining.join(transition, command, ticket)
         return _outcome(transition)
@@ -365,7 +365,7 @@ class GroupMachine:
         group = self.group(command.group_id, now.steady_ms)
         error = membership.check_sync(command, group)
         if error is not ErrorCode.NONE or group is None:
-            return _answer(ticket, SyncReply(error))
+            return _outcome_with_reply(ticket, SyncReply(error))
         transition = Transition(group, self._settings, now)
         membership.sync(transition, command, ticket)
         return _outcome(transition)
@@ -376,14 +376,14 @@ class GroupMachine:
         renewed: tuple[VolatileEvent, ...] = ()
         if group is not None and error in (ErrorCode.NONE, ErrorCode.REBALANCE_IN_PROGRESS):
             renewed = (_session_renewal(group, command.member_id, now),)
-        return _answer(ticket, error, volatile=renewed)
+        return _outcome_with_reply(ticket, error, volatile=renewed)
 
     def _leave(self, command: LeaveGroup, ticket: int | None, now: Moment) -> Outcome:
         if command.group_id in self.consumer_groups:
             return self._consumer_group_logic.decide(command, ticket, now)
         group = self.group(command.group_id, now.steady_ms)
         if group is None:
-            return _answer(ticket, (ErrorCode.UNKNOWN_MEMBER_ID,) * len(command.members))
+            return _outcome_with_reply(ticket, (ErrorCode.UNKNOWN_MEMBER_ID,) * len(command.members))
         transition = Transition(group, self._settings, now)
         transition.answer(ticket, membership.leave(transition, command))
         return _outcome(transition)
@@ -429,7 +429,7 @@ class GroupMachine:
         if error is ErrorCode.NONE and image.former_names and self._awaits_topic_rename(command):
             error = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
         if error is not ErrorCode.NONE:
-            return _answer(ticket, (error,) * len(command.offsets))
+            return _outcome_with_reply(ticket, (error,) * len(command.offsets))
         expire_ms = min(now.date_ms + command.retention_ms, INT64_MAX) if command.retention_ms >= 0 else -1
         events = []
         codes = []
@@ -459,7 +459,7 @@ class GroupMachine:
         renewed: tuple[VolatileEvent, ...] = ()
         if group is not None and command.member_id in group.members and command.producer is None:
             renewed = (_session_renewal(group, command.member_id, now),)
-        return _answer(ticket, tuple(codes), events=tuple(events), volatile=renewed)
+        return _outcome_with_reply(ticket, tuple(codes), events=tuple(events), volatile=renewed)
 
     def _awaits_topic_rename(self, command: CommitOffsets) -> bool:
         """Whether the commit names a deleted or restored topic whose old offsets have yet to be moved."""
@@ -479,24 +479,24 @@ class GroupMachine:
         ]
         # A purge may have come before the move, and left offsets under a name that another topic has now.
         events = (*self._topic_id_events(command.group_ids), *(each for some in found for each in some or ()))
-        return _answer(ticket, None not in found, events=events)
+        return _outcome_with_reply(ticket, None not in found, events=events)
 
     def _end_transaction(self, command: TransactionEnded, ticket: int | None, _now: Moment) -> Outcome:
-        return _answer(ticket, None, events=(command,))
+        return _outcome_with_reply(ticket, None, events=(command,))
 
     def _delete_offsets(self, command: DeleteOffsets, ticket: int | None, now: Moment) -> Outcome:
         group = self.group(command.group_id, now.steady_ms)
         if not command.group_id:
-            return _answer(ticket, ErrorCode.INVALID_GROUP_ID)
+            return _outcome_with_reply(ticket, ErrorCode.INVALID_GROUP_ID)
         # The subscribed topics, whose offsets must stay. None means that they are unknown, so all stay.
         in_use: frozenset[str] | None = frozenset()
         if command.group_id in self.consumer_groups:
             in_use = self.consumer_groups[command.group_id].subscribed_topics()
         elif group is None:
-            return _answer(ticket, ErrorCode.GROUP_ID_NOT_FOUND)
+            return _outcome_with_reply(ticket, ErrorCode.GROUP_ID_NOT_FOUND)
         elif group.state is not GroupState.EMPTY:
             if group.protocol_type != offsets.CONSUMER:
-                return _answer(ticket, ErrorCode.NON_EMPTY_GROUP)
+                return _outcome_with_reply(ticket, ErrorCode.NON_EMPTY_GROUP)
             in_use = offsets.subscribed_topics(group, self._image())
         stored = self.offsets_of(command.group_id)
         pending = self.pending.partitions(command.group_id)
@@ -509,7 +509,7 @@ class GroupMachine:
             codes.append(ErrorCode.NONE)
             if partition in stored.get(topic, ()) or (topic, partition) in pending:
                 events.append(OffsetRemoved(command.group_id, topic, partition))
-        return _answer(ticket, tuple(codes), events=tuple(events))
+        return _outcome_with_reply(ticket, tuple(codes), events=tuple(events))
 
     def _expire(self, command: ExpireOffsets, ticket: int | None, now: Moment) -> Outcome:
         """Removes the expired offsets of some groups, and the groups that have nothing left.
@@ -546,10 +546,10 @@ class GroupMachine:
             nothing_left = not pending and len(gone) == sum(map(len, table.values()))
             if nothing_left and idle:
                 events += self._tombstones(group_id)
-        return _answer(ticket, count, events=tuple(events), volatile=tuple(seen))
+        return _outcome_with_reply(ticket, count, events=tuple(events), volatile=tuple(seen))
 
     def _match_topic_ids(self, command: MatchTopicIds, ticket: int | None, _now: Moment) -> Outcome:
-        return _answer(ticket, None, events=tuple(self._topic_id_events(command.group_ids)))
+        return _outcome_with_reply(ticket, None, events=tuple(self._topic_id_events(command.group_ids)))
 
     def _topic_id_events(self, group_ids: tuple[str, ...]) -> Iterator[DurableEvent]:
         for group_id in group_ids:
@@ -566,7 +566,7 @@ class GroupMachine:
         for group_id, pending in self.pending.by_group.items():
             events += [OffsetRemoved(group_id, *key) for key in pending if key[0] in command.topics]
         events = events[: command.limit]
-        return _answer(ticket, len(events), events=tuple(events))
+        return _outcome_with_reply(ticket, len(events), events=tuple(events))
 
     # -- groups as a whole -----------------------------------------------------------------------------------
 
@@ -579,18 +579,18 @@ class GroupMachine:
             or self.group(group_id, now.steady_ms)
         )
         if group is None:
-            return _answer(ticket, ErrorCode.GROUP_ID_NOT_FOUND)
+            return _outcome_with_reply(ticket, ErrorCode.GROUP_ID_NOT_FOUND)
         if group.state is not GroupState.EMPTY and not command.with_members:
-            return _answer(ticket, ErrorCode.NON_EMPTY_GROUP)
+            return _outcome_with_reply(ticket, ErrorCode.NON_EMPTY_GROUP)
         if share := self.share_groups.get(group_id):
             # Even without members, a share group may owe dead letters, or have jobs that workers hold.
             if not command.with_members and share.unfinished_work(
                 self._image(), share.windows, now.steady_ms
             ):
-                return _answer(ticket, ErrorCode.NON_EMPTY_GROUP)
+                return _outcome_with_reply(ticket, ErrorCode.NON_EMPTY_GROUP)
             # A group with too many records for one command is deleted in parts.
             if surplus := share.first_tombstones():
-                return _answer(ticket, None, events=tuple(surplus))
+                return _outcome_with_reply(ticket, None, events=tuple(surplus))
         events: list[DurableEvent] = [
             OffsetRemoved(group_id, topic, partition)
             for topic, partitions in self.offsets_of(group_id).items()
@@ -615,7 +615,7 @@ class GroupMachine:
 
     def _describe(self, command: DescribeGroup, ticket: int | None, now: Moment) -> Outcome:
         group = self.group(command.group_id, now.steady_ms)
-        return _answer(ticket, None if group is None else _description(group))
+        return _outcome_with_reply(ticket, None if group is None else _description(group))
 
     def _list(self, command: ListGroups, ticket: int | None, _now: Moment) -> Outcome:
         listed = []
@@ -635,7 +635,7 @@ class GroupMachine:
                 listed.append(GroupListing(group_id, stored.protocol_type, state))
             else:
                 listed.append(GroupListing(group_id, "", GroupState.EMPTY))
-        return _answer(ticket, tuple(listed))
+        return _outcome_with_reply(ticket, tuple(listed))
 
 
 _DECISIONS: dict[type, Callable[[GroupMachine, Any, int | None, Moment], Outcome]] = {
@@ -659,7 +659,7 @@ _DECISIONS: dict[type, Callable[[GroupMachine, Any, int | None, Moment], Outcome
 }
 
 
-def _answer(
+def _outcome_with_reply(
     ticket: int | None,
     value: Any,
     *,

@@ -25,7 +25,7 @@ from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.refusals import group_not_found, wrong_group_type
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC, is_soft_deleted
 from rivven.core.tasks import Tasks
-from rivven.core.time_slices import TimeSlice, this_turn
+from rivven.core.time_slices import TimeSlice, current_time_slice
 from rivven.errors import RivvenError
 from rivven.groups.commands import (
     CommitOffsets,
@@ -191,7 +191,7 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         All callers that arrive during one computation share the next, so nobody waits for more than two.
         """
         planning = self._planning.setdefault(group_id, _Planning())
-        turn = this_turn()
+        turn = current_time_slice()
         # A round that has begun already may have missed the caller's change.
         rounds_before = planning.begun
         async with planning:

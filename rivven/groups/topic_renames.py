@@ -39,7 +39,7 @@ def owner_of(image: MetadataImage, name: str, topic_id: UUID | None) -> Topic | 
     return first_to_lose_name
 
 
-def _misplaced(image: MetadataImage, table: OffsetTable) -> Iterator[_Move]:
+def _offsets_under_old_names(image: MetadataImage, table: OffsetTable) -> Iterator[_Move]:
     for name, partitions in table.items():
         if name in image.former_names or is_soft_deleted(name):
             owners = {each.topic_id: None for each in partitions.values()}
@@ -49,14 +49,14 @@ def _misplaced(image: MetadataImage, table: OffsetTable) -> Iterator[_Move]:
                     yield name, index, committed, owner
 
 
-def _misplaced_pending(image: MetadataImage, pending: Iterable[OffsetStaged]) -> Iterator[_Move]:
+def _pending_under_old_names(image: MetadataImage, pending: Iterable[OffsetStaged]) -> Iterator[_Move]:
     for offset in (staged.offset for staged in pending):
-        yield from _misplaced(image, {offset.topic: {offset.partition: offset.committed}})
+        yield from _offsets_under_old_names(image, {offset.topic: {offset.partition: offset.committed}})
 
 
 def pending_renames(image: MetadataImage, table: OffsetTable, pending: Iterable[OffsetStaged]) -> set[str]:
     """Returns the old and new topic names of offsets that have yet to move. Commits to them must wait."""
-    moving = (*_misplaced(image, table), *_misplaced_pending(image, pending))
+    moving = (*_offsets_under_old_names(image, table), *_pending_under_old_names(image, pending))
     return {each for name, _, _, owner in moving for each in (name, owner.name if owner else name)}
 
 
@@ -67,9 +67,9 @@ def move_events(
 
     Returns None while an open transaction has an offset under an old name, because a move would drop it.
     """
-    if any(_misplaced_pending(image, pending)):
+    if any(_pending_under_old_names(image, pending)):
         return None
-    found = list(_misplaced(image, table))
+    found = list(_offsets_under_old_names(image, table))
     # All removals come first, because one offset may move to the name that another leaves.
     events: list[OffsetRemoved | OffsetStored] = [
         OffsetRemoved(group_id, name, index) for name, index, _, _ in found
@@ -90,7 +90,7 @@ def under_current_names(
     Partitions with an offset in `pending`, an open transaction, get the value UNSTABLE.
     """
     shown = {name: dict(partitions) for name, partitions in table.items()}
-    found = list(_misplaced(image, table))
+    found = list(_offsets_under_old_names(image, table))
     for name, index, *_ in found:
         del shown[name][index]
     for _, index, committed, owner in found:

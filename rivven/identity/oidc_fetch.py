@@ -84,7 +84,7 @@ async def fetch_keys(
     async with _session(source, source.url, seconds_max) as client:
         url, login, withheld = source.url, {}, ""
         if source.token_path is not None:
-            login["Authorization"] = f"Bearer {await asyncio.to_thread(own_token, source.token_path)}"
+            login["Authorization"] = f"Bearer {await asyncio.to_thread(read_broker_token, source.token_path)}"
         if source.discovery:
             url = _key_set_url(
                 await _get(client, url, source.insecure, addresses, headers=login), source, url
@@ -102,7 +102,7 @@ async def fetch_keys(
         raise FetchFailed(f"{url}: {error}") from None
 
 
-def own_token(path: Path) -> str:
+def read_broker_token(path: Path) -> str:
     """The broker's bearer token as it is now. This call blocks. Raises FetchFailed."""
     try:
         with path.open("rb") as file:
@@ -149,7 +149,9 @@ async def fetch_provider(source: KeySource) -> Provider:
     )
 
 
-async def redeem(source: KeySource, provider: Provider, sso: SsoConfig, code: str, verifier: str) -> str:
+async def redeem_authorization_code(
+    source: KeySource, provider: Provider, sso: SsoConfig, code: str, verifier: str
+) -> str:
     """Exchange an authorization code for an ID token at the identity provider (RFC 6749 4.1.3). Raises
     CodeRefused and FetchFailed.
     """

@@ -1,8 +1,8 @@
 """Suspends the grants of users and roles that have left their file, and ends them after the grace period.
 
-`removed_principals` has the states. Suspending is each node's own decision, and can be undone. Ending is a change of
-the metadata, so it waits until most nodes run, and no running node has the name or still waits for it.
-A restart keeps the suspension, and begins the grace period anew: no clock can shorten it.
+`removed_principals` has the states. Suspending is each node's own decision, and can be undone. Ending is a
+change of the metadata, so it waits until most nodes run, and no running node has the name or still waits for
+it. A restart keeps the suspension, and begins the grace period anew: no clock can shorten it.
 """
 
 from __future__ import annotations
@@ -124,7 +124,7 @@ class DepartureService:
         self._roles.on_file_change.append(self._files_changed)
         self._metadata.on_commit(self._on_metadata_commit)
         if self._links is not None:
-            self._links.serve(Call.FILE_NAMES, self._answer)
+            self._links.serve(Call.FILE_NAMES, self._answer_peer)
             self._links.serve(Call.ENABLED_USERS, self._report_enabled_users)
             self._links.serve(Call.USERS, self._answer_older_node)
 
@@ -216,7 +216,7 @@ class DepartureService:
             return
         self._names.forget_ended(self._metadata.image)
         with_grants = {each.principal for each in due if each.tokens or each.memberships}
-        answers = await self._ask_others(Call.FILE_NAMES, with_grants)
+        answers = await self._ask_other_nodes(Call.FILE_NAMES, with_grants)
         settled = set()
         for departure in due:
             if departure not in self._since:  # It has returned meanwhile.
@@ -279,7 +279,7 @@ class DepartureService:
         """Those of the users that no other node has enabled, or still waits for. Raises RivvenError."""
         if not self._is_majority_running():
             return set()
-        answers = await self._ask_others(Call.ENABLED_USERS, {f"User:{user}" for user in users})
+        answers = await self._ask_other_nodes(Call.ENABLED_USERS, {f"User:{user}" for user in users})
         return {user for user in users if not any(f"User:{user}" in answer for answer in answers)}
 
     def _is_majority_running(self) -> bool:
@@ -289,7 +289,7 @@ class DepartureService:
         registered = {node.machine for node in nodes.by_id.values() if node.epoch}
         return 2 * len(nodes.machines(nodes.alive)) > len(registered)
 
-    async def _ask_others(self, call: Call, names: set[str]) -> list[Claims]:
+    async def _ask_other_nodes(self, call: Call, names: set[str]) -> list[Claims]:
         """A node of 0.6.0 refuses these calls, so nothing ends from here until it is upgraded."""
         if self._links is None or not names:
             return []
@@ -306,7 +306,7 @@ class DepartureService:
         claims.update({each.principal: None for each in departures if not self._is_due(each)})
         return claims
 
-    async def _answer(self, _peer: Peer, request: memoryview) -> Buffers:
+    async def _answer_peer(self, _peer: Peer, request: memoryview) -> Buffers:
         return [msgpack.encode(self._local_claims(decoded(request, set[str])))]
 
     async def _report_enabled_users(self, _peer: Peer, request: memoryview) -> Buffers:

@@ -24,7 +24,7 @@ from rivven.config.errors import ConfigError
 from rivven.config.oidc import KubernetesLoginsConfig, OidcIssuerConfig, url_problem
 from rivven.core.tasks import Tasks
 from rivven.identity.jwt_format import MalformedJwt, parse_jwt, quote_untrusted
-from rivven.identity.oidc_fetch import FetchFailed, own_token
+from rivven.identity.oidc_fetch import FetchFailed, read_broker_token
 from rivven.identity.stored_issuers import StoredIssuers, read_issuers, write_issuers
 
 FORMER_ISSUERS_MAX = 4  # each is a task that fetches keys, and a set of keys in memory
@@ -37,7 +37,7 @@ _log = logging.getLogger("rivven.oidc")
 def own_issuer(settings: KubernetesLoginsConfig) -> str:
     """Read the cluster's issuer from the broker's own token. Raises ConfigError."""
     try:
-        claims = parse_jwt(own_token(settings.token_path)).claims
+        claims = parse_jwt(read_broker_token(settings.token_path)).claims
     except FetchFailed as error:
         raise ConfigError.of("kubernetes", f"{error}; is a service account's token mounted?") from None
     except MalformedJwt as error:

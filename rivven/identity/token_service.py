@@ -24,7 +24,7 @@ from rivven.cluster.metadata.tokens import (
     RotateToken,
     Tokens,
 )
-from rivven.core.time_slices import whose_turn
+from rivven.core.time_slices import time_slice_owner
 from rivven.errors import InvalidRequest
 from rivven.identity.authenticator import NO_CREDENTIAL, TRANSFORM, Credential, Entropy
 from rivven.identity.token_owners import TokenOwners
@@ -277,7 +277,7 @@ class TokenService:
         return token.secret.verifiers[0].salt if token is not None else self._entropy(SALT_BYTES)
 
     async def _hash_secret(self, secret: bytes, salt: bytes) -> HashedSecret:
-        own_turn = self._deriving.setdefault(whose_turn(), asyncio.Lock())
+        own_turn = self._deriving.setdefault(time_slice_owner(), asyncio.Lock())
         async with own_turn, self._derivations:
             verifiers = await asyncio.to_thread(token_verifiers, secret, salt)
         return HashedSecret(self._keys.digest(secret), self._keys.key_id, verifiers)

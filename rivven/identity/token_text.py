@@ -80,7 +80,7 @@ def is_token_id(text: str) -> bool:
     return _ID.fullmatch(text) is not None
 
 
-def secret_in(text: str) -> bytes | None:
+def extract_secret(text: str) -> bytes | None:
     """The secret of a token's text that may lack its checksum; None if a part of the secret is missing."""
     digits = text[len(PREFIX) + _ID_LENGTH :][:_SECRET_LENGTH]
     if len(digits) < _SECRET_LENGTH or not set(digits) <= _VALUES.keys():

@@ -13,7 +13,7 @@ from collections.abc import Callable, Container, Mapping, Sequence
 from rivven.cluster.metadata.remote_keys import RemoteKeyState, storage_before_restore
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import RivvenError
 from rivven.keys.inventory import ENABLED, PREVIOUS, KeyInventory, Stored, TopicKeyUse, take_inventory
 from rivven.keys.keks import Keks
@@ -57,7 +57,7 @@ class KeyUses:
         It inspects every segment, which opens logs not used since the start, so it runs only on request.
         """
         topics = list(self._metadata.image.topics_by_id.values())
-        found = [(topic, *await self._topics.sealed(topic)) async for topic in pausing(topics, 8)]
+        found = [(topic, *await self._topics.sealed(topic)) async for topic in iterate_with_pauses(topics, 8)]
         return await self._inventory_of(found, await self._keks.needed_by_files())
 
     async def quick_inventory(self) -> KeyInventory:
@@ -70,7 +70,7 @@ class KeyUses:
         found = await self._inventory_of(
             [
                 (topic, {stored[topic.topic_id].key_ids[-1].hex(): self._topics.size(topic)}, False)
-                async for topic in pausing(topics, TOPICS_PER_TURN)
+                async for topic in iterate_with_pauses(topics, TOPICS_PER_TURN)
                 if topic.topic_id in stored
             ],
             None if self._topic_keys.has_unreadable_files else self._keks.kek_ids(),
@@ -94,7 +94,7 @@ class KeyUses:
         stored = self._topic_keys.stored()
         uses = [
             self._topic_usage(topic, stored.get(topic.topic_id), sealed, plain, topic.topic_id in rewriting)
-            async for topic, sealed, plain in pausing(topics, TOPICS_PER_TURN)
+            async for topic, sealed, plain in iterate_with_pauses(topics, TOPICS_PER_TURN)
         ]
         return take_inventory(self._keks.provider.name, keks, uses, self._keks.metadata_kek, needed)
 

@@ -45,7 +45,7 @@ from rivven.keys.key_store import FORMER_NAMES_MAX, KeyStore, StoredTopic
 from rivven.keys.metered_provider import ObservedProvider
 from rivven.keys.topic_keyring import Entropy, TopicRing, decode_ring, new_ring
 from rivven.log.encryption.sealed_topic_scan import Traces
-from rivven.workers.threads import Threads, on_worker
+from rivven.workers.threads import Threads, run_on_worker
 from rivven_keys.provider import (
     KeyContext,
     KeyGone,
@@ -239,7 +239,7 @@ class HeldTopics:
 
     async def run(self, job: Callable[[], T]) -> T:
         """Run a blocking job on a thread."""
-        return await on_worker(self._threads, self._worker, job)
+        return await run_on_worker(self._threads, self._worker, job)
 
     @property
     def waiting(self) -> list[HeldTopic]:

@@ -182,9 +182,9 @@ class CheckpointedLog(Protocol):
 class CheckpointManager:
     """Writes a log directory's checkpoint file, as a member of commit rounds. Only the event loop calls it.
 
-    A log that has changed is in `moved` until a round begins, then in `_saving` until that round ends. Only
-    then does the log learn that its entry is durable. Likewise a caller of `save` moves from `_waiting` to
-    `_served`, so that no round which began before the call can answer it.
+    A log that has changed is in `moved` until a round begins, then in `_save_slots_job` until that round
+    ends. Only then does the log learn that its entry is durable. Likewise a caller of `save` moves from
+    `_waiting` to `_served`, so that no round which began before the call can answer it.
 
     `table` has all partitions, including those that are not open yet.
     """
@@ -196,7 +196,7 @@ class CheckpointManager:
         self._committer: Committer | None = None
         self.moved: dict[CheckpointedLog, None] = {}
         """The logs that have changed, and whose entries the next checkpoint takes anew."""
-        self._saving: list[tuple[CheckpointedLog, CheckpointEntry]] = []
+        self._save_slots_job: list[tuple[CheckpointedLog, CheckpointEntry]] = []
         self._waiting: list[Waiter] = []
         self._served: list[Waiter] = []
         self._no_space: OSError | None = None
@@ -223,7 +223,7 @@ class CheckpointManager:
     def forget(self, log: CheckpointedLog) -> None:
         """Remove the entry of a deleted partition."""
         self.moved.pop(log, None)
-        self._saving = [pair for pair in self._saving if pair[0] is not log]
+        self._save_slots_job = [pair for pair in self._save_slots_job if pair[0] is not log]
         self.remove(log.key)
 
     def remove(self, key: PartitionById) -> None:
@@ -254,7 +254,7 @@ class CheckpointManager:
         for log in self.moved:
             entry = log.checkpoint_entry
             self.table.put(log.key, entry)
-            self._saving.append((log, entry))
+            self._save_slots_job.append((log, entry))
             self._changed = True
         self.moved.clear()
 
@@ -273,7 +273,7 @@ class CheckpointManager:
         if error is not None:
             self._postpone(error)
             return
-        for log, entry in self._saving:
+        for log, entry in self._save_slots_job:
             log.checkpoint_saved(entry)
         self._wake_waiters()
 
@@ -299,13 +299,13 @@ class CheckpointManager:
         """Keep the unsaved changes for a later checkpoint, because the disk is full."""
         _log.error("%s is not written and will be tried again: %s", self._path, error)
         self._changed = True
-        again = [log for log, _ in self._saving]
+        again = [log for log, _ in self._save_slots_job]
         self._wake_waiters(StorageFailed("the broker's disk is full"))
         for log in again:
             self.note(log)
 
     def _wake_waiters(self, failure: StorageFailed | None = None) -> None:
-        self._saving.clear()
+        self._save_slots_job.clear()
         served, self._served = self._served, []
         for wake in served:
             wake(failure)
@@ -416,7 +416,7 @@ class DurableEnds:
         Returns a job for the commit thread that syncs the change or raises OSError.
         """
         self._image[: _head.size] = _encode_header(log)
-        return self._saving([0])
+        return self._save_slots_job([0])
 
     def note_frames(self, log: MarkedLog) -> None:
         """Let the next commit round record the write-ahead log's newest frame numbers in the file's
@@ -439,7 +439,7 @@ class DurableEnds:
         }
         if higher:
             self.move(higher)
-        return self._saving(self._slots[name] for name in ends)
+        return self._save_slots_job(self._slots[name] for name in ends)
 
     def keys(self) -> list[PartitionById]:
         return [(UUID(bytes=name[:16]), int.from_bytes(name[16:], signed=True)) for name in self._slots]
@@ -482,13 +482,13 @@ class DurableEnds:
         for the commit thread that syncs the change or raises OSError.
         """
         self.move({entry_prefix(key): durable_end})
-        return self._saving([self._slots[entry_prefix(key)]])
+        return self._save_slots_job([self._slots[entry_prefix(key)]])
 
     def removal_job(self) -> Job:
         """A job for the commit thread that makes the removal of deleted partitions' entries durable, or
         raises OSError.
         """
-        return self._saving(self._freed)
+        return self._save_slots_job(self._freed)
 
     def removals_saved(self) -> None:
         """Notes that the removal of all deleted partitions' entries from `durable-ends` is durable. Call it
@@ -496,7 +496,7 @@ class DurableEnds:
         """
         self._freed.clear()
 
-    def _saving(self, slots: Iterable[int]) -> Job:
+    def _save_slots_job(self, slots: Iterable[int]) -> Job:
         """Returns a job that writes and syncs the entries at these positions, as they are now.
 
         Position 0 is the header, which has the size of an entry.

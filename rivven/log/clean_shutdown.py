@@ -32,7 +32,7 @@ from rivven.log.partition_log import PartitionLog
 from rivven.log.producer_snapshots import encode_snapshot
 from rivven.log.segment import UNKNOWN_TIMESTAMP, segment_path
 from rivven.log.segment_index import index_paths
-from rivven.workers.threads import on_worker
+from rivven.workers.threads import run_on_worker
 
 _log = logging.getLogger("rivven.log")
 
@@ -79,8 +79,8 @@ async def close_cleanly(
     write_ends = context.durable_ends.take() if clean else None
     try:
         if write_ends is not None:
-            await on_worker(context.threads, context.janitor, write_ends)
-        await on_worker(context.threads, context.janitor, job)
+            await run_on_worker(context.threads, context.janitor, write_ends)
+        await run_on_worker(context.threads, context.janitor, job)
     except OSError as error:
         _log.error("shutdown is not clean, the next start verifies the logs: %s", error)
 

@@ -26,7 +26,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from rivven.clock import Clock
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import RivvenError
 from rivven.log import partition_notes
 from rivven.log.batch_order import BatchFault, SuspectEpoch
@@ -42,7 +42,7 @@ from rivven.log.partition_notes import PartitionNotes
 from rivven.log.segment import UNREAD, Segment, base_offset_of, segment_path
 from rivven.log.segment_scan import BatchDamaged
 from rivven.log.store import LoadedLog
-from rivven.workers.threads import on_worker
+from rivven.workers.threads import run_on_worker
 
 PART_BYTES = 8 << 20
 """The bytes of a segment that one job checks for damage. They take a few milliseconds in the worker process
@@ -113,7 +113,7 @@ class LogChecker:
         logs = list(self._logs())
         # A pass begins at any partition, or a broker that restarts often would never reach the last ones.
         first = self._clock.now_ms() % len(logs) if logs else 0
-        async for log in pausing((*logs[first:], *logs[:first])):
+        async for log in iterate_with_pauses((*logs[first:], *logs[:first])):
             try:
                 await self._check(log)
             except (OSError, RivvenError) as error:
@@ -125,7 +125,7 @@ class LogChecker:
         if log.loaded is None:
             # The log is unused since the start. Do not load it: ten thousand logs would fill the memory.
             read = partial(_read_unloaded, log.context.files, log.open_plan(log.checkpoint_entry))
-            unloaded = await on_worker(log.context.threads, log.context.readers, read)
+            unloaded = await run_on_worker(log.context.threads, log.context.readers, read)
             # A fault found in this way is only a suspicion, and is checked again in the loaded log.
             if unloaded is None or await self._first_fault(log, unloaded):
                 log.usable()  # This loads the log.
@@ -170,7 +170,9 @@ class LogChecker:
         check = _describe(log, state, segment, part_bytes=max(PART_BYTES_MIN, min(PART_BYTES, self._rate)))
         if segment.sealed is UNREAD:  # Only the file's first bytes show whether it is encrypted.
             try:
-                await on_worker(context.threads, context.readers, lambda: load_header(context.cache, segment))
+                await run_on_worker(
+                    context.threads, context.readers, lambda: load_header(context.cache, segment)
+                )
             except BatchDamaged as damage:
                 return progress._replace(fault=BatchFault(base, damage.position, damage.reason))
             check = check._replace(sealed=segment.sealed is not None)
@@ -194,7 +196,7 @@ class LogChecker:
         arguments = tuple(check), progress.as_builtins()
         if log.size_bytes <= SMALL_LOG_BYTES:
             job = partial(check_batches, context.files, *arguments)
-            result = await on_worker(context.threads, context.readers, job)
+            result = await run_on_worker(context.threads, context.readers, job)
         else:
             result = await self._workers.run("check_part", *arguments)
         return CheckProgress.from_builtins(result)

@@ -38,7 +38,7 @@ from uuid import UUID
 
 from rivven.clock import Clock
 from rivven.config.topic_settings import TopicConfig
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import StorageFailed
 from rivven.log import (
     clean_shutdown,
@@ -85,7 +85,7 @@ from rivven.log.partition_notes import PartitionNotes
 from rivven.log.recovery import recover
 from rivven.log.timestamp_lookup import ThreadBatchOpener
 from rivven.types import PartitionById
-from rivven.workers.threads import Threads, on_worker
+from rivven.workers.threads import Threads, run_on_worker
 
 PARTITIONS_NAME = "partitions"
 RECOVERIES_PER_JOB = 64
@@ -291,7 +291,7 @@ class LogDirectory:
         if self._logged:  # A replay must not write a deleted replica's batches into a new one.
             lap = max((self._logged.get((topic_id, number), 0) for number in missing), default=0)
             await self._context.wal.forget(lap, hurry=True)
-        async for partition in pausing(missing):
+        async for partition in iterate_with_pauses(missing):
             new = self._make_directory(topic_id, partition, config)
             created = created or new
             saved = None if new else self._checkpoints.table.get((topic_id, partition))
@@ -345,11 +345,11 @@ class LogDirectory:
             await context.settled()
         # Each thread runs its jobs in order, so an empty job waits for all earlier ones.
         for worker in (context.writer, context.janitor):
-            await on_worker(context.threads, worker, lambda: None)
+            await run_on_worker(context.threads, worker, lambda: None)
         await self._checkpoints.save()
         self._check_online()
         try:
-            await on_worker(context.threads, self.committer.worker, context.durable_ends.removal_job())
+            await run_on_worker(context.threads, self.committer.worker, context.durable_ends.removal_job())
         except OSError as error:
             raise context.refused(error) from error
         for key in deleted:
@@ -464,7 +464,7 @@ class LogDirectory:
         def job() -> list[OpenedPartition | Exception]:
             return [_try_recover(context, plan) for plan in plans]
 
-        for log, opened in zip(logs, await on_worker(context.threads, context.readers, job), strict=True):
+        for log, opened in zip(logs, await run_on_worker(context.threads, context.readers, job), strict=True):
             self._logs[log.key] = log
             if isinstance(opened, OpenedPartition):
                 self._adopt_recovered(log, opened)

@@ -17,7 +17,7 @@ from functools import partial
 from rivven.errors import StorageFailed
 from rivven.log.files import Loan
 from rivven.log.store import LogStore
-from rivven.workers.threads import on_worker
+from rivven.workers.threads import run_on_worker
 
 
 class FileSpan:
@@ -72,7 +72,7 @@ class FileSpan:
         """Read the bytes on a thread. Raises OSError and StorageFailed."""
         store, context = self._store, self._store.context
         read = partial(self._loan.file.read, self._size, self._position)
-        data = await on_worker(context.threads, context.readers, read)
+        data = await run_on_worker(context.threads, context.readers, read)
         # After a failed sync, the disk may have other bytes than the cache had.
         if len(data) < self._size or store.offline_reason is not None:
             raise StorageFailed("the log of this partition cannot be read")

@@ -33,7 +33,7 @@ from rivven.log.segment_scan import BatchDamaged
 from rivven.log.store import LoadedLog, LogStore
 from rivven.log.writer import LogWriter
 from rivven.records.batch import NO_PRODUCER_ID
-from rivven.workers.threads import on_worker
+from rivven.workers.threads import run_on_worker
 
 
 class PartitionLog(LogStore):
@@ -73,7 +73,9 @@ class PartitionLog(LogStore):
         if self.usable().active.base_offset < end:
             self.writer.roll(context.clock.now_ms())
         await self.writer.flush(self.log_end_offset)
-        await on_worker(context.threads, context.janitor, lambda: None)  # It writes the full segment's index.
+        await run_on_worker(
+            context.threads, context.janitor, lambda: None
+        )  # It writes the full segment's index.
         if self.usable().unsaved_epochs:
             await context.epoch_saver.flush()
         await context.checkpoints.save(self)

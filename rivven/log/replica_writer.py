@@ -48,7 +48,7 @@ from rivven.records.batch import (
     parse_header,
     patch_offset_and_epoch,
 )
-from rivven.workers.threads import on_worker
+from rivven.workers.threads import run_on_worker
 
 REPLICA_BATCHES_PER_TURN = 256
 """A follower appends this many batches, which takes about 2 ms, before it yields to the event loop."""
@@ -194,7 +194,7 @@ class ReplicaWriter:
             return offset
         search = partial(find_truncation_point, context.cache, segment, offset)
         try:
-            return (await on_worker(context.threads, context.readers, search)).end_offset
+            return (await run_on_worker(context.threads, context.readers, search)).end_offset
         except (BatchDamaged, OSError) as error:
             raise StorageFailed(f"{segment.data.path}: {error}") from error
 
@@ -226,8 +226,8 @@ class ReplicaWriter:
                 try:
                     if offset < store.shared_end:
                         room = partial(check_room_for_copy, context.files, store.path, tail[0])
-                        await on_worker(context.threads, context.readers, room)
-                    point = await on_worker(context.threads, context.readers, search)
+                        await run_on_worker(context.threads, context.readers, room)
+                    point = await run_on_worker(context.threads, context.readers, search)
                 except (BatchDamaged, OSError) as error:
                     if isinstance(error, BatchDamaged):
                         store.take_offline(f"{tail[0].data.path}, {error}")
@@ -274,7 +274,7 @@ class ReplicaWriter:
         self._writer.lower_ends(point.end_offset)
         try:
             lower = context.durable_ends.lower(store.key, point.end_offset)
-            await on_worker(context.threads, context.committer.worker, lower)
+            await run_on_worker(context.threads, context.committer.worker, lower)
             await context.checkpoints.save(store)
             store.check_usable()
             plan = store.open_plan(store.checkpoint_entry)
@@ -284,7 +284,7 @@ class ReplicaWriter:
             shared = point.end_offset < store.shared_end
             store.shared_end = min(store.shared_end, point.end_offset)
             job = partial(truncate_and_reopen, files, context.cache, plan, tail, point, shared=shared)
-            opened = await on_worker(context.threads, context.janitor, job)
+            opened = await run_on_worker(context.threads, context.janitor, job)
         except (OSError, StorageFailed) as error:
             if not store.deleted:
                 store.take_offline(f"the cut at offset {point.end_offset} failed: {error}")

@@ -30,7 +30,7 @@ from rivven.log.segment import UNKNOWN_TIMESTAMP, Segment
 from rivven.log.segment_index import load_index
 from rivven.log.segment_scan import BatchDamaged
 from rivven.log.store import LoadedLog
-from rivven.workers.threads import on_worker
+from rivven.workers.threads import run_on_worker
 
 SKEW_MS = 60_000
 """How far a producer's clock may be ahead of the broker's without either being wrong."""
@@ -176,7 +176,7 @@ async def _ensure_timestamps(log: PartitionLog, loaded: LoadedLog) -> None:
     context, interval = log.context, log.config.index_interval_bytes
     job = partial(_load_timestamps, context, unknown[:SEGMENTS_PER_PASS], interval)
     try:
-        await on_worker(context.threads, context.readers, job)
+        await run_on_worker(context.threads, context.readers, job)
     except OSError as error:
         context.log_error(f"{log!r}: {error}")
     except BatchDamaged as damage:

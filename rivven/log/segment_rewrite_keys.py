@@ -81,7 +81,7 @@ def read_segment_header(
     return header
 
 
-def source_fields(
+def source_job_fields(
     files: Files,
     keys: RewritingKeys | None,
     topic_id: UUID,

@@ -71,7 +71,7 @@ from rivven.log.segment_scan import BatchDamaged
 from rivven.log.tail_cache import HotTail
 from rivven.log.transactions import PartitionTransactions
 from rivven.types import PartitionById
-from rivven.workers.threads import on_worker
+from rivven.workers.threads import run_on_worker
 from rivven_shared.file_owners import with_ownership_hint
 
 _log = logging.getLogger("rivven.log")
@@ -635,7 +635,7 @@ class LogStore:
             return  # a new replica may have its directory by now
         job = partial(save, PatientFiles(context.files, context.cache), self.path)
         try:
-            await on_worker(context.threads, context.janitor, job)
+            await run_on_worker(context.threads, context.janitor, job)
         except OSError as error:
             if self.deleted:
                 return  # its directory was renamed for removal meanwhile
@@ -847,7 +847,7 @@ class LogStore:
                 self.check_usable()
             # Save this first, so that a gap at the segment's end does not look like a loss after a crash.
             await self.change_notes(loaded, loaded.notes.with_compacted_range(base, end, bases))
-            file = await on_worker(
+            file = await run_on_worker(
                 context.threads, context.janitor, partial(_commit, files, self.path, prepared)
             )
             new = self._swap_in_memory(loaded, replaced, prepared)
@@ -857,7 +857,7 @@ class LogStore:
             confirmed = loaded.notes.confirmed_by([segment.base_offset for segment in loaded.segments])
             with contextlib.suppress(StorageFailed):  # The next swap or recovery confirms it.
                 await self.change_notes(loaded, confirmed)
-            await on_worker(context.threads, context.janitor, finish)
+            await run_on_worker(context.threads, context.janitor, finish)
             new.data.pinned = None
             new.rebuild_index = False
             if loaded.notes.lost_ranges:

@@ -12,7 +12,7 @@ from typing import cast
 from rivven.records.batch import parse_header
 from rivven.records.timestamps import first_offset_with_timestamp, max_timestamp_offset, may_search_inline
 from rivven.workers.pool import WorkerPool
-from rivven.workers.threads import Threads, on_worker
+from rivven.workers.threads import Threads, run_on_worker
 
 JOB = "first_offset_with_timestamp"
 OffsetAndTime = tuple[int, int] | None
@@ -49,9 +49,9 @@ class ThreadBatchOpener:
     async def first_offset_with_timestamp(
         self, batch: bytes, timestamp: int, from_offset: int
     ) -> OffsetAndTime:
-        return await on_worker(
+        return await run_on_worker(
             self._threads, self._worker, lambda: first_offset_with_timestamp(batch, timestamp, from_offset)
         )
 
     async def max_timestamp_offset(self, batch: bytes) -> OffsetAndTime:
-        return await on_worker(self._threads, self._worker, lambda: max_timestamp_offset(batch))
+        return await run_on_worker(self._threads, self._worker, lambda: max_timestamp_offset(batch))

@@ -34,10 +34,10 @@ from rivven.log.compaction.plan import ClosedSegment
 from rivven.log.files import Files
 from rivven.log.partition_log import PartitionLog
 from rivven.log.segment import UNKNOWN_TIMESTAMP, Segment
-from rivven.log.segment_rewrite_keys import RewritingKeys, source_fields
+from rivven.log.segment_rewrite_keys import RewritingKeys, source_job_fields
 from rivven.log.upgrade_check_jobs import Examined, UnreadableBatch
 from rivven.types import PartitionById
-from rivven.workers.threads import Threads, on_worker
+from rivven.workers.threads import Threads, run_on_worker
 
 EXAMINATION_NAME = "examination"
 EXAMINATION_MAGIC = b"RVEX"
@@ -259,7 +259,7 @@ class Examiner:
         closed = ClosedSegment(
             segment.base_offset, log.log_end_offset, segment.data.path, size, holes=segment.holes
         )
-        job = partial(source_fields, self._files, self._keys, log.topic_id, log.partition, [closed])
+        job = partial(source_job_fields, self._files, self._keys, log.topic_id, log.partition, [closed])
         [source] = await self._on_thread(job)
         interval = log.config.index_interval_bytes
         wrong_timestamps, count, batches = await self._workers.run("examine_segment", source, interval, keep)
@@ -296,4 +296,4 @@ class Examiner:
         self._has_file = True
 
     async def _on_thread(self, job: Callable[[], T]) -> T:
-        return await on_worker(self._threads, self._thread, job)
+        return await run_on_worker(self._threads, self._thread, job)

@@ -174,7 +174,7 @@ def records_of(payload: bytes) -> Iterator[JournalRecord]:
         yield JournalRecord(key, value)
 
 
-def slices(records: Iterable[JournalRecord]) -> Iterator[list[JournalRecord]]:
+def chunk_records(records: Iterable[JournalRecord]) -> Iterator[list[JournalRecord]]:
     """Yields the records in groups of `SNAPSHOT_SLICE`, or of fewer if they are large, so that each group is
     quick to encode.
     """

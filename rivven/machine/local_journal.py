@@ -397,7 +397,7 @@ class LocalJournal(Journal):
         self._since = []
         payloads: list[bytes] = []
         try:
-            for slice_of_records in journal_frames.slices(records):
+            for slice_of_records in journal_frames.chunk_records(records):
                 payloads.append(payload_of(slice_of_records))
                 await asyncio.sleep(0)
             if self._failure is not None:

@@ -36,7 +36,7 @@ from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
 from rivven.machine import quorum_journal
 from rivven.machine.journal import JournalFailed
-from rivven.machine.journal_frames import merge_payloads, payload_of, slices
+from rivven.machine.journal_frames import chunk_records, merge_payloads, payload_of
 from rivven.machine.local_journal import LocalJournal
 from rivven.machine.replicated_runner import ReplicatedRunner
 from rivven.machine.state_machine import JournalRecord
@@ -482,7 +482,7 @@ async def recover(journal: LocalJournal, member_id: int) -> Recovered:
 async def _encode(records: Iterable[JournalRecord]) -> bytes:
     """Encodes a snapshot's records as bytes, over many iterations of the event loop."""
     payloads = []
-    for part in slices(records):
+    for part in chunk_records(records):
         payloads.append(payload_of(part))
         await asyncio.sleep(0)
     return merge_payloads(payloads)

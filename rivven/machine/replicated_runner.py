@@ -33,7 +33,7 @@ from typing import Any, Generic, TypeVar
 from rivven.clock import Clock
 from rivven.errors import ErrorCode, RivvenError
 from rivven.machine.journal import JournalCorrupt, JournalFailed
-from rivven.machine.journal_frames import payload_of, records_of, slices
+from rivven.machine.journal_frames import chunk_records, payload_of, records_of
 from rivven.machine.runner import LOAD_SLICE, WAITING_MAX
 from rivven.machine.state_machine import JournalRecord, MachineStopped, StateMachine
 
@@ -235,7 +235,7 @@ class ReplicatedRunner(Generic[M]):
         old = self.committed
         # During the start the state is still empty. Later, readers must not see a half-restored one.
         machine = old if self._wake_member is None else self._factory()
-        for records in slices(records_of(data)):
+        for records in chunk_records(records_of(data)):
             for event in self._decode(records, index):
                 machine.apply(event)
             await asyncio.sleep(0)

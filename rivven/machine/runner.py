@@ -31,7 +31,7 @@ from typing import Any, Generic, TypeVar
 from rivven.clock import Clock
 from rivven.core.fair_share import Ledger
 from rivven.core.tasks import Tasks
-from rivven.core.time_slices import Scheduler, whose_turn
+from rivven.core.time_slices import Scheduler, time_slice_owner
 from rivven.errors import ErrorCode, RivvenError
 from rivven.machine.journal import Entry, EntryRefused, Journal, JournalCorrupt
 from rivven.machine.state_machine import JournalRecord, MachineStopped, Moment, Outcome, StateMachine, Wake
@@ -168,7 +168,7 @@ class Runner(Generic[M]):
         """
         future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         self._catch_up()
-        who = whose_turn()
+        who = time_slice_owner()
         if not self._running or not self._shares.fits(who, 1, WAITING_MAX):
             future.set_exception(MachineStopped("this broker is not ready for the request"))
             return future

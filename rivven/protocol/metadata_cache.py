@@ -17,7 +17,7 @@ from typing import Final
 from rivven.protocol.api import APIS, ApiKey, is_flexible
 from rivven.protocol.layout import Layout
 from rivven.protocol.messages import MetadataResponse
-from rivven.protocol.namespaces import Translation, local
+from rivven.protocol.namespaces import Translation, strip_namespace_prefix
 from rivven.protocol.write_compiler import (
     Encode,
     GatherInPieces,
@@ -60,7 +60,9 @@ class SharedTopic:
         if found is None:
             if len(self._encoded) >= VERSIONS_KEPT:
                 del self._encoded[next(iter(self._encoded))]
-            found = self._encoded[version] = _encode(version, self.topic, stored and local(stored))
+            found = self._encoded[version] = _encode(
+                version, self.topic, stored and strip_namespace_prefix(stored)
+            )
         return found
 
     def with_operations(self, operations: int) -> TopicWithOperations:

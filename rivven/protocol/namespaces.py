@@ -48,13 +48,13 @@ def tenant_of(realm: str) -> str:
     return realm.partition("/")[0]
 
 
-def local(stored: str) -> str:
+def strip_namespace_prefix(stored: str) -> str:
     """Returns a stored name without its namespace prefix, as that namespace's clients know it."""
     found = _PREFIX.match(stored)
     return stored if found is None else stored[found.end() :]
 
 
-def looks_stored(name: str) -> bool:
+def resembles_prefixed_name(name: str) -> bool:
     """Whether a topic or group name outside tenants looks like one with a namespace prefix, and so must be
     escaped once there is a tenant.
     """
@@ -99,7 +99,7 @@ class Translation:
         """
         if self.prefix:
             return name and self.prefix + name
-        return _ESCAPE + name if looks_stored(name) else name
+        return _ESCAPE + name if resembles_prefixed_name(name) else name
 
     def local(self, stored: str) -> str:
         """Strip this namespace's prefix from a stored name.
@@ -110,7 +110,7 @@ class Translation:
             return stored[len(self.prefix) :]
         if stored and not self.owns(stored):
             raise ForeignName
-        return local(stored)
+        return strip_namespace_prefix(stored)
 
     def knows(self, stored: str) -> bool:
         """Whether a stored topic has a name in this namespace, as its own topic or as an import."""

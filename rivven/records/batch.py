@@ -22,7 +22,7 @@ from crc32c import crc32c
 from rivven.errors import CorruptMessage
 from rivven.records.compression import INFLATE_BYTES_MAX, NONE, compress, decompress, inflate
 from rivven.records.decode_errors import RecordsUnreadable
-from rivven.records.record import Record, RecordSpan, record_at, spans, write_record
+from rivven.records.record import Record, RecordSpan, iterate_record_spans, record_at, write_record
 
 __all__ = [
     "HEADER",
@@ -245,7 +245,7 @@ def batch_spans(
 ) -> Iterator[RecordSpan]:
     """Yield the position of each record in an uncompressed body. Raises RecordsUnreadable at the first
     malformed record; see `record.spans` for `ordered` and `headers`."""
-    return spans(body, header[12], header[6], header[7], ordered=ordered, headers=headers)
+    return iterate_record_spans(body, header[12], header[6], header[7], ordered=ordered, headers=headers)
 
 
 def read_records(

@@ -43,10 +43,10 @@ def over_limit(body: bytes, span: RecordSpan, limits: RecordLimits) -> str | Non
             return "a key is required (validation.key.required)"
     elif limits.key_bytes_max is not None and span.key_end - span.key_start > limits.key_bytes_max:
         return f"the key is longer than {limits.key_bytes_max} bytes"
-    return _headers_over(body, span, limits) if limits.headers else None
+    return _header_limit_violation(body, span, limits) if limits.headers else None
 
 
-def _headers_over(body: bytes, span: RecordSpan, limits: RecordLimits) -> str | None:
+def _header_limit_violation(body: bytes, span: RecordSpan, limits: RecordLimits) -> str | None:
     if limits.headers_max is not None and read_varint(body, span.value_end)[0] > limits.headers_max:
         return f"more than {limits.headers_max} headers"
     for name_bytes, value_bytes in header_sizes(body, span):

@@ -14,7 +14,7 @@ work on them.
 """
 
 
-def missing_in(data: bytes, first: int) -> tuple[list[tuple[int, int]], int | None]:
+def find_missing_offsets(data: bytes, first: int) -> tuple[list[tuple[int, int]], int | None]:
     """Returns the ranges of offsets from `first` on that have no record in these batches, and the offset at
     which the search stopped if it hit its limit.
     """

@@ -96,7 +96,7 @@ def write_varint(out: bytearray, value: int) -> None:
     out.append(raw)
 
 
-def spans(
+def iterate_record_spans(
     body: bytes,
     count: int,
     last_offset_delta: int,

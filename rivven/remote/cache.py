@@ -24,7 +24,7 @@ from weakref import WeakValueDictionary
 
 from rivven.core.fair_share import Ledger, tenant_of_holder
 from rivven.core.tasks import Tasks
-from rivven.core.time_slices import whose_turn
+from rivven.core.time_slices import time_slice_owner
 from rivven.records.uninitialized_buffers import uncleared
 
 CACHE_BYTES_MAX: Final = 256 << 20
@@ -86,7 +86,7 @@ class ReadCache:
 
     def spawn(self, load: Callable[[], Coroutine[Any, Any, None]]) -> asyncio.Task[None] | None:
         """Starts a download that outlives its request. Returns None if the caller has too many pending."""
-        if not self._loads.fits(who := whose_turn(), 1, LOADS_WAITING_MAX):
+        if not self._loads.fits(who := time_slice_owner(), 1, LOADS_WAITING_MAX):
             return None
         self._loads.add(who)
         task = self._tasks.spawn(load(), "read from the bucket")
@@ -185,5 +185,5 @@ class ReadCache:
 
 
 def _holder() -> Hashable:
-    who = whose_turn()
+    who = time_slice_owner()
     return tenant_of_holder(who) or who

@@ -131,7 +131,7 @@ def topic_folder(topic_id: UUID, era: int = 0) -> str:
     return f"{topic_id}.{era}/" if era else f"{topic_id}/"
 
 
-def from_offset(spans: Sequence[S], offset: int) -> Sequence[S]:
+def entries_ending_after(spans: Sequence[S], offset: int) -> Sequence[S]:
     """Returns the manifest entries that end after `offset`."""
     return spans[bisect_right(spans, offset, key=attrgetter("end_offset")) :]
 

@@ -24,7 +24,7 @@ from rivven.remote.manifest import (
     decode_head,
     decode_page,
     encode_head,
-    from_offset,
+    entries_ending_after,
     topic_folder,
 )
 from rivven.remote.piece import Footer, decode_footer
@@ -114,16 +114,16 @@ class Archive:
         `timestamp`.
         """
         head = self.head
-        for span in from_offset((*head.pages, *head.pieces), offset):
+        for span in entries_ending_after((*head.pages, *head.pieces), offset):
             if timestamp is None or span.max_timestamp >= timestamp:
-                for piece in from_offset(await self.entries(span), offset):
+                for piece in entries_ending_after(await self.entries(span), offset):
                     if timestamp is None or piece.max_timestamp >= timestamp:
                         yield piece
 
     async def piece_at(self, offset: int) -> Piece | None:
         """Returns the manifest entry of the first uploaded piece that ends after an offset."""
         span = self._entry_at(offset)
-        return None if span is None else from_offset(await self.entries(span), offset)[0]
+        return None if span is None else entries_ending_after(await self.entries(span), offset)[0]
 
     def listed(self, offset: int) -> Piece | None:
         """Returns the first uploaded piece that ends after an offset, without a request to the bucket. None
@@ -133,7 +133,7 @@ class Archive:
         if not isinstance(span, Page):
             return span
         pieces: Sequence[Piece] | None = self.store.get_cached(self.key(span))
-        return None if pieces is None else from_offset(pieces, offset)[0]
+        return None if pieces is None else entries_ending_after(pieces, offset)[0]
 
     def first_missing_offset(self, offset: int) -> int | None:
         """The base offset of the first missing or damaged object that may hold records from `offset` on, or
@@ -152,8 +152,8 @@ class Archive:
         return None
 
     def _entry_at(self, offset: int) -> Page | Piece | None:
-        pages = from_offset(self.head.pages, offset)
-        pieces = from_offset(self.head.pieces, offset)
+        pages = entries_ending_after(self.head.pages, offset)
+        pieces = entries_ending_after(self.head.pieces, offset)
         return pages[0] if pages else next(iter(pieces), None)
 
     async def entries(self, span: ManifestEntry) -> Sequence[Piece]:

@@ -4,7 +4,8 @@ The footer divides the batches into blocks, each with a CRC. A reader fetches wh
 first. The partition's manifest has the footer's digest, so the footer can be trusted. A sealed batch is
 stored as a frame, whose header and checksum can be read without the key.
 
-An upload calls `split_into_blocks` and `describe`. A read calls `decode_footer` and `Footer.check`.
+An upload calls `split_into_blocks` and `build_entry_and_footer`. A read calls `decode_footer` and
+`Footer.check`.
 """
 
 from __future__ import annotations
@@ -83,7 +84,7 @@ class Footer(Struct, frozen=True, array_like=True):
         return self.blocks[number - 1].end if number else 0
 
     def aborted_between(self, start: int, end: int) -> list[Aborted]:
-        return overlapping(self.aborted, start, end)
+        return overlapping_aborts(self.aborted, start, end)
 
     def check(self, key: str, data: Buffer, first: int = 0, stop: int | None = None) -> None:
         """Raises Altered unless `data` is exactly the blocks from number `first` to before `stop`."""
@@ -100,7 +101,7 @@ class Footer(Struct, frozen=True, array_like=True):
             raise Altered(f"the object {key} has {len(view) - at} bytes too many at position {origin + at}")
 
 
-def overlapping(aborted: Iterable[Aborted], start: int, end: int) -> list[Aborted]:
+def overlapping_aborts(aborted: Iterable[Aborted], start: int, end: int) -> list[Aborted]:
     return sorted(each for each in aborted if each.first_offset < end and each.marker_offset >= start)
 
 
@@ -146,7 +147,7 @@ def split_into_blocks(
     return tuple(blocks)
 
 
-def describe(
+def build_entry_and_footer(
     name: str, base_offset: int, end_offset: int, footer: Footer, position: int, header: bytes
 ) -> tuple[Piece, bytes]:
     """Returns the manifest entry for an object to upload, and the encoded footer that follows its batches."""

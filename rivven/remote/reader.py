@@ -29,9 +29,9 @@ from rivven.records.batch import BatchHeader, iterate_batches
 from rivven.records.decode_errors import RecordsUnreadable
 from rivven.remote.bucket import Altered
 from rivven.remote.extents import Extent, Extents, Wake
-from rivven.remote.manifest import Page, Piece, from_offset
+from rivven.remote.manifest import Page, Piece, entries_ending_after
 from rivven.remote.manifest_reader import Archive
-from rivven.remote.piece import Footer, overlapping
+from rivven.remote.piece import Footer, overlapping_aborts
 
 
 class RemoteBatches(NamedTuple):
@@ -107,7 +107,7 @@ class RemoteReader:
                 buffers += result.buffers
                 size += result.size
                 if committed_only:
-                    aborted.update(overlapping(extent.aborted, offset, next_offset))
+                    aborted.update(overlapping_aborts(extent.aborted, offset, next_offset))
             offset = self._ended_at = next_offset
             # The next batch lies beyond the upper bound, or does not fit the response.
             if result is not None and (not result.size or size + result.next_size > bytes_max):
@@ -178,7 +178,7 @@ class RemoteReader:
         count, even if their batch does.
         """
         head = self._archive.head
-        entries = from_offset((*head.pages, *head.pieces), start)
+        entries = entries_ending_after((*head.pages, *head.pieces), start)
         if not any(entry.base_offset < end and entry.max_timestamp >= timestamp for entry in entries):
             return None  # No request is needed, so the local log can be searched while the bucket is down.
         async for piece in self._archive.pieces(start, timestamp):
@@ -221,7 +221,7 @@ class RemoteReader:
         """
         head = self._archive.head
         entries: list[Page | Piece] = [*head.pages, *head.pieces]
-        entries = [entry for entry in from_offset(entries, start) if entry.base_offset < end]
+        entries = [entry for entry in entries_ending_after(entries, start) if entry.base_offset < end]
         largest = max((entry.max_timestamp for entry in entries[1:]), default=-1)
         if entries and entries[0].max_timestamp >= max(at_least, largest + 1):
             largest = await self._max_timestamp_within(entries[0], start, largest)
@@ -232,7 +232,7 @@ class RemoteReader:
         if that is greater.
         """
         # Again only the first piece, and its first block, may begin before `start`.
-        first_piece, *later_pieces = from_offset(await self._archive.entries(entry), start)
+        first_piece, *later_pieces = entries_ending_after(await self._archive.entries(entry), start)
         footer = await self._archive.footer(first_piece)
         blocks = footer.blocks[footer.block_of(start) :]
         for piece in later_pieces:

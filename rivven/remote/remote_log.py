@@ -29,7 +29,7 @@ from rivven.log.partition_log import PartitionLog
 from rivven.remote.bucket import BucketError, Missing
 from rivven.remote.manifest import Epochs, ManifestHead, Piece, joined_epochs
 from rivven.remote.manifest_writer import HeadWriter
-from rivven.remote.piece import describe, split_into_blocks
+from rivven.remote.piece import build_entry_and_footer, split_into_blocks
 from rivven.remote.reader import RemoteReader
 from rivven.remote.sealing import PieceKeys
 from rivven.remote.store import RemoteStore
@@ -40,7 +40,7 @@ from rivven.remote.upload_source import (
     read_next_piece,
     uploadable_end,
 )
-from rivven.workers.threads import on_worker
+from rivven.workers.threads import run_on_worker
 
 LARGE_BYTES = 1 << 20
 """An upload of at least this size waits for one of the node's `LARGE_UPLOADS_MAX` slots, to bound memory."""
@@ -246,7 +246,7 @@ class RemoteLog(HeadWriter):
 
     async def _upload_piece(self, start: int, pending: PendingPiece) -> Piece:
         header = await self.keys.admit(pending.sealed) if pending.data else b""
-        piece, footer = describe(
+        piece, footer = build_entry_and_footer(
             self._new_object_name(start), start, pending.end_offset, pending.footer, pending.position, header
         )
         await self._put(piece, pending.data, footer)
@@ -295,7 +295,7 @@ class RemoteLog(HeadWriter):
                 return old
             data, header, position = changed
             context = self.log.context
-            blocks = await on_worker(
+            blocks = await run_on_worker(
                 context.threads,
                 context.readers,
                 lambda: split_into_blocks(data, old.end_offset, sealed=bool(header)),
@@ -308,7 +308,9 @@ class RemoteLog(HeadWriter):
                 blocks = tuple(block._replace(max_timestamp=old.max_timestamp) for block in blocks)
             name = self._new_object_name(old.base_offset)
             footer = replace(footer, blocks=blocks)
-            new, content = describe(name, old.base_offset, old.end_offset, footer, position, header)
+            new, content = build_entry_and_footer(
+                name, old.base_offset, old.end_offset, footer, position, header
+            )
             await self._put(new, data, content)
             await self._replace(old.base_offset, old.end_offset, [new])
         self.reader.forget(old.base_offset, old.end_offset)

@@ -29,12 +29,12 @@ from urllib.parse import urlsplit
 from rivven.config.storage import RemoteConfig
 from rivven.core.extensions import how_to_install
 from rivven.core.start_failures import ExitCode, StartFailed
-from rivven.core.time_slices import whose_turn
+from rivven.core.time_slices import time_slice_owner
 from rivven.remote import bucket as seam
 from rivven.remote.bucket import Body, Denied, Got, Listed
 from rivven.remote.s3_frames import receive, send
 from rivven.workers.pool import worker_environment
-from rivven.workers.threads import LoopThreads, on_worker
+from rivven.workers.threads import LoopThreads, run_on_worker
 
 UPLOADS_MAX: Final = 3
 """The most concurrent uploads above `LARGE_BYTES`. Each body is held in the worker's memory meanwhile.
@@ -130,7 +130,9 @@ class S3Bucket:
     async def _get(
         self, key: str, start: int, length: int | None, into: memoryview | None
     ) -> tuple[Any, Any]:
-        if whose_turn() is None:  # The broker reads for itself, and must not queue behind clients' reads.
+        if (
+            time_slice_owner() is None
+        ):  # The broker reads for itself, and must not queue behind clients' reads.
             lane = "small"
         elif (length or 0) > LARGE_BYTES:
             lane = "download"
@@ -205,7 +207,7 @@ class S3Bucket:
         try:
             if process.closed:
                 raise OSError("the request to the bucket was cancelled, as the broker stops")
-            (error, value), data = await on_worker(self._threads, worker, ask)
+            (error, value), data = await run_on_worker(self._threads, worker, ask)
         except OSError as lost:
             error = "NoVerdict"
             value = f"the worker process failed: {lost}"

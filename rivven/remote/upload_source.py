@@ -24,8 +24,8 @@ from rivven.log.reader import first_header_from
 from rivven.log.segment import Segment
 from rivven.log.segment_scan import BatchDamaged, parts_between
 from rivven.records.batch import CorruptBatch
-from rivven.remote.piece import Block, Footer, overlapping, split_into_blocks
-from rivven.workers.threads import on_worker
+from rivven.remote.piece import Block, Footer, overlapping_aborts, split_into_blocks
+from rivven.workers.threads import run_on_worker
 
 
 class PendingPiece(NamedTuple):
@@ -77,7 +77,9 @@ async def read_next_piece(log: PartitionLog, start: int, bound: int, limit: int)
         _read, context, segment, start, bound, limit, log.config.index_interval_bytes, transactions
     )
     try:
-        sealed, position, data, blocks, ends_segment = await on_worker(context.threads, context.readers, read)
+        sealed, position, data, blocks, ends_segment = await run_on_worker(
+            context.threads, context.readers, read
+        )
         if not blocks and not ends_segment and bound == segment_end:
             raise BatchDamaged(position, "a batch reaches beyond the end of its segment file")
     except (BatchDamaged, CorruptBatch, OSError) as error:
@@ -95,7 +97,7 @@ async def read_next_piece(log: PartitionLog, start: int, bound: int, limit: int)
     end = bound if ends_segment else blocks[-1].end_offset
     if segment.wrong_timestamps:
         blocks = tuple(block._replace(max_timestamp=segment.max_timestamp) for block in blocks)
-    aborted = tuple(overlapping(decode_entries(entries), start, end))
+    aborted = tuple(overlapping_aborts(decode_entries(entries), start, end))
     footer = Footer(blocks, aborted, segment.wrong_timestamps, transactions)
     return PendingPiece(segment, end, position, data, footer, sealed)
 
@@ -109,7 +111,9 @@ async def bytes_from(log: PartitionLog, offset: int) -> int:
     segment, *later = loaded.segments[loaded.segment_number(offset) :]
     find = partial(first_header_from, context, segment, offset, log.config.index_interval_bytes)
     try:
-        first = await on_worker(context.threads, context.readers, find) if segment.written_position else None
+        first = (
+            await run_on_worker(context.threads, context.readers, find) if segment.written_position else None
+        )
     except (BatchDamaged, OSError) as error:
         raise StorageFailed(f"{segment.data.path} cannot be read: {error}") from error
     if segment is not loaded.active:
@@ -133,7 +137,7 @@ async def batch_fingerprint(log: PartitionLog, offset: int) -> tuple[int, int, i
         return None
     find = partial(first_header_from, context, segment, offset, log.config.index_interval_bytes)
     try:
-        found = await on_worker(context.threads, context.readers, find)
+        found = await run_on_worker(context.threads, context.readers, find)
     except (BatchDamaged, OSError) as error:
         raise StorageFailed(f"{segment.data.path} cannot be read: {error}") from error
     if segment.retired:

@@ -14,7 +14,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from typing import TypeVar
 
-from rivven.rights.user_resources import spellings
+from rivven.rights.user_resources import equivalent_resource_names
 from rivven.types import WILDCARD, AclBinding, PatternType, Permission, ResourceType
 from rivven_shared.names.hosts import host_key, prefix_length, ranges_around
 from rivven_shared.names.principals import denial_key
@@ -167,7 +167,7 @@ class AclIndex:
         """
         found: list[AclBinding] = []
         for patterns in self._applicable_patterns(principals, host, resource_type):
-            for spelling in spellings(resource_type, name):
+            for spelling in equivalent_resource_names(resource_type, name):
                 found.extend(patterns.matching(spelling))
         if resource_type is ResourceType.USER:  # A wildcard matches both spellings.
             return list(dict.fromkeys(found))
@@ -183,7 +183,11 @@ class AclIndex:
     def covers(self, resource_type: ResourceType, name: str) -> bool:
         """Whether any rule, for anybody, is about the named resource."""
         patterns = self._patterns_of_type(resource_type)
-        return any(True for spelling in spellings(resource_type, name) for _ in patterns.matching(spelling))
+        return any(
+            True
+            for spelling in equivalent_resource_names(resource_type, name)
+            for _ in patterns.matching(spelling)
+        )
 
     def covers_all(self, resource_type: ResourceType) -> bool:
         """Whether any rule, for anybody, is about every resource of the type (the literal ``*``)."""

@@ -100,7 +100,9 @@ class Barrier(Protocol):
 
 
 class DecisionObserver(Protocol):
-    """Receives each decision that answers a request (see `request_access`). It runs on the loop and must be O(1)."""
+    """Receives each decision that answers a request (see `request_access`). It runs on the loop and must be
+    O(1).
+    """
 
     def decided(self, subject: Subject, action: Action, decision: Decision) -> None: ...
 
@@ -218,7 +220,7 @@ class AuthorizerChain:
         if super_user_grant is not None:
             decisions = [super_user_grant] * len(actions)
         else:
-            answers = [self._ask(name, engine, subject, actions) for name, engine in self._pairs]
+            answers = [self._ask_engine(name, engine, subject, actions) for name, engine in self._pairs]
             decisions = [combine([answer[i] for answer in answers]) for i in range(len(actions))]
         if subject.scope is None:
             return decisions
@@ -358,7 +360,7 @@ class AuthorizerChain:
         granted = known if known is not None and known.allowed else None
         without_opinion = [known] if known is not None and granted is None else []
         for name, engine in pairs:
-            decision = self._ask(name, engine, subject, actions)[0]
+            decision = self._ask_engine(name, engine, subject, actions)[0]
             verdict = decision.verdict
             if verdict is _DENY:
                 return decision
@@ -391,13 +393,13 @@ class AuthorizerChain:
             (
                 name,
                 _without_implicit_erase(
-                    engine, action.operation, self._ask(name, engine, subject, (action,))[0]
+                    engine, action.operation, self._ask_engine(name, engine, subject, (action,))[0]
                 ),
             )
             for name, engine in self._pairs
         ]
 
-    def _ask(
+    def _ask_engine(
         self, name: str, engine: Authorizer, subject: Subject, actions: Sequence[Action]
     ) -> list[Decision]:
         """Ask one engine about `actions`. If it raises or miscounts its answers, every action is denied."""
@@ -410,7 +412,7 @@ class AuthorizerChain:
         if not complete:
             return [_no_answer_denial(name)] * len(actions)
         for limiting in self._limiting_subjects(subject):
-            answer = list(map(_stricter, answer, self._ask(name, engine, limiting, actions)))
+            answer = list(map(_stricter, answer, self._ask_engine(name, engine, limiting, actions)))
         return answer
 
     def _limiting_subjects(self, subject: Subject) -> list[Subject]:

@@ -21,7 +21,7 @@ from rivven.rights.authorizer import Action
 from rivven.rights.operations import ALLOWED_BITS, NAMEABLE_BITS
 from rivven.rights.rbac import ENGINE as RBAC
 from rivven.rights.roles import Role, RoleDirectory, realm_text, rules_of
-from rivven.rights.user_resources import in_request_spelling, spellings
+from rivven.rights.user_resources import equivalent_resource_names, in_request_spelling
 from rivven.text import shell_word
 from rivven.types import WILDCARD, Operation, PatternType, ResourceType
 from rivven_shared.names.resources import why_acl_never_matches
@@ -199,7 +199,7 @@ def _describe_action(action: Action) -> str:
 
 
 def _resource_text(action: Action) -> str:
-    plain = spellings(action.resource_type, action.resource_name)[-1]
+    plain = equivalent_resource_names(action.resource_type, action.resource_name)[-1]
     return pattern_text(action.resource_type, plain, PatternType.LITERAL)
 
 

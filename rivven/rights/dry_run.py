@@ -28,7 +28,7 @@ from rivven.rights.cedar.validated_policies import Policy
 from rivven.rights.cedar.vocabulary import CONTEXT, GROUP, RESOURCES, ROLE, USER, action_of
 from rivven.rights.rbac import RbacAuthorizer, ScopeCeiling
 from rivven.rights.roles import FileRoles, RoleDirectory
-from rivven.rights.user_resources import spellings
+from rivven.rights.user_resources import equivalent_resource_names
 from rivven.types import WILDCARD, AclBinding, Operation, Principal, ResourceType
 
 _LACKING = re.compile(r"record does not have the attribute `(\w+)`")
@@ -266,7 +266,9 @@ class _Undecided(Exception):
 
 @dataclass(frozen=True, slots=True)
 class _RulesOnTrial:
-    """A candidate as `cluster_right_shortcuts.DecidingRules`, for the caller of one question. Raises `_Undecided`."""
+    """A candidate as `cluster_right_shortcuts.DecidingRules`, for the caller of one question. Raises
+    `_Undecided`.
+    """
 
     candidate: Candidate
     question: Question
@@ -312,7 +314,7 @@ def _policies_in_scope(rules: CompiledPolicies, question: Question, asked: Opera
     action = action_of(asked, resource_type)
     assert action is not None
     kind = RESOURCES[resource_type]
-    named = [(kind, spelling) for spelling in spellings(resource_type, name)]
+    named = [(kind, spelling) for spelling in equivalent_resource_names(resource_type, name)]
     for policy in rules.book.policies.values():
         if not can_match(policy.json, action):
             continue

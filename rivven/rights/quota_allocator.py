@@ -78,7 +78,7 @@ class UsageGrant(Struct, frozen=True):
     """Whether `elsewhere` is a full snapshot rather than a delta."""
 
 
-def divide(amount: float, demands: Mapping[K, float]) -> dict[K, float]:
+def divide_fairly(amount: float, demands: Mapping[K, float]) -> dict[K, float]:
     """Returns a max-min fair division of `amount`: equal parts, with the surplus of small demands going to
     the larger demands.
     """
@@ -157,7 +157,7 @@ class QuotaAllocator:
         own = uses[node]
         least = RESERVE / nodes
         demands = {each: 1.0 if use.throttled else use.used * HEADROOM + least for each, use in uses.items()}
-        parts = divide(1.0, demands)
+        parts = divide_fairly(1.0, demands)
         # What nobody asks for is spread evenly, so that any node can speed up before its next report.
         fair = parts[node] + (1.0 - sum(parts.values())) / len(parts)
         free = 1.0 - sum(use.share for each, use in uses.items() if each != node)

@@ -16,7 +16,7 @@ from rivven.types import WILDCARD, PatternType, ResourceType
 USER_PREFIX = "User:"
 
 
-def spellings(resource_type: ResourceType, name: str) -> tuple[str, ...]:
+def equivalent_resource_names(resource_type: ResourceType, name: str) -> tuple[str, ...]:
     """Returns the names by which a rule may mean the resource that a request calls `name`.
 
     The request's own name comes first, and the plain name last.

@@ -17,7 +17,7 @@ from typing import cast
 from rivven.core.tasks import Tasks
 from rivven.errors import StorageFailed
 from rivven.log.file_spans import FileSpan
-from rivven.server.transport import SEND_BUFFERS_MAX, TLS_JOIN_BYTES, Transport, WouldBlock, drop_sent
+from rivven.server.transport import SEND_BUFFERS_MAX, TLS_JOIN_BYTES, Transport, WouldBlock, drop_sent_bytes
 
 HELD_SECONDS_MAX = 1.0
 """The time after which unsent ranges of log files in a response are read into memory, so that a stalled
@@ -103,7 +103,7 @@ class SpanSender:
         if not sent:
             self._begin_loading()
             raise Loading
-        drop_sent(buffers, sent)
+        drop_sent_bytes(buffers, sent)
         return sent
 
     def _peek_send_queue(self) -> tuple[deque[memoryview], FileSpan | None]:

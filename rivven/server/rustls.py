@@ -26,7 +26,7 @@ from rivven.server.transport import (
     RECORD_BYTES,
     TlsTransport,
     WouldBlock,
-    drop_sent,
+    drop_sent_bytes,
 )
 
 SEND_BYTES = 256 * 1024
@@ -130,7 +130,7 @@ class RustlsTransport(TlsTransport):
         most = max(SEND_BYTES, _free_send_buffer_bytes(self.socket)) if large else SEND_BYTES
         if (sent := self._session.send(buffers, most)) < 0:
             raise WouldBlock(needs_write=True)
-        drop_sent(buffers, sent)
+        drop_sent_bytes(buffers, sent)
         return sent
 
     def server_name(self) -> str:

@@ -123,7 +123,7 @@ class PlainTransport:
                 sent = self.socket.sendmsg(list(islice(buffers, SEND_BUFFERS_MAX)))
         except (BlockingIOError, InterruptedError):
             raise WouldBlock(needs_write=True) from None
-        drop_sent(buffers, sent)
+        drop_sent_bytes(buffers, sent)
         return sent
 
     def server_name(self) -> str:
@@ -294,7 +294,7 @@ class TlsTransport:
             self._sent_bytes += self._chunk_bytes + WRITE_OVERHEAD_BYTES
         self._send_ciphertext()
         sent, self._chunk_bytes = self._chunk_bytes, 0
-        drop_sent(buffers, sent)
+        drop_sent_bytes(buffers, sent)
         return sent
 
     def _check_dataless(self) -> None:
@@ -399,7 +399,7 @@ def _next_chunk(buffers: deque[memoryview], most: int = TLS_CHUNK_BYTES) -> memo
     return memoryview(b"".join(parts))
 
 
-def drop_sent(buffers: deque[memoryview], sent: int) -> None:
+def drop_sent_bytes(buffers: deque[memoryview], sent: int) -> None:
     while sent:
         first = buffers[0]
         size = len(first)

@@ -28,7 +28,7 @@ from typing import Any, ClassVar, Generic
 from rivven.clock import Clock
 from rivven.cluster.partition import Partition
 from rivven.core.tasks import Tasks
-from rivven.core.time_slices import Scheduler, this_turn
+from rivven.core.time_slices import Scheduler, current_time_slice
 from rivven.errors import ErrorCode, RivvenError, StorageFailed
 from rivven.machine.command import Command, Reply
 from rivven.machine.journal import EntryRefused
@@ -369,8 +369,8 @@ class Coordinator(ABC, Generic[M]):
             shard.check()
         for shard in shards:
             listed += await self._ask(shard, command)
-            if this_turn().over():  # A shard answers without yielding.
-                await this_turn().next()
+            if current_time_slice().over():  # A shard answers without yielding.
+                await current_time_slice().next()
         return listed
 
     def _shard(self, index: int) -> Shard[M]:

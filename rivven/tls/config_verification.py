@@ -96,7 +96,7 @@ def crl_notice_period(facts: RevocationListFacts) -> timedelta:
     return timedelta(milliseconds=crl_notice_ms(lifetime // timedelta(milliseconds=1)))
 
 
-def covers(facts: CertificateFacts, host: str) -> bool:
+def certificate_covers_host(facts: CertificateFacts, host: str) -> bool:
     """Whether a certificate is for this host name or address (RFC 6125 6.4: a wildcard is one label)."""
     try:
         address = ipaddress.ip_address(host)
@@ -208,7 +208,7 @@ def _check_host_names(
 ) -> Iterator[TlsFinding]:
     key, path = f"{section.where}.cert_path", section.tls.cert_path
     for name, facts in by_name.items():
-        if not (name in facts.dns_names or covers(facts, name)):
+        if not (name in facts.dns_names or certificate_covers_host(facts, name)):
             yield TlsFinding(
                 f"{section.where}.sni.{name}.cert_path",
                 facts.dates.path,
@@ -216,8 +216,8 @@ def _check_host_names(
                 f"its names do not cover {name}: {_format_names(facts)}",
             )
     for host in dict.fromkeys(section.required):
-        if host.lower() not in by_name and not all(covers(facts, host) for facts in leaves):
-            lacking = next(facts for facts in leaves if not covers(facts, host))
+        if host.lower() not in by_name and not all(certificate_covers_host(facts, host) for facts in leaves):
+            lacking = next(facts for facts in leaves if not certificate_covers_host(facts, host))
             yield TlsFinding(
                 key,
                 lacking.dates.path,
@@ -226,7 +226,9 @@ def _check_host_names(
                 f" {_format_names(lacking)}",
             )
     callers = section.any_of
-    if callers and not any(covers(facts, host) for facts in (*leaves, *by_name.values()) for host in callers):
+    if callers and not any(
+        certificate_covers_host(facts, host) for facts in (*leaves, *by_name.values()) for host in callers
+    ):
         text = f"callers of the Admin API can use none of {', '.join(callers)}: {_format_names(leaves[0])}"
         yield TlsFinding(key, path, WARNING, text)
 

@@ -146,7 +146,7 @@ def make_key(kind: str = KEY_KINDS[0]) -> PrivateKey:
     return rsa.generate_private_key(65537, int(kind.removeprefix("rsa-")))
 
 
-def key_like(old: CertificatePublicKeyTypes) -> CertificateIssuerPrivateKeyTypes:
+def make_key_of_same_type(old: CertificatePublicKeyTypes) -> CertificateIssuerPrivateKeyTypes:
     """A new private key of the same type and size as `old`. Raises PkiError for a type that TLS refuses."""
     if isinstance(old, ec.EllipticCurvePublicKey):
         return ec.generate_private_key(old.curve)

@@ -4,7 +4,7 @@
 here runs on the event loop. A transaction ends in three steps:
 
 1. The machine's Prepare state is committed. `_committed` sees it, and starts a task.
-2. That task, `_finish`, delivers the marker to every partition, however long it takes.
+2. That task, `_complete_transaction`, delivers the marker to every partition, however long it takes.
 3. It submits `MarkersWritten`, which completes the transaction.
 
 The task stops when its shard fails or moves to another node. Whoever loads the shard next finds the Prepare
@@ -94,10 +94,10 @@ class TransactionCoordinator(Coordinator[TransactionMachine]):
         after it has ended a transaction. The result is durable even if the markers take longer.
         """
         try:
-            reply: Reply = await self._with_fresh_id(command)
+            reply: Reply = await self._submit_reserving_producer_id(command)
         except MarkersPending:
             await self._wait_ended(command.transactional_id)
-            reply = await self._with_fresh_id(command)
+            reply = await self._submit_reserving_producer_id(command)
         if isinstance(command, EndTransaction | AbortTransaction):
             await self._wait_ended(command.transactional_id)
         return reply
@@ -137,7 +137,7 @@ class TransactionCoordinator(Coordinator[TransactionMachine]):
         makes = isinstance(command, InitProducer) and command.transactional_id not in machine.by_id
         return command.transactional_id if makes else None
 
-    async def _with_fresh_id(self, command: Any) -> Any:
+    async def _submit_reserving_producer_id(self, command: Any) -> Any:
         """Submits a command, and once more with a newly reserved producer id if the machine asks for one."""
         index = self.shard_of(command.transactional_id)
         with suppress(NeedsProducerId):
@@ -165,9 +165,11 @@ class TransactionCoordinator(Coordinator[TransactionMachine]):
         for event in events:
             if isinstance(event, StoredTransaction) and event.ending and not shard.failed:
                 ended = self._ending[event.transactional_id] = asyncio.Event()
-                self._tasks.spawn(self._finish(shard, event, ended), "end a transaction")
+                self._tasks.spawn(self._complete_transaction(shard, event, ended), "end a transaction")
 
-    async def _finish(self, shard: _Shard, transaction: StoredTransaction, ended: asyncio.Event) -> None:
+    async def _complete_transaction(
+        self, shard: _Shard, transaction: StoredTransaction, ended: asyncio.Event
+    ) -> None:
         """Delivers a decided transaction's markers, sets `ended`, and completes the transaction."""
         marker = transaction.marker(shard.store.leader_epoch)
         await self._markers.deliver(

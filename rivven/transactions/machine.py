@@ -46,7 +46,7 @@ from msgspec.structs import replace
 from rivven.errors import ErrorCode, RivvenError
 from rivven.machine.state_machine import JournalRecord, Moment, Outcome, Wake
 from rivven.machine.timers import Timers
-from rivven.protocol.namespaces import local
+from rivven.protocol.namespaces import strip_namespace_prefix
 from rivven.shards.memory_pools import ShardLedger, room_on_node, text_bytes
 from rivven.shards.transactional_records import ProducerEpoch
 from rivven.transactions import stored_records
@@ -303,12 +303,12 @@ class TransactionMachine:
         return _end_transaction(command, known, date_ms)
 
     def _create(self, command: InitProducer, date_ms: int) -> _Decided:
-        if len(local(command.transactional_id).encode()) > ID_BYTES_MAX:
+        if len(strip_namespace_prefix(command.transactional_id).encode()) > ID_BYTES_MAX:
             raise TransactionRefused(
                 f"the transactional id is too long: it may have at most {ID_BYTES_MAX} bytes",
                 ErrorCode.INVALID_REQUEST,
             )
-        producer = _fresh_producer(command)
+        producer = _new_producer_epoch(command)
         created = StoredTransaction(
             command.transactional_id, producer, command.timeout_ms, date_ms, principal=command.principal
         )
@@ -423,7 +423,7 @@ def _init_producer(command: InitProducer, known: StoredTransaction) -> _Decided:
         return _fence_and_abort(known, asker), MarkersPending()
     producer = known.producer if repeated else _bump_epoch(known.producer)
     if producer.epoch >= FINAL_EPOCH:
-        producer = _fresh_producer(command)
+        producer = _new_producer_epoch(command)
     # `decide` fills in the date of the change.
     renewed = StoredTransaction(
         known.transactional_id, producer, command.timeout_ms, 0, former=asker, principal=command.principal
@@ -478,7 +478,7 @@ def _end_transaction(command: EndTransaction, known: StoredTransaction, date_ms:
         known = replace(known, started_ms=date_ms)
     ending = replace(_fence_and_abort(known, command.producer), state=state)
     if ending.producer.epoch == FINAL_EPOCH:
-        ending = replace(ending, next_id=_fresh_producer(command).id)
+        ending = replace(ending, next_id=_new_producer_epoch(command).id)
     return ending, ending.owner
 
 
@@ -497,7 +497,7 @@ def _retry_end(command: EndTransaction, known: StoredTransaction) -> _Decided:
     if known.owner.epoch < FINAL_EPOCH:
         return None, known.owner
     _check_ended(known)
-    producer = _fresh_producer(command)
+    producer = _new_producer_epoch(command)
     return replace(known, producer=producer), producer
 
 
@@ -519,7 +519,7 @@ def _bump_epoch(producer: ProducerEpoch) -> ProducerEpoch:
     return ProducerEpoch(producer.id, producer.epoch + 1)
 
 
-def _fresh_producer(command: InitProducer | EndTransaction) -> ProducerEpoch:
+def _new_producer_epoch(command: InitProducer | EndTransaction) -> ProducerEpoch:
     """Returns the first epoch of the command's fresh producer id. A pure machine cannot reserve one, so it
     raises NeedsProducerId if the command has none."""
     if command.fresh_id == NO_ID:

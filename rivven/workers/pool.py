@@ -18,7 +18,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from rivven.core.fair_queue import FairQueue
 from rivven.core.tasks import Tasks
-from rivven.core.time_slices import whose_turn
+from rivven.core.time_slices import time_slice_owner
 from rivven.workers.jobs import (
     FRAME_BYTES_MAX,
     SYNC_FAILED,
@@ -32,7 +32,7 @@ from rivven.workers.jobs import (
     unframe,
 )
 from rivven.workers.registry import JOBS
-from rivven.workers.threads import LoopThreads, Worker, on_worker
+from rivven.workers.threads import LoopThreads, Worker, run_on_worker
 
 _log = logging.getLogger("rivven.log")
 
@@ -153,7 +153,7 @@ class WorkerPool:
             raise WorkerFailed("the broker's worker processes are stopped")
         if name not in JOBS:
             raise KeyError(name)
-        who = whose_turn()
+        who = time_slice_owner()
         if not self._jobs.waiting.fits(who, 1, JOBS_WAITING_MAX):
             raise WorkersBusy("too many jobs are waiting for a worker")
         future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
@@ -173,7 +173,7 @@ class WorkerPool:
         threads = LoopThreads(asyncio.get_running_loop())
         if self._threads is None:
             self._threads = threads.worker("opener", OPENER_THREADS)
-        return await on_worker(threads, self._threads, function)
+        return await run_on_worker(threads, self._threads, function)
 
     async def close(self) -> None:
         """End every process; jobs under way or waiting fail with WorkerLost."""

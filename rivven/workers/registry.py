@@ -36,7 +36,7 @@ register_jobs("rivven.telemetry.client_metrics_export", "export_metrics")
 register_jobs("rivven.records.search", "search_batches", "whole_records")
 register_jobs("rivven.records.cache_entries", "cache_keys", "cache_value")
 register_jobs("rivven.records.job_delays", "delays_in")
-register_jobs("rivven.records.missing_offsets", "missing_in")
+register_jobs("rivven.records.missing_offsets", "find_missing_offsets")
 register_jobs("rivven.rules.review", "first_unusable", "masks_against_schemas", "newest_records")
 register_jobs("rivven.rules.unmatched_fields", "unmatched_in_topic", "masked_in_topic")
 register_jobs(

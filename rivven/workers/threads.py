@@ -17,7 +17,7 @@ from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from rivven.core.fair_queue import FairQueue
-from rivven.core.time_slices import whose_turn
+from rivven.core.time_slices import time_slice_owner
 
 T = TypeVar("T")
 Job = Callable[[], None]
@@ -130,7 +130,7 @@ class SharedThreads:
         with self._changed:
             if self._closed:
                 raise RuntimeError(f"the worker thread {self._name} is closed, and accepts no more jobs")
-            self._jobs.put(whose_turn(), job)
+            self._jobs.put(time_slice_owner(), job)
             if len(self._threads) < min(self._jobs.demand, self._threads_max):
                 self._threads.append(_start_thread(f"{self._name}-{len(self._threads)}", self._run))
             self._changed.notify()
@@ -185,7 +185,7 @@ def _run_job(worker: str, job: Job) -> None:
         _log.exception("a job of worker %s failed", worker)
 
 
-async def on_worker(threads: Threads, worker: Worker, function: Callable[[], T]) -> T:
+async def run_on_worker(threads: Threads, worker: Worker, function: Callable[[], T]) -> T:
     """Run a blocking function on a worker; its exception is raised here. It runs even if the waiter is
     cancelled."""
     future: asyncio.Future[T] = asyncio.get_running_loop().create_future()

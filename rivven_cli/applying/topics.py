@@ -18,7 +18,7 @@ from rivven.cluster.metadata.topic_names import RESERVED_TOPICS, collision_key, 
 from rivven.cluster.metadata.topic_settings import KNOWN, canonical
 from rivven.config.settings import LONG_MAX, Setting, SettingKind
 from rivven.config.units import parse_boolean_word, to_plain_number
-from rivven.protocol.namespaces import local, realm_of
+from rivven.protocol.namespaces import realm_of, strip_namespace_prefix
 from rivven_cli.applying.resources import (
     Amount,
     ApplySite,
@@ -139,7 +139,7 @@ class TopicHandler(Handler):
         first = (each for each in items if each["kind"] == "partition" and each["partition"] == 0)
         replicas = Counter({each["id"]: len(each["replicas"]) - len(each["removing"]) for each in first})
         return {
-            ResourceKey(self.kind, realm_of(each["name"]), local(each["name"])): {
+            ResourceKey(self.kind, realm_of(each["name"]), strip_namespace_prefix(each["name"])): {
                 "partitions": each["partitions"],
                 "replicas": replicas[each["id"]] or 1,
                 "config": each.get("configs", {}),

@@ -290,7 +290,7 @@ def renew(
     try:
         key = None
         if not keep_key:
-            key = pki.make_key(key_type) if key_type else pki.key_like(old.public_key())
+            key = pki.make_key(key_type) if key_type else pki.make_key_of_same_type(old.public_key())
         certificate = pki.renew(old, (key or old).public_key(), authority, datetime.now(UTC), lifetime)
     except pki.PkiError as error:
         raise CommandFailed(f"{cert_path}: {error}", "see `rivven tls renew --help`", Exit.USAGE) from None

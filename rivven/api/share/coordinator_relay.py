@@ -14,12 +14,12 @@ from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.cluster.partition import Partition
 from rivven.cluster.peer_interfaces import Buffers, Call, Links, decoded
 from rivven.cluster.replicas import Replicas
-from rivven.core.time_slices import pausing, this_turn
+from rivven.core.time_slices import current_time_slice, iterate_with_pauses
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.commands import MemberRefused, ShareRequest
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.share.commands import Acknowledge, Acquire, FindPositions, SharePosition
-from rivven.groups.share.delivery import Run, size
+from rivven.groups.share.delivery import Run, count_offsets
 from rivven.machine.command import Command, Reply
 from rivven.shards.service import CoordinatorUnavailable
 from rivven.types import PartitionById
@@ -50,7 +50,7 @@ def _remaining_command(command: Any, reply: Any) -> _Question | None:
         case Acknowledge(member_id, spans, closing, unsent) if len(reply) < len(spans):
             return Acknowledge(member_id, spans[len(reply) :], closing, unsent)
         case Acquire(member_id, offers, wanted, exact, alone) if len(reply) < len(offers):
-            taken = sum(map(size, reply))
+            taken = sum(map(count_offsets, reply))
             return Acquire(member_id, offers[len(reply) :], wanted - taken, exact, alone and not taken)
     return None
 
@@ -75,7 +75,7 @@ class Relay:
         """
         reply = part = await self._submit(group_id, command, principal)
         while command := _remaining_command(command, part):
-            await this_turn().next()
+            await current_time_slice().next()
             part = await self._submit(group_id, command, principal)
             reply = reply + part
         return reply
@@ -95,15 +95,15 @@ class Relay:
         rows = self.image().topics[GROUP_TOPIC].rows
         node = rows[self._groups.shard_of(group_id)].leader if rows else self._node_id
         try:
-            return cast(Reply, await self._call(node, group_id, cast(_Question, command)))
+            return cast(Reply, await self._call_node(node, group_id, cast(_Question, command)))
         finally:
-            await this_turn().after_command()
+            await current_time_slice().after_command()
 
     async def log_offsets(self, partitions: Iterable[PartitionById]) -> dict[PartitionById, tuple[int, int]]:
         """The log start and the high watermark of each partition whose leader answers."""
         by_node: dict[int, list[PartitionById]] = {}
         found: dict[PartitionById, tuple[int, int]] = {}
-        async for topic_partition in pausing(partitions):
+        async for topic_partition in iterate_with_pauses(partitions):
             if (topic := self.image().topics_by_id.get(topic_partition[0])) and topic_partition[
                 1
             ] < topic.partitions:
@@ -112,7 +112,7 @@ class Relay:
 
         async def ask(node: int) -> None:
             with suppress(RivvenError):
-                found.update(await self._call(node, "", _Ends(by_node[node])))
+                found.update(await self._call_node(node, "", _Ends(by_node[node])))
 
         await asyncio.gather(*map(ask, by_node))
         return found
@@ -132,14 +132,14 @@ class Relay:
 
     async def serve(self, body: memoryview) -> Buffers:
         group_id, question = decoded(body, tuple[str, _Question])
-        reply = await self._answer(group_id, question)
+        reply = await self._answer_locally(group_id, question)
         if isinstance(question, FindPositions):  # Nodes from before groups of jobs accept only two fields.
             reply = [each if any(part is not None for part in each[2:]) else each[:2] for each in reply]
         return [msgpack.encode(reply)]
 
-    async def _call(self, node: int, group_id: str, question: _Question) -> Any:
+    async def _call_node(self, node: int, group_id: str, question: _Question) -> Any:
         if self._links is None or node == self._node_id:
-            return await self._answer(group_id, question)
+            return await self._answer_locally(group_id, question)
         if node < 0:
             raise CoordinatorUnavailable
         answer = await self._links.call(
@@ -147,11 +147,11 @@ class Relay:
         )
         return decoded(answer, _REPLIES[type(question)])
 
-    async def _answer(self, group_id: str, question: _Question) -> Any:
+    async def _answer_locally(self, group_id: str, question: _Question) -> Any:
         if not isinstance(question, _Ends):
             return await self.submit_locally(group_id, question)
         ends = []
-        async for topic_partition in pausing(question.places):
+        async for topic_partition in iterate_with_pauses(question.places):
             with suppress(RivvenError):
                 partition = await self.leader_partition(topic_partition)
                 await partition.confirm()

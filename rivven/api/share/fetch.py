@@ -18,7 +18,7 @@ from rivven.api.topic_handle import TopicHandles
 from rivven.api.topology import LEADER_MOVED, Topology
 from rivven.cluster.metadata.group_configs import RENEW, GroupConfigs, check_level
 from rivven.config.broker_settings import SHARE_LOCKS_MAX
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.groups.share.commands import Acknowledge
 from rivven.groups.share.delivery import AcknowledgeType, Span
@@ -80,7 +80,7 @@ class ShareFetchHandler:
         if not answer.refused.keys().isdisjoint(answer.names):
             self._metrics.denied(context.api_key)
         response, listener = answer.response, context.session.listener
-        async for some in this_turn().slices(answer.entries.items()):
+        async for some in current_time_slice().slices(answer.entries.items()):
             for (topic_id, index), entry in some:
                 if entry.error_code in LEADER_MOVED:
                     self._topology.add_current_leader(
@@ -144,7 +144,7 @@ class ShareFetchHandler:
         named: dict[PartitionById, list[_Batch]],
         session: ShareSession,
     ) -> None:
-        closing, turn = request.share_session_epoch == CLOSE, this_turn()
+        closing, turn = request.share_session_epoch == CLOSE, current_time_slice()
         group_id, member_id = request.group_id or "", request.member_id or ""
         valid: dict[PartitionById, list[Span]] = (
             {topic_partition: [] for topic_partition in session.served} if closing else {}
@@ -207,7 +207,7 @@ async def _requested_partitions(request: _Request) -> dict[PartitionById, list[_
     """The partitions of a request, each with its acknowledgements."""
     _check_size(request.topics)
     named: dict[PartitionById, list[_Batch]] = {}
-    async for some in this_turn().slices(
+    async for some in current_time_slice().slices(
         (topic, each) for topic in request.topics for each in topic.partitions
     ):
         for topic, each in some:

@@ -7,7 +7,7 @@ from rivven.api.context import RequestContext
 from rivven.api.group_members import charged_principal
 from rivven.api.permissions import DESCRIBE_TOPIC
 from rivven.api.share.coordinator_relay import Relay
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import InvalidRequest, RivvenError
 from rivven.groups.settings import group_id_fits, name_fits
 from rivven.groups.share.commands import JOIN, LEAVE, Beat, ShareMember
@@ -50,7 +50,7 @@ async def heartbeat(relay: Relay, context: RequestContext, request: m.ShareGroup
                     f"a topic's name is too long, or there are more than {TOPICS_MAX} topics"
                 )
             names = sorted(set(names))
-            await this_turn().through(context.names.require(DESCRIBE_TOPIC, request, once=True))
+            await current_time_slice().through(context.names.require(DESCRIBE_TOPIC, request, once=True))
         beat = Beat(
             request.member_id,
             epoch,
@@ -66,7 +66,7 @@ async def heartbeat(relay: Relay, context: RequestContext, request: m.ShareGroup
             return response
         if names is None and member.epoch != epoch:
             # The request names no topics, but the new assignment reveals the stored subscription.
-            await this_turn().through(context.names.require_stored(Operation.DESCRIBE, member.names))
+            await current_time_slice().through(context.names.require_stored(Operation.DESCRIBE, member.names))
     except RivvenError as error:
         return _Beat(error_code=error.code, error_message=error.message)
     response.member_epoch = member.epoch
@@ -97,7 +97,7 @@ async def _describe_group(context: RequestContext, group: ShareGroup) -> _Descri
         assignor_name="simple",
     )
     named = set[str]()
-    async for ((member_id, member),) in this_turn().slices(group.members.items(), 1):
+    async for ((member_id, member),) in current_time_slice().slices(group.members.items(), 1):
         named.update(member.names)
         assigned = [
             _Described.TopicPartitions(topic_id=key, topic_name=topic.name, partitions=list(range(count)))
@@ -115,5 +115,5 @@ async def _describe_group(context: RequestContext, group: ShareGroup) -> _Descri
                 assignment=_Described.Assignment(topic_partitions=assigned),
             )
         )
-    await this_turn().through(context.names.require_stored(Operation.DESCRIBE, named))
+    await current_time_slice().through(context.names.require_stored(Operation.DESCRIBE, named))
     return entry

@@ -6,12 +6,12 @@ from rivven.api.context import RequestContext
 from rivven.api.group_members import charged_principal
 from rivven.api.permissions import DESCRIBE_TOPIC
 from rivven.api.share.coordinator_relay import Relay
-from rivven.core.time_slices import pausing, this_turn
+from rivven.core.time_slices import current_time_slice, iterate_with_pauses
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.settings import GROUP_BYTES_MAX, group_id_fits
 from rivven.groups.share.commands import SetWindows
 from rivven.groups.share.delivery import Window
-from rivven.groups.share.group import Describe, ShareGroup, terms_of, windows_at_once
+from rivven.groups.share.group import Describe, ShareGroup, partition_states_per_batch, terms_of
 from rivven.protocol import messages as m
 from rivven.types import Operation, PartitionById, ResourceType
 
@@ -27,7 +27,7 @@ async def describe(
     """Returns a share group's start offsets (-1 for an unread partition). Needs Describe on each topic."""
     context.access.used = True  # An empty request needs no authorisation.
     response, seen = _Described(), set[str]()
-    async for (asked,) in this_turn().slices(request.groups, 1):
+    async for (asked,) in current_time_slice().slices(request.groups, 1):
         if asked.group_id in seen:
             continue
         seen.add(asked.group_id)
@@ -55,24 +55,24 @@ async def _describe_topic_offsets(
     terms = terms_of(image, asked.group_id, "", relay.steady_ms())
     ends, entries = await relay.log_offsets(partitions), []
     wanted: dict[str, _Asked] = {}
-    async for each in pausing(asked.topics or ()):
+    async for each in iterate_with_pauses(asked.topics or ()):
         wanted.setdefault(each.topic_name, _Asked(topic_name=each.topic_name)).partitions += each.partitions
     if asked.topics is None:
         # Topics that the caller may not describe are left out here. A named one gets an error below.
         stored: dict[str, list[int]] = {}
-        async for topic_id, index in pausing(partitions):
+        async for topic_id, index in iterate_with_pauses(partitions):
             if (topic := context.names.by_id(topic_id)) and index < topic.partitions:
                 stored.setdefault(topic.name, []).append(index)
-        visible = await this_turn().through(
+        visible = await current_time_slice().through(
             context.names.visible(Operation.DESCRIBE, ResourceType.TOPIC, sorted(stored))
         )
         wanted = {name: _Asked(topic_name=name, partitions=sorted(stored[name])) for name in visible}
-    async for name, each in pausing(wanted.items()):
+    async for name, each in iterate_with_pauses(wanted.items()):
         entries.append(entry := _Described.Topic(topic_name=name))
         allowed = not context.names.refusal(DESCRIBE_TOPIC, each)
         if allowed and name in image.topics:
             entry.topic_id = image.topics[name].topic_id
-        async for (index,) in this_turn().slices(each.partitions, 1):
+        async for (index,) in current_time_slice().slices(each.partitions, 1):
             part = _Described.Partition(partition_index=index, start_offset=-1, leader_epoch=-1)
             entry.partitions.append(part)
             if not allowed:
@@ -92,11 +92,11 @@ async def alter(relay: Relay, context: RequestContext, request: m.AlterShareGrou
         return _Altered(error_code=ErrorCode.INVALID_GROUP_ID)
     response = _Altered()
     windows: dict[PartitionById, Window | None] = {}
-    async for asked in pausing(request.topics):
+    async for asked in iterate_with_pauses(request.topics):
         topic = relay.image().topics.get(asked.topic_name)
         entry = _Altered.Topic(topic_name=asked.topic_name, topic_id=topic.topic_id if topic else m.NULL_UUID)
         response.responses.append(entry)
-        async for each in pausing(asked.partitions):
+        async for each in iterate_with_pauses(asked.partitions):
             entry.partitions.append(part := _Altered.Partition(partition_index=each.partition_index))
             if topic is None or not 0 <= each.partition_index < topic.partitions:
                 part.error_code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
@@ -118,7 +118,7 @@ async def alter(relay: Relay, context: RequestContext, request: m.AlterShareGrou
 async def _set_start_offsets(
     relay: Relay, group_id: str, windows: dict[PartitionById, Window | None], principal: str = ""
 ) -> None:
-    items, count = list(windows.items()), windows_at_once(group_id)
+    items, count = list(windows.items()), partition_states_per_batch(group_id)
     for first in range(0, len(items) or 1, count):
         await relay.submit_locally(group_id, SetWindows(dict(items[first : first + count])), principal)
 
@@ -130,7 +130,7 @@ async def delete(
     try:
         windows = (await relay.submit_locally(request.group_id, Describe())).windows
         begun = {topic_id for topic_id, _ in windows}
-        async for asked in pausing(request.topics):
+        async for asked in iterate_with_pauses(request.topics):
             response.responses.append(entry := _Deleted.Topic(topic_name=asked.topic_name))
             if (topic := relay.image().topics.get(asked.topic_name)) and topic.topic_id in begun:
                 entry.topic_id = topic.topic_id

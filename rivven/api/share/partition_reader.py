@@ -20,13 +20,13 @@ from rivven.cluster.metadata.group_configs import duration_ms
 from rivven.cluster.partition import Partition
 from rivven.errors import NotLeaderOrFollower
 from rivven.groups.share.commands import SharePosition
-from rivven.groups.share.delivery import Delay, Offer, Run, Span, size
+from rivven.groups.share.delivery import Delay, Offer, Run, Span, count_offsets
 from rivven.groups.share.jobs import subtract_spans
 from rivven.log.aborted_transactions import AbortedBatches
 from rivven.records.batch import iterate_batches
 from rivven.records.cache_entries import is_small
 from rivven.records.job_delays import DELAYS_MAX, delays_in, may_have_delays
-from rivven.records.missing_offsets import missing_in
+from rivven.records.missing_offsets import find_missing_offsets
 
 READ_BYTES_MAX = 1 << 20
 BATCHES_MAX = 500
@@ -65,7 +65,9 @@ class Found(NamedTuple):
 
     def ready(self, now_ms: int) -> int:
         """Returns how many of the records read are deliverable at `now_ms`, and not delayed beyond it."""
-        return size(self.offer.batches) - sum(not 0 <= each.due_ms <= now_ms for each in self.offer.delays)
+        return count_offsets(self.offer.batches) - sum(
+            not 0 <= each.due_ms <= now_ms for each in self.offer.delays
+        )
 
     def batches_containing(self, runs: Sequence[Run]) -> bytes:
         """Returns the batches that contain records of these acquired offset ranges."""
@@ -150,7 +152,7 @@ class Reading(NamedTuple):
         found = await self._add_delivery_delays(found, partition, position.end, records_max)
         offer, further = found.offer, records_max + DELAYS_MAX
         if (
-            found.ready(self.context.now_ms) < records_max <= size(offer.batches)
+            found.ready(self.context.now_ms) < records_max <= count_offsets(offer.batches)
             and len(offer.delays) < DELAYS_MAX
             and offer.end < self.bound(partition)
             and (more := await self._read(partition, position, bytes_max, further, at_least_one))
@@ -179,7 +181,11 @@ class Reading(NamedTuple):
 
     async def _add_missing_offsets(self, found: Found, with_gaps: bytes) -> Found:
         job, workers = (with_gaps, found.offer.first), self.handles.workers
-        missing, end = missing_in(*job) if is_small(with_gaps) else await workers.run("missing_in", *job)
+        missing, end = (
+            find_missing_offsets(*job)
+            if is_small(with_gaps)
+            else await workers.run("find_missing_offsets", *job)
+        )
         return found._replace(missing=tuple(Span(*each) for each in missing)).ending_at(end)
 
     async def _read(

@@ -15,7 +15,7 @@ from rivven.api.share.sessions import POLL_SECONDS, ShareSession
 from rivven.api.topic_handle import UNMASKED_READER, TopicHandles
 from rivven.cluster.metadata.group_configs import ISOLATION, JOBS, MASKED_JOBS, OFFSET_RESET, GroupConfigs
 from rivven.cluster.partition import Partition
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, OffsetOutOfRange, RivvenError
 from rivven.groups.share.commands import Acknowledge, Acquire, FindPositions, SharePosition
 from rivven.groups.share.delivery import AcknowledgeType, Offer, Run, Span
@@ -87,7 +87,7 @@ class Acquisition:
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(min(deadline, session.poll_at)):
                     await session.news.wait()
-            this_turn().again()
+            current_time_slice().again()
 
     async def _acquire_in_order(self, deadline: float, all_topics: bool) -> None:
         """Acquires records for this ShareFetch, once the share group's earlier fetches on this node are done.
@@ -104,7 +104,7 @@ class Acquisition:
         except TimeoutError:
             return
         try:
-            this_turn().again()
+            current_time_slice().again()
             if not answer.may_still_read(self._group_id):
                 raise RivvenError(
                     "the client is not authorised for this group", ErrorCode.GROUP_AUTHORIZATION_FAILED
@@ -141,7 +141,7 @@ class Acquisition:
         """
         ready: list[tuple[PartitionById, Partition, SharePosition]] = []
         adjusted = False
-        async for some in this_turn().slices(partitions, PARTITIONS_PER_CHECK):
+        async for some in current_time_slice().slices(partitions, PARTITIONS_PER_CHECK):
             led = [
                 (topic_partition, partition)
                 for topic_partition in some
@@ -166,7 +166,7 @@ class Acquisition:
                         self._session.drained(topic_partition)
                 except RivvenError as error:
                     self._answer.fail(topic_partition, error.code)
-            async for part in this_turn().slices(adjustments.items(), PARTITIONS_PER_COMMAND):
+            async for part in current_time_slice().slices(adjustments.items(), PARTITIONS_PER_COMMAND):
                 await self._lock_offered_records(dict(part))
                 adjusted = True
             if len(ready) >= PARTITIONS_PER_COMMAND and min_bytes <= 1 and not adjusted:
@@ -207,7 +207,7 @@ class Acquisition:
     ) -> bool:
         if min_bytes <= 1 or self._answer.due:
             return True
-        async for some in this_turn().slices(ready, PARTITIONS_PER_COMMAND):
+        async for some in current_time_slice().slices(ready, PARTITIONS_PER_COMMAND):
             for _, partition, position in some:
                 bound = self._reading.bound(partition)
                 min_bytes -= await partition.count_bytes(position.offset or 0, bound, min_bytes)
@@ -220,7 +220,7 @@ class Acquisition:
         lease = context.lease = self._budget.lease_fair_share(
             max(self._request.max_bytes, 1), 1, context.principal
         )
-        finds, used, wanted, turn = {}, 0, self._request.max_records, this_turn()
+        finds, used, wanted, turn = {}, 0, self._request.max_records, current_time_slice()
         try:
             for topic_partition, partition, position in ready:
                 self._tried[topic_partition] = position
@@ -298,8 +298,8 @@ class Acquisition:
                 )
             else:
                 await self._release_unsent(topic_partition, locked[topic_partition])
-            if this_turn().over():
-                await this_turn().next()
+            if current_time_slice().over():
+                await current_time_slice().next()
 
     def _add_to_answer(
         self, topic_partition: PartitionById, found: Found, runs: tuple[Run, ...], batch_size: int

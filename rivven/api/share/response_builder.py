@@ -7,7 +7,7 @@ from uuid import UUID
 
 from rivven.api.context import RequestContext
 from rivven.api.permissions import READ_TOPIC
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode
 from rivven.protocol.api import ApiKey
 from rivven.protocol.messages import ShareAcknowledgeResponse, ShareFetchResponse
@@ -74,7 +74,7 @@ class Answer:
 
         A recheck is audited only if it is denied.
         """
-        gate, turn = self.context.names, this_turn()
+        gate, turn = self.context.names, current_time_slice()
         for topic_id in set(topic_ids) - self.refused.keys():
             if (topic := gate.by_id(topic_id)) is None:
                 self.refused[topic_id] = ErrorCode.UNKNOWN_TOPIC_ID

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from msgspec import MsgspecError, json
 
-from rivven.core.time_slices import pausing, this_turn
+from rivven.core.time_slices import current_time_slice, iterate_with_pauses
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.commands import MemberRefused, OffsetToCommit, ShareRequest
 from rivven.groups.service import GroupCoordinator
@@ -33,12 +33,14 @@ async def apply_worker_acks(
     """
     codes = [ErrorCode.INVALID_REQUEST] * len(entries)
     found: dict[PartitionById, tuple[int, WorkerAcks]] = {}
-    async for index, entry in pausing(enumerate(entries)):
+    async for index, entry in iterate_with_pauses(enumerate(entries)):
         if (topic := groups.image().topics.get(entry.topic)) is None:
             codes[index] = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
         elif len(entry.metadata) > ACKS_CHARACTERS_MAX:
             codes[index] = ErrorCode.OFFSET_METADATA_TOO_LARGE
-        elif entry.metadata.startswith(prefix) and (acks := _parsed(entry.metadata[len(prefix) :])):
+        elif entry.metadata.startswith(prefix) and (
+            acks := _parse_worker_acks(entry.metadata[len(prefix) :])
+        ):
             found.setdefault((topic.topic_id, entry.partition), (index, acks))
     left = [(topic_partition, acks) for topic_partition, (_, acks) in found.items()]
     while left:
@@ -46,11 +48,11 @@ async def apply_worker_acks(
         for (topic_partition, _), code in zip(left, answered, strict=False):
             codes[found[topic_partition][0]] = code
         left = left[len(answered) :]
-        await this_turn().after_command()
+        await current_time_slice().after_command()
     return tuple(codes)
 
 
-def _parsed(text: str) -> WorkerAcks | None:
+def _parse_worker_acks(text: str) -> WorkerAcks | None:
     try:
         return _ACKS.decode(text.removesuffix("\0"))  # confluent-kafka sends the end of a C string.
     except (MsgspecError, UnicodeError):

@@ -13,7 +13,7 @@ from rivven.api.streams.heartbeat_parser import read_heartbeat
 from rivven.api.streams.internal_topics import InternalTopics
 from rivven.cluster.metadata.group_configs import check_level
 from rivven.cluster.metadata.nodes import STREAMS_GROUPS_LEVEL
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import RivvenError
 from rivven.groups.consumer.assignors import Steps
 from rivven.groups.service import GroupCoordinator
@@ -54,8 +54,8 @@ class StreamsGroupHandlers:
     async def heartbeat(self, context: RequestContext, request: m.StreamsGroupHeartbeatRequest) -> _Beat:
         try:
             check_level(self._coordinator.image().nodes, STREAMS_GROUPS_LEVEL)
-            command = await this_turn().through(read_heartbeat(context, request))
-            await this_turn().through(context.names.require(DESCRIBE_TOPIC, request, once=True))
+            command = await current_time_slice().through(read_heartbeat(context, request))
+            await current_time_slice().through(context.names.require(DESCRIBE_TOPIC, request, once=True))
             # The command extends a consumer's heartbeat, but has a reply of its own.
             reply = cast(StreamsReply, await self._members.ask(context, command))
         except RivvenError as error:
@@ -63,8 +63,8 @@ class StreamsGroupHandlers:
         hosts = None
         if command.topology or reply.hosts_epoch != request.endpoint_information_epoch:
             if len(reply.hosts) >= HOSTS_TO_LINE_UP:
-                await this_turn().next()
-            hosts = await this_turn().through(_encode_endpoints(reply.hosts))
+                await current_time_slice().next()
+            hosts = await current_time_slice().through(_encode_endpoints(reply.hosts))
         if reply.missing:
             attempt = await self._internal_topics.create(
                 context, command.group_id, reply.missing, reply.interval_ms
@@ -99,15 +99,19 @@ class StreamsGroupHandlers:
         group: Description | None = await self._coordinator.submit(DescribeStreams(group_id))
         if group is None:
             raise self._coordinator.not_found(group_id, "streams")
-        await this_turn().through(context.names.require_stored(Operation.DESCRIBE, group.topology.names()))
-        layout = await this_turn().through(lay_out(group.topology, self._coordinator.image().view().topics))
+        await current_time_slice().through(
+            context.names.require_stored(Operation.DESCRIBE, group.topology.names())
+        )
+        layout = await current_time_slice().through(
+            lay_out(group.topology, self._coordinator.image().view().topics)
+        )
         return _Described.DescribedGroup(
             group_id=group_id,
             group_state=group.state,
             group_epoch=group.epoch,
             assignment_epoch=group.target_epoch,
-            topology=await this_turn().through(_encode_topology(group.topology, layout.sizes)),
-            members=await this_turn().through(_encode_members(group)),
+            topology=await current_time_slice().through(_encode_topology(group.topology, layout.sizes)),
+            members=await current_time_slice().through(_encode_members(group)),
             assignor_name="sticky",
         )
 

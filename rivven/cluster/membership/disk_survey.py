@@ -15,7 +15,7 @@ from rivven.cluster.metadata.disks import DiskReport, Disks
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, decoded
 from rivven.cluster.replicas import Replicas
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import ErrorCode, RivvenError
 
 REPORT_SECONDS = 5.0
@@ -71,7 +71,7 @@ class DiskSurvey:
     async def _measure_disk(self) -> DiskReport:
         """Returns this node's report. Free space is measured last, so concurrent growth is never missed."""
         sizes: dict[UUID, dict[int, int]] = {}
-        async for partition in pausing(self._replicas, 256):
+        async for partition in iterate_with_pauses(self._replicas, 256):
             sizes.setdefault(partition.topic_id, {})[partition.index] = partition.log.disk_bytes
         try:
             used, usable = await self._usage()

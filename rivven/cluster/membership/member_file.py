@@ -16,7 +16,7 @@ from msgspec import Struct, json
 from rivven.cluster.metadata.nodes import Node
 from rivven.log import framed_file
 from rivven.log.directory import LogDirectory
-from rivven.workers.threads import on_worker
+from rivven.workers.threads import run_on_worker
 
 MEMBER_NAME = "member"
 _MAGIC, _VERSION = b"RVNM", 1
@@ -98,7 +98,7 @@ class MemberFile:
         self.saving = True
         self.sync_times.begin(MEMBER_NAME)
         try:
-            await on_worker(self._directory.threads, self._worker, write)
+            await run_on_worker(self._directory.threads, self._worker, write)
         except OSError as error:
             if error.errno in (errno.EIO, errno.EROFS):
                 self._failure = str(error)

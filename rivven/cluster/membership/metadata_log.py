@@ -60,7 +60,7 @@ from rivven.core.agreed_clock import AgreedClock
 from rivven.core.deadlines import request_deadline
 from rivven.core.fair_share import Ledger
 from rivven.core.tasks import Tasks
-from rivven.core.time_slices import pausing, whose_turn
+from rivven.core.time_slices import iterate_with_pauses, time_slice_owner
 from rivven.errors import ErrorCode, RivvenError
 from rivven.machine.local_journal import LocalJournal
 from rivven.machine.raft_member import RaftMember
@@ -284,7 +284,7 @@ class MetadataLog:
         if not (self._taking_part and self.patience):
             waiting.answer(NotLeading("this node is starting or stopping"))
             return waiting.future
-        who = whose_turn()
+        who = time_slice_owner()
         if not self._shares.fits(who, 1, WAITING_MAX):
             waiting.answer(NotLeading("too many changes of this principal wait for the controller"))
             return waiting.future
@@ -366,12 +366,12 @@ class MetadataLog:
         elif leader in (-1, self.committed.image.broker.node_id):
             return [NotLeading()] * len(commands)
         else:
-            request = msgpack.encode([pack(command) async for command in pausing(commands)])
+            request = msgpack.encode([pack(command) async for command in iterate_with_pauses(commands)])
             try:
                 # `_attempt_batch` cancels the call before this timeout, unless this process stalls meanwhile.
                 answer = await self._links.call(leader, Call.SUBMIT, [request], SNAPSHOT_SECONDS)
                 index, packed = decoded(answer, tuple[int, list[bytes]])
-                replies = [unpack(reply) async for reply in pausing(packed)]
+                replies = [unpack(reply) async for reply in iterate_with_pauses(packed)]
                 await self.runner.wait_applied(index)
             except RivvenError as error:
                 # Only `Unreachable` proves that the batch was never sent.
@@ -385,7 +385,7 @@ class MetadataLog:
     async def _decide(self, commands: Sequence[Any]) -> list[Any]:
         """Returns each command's reply or error. An item that is already an error is returned as it is."""
         futures: list[asyncio.Future[Any]] = []
-        async for command in pausing(commands):
+        async for command in iterate_with_pauses(commands):
             refusal = command if isinstance(command, RivvenError) else self._would_lose_quorum(command)
             if refusal is None:
                 futures.append(self.runner.submit(command))
@@ -424,7 +424,7 @@ class MetadataLog:
         """Serves the call SUBMIT: another node forwards its commands. One that cannot be decoded fails
         alone."""
         commands = []
-        async for packed in pausing(decoded(request, list[bytes])):
+        async for packed in iterate_with_pauses(decoded(request, list[bytes])):
             try:
                 commands.append(unpack(packed))
             except RivvenError as error:
@@ -438,7 +438,9 @@ class MetadataLog:
         """Decides a peer's commands. Returns the replies, and the index that the peer must apply to see
         them."""
         packed = []
-        async for command, reply in pausing(zip(commands, await self._decide(commands), strict=True)):
+        async for command, reply in iterate_with_pauses(
+            zip(commands, await self._decide(commands), strict=True)
+        ):
             if not isinstance(reply, NotLeading):
                 self.forwarded(peer, command, reply)
             packed.append(pack(reply))

@@ -70,7 +70,7 @@ from rivven.cluster.peer_interfaces import Links, Quorum, QuorumMember
 from rivven.config.cluster import ClusterConfig
 from rivven.core.agreed_clock import AgreedClock
 from rivven.core.tasks import Tasks
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import RivvenError
 from rivven.machine.replicated_runner import NotLeading
 from rivven.types import PartitionById
@@ -352,8 +352,10 @@ class Supervisor:
         everything = list(topics.by_id.values())
         copies = internal_copies(nodes, self._config.voters)
         internal = [topic for topic in everything if topic.internal]
-        following = {topic.topic_id async for topic in pausing(internal) if follows_voters(topic)}
-        unfit = [topic.topic_id async for topic in pausing(internal) if min_insync_events(image, topic)]
+        following = {topic.topic_id async for topic in iterate_with_pauses(internal) if follows_voters(topic)}
+        unfit = [
+            topic.topic_id async for topic in iterate_with_pauses(internal) if min_insync_events(image, topic)
+        ]
         moves: dict[PartitionById, tuple[int, ...]] = {}
         epochs: dict[PartitionById, int] = {}
         kept = Counter[int]()
@@ -417,4 +419,6 @@ def _liveness_key(node: Node) -> tuple[int, int, bool]:
 
 
 def _partition_states(topics: list[Topic]) -> AsyncIterator[tuple[PartitionById, PartitionRow]]:
-    return pausing(((topic.topic_id, index), row) for topic in topics for index, row in enumerate(topic.rows))
+    return iterate_with_pauses(
+        ((topic.topic_id, index), row) for topic in topics for index, row in enumerate(topic.rows)
+    )

@@ -164,7 +164,7 @@ class AuditHeads:
         )
         if not kept.since_ms:
             kept = replace(kept, since_ms=command.since_ms)
-        return () if kept == known else self._with_successor(kept)
+        return () if kept == known else self._head_and_successor(kept)
 
     def _record_copy(self, command: NoteTrailCopy) -> tuple[AuditHeadKept, ...]:
         kept = self.head(command.member)
@@ -172,9 +172,9 @@ class AuditHeads:
             raise InvalidRequest(f"the cluster knows no audit trail of the member {command.member}")
         if kept.copy is not None and kept.copy.sequence > command.copy.sequence:
             return ()
-        return self._with_successor(replace(kept, copy=command.copy))
+        return self._head_and_successor(replace(kept, copy=command.copy))
 
-    def _with_successor(self, kept: AuditHeadKept) -> tuple[AuditHeadKept, ...]:
+    def _head_and_successor(self, kept: AuditHeadKept) -> tuple[AuditHeadKept, ...]:
         newest = self.newest_of(node_of(kept.member))
         return (kept, newest) if newest is not None and newest.member > kept.member else (kept,)
 

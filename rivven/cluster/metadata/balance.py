@@ -36,7 +36,7 @@ from typing import NamedTuple
 from rivven.cluster.metadata.assignment import Assigner
 from rivven.cluster.metadata.disks import DiskRoom, Disks
 from rivven.cluster.metadata.nodes import Nodes
-from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, without
+from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, exclude_nodes
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import Topics
 from rivven.errors import ErrorCode, RivvenError
@@ -136,13 +136,15 @@ def is_stalled(row: PartitionRow, missing: frozenset[int]) -> bool:
     """Whether a reassignment cannot finish, because it waits for a `missing` node or has no leader."""
     if not row.moving:
         return False
-    awaited = without(row.adding, row.synced + row.removing) or row.target
+    awaited = exclude_nodes(row.adding, row.synced + row.removing) or row.target
     return row.leader == NO_LEADER or not missing.isdisjoint(awaited)
 
 
 def unusable_nodes(row: PartitionRow, lost: frozenset[int], exhausted: frozenset[int]) -> frozenset[int]:
     """Returns the `lost` nodes, plus the `exhausted` nodes that the partition's reassignment waits for."""
-    behind = without(row.adding, row.synced) or without(row.target, row.synced) if row.moving else ()
+    behind = (
+        exclude_nodes(row.adding, row.synced) or exclude_nodes(row.target, row.synced) if row.moving else ()
+    )
     return lost | exhausted.intersection(behind) if behind else lost
 
 
@@ -271,7 +273,7 @@ class _Planner:
 
     def _other_replica_domains(self, part: _Planned, source: int) -> tuple[list[int], list[str | None]]:
         """Returns the machines and the racks of the partition's replicas other than `source`."""
-        others = without(part.target, (source,))
+        others = exclude_nodes(part.target, (source,))
         return [self._machine[node] for node in others], [self._rack[node] for node in others]
 
     def _load(self, part: _Planned, machine: int, less: int = 0) -> tuple[int, int]:
@@ -425,7 +427,7 @@ class _Planner:
         first = min(part.target, key=leads)
         if leads(first) >= leads(part.target[0], 1):
             return False
-        self._set_target(part, (first, *without(part.target, (first,))), "leaders", part.target[0])
+        self._set_target(part, (first, *exclude_nodes(part.target, (first,))), "leaders", part.target[0])
         return True
 
 
@@ -472,7 +474,7 @@ def reduce_replicas(nodes: Nodes, row: PartitionRow, copies: int, kept: Counter[
                 kept[node],
                 node,
             )
-            for node in without(row.target, chosen)
+            for node in exclude_nodes(row.target, chosen)
         )
         kept[best] += 1
         chosen.append(best)

@@ -14,7 +14,7 @@ from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
 from rivven.cluster.metadata.topics import Topics
 from rivven.cluster.metadata.transforms import Transforms
-from rivven.protocol.namespaces import local, prefix_of, realm_of
+from rivven.protocol.namespaces import prefix_of, realm_of, strip_namespace_prefix
 
 DEAD_LETTER_TOPICS_NAMED: Final = 100
 """The most dead-letter topics that an erasure certificate names."""
@@ -44,7 +44,7 @@ class DeadLetterTopics:
         self._of_transforms: dict[str, set[str]] = {}
         topics = image.of(Topics)
         for topic in (*topics.in_namespace(prefix).values(), *topics.soft_deleted_in(prefix).values()):
-            name = local(topic.known_as)
+            name = strip_namespace_prefix(topic.known_as)
             # A topic whose setting is `false` has most likely had `true`.
             of_groups = TAKES_DEAD_LETTERS in topic.configs or name in named
             if (of_groups or name in inputs) and sees(topic.known_as):

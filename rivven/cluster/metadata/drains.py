@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from rivven.cluster.metadata.assignment import Assigner
 from rivven.cluster.metadata.nodes import Nodes
-from rivven.cluster.metadata.partition_state import NO_LEADER, MoveOrigin, PartitionRow, without
+from rivven.cluster.metadata.partition_state import NO_LEADER, MoveOrigin, PartitionRow, exclude_nodes
 
 Replicas = tuple[int, ...]
 
@@ -34,8 +34,8 @@ def drain_target(
     """
     if row.leader == NO_LEADER or nodes.draining.isdisjoint(row.replicas):
         return ()
-    behind = without(row.adding, row.synced)
-    if not nodes.draining.isdisjoint(without(behind, row.target)):
+    behind = exclude_nodes(row.adding, row.synced)
+    if not nodes.draining.isdisjoint(exclude_nodes(behind, row.target)):
         return row.target  # Naming it again drops a replica that was kept only while it was in sync.
     hopeless = [node for node in behind if node in gone]
     unfit = [node for node in row.target if node in nodes.draining or node in hopeless]
@@ -48,15 +48,15 @@ def drain_target(
     if len(target) < min(len(row.target), enough):
         # No other node has room. A drained node that was being filled can still be let go.
         let_go = [node for node in arriving if node in nodes.draining]
-        old = (*spare, *without(row.removing, row.adding))
-        target = without(_swap_in_spares(nodes, row.target, let_go, old), let_go)
+        old = (*spare, *exclude_nodes(row.removing, row.adding))
+        target = exclude_nodes(_swap_in_spares(nodes, row.target, let_go, old), let_go)
     return () if target == row.target else restore_order(nodes, row, target)
 
 
 def _swap_in_spares(nodes: Nodes, target: Replicas, leaving: Sequence[int], spare: Sequence[int]) -> Replicas:
     """Puts `spare` replicas in the places of `leaving` ones, as far as there are some on free machines."""
     for old in leaving:
-        taken = nodes.machines(without(target, (old,)))
+        taken = nodes.machines(exclude_nodes(target, (old,)))
         if free := [node for node in spare if nodes.by_id[node].machine not in taken]:
             target = tuple(free[0] if node == old else node for node in target)
     return target
@@ -70,7 +70,7 @@ def origin_of(row: PartitionRow, draining: frozenset[int]) -> MoveOrigin:
     """
     if row.origin is not None:
         return row.origin
-    original = without(row.replicas, row.adding)
+    original = exclude_nodes(row.replicas, row.adding)
     of_drain = bool(row.removing) and draining.issuperset(row.removing) and not row.automatic
     return MoveOrigin(original, original if of_drain else ())
 
@@ -117,7 +117,9 @@ def undrained_target(nodes: Nodes, row: PartitionRow, ended: Collection[int]) ->
 
 def cancelled_target(nodes: Nodes, row: PartitionRow) -> Replicas:
     """Returns the replicas from before the partition's move, with the preferred leader first again."""
-    return _ordered_like(nodes, without(row.replicas, row.adding), origin_of(row, nodes.draining).replicas)
+    return _ordered_like(
+        nodes, exclude_nodes(row.replicas, row.adding), origin_of(row, nodes.draining).replicas
+    )
 
 
 def restore_order(nodes: Nodes, row: PartitionRow, target: Replicas) -> Replicas:

@@ -32,7 +32,7 @@ from rivven.cluster.metadata.tenants.sharing import ExportDropped, Sharing
 from rivven.cluster.metadata.token_records import Token, TokensForgotten
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.cluster.metadata.transforms import Transform, TransformDropped, Transforms
-from rivven.protocol.namespaces import local, realm_of, tenant_of
+from rivven.protocol.namespaces import realm_of, strip_namespace_prefix, tenant_of
 from rivven_shared.erasure_caveats import OrderCaveats
 
 NAMED_COPIERS = 100
@@ -41,8 +41,8 @@ NAMED_COPIERS = 100
 TOO_MANY = "the outputs of all further transforms, and the mirrors of all further bridges: too many to name"
 
 WATCHED_RECORDS = 250_000
-"""An order is unwatched if its tenant's open orders then weigh more than this (`erasure_rules.weight_of`). A
-record takes 22 bytes in a commit, which may have 15 MiB.
+"""An order is unwatched if its tenant's open orders then weigh more than this
+(`erasure_rules.order_record_count`). A record takes 22 bytes in a commit, which may have 15 MiB.
 """
 
 UNWATCHED = (
@@ -91,7 +91,7 @@ class CopierSurvey:
         """Returns the order with notes of its present copiers, or the same object if none is new."""
         realm = realm_of(order.prefix)
         if realm not in self._by_realm:
-            self._by_realm[realm] = _copiers_in(self._image, realm)
+            self._by_realm[realm] = _find_realm_copiers(self._image, realm)
         return _with_copier_notes(order, self._by_realm[realm], self._image)
 
 
@@ -133,7 +133,7 @@ def _may_end_a_copier(event: Any, realm: str, image: MetadataImage) -> bool:
     return isinstance(event, TransformDropped | TokensForgotten | ExportDropped)
 
 
-def _copiers_in(image: MetadataImage, realm: str) -> _Copiers:
+def _find_realm_copiers(image: MetadataImage, realm: str) -> _Copiers:
     if not realm:
         transforms, tokens, number, exported = image.of(Transforms), image.of(Tokens), 0, set()
     elif (namespace := image.realms.namespaces.get(realm)) is not None:
@@ -178,16 +178,16 @@ def _copier_notes(
     order: ErasureOrder, copiers: _Copiers, image: MetadataImage, *, named: bool
 ) -> Iterator[str]:
     """Yields a note for each copier of the order's topics, and for each copier of their copies."""
-    searched = {local(topic.name) for topic in order.topics}
+    searched = {strip_namespace_prefix(topic.name) for topic in order.topics}
     # For each topic that may have the records: one of the order's topics that they come from.
     origins: dict[str, str] = {}
     for topic in order.topics:
-        name = local(topic.name)
+        name = strip_namespace_prefix(topic.name)
         if topic.topic_id in image.mirrors:
             yield f"the mirror {name}, from where the search ended: its bridge goes on copying to it"
         if topic.topic_id in copiers.exported:
             yield f"whatever the namespaces that import {name} have copied from it, from the beginning"
-        origins |= dict.fromkeys(_names_of(topic, order, image), name)
+        origins |= dict.fromkeys(_topic_names_since_order(topic, order, image), name)
     reached = list(origins)
     for source in reached:  # It grows by the outputs, which may be copied again.
         origin = origins[source]
@@ -210,11 +210,11 @@ def _copier_notes(
                 yield f"the mirrors with records of {origin} in other clusters; {_ASK}"
 
 
-def _names_of(topic: ErasedTopic, order: ErasureOrder, image: MetadataImage) -> list[str]:
+def _topic_names_since_order(topic: ErasedTopic, order: ErasureOrder, image: MetadataImage) -> list[str]:
     """Returns the names that a topic has had since the order. Transforms and consents go by name."""
     names = [topic.name]
     if (present := image.topics_by_id.get(topic.topic_id)) is not None:
         names += [each.name for each in present.former if each.until_ms >= order.requested_ms]
         if present.kept is None:
             names.append(present.name)
-    return list(dict.fromkeys(map(local, names)))
+    return list(dict.fromkeys(map(strip_namespace_prefix, names)))

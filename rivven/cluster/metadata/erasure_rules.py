@@ -46,7 +46,7 @@ from rivven.cluster.metadata.topics import Topics, WatchTrims
 from rivven.core.fair_share import Ledger
 from rivven.errors import ErasureNotAllowed, ErrorCode, InvalidRequest, RivvenError, UnknownTopicOrPartition
 from rivven.log.erasure import record_list
-from rivven.protocol.namespaces import local, realm_of, tenant_of
+from rivven.protocol.namespaces import realm_of, strip_namespace_prefix, tenant_of
 
 OPEN_RECORDS_MAX = 1_000_000
 """The most records that all unfinished erasure orders together may list. Every node holds them in memory, at
@@ -58,8 +58,8 @@ cluster.metadata.erasure_rules.
 """
 
 ENDED_RECORDS = 1_000_000
-"""How many records of ended erasure orders (as counted by `weight_of`) stay in the metadata, so that a node
-which returns with an old disk can erase those records again.
+"""How many records of ended erasure orders (as counted by `order_record_count`) stay in the metadata, so that
+a node which returns with an old disk can erase those records again.
 """
 
 STORING_MS = 600_000
@@ -78,7 +78,7 @@ def decide(command: Any, image: MetadataImage, now_ms: int) -> Decided:
     if isinstance(command, CancelErasure):
         return _cancel(command, image, now_ms), None
     if isinstance(command, NoteTombstones):
-        return (_with_tombstones(command, image),), None
+        return (_add_tombstones_to_order(command, image),), None
     return tuple(
         event for report in command.reports for event in _record_progress(report, image, now_ms)
     ), None
@@ -87,7 +87,7 @@ def decide(command: Any, image: MetadataImage, now_ms: int) -> Decided:
 # -- who has to confirm --------------------------------------------------------------------------------------
 
 
-def members_of(order: ErasureOrder, image: MetadataImage) -> set[int]:
+def members_holding_files(order: ErasureOrder, image: MetadataImage) -> set[int]:
     """Returns the member ids of all present and former nodes that may have files of an erasure order's
     topics.
 
@@ -105,7 +105,7 @@ def members_of(order: ErasureOrder, image: MetadataImage) -> set[int]:
 
 def nodes_of(order: ErasureOrder, image: MetadataImage) -> list[int]:
     """Returns the cluster's present nodes that must confirm an erasure order."""
-    return sorted(map(node_of, filter(image.nodes.has_member, members_of(order, image))))
+    return sorted(map(node_of, filter(image.nodes.has_member, members_holding_files(order, image))))
 
 
 def epochs_digest(order: ErasureOrder, image: MetadataImage) -> str:
@@ -155,7 +155,11 @@ def blocking_topics(order: ErasureOrder, image: MetadataImage) -> list[str]:
     They keep the order from starting.
     """
     topics = ((each, image.topics_by_id.get(each.topic_id)) for each in order.topics)
-    return [local(each.name) for each, topic in topics if topic is not None and not _is_erasable(topic)]
+    return [
+        strip_namespace_prefix(each.name)
+        for each, topic in topics
+        if topic is not None and not _is_erasable(topic)
+    ]
 
 
 def must_queue(order: ErasureOrder, image: MetadataImage, expiry_ms: int) -> bool:
@@ -203,12 +207,12 @@ def _place_order(order: ErasureOrder, image: MetadataImage) -> Decided:
     order = replace(order, topics=tuple(_check_topic(topic, image) for topic in order.topics))
     ledger, by_tenant = Ledger(), Counter[str]()
     for each in family.in_state("waiting", "running"):
-        weight = weight_of(each)
+        weight = order_record_count(each)
         ledger.add(each.holder, weight)
         by_tenant[tenant_of(realm_of(each.prefix))] += weight
-    if by_tenant[tenant_of(realm_of(order.prefix))] + weight_of(order) > WATCHED_RECORDS:
+    if by_tenant[tenant_of(realm_of(order.prefix))] + order_record_count(order) > WATCHED_RECORDS:
         order = mark_unwatched(order)
-    if not ledger.fits(order.holder, weight_of(order), OPEN_RECORDS_MAX):
+    if not ledger.fits(order.holder, order_record_count(order), OPEN_RECORDS_MAX):
         raise _policy_violation(
             "too many records wait for their erasure; order more when earlier orders have ended"
         )
@@ -220,7 +224,7 @@ def _check_topic(asked: ErasedTopic, image: MetadataImage) -> ErasedTopic:
 
     Raises RivvenError if its records cannot be erased.
     """
-    name, topic = local(asked.name), image.topics.get(asked.name)
+    name, topic = strip_namespace_prefix(asked.name), image.topics.get(asked.name)
     if topic is None or topic.topic_id != asked.topic_id:
         raise UnknownTopicOrPartition(
             f"the topic {name} is gone, or was created again since the search for the records to erase"
@@ -236,7 +240,7 @@ def _check_topic(asked: ErasedTopic, image: MetadataImage) -> ErasedTopic:
     return replace(asked, compacted=_is_compacted(topic, image), members=holders.members if holders else ())
 
 
-def weight_of(order: ErasureOrder) -> int:
+def order_record_count(order: ErasureOrder) -> int:
     """Returns how many records an erasure order counts for against the limit `OPEN_RECORDS_MAX`, including
     room for its later tombstones.
     """
@@ -256,9 +260,9 @@ def _drop_ended_orders(family: ErasureOrders, now_ms: int) -> Iterator[ErasureDr
     """Yields the events that drop ended erasure orders beyond ENDED_RECORDS, beginning with the oldest orders
     of the tenant that has the most. Cancelled and failed orders go before complete ones.
     """
-    ended = [(order, weight_of(order)) for order in family.in_state("cancelled", "failed")]
+    ended = [(order, order_record_count(order)) for order in family.in_state("cancelled", "failed")]
     ended += [
-        (order, weight_of(order))
+        (order, order_record_count(order))
         for order in family.in_state("complete")
         if not 0 <= now_ms - family.status[order.key].finished_ms < STORING_MS
     ]
@@ -284,7 +288,9 @@ def _start_order(key: str, image: MetadataImage, now_ms: int) -> Iterator[Any]:
     for each in order.topics:
         topic = image.topics_by_id.get(each.topic_id)
         if topic is not None and _is_compacted(topic, image) != each.compacted:
-            failure = f"the cleanup.policy of {local(each.name)} has changed since the search"
+            failure = (
+                f"the cleanup.policy of {strip_namespace_prefix(each.name)} has changed since the search"
+            )
             yield ErasureStatus(key, "failed", finished_ms=now_ms, failure=failure)
             return
     yield from _trim_events(order, image, now_ms)
@@ -319,7 +325,7 @@ def _cancel(command: CancelErasure, image: MetadataImage, now_ms: int) -> tuple[
     return ()
 
 
-def _with_tombstones(command: NoteTombstones, image: MetadataImage) -> ErasureOrder:
+def _add_tombstones_to_order(command: NoteTombstones, image: MetadataImage) -> ErasureOrder:
     """Returns a running erasure order, extended by the command's tombstones and by the offsets up to which
     the keys were checked.
     """
@@ -378,7 +384,9 @@ def _record_progress(report: ErasureReport, image: MetadataImage, now_ms: int) -
     nodes = image.nodes
     # A single node has no entry in `nodes`, so the reporting node stands for itself.
     present = {node: nodes.by_id[node].epoch for node in nodes_of(order, image)} or {report.node_id: 0}
-    former = {node_of(member) for member in members_of(order, image) if not nodes.has_member(member)}
+    former = {
+        node_of(member) for member in members_holding_files(order, image) if not nodes.has_member(member)
+    }
     if (noted := CopierSurvey(image).noted(order)) is not order:
         yield noted
     yield from _trim_events(order, image, now_ms)

@@ -22,7 +22,7 @@ from rivven.config.broker_settings import ASSIGNMENT_INTERVALS, BROKER_SETTINGS
 from rivven.config.settings import Setting, SettingKind, table
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
 from rivven.machine.command import Command
-from rivven.protocol.namespaces import local
+from rivven.protocol.namespaces import strip_namespace_prefix
 
 GROUPS_MAX = 10_000
 """Pool (Metadata): groups with settings. Refusal: `POLICY_VIOLATION` (44). Share: nine tenths, over the
@@ -226,7 +226,7 @@ class GroupConfigs:
 
     def decide(self, command: AlterGroupConfigs, image: Image, now_ms: int) -> Decided:
         check_level(image.of(Nodes))
-        if not 0 < len(local(command.group_id)) <= NAME_CHARACTERS_MAX:
+        if not 0 < len(strip_namespace_prefix(command.group_id)) <= NAME_CHARACTERS_MAX:
             raise InvalidRequest(
                 f"a group with settings needs a name of 1 to {NAME_CHARACTERS_MAX} characters"
             )

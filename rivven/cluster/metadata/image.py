@@ -52,7 +52,13 @@ from rivven.cluster.metadata.topics import (
 from rivven.cluster.metadata.transforms import Transforms
 from rivven.cluster.metadata.users import ScramCredentials, UserSettingsFamily
 from rivven.cluster.metadata.wasm import WasmModules
-from rivven.protocol.namespaces import ROOT_TRANSLATION, Translation, local, prefix_of, realm_of
+from rivven.protocol.namespaces import (
+    ROOT_TRANSLATION,
+    Translation,
+    prefix_of,
+    realm_of,
+    strip_namespace_prefix,
+)
 from rivven.rules.rule import DataRule
 from rivven.types import AclBinding
 
@@ -152,7 +158,11 @@ class MetadataImage(Image):
         """Returns the data rules that a topic's own namespace has for it, without inherited ones."""
         realm = realm_of(stored) if self.realms.last_number else ""
         owner = self.realms.images.get(realm) if realm else self
-        return () if owner is None else owner.of(DataRules).covering(local(stored) if realm else stored)
+        return (
+            ()
+            if owner is None
+            else owner.of(DataRules).covering(strip_namespace_prefix(stored) if realm else stored)
+        )
 
     def rules_covering(self, stored: str) -> tuple[DataRule, ...]:
         """Returns a topic's data rules, with those that a mirror inherited. Internal topics have none."""

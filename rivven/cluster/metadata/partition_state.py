@@ -87,20 +87,20 @@ class PartitionRow(Struct, frozen=True, gc=False):
     @property
     def hosts(self) -> tuple[int, ...]:
         """The nodes that have, or must create, a log of this partition: all replicas that are not purged."""
-        return without(self.replicas, self.purged) if self.purged else self.replicas
+        return exclude_nodes(self.replicas, self.purged) if self.purged else self.replicas
 
     def may_purge(self, node: int, alive: Collection[int]) -> bool:
         """Whether the node may delete its replica of a soft-deleted topic, because another live replica has
         all committed records.
         """
-        return node in self.hosts and bool(without(self.in_sync(alive), (node,)))
+        return node in self.hosts and bool(exclude_nodes(self.in_sync(alive), (node,)))
 
     def has_last_copy(self, node: int) -> bool:
         """Whether the node has the only complete replica, so that no other node has the records or could
         bring them back when it returns.
         """
-        partial = without(self.adding + self.refilling, self.synced)
-        return node in self.hosts and not without(self.hosts, (node, *partial))
+        partial = exclude_nodes(self.adding + self.refilling, self.synced)
+        return node in self.hosts and not exclude_nodes(self.hosts, (node, *partial))
 
     @property
     def moving(self) -> bool:
@@ -109,7 +109,7 @@ class PartitionRow(Struct, frozen=True, gc=False):
     @property
     def target(self) -> tuple[int, ...]:
         """The replicas that the partition has once its reassignment is complete."""
-        return without(self.replicas, self.removing)
+        return exclude_nodes(self.replicas, self.removing)
 
     @property
     def only_replica_moves(self) -> bool:
@@ -151,8 +151,8 @@ class PartitionRow(Struct, frozen=True, gc=False):
         Those outside `synced` count too: after a common power failure the controller may have fenced a slow
         node, and so dropped it from the ISR, before it knew that the others had crashed as well.
         """
-        partial = without(self.adding + self.refilling, self.synced)
-        return without(self.hosts, self.failed + partial)
+        partial = exclude_nodes(self.adding + self.refilling, self.synced)
+        return exclude_nodes(self.hosts, self.failed + partial)
 
 
 class LogEnd(Struct, frozen=True, array_like=True, gc=False):
@@ -213,7 +213,7 @@ class LogEnd(Struct, frozen=True, array_like=True, gc=False):
         return ends | {self.epoch_before: self.epoch_start} | {self.last_epoch: self.end}
 
 
-def longest(ends: Collection[LogEnd]) -> tuple[int, ...]:
+def nodes_with_longest_log(ends: Collection[LogEnd]) -> tuple[int, ...]:
     """Returns the nodes with the longest of these logs.
 
     An empty log has an epoch, but no record of it. So it never beats a log that ends later.
@@ -236,11 +236,11 @@ class PartitionRules(Struct, frozen=True):
     """The node id of each additional process on a machine, paired with that of the first process."""
 
 
-def without(nodes: Iterable[int], others: Collection[int]) -> tuple[int, ...]:
+def exclude_nodes(nodes: Iterable[int], others: Collection[int]) -> tuple[int, ...]:
     return tuple(node for node in nodes if node not in others)
 
 
-def changed(row: PartitionRow, **fields: Any) -> PartitionRow:
+def next_partition_state(row: PartitionRow, **fields: Any) -> PartitionRow:
     """Returns the next partition state. Passing `leader`, even the same one, begins a new leader epoch."""
     if "leader" in fields:
         fields["leader_epoch"] = row.leader_epoch + 1
@@ -259,7 +259,9 @@ def changed(row: PartitionRow, **fields: Any) -> PartitionRow:
 
 def with_throttle(row: PartitionRow, rate: int | None) -> PartitionRow:
     """Sets the throttle of a running reassignment. A `rate` of None keeps the current one."""
-    return changed(row, throttle=rate) if row.adding and rate not in (None, row.throttle) else row
+    return (
+        next_partition_state(row, throttle=rate) if row.adding and rate not in (None, row.throttle) else row
+    )
 
 
 def first_row(replicas: tuple[int, ...], rules: PartitionRules) -> PartitionRow:
@@ -278,13 +280,13 @@ def apply_due_changes(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
     in_doubt = row.in_doubt(rules.alive)
     if serving and len(serving) < len(row.synced):
         # Live members in doubt stay. Those that seem to serve may have crashed too, and not be fenced yet.
-        row = _shrink_isr(row, without(row.synced, serving + in_doubt), rules)
-    candidates = without(serving, rules.draining) or serving
+        row = _shrink_isr(row, exclude_nodes(row.synced, serving + in_doubt), rules)
+    candidates = exclude_nodes(serving, rules.draining) or serving
     if row.leader in candidates:
         return row
     if candidates:
-        return changed(row, leader=candidates[0])
-    return row if row.leader == NO_LEADER else changed(row, leader=NO_LEADER)
+        return next_partition_state(row, leader=candidates[0])
+    return row if row.leader == NO_LEADER else next_partition_state(row, leader=NO_LEADER)
 
 
 def after_log_comparison(
@@ -300,17 +302,18 @@ def after_log_comparison(
     """
     by_node = {each.node_id: each for each in ends}
     members = row.in_doubt(rules.alive)
-    if row.leader != NO_LEADER or not members or without(members, by_node):
+    if row.leader != NO_LEADER or not members or exclude_nodes(members, by_node):
         return row  # A live member that was not heard could be made to cut off its records.
     candidates = [by_node[node] for node in members]
-    best = by_node[longest(candidates)[0]]
-    for node in without(row.comparable, row.synced):
+    best = by_node[nodes_with_longest_log(candidates)[0]]
+    for node in exclude_nodes(row.comparable, row.synced):
         may_lead = node in by_node and node in may_join and not predecessors(row, node, rules)
         if may_lead and by_node[node].continues(best):
             candidates.append(by_node[node])
-    trusted = longest(candidates)
+    trusted = nodes_with_longest_log(candidates)
     return apply_due_changes(
-        changed(row, synced=row.synced + trusted, doubted=without(row.doubted, trusted)), rules
+        next_partition_state(row, synced=row.synced + trusted, doubted=exclude_nodes(row.doubted, trusted)),
+        rules,
     )
 
 
@@ -320,7 +323,7 @@ def electable(row: PartitionRow, rules: PartitionRules) -> tuple[int, ...]:
     One that was purged is passed over, unless all others have been removed. So is a new replica on the
     machine of an old one.
     """
-    nodes = without(without(row.replicas, row.purged + row.refilling) or row.replicas, row.failed)
+    nodes = exclude_nodes(exclude_nodes(row.replicas, row.purged + row.refilling) or row.replicas, row.failed)
     return tuple(node for node in nodes if node in rules.alive and not predecessors(row, node, rules))
 
 
@@ -329,7 +332,7 @@ def unclean_candidates(row: PartitionRow, rules: PartitionRules) -> tuple[int, .
 
     Those that are not `electable` count too, because they may have more than the others.
     """
-    return tuple(node for node in without(row.hosts, row.failed) if node in rules.alive)
+    return tuple(node for node in exclude_nodes(row.hosts, row.failed) if node in rules.alive)
 
 
 def wants_unclean_election(row: PartitionRow, rules: PartitionRules) -> bool:
@@ -348,7 +351,7 @@ def best_unclean_leader(
     replica must be `electable`.
     """
     usual = electable(row, rules)
-    best = longest(ends) if ends else usual
+    best = nodes_with_longest_log(ends) if ends else usual
     starts = {each.node_id: each.log_start for each in ends}
 
     def drawbacks(node: int) -> tuple[int, ...]:
@@ -362,10 +365,11 @@ def best_unclean_leader(
 def elected_uncleanly(row: PartitionRow, node: int, rules: PartitionRules) -> PartitionRow:
     """Returns the state after an unclean election: `node` leads, whatever records it lacks."""
     row = _replace_predecessors(row, node, rules)
-    marks = {"purged": without(row.purged, (node,)), "refilling": without(row.refilling, (node,))}
+    marks = {"purged": exclude_nodes(row.purged, (node,)), "refilling": exclude_nodes(row.refilling, (node,))}
     epoch = row.leader_epoch + 1
     return apply_due_changes(
-        changed(row, leader=node, synced=(node,), doubted=(), unclean_epoch=epoch, **marks), rules
+        next_partition_state(row, leader=node, synced=(node,), doubted=(), unclean_epoch=epoch, **marks),
+        rules,
     )
 
 
@@ -374,13 +378,13 @@ def with_isr_change(
 ) -> PartitionRow:
     """Applies as much of a leader's ISR change as is safe. The partition epoch rises in any case, which tells
     the leader that no retry of its request can take effect later."""
-    marks = {name: without(getattr(row, name), joining) for name in ("failed", "refilling", "doubted")}
-    row = changed(row, synced=(*row.synced, *joining), **marks)
+    marks = {name: exclude_nodes(getattr(row, name), joining) for name in ("failed", "refilling", "doubted")}
+    row = next_partition_state(row, synced=(*row.synced, *joining), **marks)
     for node in joining:
         row = _replace_predecessors(row, node, rules)
     # Dead replicas leave the ISR first, or a lagging one would leave in their place.
     row = apply_due_changes(row, rules)
-    return _shrink_isr(row, without(leaving, (row.leader,)), rules)
+    return _shrink_isr(row, exclude_nodes(leaving, (row.leader,)), rules)
 
 
 def predecessors(row: PartitionRow, node: int, rules: PartitionRules) -> tuple[int, ...]:
@@ -396,9 +400,9 @@ def _replace_predecessors(row: PartitionRow, node: int, rules: PartitionRules) -
     counts twice for `min.insync.replicas`."""
     if not (old := predecessors(row, node, rules)):
         return row
-    adding = without(row.adding, (node,)) if without(old, row.adding) else row.adding
+    adding = exclude_nodes(row.adding, (node,)) if exclude_nodes(old, row.adding) else row.adding
     leader = node if row.leader in old else row.leader
-    return changed(row, replicas=without(row.replicas, old), adding=adding, leader=leader)
+    return next_partition_state(row, replicas=exclude_nodes(row.replicas, old), adding=adding, leader=leader)
 
 
 def after_restart(
@@ -410,28 +414,36 @@ def after_restart(
     crashed replica to be marked as possibly lacking records.
     """
     # An only replica has none to compare with.
-    if doubts and rules.durable and not clean and node in row.synced and without(row.comparable, (node,)):
+    if (
+        doubts
+        and rules.durable
+        and not clean
+        and node in row.synced
+        and exclude_nodes(row.comparable, (node,))
+    ):
         # It keeps its place in `synced`: the members that seem to run may have crashed too.
-        row = changed(row, doubted=(*row.doubted, node), failed=without(row.failed, (node,)))
+        row = next_partition_state(
+            row, doubted=(*row.doubted, node), failed=exclude_nodes(row.failed, (node,))
+        )
         return apply_due_changes(row, rules)
     row = apply_due_changes(row, replace(rules, alive=rules.alive - {node}))
     if node in row.failed:
-        row = changed(row, failed=without(row.failed, (node,)))
+        row = next_partition_state(row, failed=exclude_nodes(row.failed, (node,)))
     if not clean and not rules.durable and node in row.synced:
         # With relaxed flushing, the crash may have lost committed records of this replica.
-        if others := without(row.synced, (node,)):
-            row = changed(row, synced=others)
+        if others := exclude_nodes(row.synced, (node,)):
+            row = next_partition_state(row, synced=others)
         else:
-            row = changed(row, unclean_epoch=row.leader_epoch + 1)
+            row = next_partition_state(row, unclean_epoch=row.leader_epoch + 1)
     return apply_due_changes(row, rules)
 
 
 def after_replica_failure(row: PartitionRow, node: int, rules: PartitionRules) -> PartitionRow:
     """Returns the state after a replica was damaged. The last ISR member stays, as an operator may repair it.
     The new leader epoch makes the leader forget that replica's log end offset."""
-    synced = without(row.synced, (node,)) or row.synced
+    synced = exclude_nodes(row.synced, (node,)) or row.synced
     return apply_due_changes(
-        changed(row, synced=synced, failed=(*row.failed, node), leader=row.leader), rules
+        next_partition_state(row, synced=synced, failed=(*row.failed, node), leader=row.leader), rules
     )
 
 
@@ -443,55 +455,59 @@ def after_purge(row: PartitionRow, node: int, rules: PartitionRules) -> Partitio
     """
     if not row.may_purge(node, rules.alive):
         return row
-    others = {name: without(getattr(row, name), (node,)) for name in ("synced", "failed", "refilling")}
-    return apply_due_changes(changed(row, purged=(*row.purged, node), leader=row.leader, **others), rules)
+    others = {name: exclude_nodes(getattr(row, name), (node,)) for name in ("synced", "failed", "refilling")}
+    return apply_due_changes(
+        next_partition_state(row, purged=(*row.purged, node), leader=row.leader, **others), rules
+    )
 
 
 def after_restore(row: PartitionRow) -> PartitionRow:
     """Returns the partition state after a soft-deleted topic was restored: its purged replicas fetch
     again.
     """
-    return changed(row, purged=(), refilling=row.refilling + row.purged) if row.purged else row
+    return next_partition_state(row, purged=(), refilling=row.refilling + row.purged) if row.purged else row
 
 
 def after_disk_loss(row: PartitionRow, node: int, rules: PartitionRules) -> PartitionRow:
     """Returns the state after a node's disk was lost. The node leaves the ISR even as its last member."""
-    return apply_due_changes(changed(row, synced=without(row.synced, (node,))), rules)
+    return apply_due_changes(next_partition_state(row, synced=exclude_nodes(row.synced, (node,))), rules)
 
 
 def reassigned(row: PartitionRow, target: tuple[int, ...], rules: PartitionRules) -> PartitionRow:
     """Starts a reassignment to `target`. The old replicas stay until the new ones are in sync."""
-    original = without(row.replicas, row.adding)
+    original = exclude_nodes(row.replicas, row.adding)
     # An in-sync replica of an earlier reassignment may be needed, so it leaves like an original one.
-    removing = tuple(node for node in without(row.replicas, target) if node in original or node in row.synced)
+    removing = tuple(
+        node for node in exclude_nodes(row.replicas, target) if node in original or node in row.synced
+    )
     replicas = target + removing
     if (replicas, removing) == (row.replicas, row.removing):
         return row
-    epoch = {"leader": row.leader} if without(row.replicas, replicas) else {}
-    adding = without(replicas, original)
+    epoch = {"leader": row.leader} if exclude_nodes(row.replicas, replicas) else {}
+    adding = exclude_nodes(replicas, original)
     return apply_due_changes(
-        changed(row, replicas=replicas, adding=adding, removing=removing, **epoch), rules
+        next_partition_state(row, replicas=replicas, adding=adding, removing=removing, **epoch), rules
     )
 
 
 def _finish_move_if_done(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
     target = row.target
-    staying = without(row.in_sync(rules.alive), row.removing)
-    before = len(without(row.synced, row.adding))
-    if without(row.adding, row.synced + row.removing + row.purged):
+    staying = exclude_nodes(row.in_sync(rules.alive), row.removing)
+    before = len(exclude_nodes(row.synced, row.adding))
+    if exclude_nodes(row.adding, row.synced + row.removing + row.purged):
         return row
-    if len(staying) < min(len(without(target, row.purged)) or 1, max(rules.min_insync, before)):
+    if len(staying) < min(len(exclude_nodes(target, row.purged)) or 1, max(rules.min_insync, before)):
         return row
     if not row.removing:
-        return changed(row, adding=())
+        return next_partition_state(row, adding=())
     leader = row.leader if row.leader in staying else staying[0]
-    return changed(row, replicas=target, adding=(), removing=(), leader=leader)
+    return next_partition_state(row, replicas=target, adding=(), removing=(), leader=leader)
 
 
 def _shrink_isr(row: PartitionRow, leaving: Collection[int], rules: PartitionRules) -> PartitionRow:
     spare = max(0, len(row.synced) - row.floor(rules.min_insync))
     gone = [node for node in row.synced if node in leaving][:spare]
-    return changed(row, synced=without(row.synced, gone)) if gone else row
+    return next_partition_state(row, synced=exclude_nodes(row.synced, gone)) if gone else row
 
 
 def pack_rows(rows: Iterable[tuple[int, PartitionRow]]) -> bytes:

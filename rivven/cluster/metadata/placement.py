@@ -40,7 +40,7 @@ from rivven.cluster.metadata.partition_state import (
     MoveOrigin,
     PartitionRow,
     PartitionRules,
-    without,
+    exclude_nodes,
 )
 from rivven.cluster.metadata.regions import Location, check_location
 from rivven.cluster.metadata.remote_keys import RemoteKeys
@@ -332,7 +332,7 @@ class _Draft:
     def with_origin(self, row: PartitionRow, origin: MoveOrigin) -> PartitionRow:
         """Returns the partition state with this origin of its move, if it moves and the level allows it."""
         stores = row.moving and row.origin != origin and self.nodes.level >= MOVE_ORIGINS_LEVEL
-        return partition_state.changed(row, origin=origin) if stores else row
+        return partition_state.next_partition_state(row, origin=origin) if stores else row
 
     def throttled_by_drain(self, row: PartitionRow, rate: int | None) -> PartitionRow:
         """Gives a move the throttle of a drain, and notes the former one for the end of that drain."""
@@ -341,7 +341,7 @@ class _Draft:
             row if new is row else self.with_origin(new, drains.origin_before_drain(row, self.nodes.draining))
         )
 
-    def change(
+    def change_partition(
         self, partition: PartitionById, decide: Callable[[PartitionRow, PartitionRules], PartitionRow]
     ) -> RivvenError | None:
         """Applies `decide` to one partition's state. Returns the error if that is refused, else None."""
@@ -470,7 +470,7 @@ def _hand_over_groups(draft: _Draft, command: HandOverGroups) -> None:
 
     for index, row in enumerate(topic.rows):
         if row.leader == node.node_id:
-            draft.change((topic.topic_id, index), handed_over)
+            draft.change_partition((topic.topic_id, index), handed_over)
 
 
 def _drain(draft: _Draft, command: DrainNode) -> None:
@@ -488,7 +488,7 @@ def _drain(draft: _Draft, command: DrainNode) -> None:
         row = _without_past_drains(draft, row)
         if not command.draining:
             row = _revert_drains(draft, changing, row, rules)
-        elif not changing.isdisjoint(without(row.replicas, row.adding) + row.removing):
+        elif not changing.isdisjoint(exclude_nodes(row.replicas, row.adding) + row.removing):
             row = draft.throttled_by_drain(row, rate)
         return partition_state.apply_due_changes(row, rules)
 
@@ -514,12 +514,12 @@ def _revert_drains(draft: _Draft, ended: set[int], row: PartitionRow, rules: Par
     if row.leader != NO_LEADER:  # Otherwise a partial copy may be the best that is left.
         new = partition_state.reassigned(row, drains.undrained_target(nodes, row, ended), rules)
     if row.throttle in rates:  # Any other rate was set later, or by another drain.
-        remaining = drains.drain_rate(nodes, without(new.removing, ended))
+        remaining = drains.drain_rate(nodes, exclude_nodes(new.removing, ended))
         new = partition_state.with_throttle(new, remaining or origin.throttle)
     return new
 
 
-def _replace(draft: _Draft, command: ReplaceNode) -> None:
+def _replace_node(draft: _Draft, command: ReplaceNode) -> None:
     node_id = command.node_id
     node = draft.nodes.require_node(node_id)
     if node.alive:
@@ -533,7 +533,7 @@ def _replace(draft: _Draft, command: ReplaceNode) -> None:
     draft.change_all(node_id, lambda row, rules: partition_state.after_disk_loss(row, node_id, rules))
 
 
-def _remove(draft: _Draft, command: RemoveNode) -> None:
+def _remove_node(draft: _Draft, command: RemoveNode) -> None:
     node_id = command.node_id
     node = draft.nodes.require_node(node_id)
     others = sorted(draft.nodes.alive - {node_id})
@@ -546,18 +546,21 @@ def _remove(draft: _Draft, command: RemoveNode) -> None:
 
     def removed(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
         # A partition with no replica left gets an empty one, which only an unclean election makes leader.
-        replicas = without(row.replicas, (node_id,)) or (others[0],)
-        adding = row.adding if without(replicas, row.adding) else ()
-        removing = without(row.removing, _substitute_replica(draft.nodes, row, node_id))
+        replicas = exclude_nodes(row.replicas, (node_id,)) or (others[0],)
+        adding = row.adding if exclude_nodes(replicas, row.adding) else ()
+        removing = exclude_nodes(row.removing, _substitute_replica(draft.nodes, row, node_id))
         second = [
-            new for new in replicas if without(partition_state.predecessors(row, new, rules), (node_id,))
+            new
+            for new in replicas
+            if exclude_nodes(partition_state.predecessors(row, new, rules), (node_id,))
         ]
         if second and not (adding and removing):  # The move ends: one replica per machine.
-            replicas, removing = without(replicas, second), ()
+            replicas, removing = exclude_nodes(replicas, second), ()
         if node_id in row.adding:
             replicas = drains.restore_order(draft.nodes, row, replicas)
         return partition_state.apply_due_changes(
-            partition_state.changed(row, replicas=replicas, adding=adding, removing=removing), rules
+            partition_state.next_partition_state(row, replicas=replicas, adding=adding, removing=removing),
+            rules,
         )
 
     draft.put_node(replace(node, alive=False))
@@ -569,13 +572,13 @@ def _substitute_replica(nodes: Nodes, row: PartitionRow, node_id: int) -> tuple[
     """Returns the replica, if any, that a move no longer removes because this node leaves its target."""
     if node_id not in row.target:
         return ()
-    taken = nodes.machines(without(row.target, (node_id,)))
+    taken = nodes.machines(exclude_nodes(row.target, (node_id,)))
     free = [node for node in row.removing if nodes.by_id[node].machine not in taken]
     free.sort(key=lambda node: (node not in row.synced, node in nodes.draining))
     return tuple(free[:1])
 
 
-def _recover(draft: _Draft, command: RecoverCluster) -> None:
+def _recover_cluster(draft: _Draft, command: RecoverCluster) -> None:
     nodes = draft.nodes
     survivor = nodes.require_node(command.node_id)
     draft.first_events += [
@@ -589,7 +592,7 @@ def _recover(draft: _Draft, command: RecoverCluster) -> None:
         epoch = row.leader_epoch + RECOVERY_LEAP
         # A lost entry may have taken any member out of the ISR, so the survivors compare their logs.
         doubted = row.synced if nodes.level >= DOUBTS_LEVEL and len(row.comparable) > 1 else row.doubted
-        return partition_state.changed(
+        return partition_state.next_partition_state(
             replace(row, leader_epoch=epoch), leader=NO_LEADER, unclean_epoch=epoch, doubted=doubted
         )
 
@@ -608,11 +611,11 @@ def _alter_synced(draft: _Draft, command: AlterSynced) -> None:
         if keys := draft.image.of(RemoteKeys).by_topic.get(change.partition[0]):
             joining = [node for node in joining if keys.may_join(row, draft.nodes, node)]
         if change.successor in row.in_sync(rules.alive):
-            row = partition_state.changed(row, leader=change.successor)
+            row = partition_state.next_partition_state(row, leader=change.successor)
         return partition_state.with_isr_change(row, joining, change.leaving, rules)
 
     for change in command.changes:
-        draft.change(change.partition, partial(alter, change))
+        draft.change_partition(change.partition, partial(alter, change))
 
 
 def _fail_replicas(draft: _Draft, command: FailReplicas) -> None:
@@ -623,7 +626,7 @@ def _fail_replicas(draft: _Draft, command: FailReplicas) -> None:
             ErrorCode.STALE_BROKER_EPOCH,
         )
     for partition in command.partitions:
-        draft.change(
+        draft.change_partition(
             partition,
             lambda row, rules: (
                 partition_state.after_replica_failure(row, node_id, rules) if node_id in row.replicas else row
@@ -636,7 +639,7 @@ def _purge_replicas(draft: _Draft, command: PurgeReplicas) -> list[int]:
     topic, node_id = draft.topics.require_soft_deleted(command.topic_id, command.deleted_ms), command.node_id
     spare = [index for index, row in enumerate(topic.rows) if row.may_purge(node_id, draft.nodes.alive)]
     for index in spare:
-        draft.change(
+        draft.change_partition(
             (topic.topic_id, index), lambda row, rules: partition_state.after_purge(row, node_id, rules)
         )
     return spare
@@ -644,7 +647,7 @@ def _purge_replicas(draft: _Draft, command: PurgeReplicas) -> list[int]:
 
 def _elect(draft: _Draft, command: ElectLeaders) -> list[RivvenError | None]:
     elect = _elect_only_candidate if command.unclean else _elect_preferred
-    return [draft.change(partition, elect) for partition in command.partitions]
+    return [draft.change_partition(partition, elect) for partition in command.partitions]
 
 
 def _elect_longest(draft: _Draft, command: ElectLongestLogs) -> None:
@@ -660,7 +663,7 @@ def _elect_longest(draft: _Draft, command: ElectLongestLogs) -> None:
         )
 
     for logs in command.partitions:
-        draft.change(logs.partition, partial(elect, logs))
+        draft.change_partition(logs.partition, partial(elect, logs))
 
 
 def _elect_preferred(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
@@ -672,7 +675,7 @@ def _elect_preferred(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
             "the preferred replica is not in sync, or is being drained",
             ErrorCode.PREFERRED_LEADER_NOT_AVAILABLE,
         )
-    return partition_state.changed(row, leader=first)
+    return partition_state.next_partition_state(row, leader=first)
 
 
 def _replicas_with_keys(image: Image, logs: ComparedLogs, row: PartitionRow) -> list[int]:
@@ -717,7 +720,7 @@ def _elect_uncleanly(draft: _Draft, command: ElectUncleanly) -> list[RivvenError
             raise election_error("an automatic unclean election is no longer due")
         return partition_state.elected_uncleanly(row, winner, rules)
 
-    return [draft.change(logs.partition, partial(elect, logs)) for logs in command.partitions]
+    return [draft.change_partition(logs.partition, partial(elect, logs)) for logs in command.partitions]
 
 
 def _elect_only_candidate(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
@@ -746,7 +749,9 @@ def _reassign(draft: _Draft, command: Reassign) -> list[RivvenError | None]:
             if not row.moving:
                 raise RivvenError("no reassignment is under way", ErrorCode.NO_REASSIGNMENT_IN_PROGRESS)
             target = drains.cancelled_target(draft.nodes, row)
-        elif command.keep_factor and len(target) != (factor := len(without(row.replicas, row.removing))):
+        elif command.keep_factor and len(target) != (
+            factor := len(exclude_nodes(row.replicas, row.removing))
+        ):
             raise RivvenError(
                 f"the replication factor would change from {factor} to {len(target)}",
                 ErrorCode.INVALID_REPLICATION_FACTOR,
@@ -759,7 +764,7 @@ def _reassign(draft: _Draft, command: Reassign) -> list[RivvenError | None]:
                 "the automatic reassignment is outdated: the operator has set the replicas meanwhile"
             )
         check_replicas(draft.nodes, [target])
-        more = added + Counter(without(target, row.replicas))
+        more = added + Counter(exclude_nodes(target, row.replicas))
         check_node_room(draft.topics, more)
         added = more
         if resizes and not command.supervised:
@@ -769,7 +774,8 @@ def _reassign(draft: _Draft, command: Reassign) -> list[RivvenError | None]:
         return _start_move(draft, command, row, target, rules)
 
     return [
-        draft.change(partition, partial(reassign, partition, target)) for partition, target in command.targets
+        draft.change_partition(partition, partial(reassign, partition, target))
+        for partition, target in command.targets
     ]
 
 
@@ -783,7 +789,7 @@ def _start_move(
         origin, automatic = MoveOrigin(drains.origin_of(row, rules.draining).replicas), command.automatic
     row = draft.with_origin(partition_state.reassigned(row, target, rules), origin)
     if row.moving and row.automatic != automatic:
-        row = partition_state.changed(row, automatic=automatic)
+        row = partition_state.next_partition_state(row, automatic=automatic)
     if command.throttle is None and not row.throttle:
         return draft.throttled_by_drain(row, drains.drain_rate(draft.nodes, row.removing))
     return partition_state.with_throttle(row, command.throttle)
@@ -810,8 +816,8 @@ _DECISIONS: dict[type, Callable[[_Draft, Any], Any]] = {
     FenceNode: _fence,
     HandOverGroups: _hand_over_groups,
     DrainNode: _drain,
-    ReplaceNode: _replace,
-    RemoveNode: _remove,
+    ReplaceNode: _replace_node,
+    RemoveNode: _remove_node,
     AlterSynced: _alter_synced,
     FailReplicas: _fail_replicas,
     PurgeReplicas: _purge_replicas,
@@ -821,6 +827,6 @@ _DECISIONS: dict[type, Callable[[_Draft, Any], Any]] = {
     Reassign: _reassign,
     ChooseReplicas: _choose_replicas,
     FitMinimums: _fit_min_insync,
-    RecoverCluster: _recover,
+    RecoverCluster: _recover_cluster,
     SettleRows: lambda draft, _command: draft.change_all(None, partition_state.apply_due_changes),
 }

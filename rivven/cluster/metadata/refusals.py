@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from rivven.cluster.metadata.topic_names import NAME_CHARACTERS_MAX
 from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
-from rivven.protocol.namespaces import local
+from rivven.protocol.namespaces import strip_namespace_prefix
 
 
 def topic_exists(name: str) -> RivvenError:
@@ -30,4 +30,4 @@ def shown_name(name: str) -> str:
     """Returns a topic or group name as its client knows it, truncated so that the error message fits into
     every version of a response.
     """
-    return local(name)[:NAME_CHARACTERS_MAX]
+    return strip_namespace_prefix(name)[:NAME_CHARACTERS_MAX]

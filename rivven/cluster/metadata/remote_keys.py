@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.nodes import Nodes
-from rivven.cluster.metadata.partition_state import PartitionRow, without
+from rivven.cluster.metadata.partition_state import PartitionRow, exclude_nodes
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import Topics
 from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
@@ -38,7 +38,7 @@ It is empty if there was no restore.
 """
 
 
-def round_of(key_id: str) -> int:
+def rotation_round_of_key(key_id: str) -> int:
     return int(key_id[:8], 16)
 
 
@@ -85,7 +85,7 @@ class RemoteKeyState(Struct, frozen=True, omit_defaults=True):
         if not topic.rows:
             return [key for key, members in self.holders.items() if members]
         row = topic.rows[partition]
-        replicas = without(row.replicas, row.adding)
+        replicas = exclude_nodes(row.replicas, row.adding)
         return [
             key
             for key in self.needed(row, nodes)
@@ -101,7 +101,11 @@ class RemoteKeyState(Struct, frozen=True, omit_defaults=True):
         to others.
         """
         alive = {nodes.by_id[node].member for node in nodes.alive} if nodes.by_id else {0}
-        return [key for key, held in self.holders.items() if round_of(key) == self.round and alive & {*held}]
+        return [
+            key
+            for key, held in self.holders.items()
+            if rotation_round_of_key(key) == self.round and alive & {*held}
+        ]
 
 
 class FormerKeks(Struct, frozen=True):
@@ -213,7 +217,7 @@ class RemoteKeys:
                     command.lost or (member not in hosts and old.is_everywhere(key_id, topic, nodes))
                 )
                 if reply:
-                    left = without(old.holders[key_id], (member,))
+                    left = exclude_nodes(old.holders[key_id], (member,))
                     new = replace(old, holders=old.holders | {key_id: left})
             case AllowPlainObjects():
                 # Any partition may now get plaintext objects again, so none counts as re-encrypted.
@@ -251,7 +255,7 @@ def storage_before_restore(image: Image, topic_id: UUID) -> History:
 
 
 def _with_key_holder(old: RemoteKeyState, command: HoldRemoteKey, nodes: Nodes) -> RemoteKeyState:
-    key_id, number = command.key_id, round_of(command.key_id)
+    key_id, number = command.key_id, rotation_round_of_key(command.key_id)
     if command.made and key_id not in old.holders and (number != old.round or old.reachable_keys(nodes)):
         raise RivvenError(
             "another leader has already created the key that encrypts the topic in remote storage",
@@ -260,7 +264,7 @@ def _with_key_holder(old: RemoteKeyState, command: HoldRemoteKey, nodes: Nodes) 
     if number < old.oldest_round:
         return old
     holders = old.holders | {key_id: tuple(sorted({*old.holders.get(key_id, ()), command.member}))}
-    new = replace(old, holders=dict(sorted(holders.items(), key=lambda item: round_of(item[0]))))
+    new = replace(old, holders=dict(sorted(holders.items(), key=lambda item: rotation_round_of_key(item[0]))))
     return new if number <= old.round else replace(new, round=number, resealed=())
 
 
@@ -271,5 +275,7 @@ def _with_resealed_partition(old: RemoteKeyState, command: PartitionResealed, to
     done = tuple(sorted({*old.resealed, command.partition}))
     if len(done) < topic.partitions:
         return replace(old, resealed=done)
-    holders = {key: members for key, members in old.holders.items() if round_of(key) == old.round}
+    holders = {
+        key: members for key, members in old.holders.items() if rotation_round_of_key(key) == old.round
+    }
     return replace(old, holders=holders, oldest_round=old.round, resealed=(), plain=False)

@@ -43,7 +43,7 @@ from rivven.cluster.metadata.topics import (
     check_name,
 )
 from rivven.errors import ErrorCode, RivvenError
-from rivven.protocol.namespaces import local, prefix_of, realm_of, tenant_of
+from rivven.protocol.namespaces import prefix_of, realm_of, strip_namespace_prefix, tenant_of
 from rivven.rules.rule import DataRule, MaskField
 from rivven.rules.weakened_masks import lifted_masks
 
@@ -93,7 +93,7 @@ def _soft_delete(command: DeleteTopic, image: MetadataImage, now_ms: int) -> Dec
     # Deletion times of one name must increase, even if the clocks of two controllers disagree.
     deleted_ms = max([now_ms, *(at + 1 for at, _ in image.deleted_under(topic.name))])
     masks = _read_masks(image.own_rules_covering(topic.name))
-    subjects = [local(topic.name) + suffix for suffix in _SUFFIXES if masks]
+    subjects = [strip_namespace_prefix(topic.name) + suffix for suffix in _SUFFIXES if masks]
     subjects += [subject for rule in masks for subject in _mask_config(rule).subjects]
     deletion = SoftDeletion(
         topic.name,
@@ -140,7 +140,7 @@ def _check_masks(topic: Topic, deletion: SoftDeletion, name: str, image: Metadat
     name, either at the deletion or now.
     """
     owner: Image = image.realms.images.get(realm_of(name), image)
-    old, new = local(deletion.name), local(name)
+    old, new = strip_namespace_prefix(deletion.name), strip_namespace_prefix(name)
     after = {rule.name: replace(rule, topics=(new,)) for rule in image.own_rules_covering(name)}
     before = _read_masks(image.own_rules_covering(deletion.name))
     # The topic has only digests of its masks, so their settings are looked up in the rules' history.

@@ -89,7 +89,7 @@ from rivven.cluster.metadata.topic_settings import (
 from rivven.cluster.metadata.topic_state import UNSIZED, FormerName, Sizing, SoftDeletion, Topic
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
 from rivven.machine.command import Command
-from rivven.protocol.namespaces import local, prefix_of
+from rivven.protocol.namespaces import prefix_of, strip_namespace_prefix
 
 PARTITIONS_PER_TOPIC_MAX = 10_000
 """The limit on one topic's partitions: as many as a node was measured to start with in five seconds.
@@ -675,7 +675,7 @@ def _check_nodes(image: Image, configs: Mapping[str, str], before: Mapping[str, 
 def check_name(topics: Topics, name: str, *, internal: bool = False) -> None:
     """Raises RivvenError unless the name is legal and free."""
     problem = name_problem(name)
-    if problem is None and local(name) in RESERVED_TOPICS and not internal:
+    if problem is None and strip_namespace_prefix(name) in RESERVED_TOPICS and not internal:
         if name in topics.by_name:
             raise topic_exists(name)
         problem = "the name is reserved for the broker"

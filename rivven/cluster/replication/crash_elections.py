@@ -20,7 +20,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from rivven.clock import Clock
-from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, without
+from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, exclude_nodes
 from rivven.cluster.metadata.placement import ComparedLogs, ElectLongestLogs
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.peer_interfaces import Membership
@@ -28,7 +28,7 @@ from rivven.cluster.replication.log_ends import EndAsked, LogEnds
 from rivven.cluster.replication.partition_queue import ITEMS_PER_STEP, abbreviate_list
 from rivven.cluster.replication.replica import Replica
 from rivven.core.tasks import Tasks
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import RivvenError
 
 ABSENT_SECONDS = 10.0
@@ -96,7 +96,7 @@ class Doubts:
             await asyncio.sleep(ROUND_SECONDS)
             ready = [
                 each
-                async for replica in pausing(list(self._since))
+                async for replica in iterate_with_pauses(list(self._since))
                 if (each := self._election_if_ready(replica))
             ]
             silent: set[int] = set()
@@ -116,7 +116,7 @@ class Doubts:
         if row is None or replica not in self._since or not replica.online:
             return None
         patient = self._clock.monotonic() - self._since[replica] < ABSENT_SECONDS
-        if patient and without(row.comparable, self._metadata.image.nodes.alive):
+        if patient and exclude_nodes(row.comparable, self._metadata.image.nodes.alive):
             return None
         return _Leaderless(replica, row, patient)
 
@@ -134,11 +134,11 @@ class Doubts:
         for (replica, row, patient), ends in zip(partitions, answers, strict=True):
             heard = [each.node_id for each in ends]
             # At first every replica must have answered. Later, the live members of the ISR are enough.
-            if without(row.comparable if patient else row.in_doubt(alive), heard):
+            if exclude_nodes(row.comparable if patient else row.in_doubt(alive), heard):
                 continue
             complete.append(ComparedLogs(replica.log.key, row.leader_epoch, tuple(ends)))
             # A log that was compared with no other may lack records, which the operator should know.
-            if len(heard) == 1 and without(row.comparable, heard):
+            if len(heard) == 1 and exclude_nodes(row.comparable, heard):
                 without_all.append(replica)
         if complete:
             await self._metadata.submit(ElectLongestLogs(tuple(complete)))

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 
-from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, without
+from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, exclude_nodes
 from rivven.cluster.metadata.placement import FailReplicas
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.peer_interfaces import Membership
@@ -103,7 +103,9 @@ class Damage:
             return
         advice = "Stop this node and use `rivven log repair`, which gives up what this replica lacks"
         # After a common power failure, a node that has merely started late is such a replica.
-        if others := sorted({node for row in last.values() for node in without(row.comparable, (node_id,))}):
+        if others := sorted(
+            {node for row in last.values() for node in exclude_nodes(row.comparable, (node_id,))}
+        ):
             advice = (
                 f"The replicas on node {', '.join(map(str, others))} are outside the ISR, but may have more:"
                 " start those nodes and run `rivven cluster elect --unclean`. A `rivven log repair` here"
@@ -160,6 +162,6 @@ class Damage:
 def _blocks_others(row: PartitionRow, node_id: int, alive: frozenset[int]) -> bool:
     """Whether other replicas wait for this one: to commit, or to compare their logs with it."""
     if node_id in row.synced:
-        return bool(without(row.in_sync(alive) + row.in_doubt(alive), (node_id,)))
-    running = alive.intersection(without(row.hosts, row.failed))
+        return bool(exclude_nodes(row.in_sync(alive) + row.in_doubt(alive), (node_id,)))
+    running = alive.intersection(exclude_nodes(row.hosts, row.failed))
     return row.leader == NO_LEADER and node_id in running and len(running) > 1

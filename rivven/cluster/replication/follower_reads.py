@@ -19,7 +19,7 @@ from rivven.log.segment import RELATIVE_OFFSET_MAX
 from rivven.log.store import LoadedLog
 from rivven.records.batch import CorruptBatch, crc_matches, gap_batch, iterate_batches
 from rivven.records.stored_timestamps import with_true_timestamps
-from rivven.workers.threads import on_worker
+from rivven.workers.threads import run_on_worker
 
 READ_BYTES = 1 << 20
 IN_STEP_BYTES_MAX = 64 << 10
@@ -264,10 +264,12 @@ class FollowerCursor:
         result = await log.reader.read_from_disk(offset, self.allowance or READ_BYTES, end, at_least_one=True)
         if _has_wrong_times(log, log.usable(), result):
             job = partial(with_true_timestamps, b"".join(result.buffers))
-            result = result._replace(buffers=[await on_worker(log.context.threads, log.context.readers, job)])
+            result = result._replace(
+                buffers=[await run_on_worker(log.context.threads, log.context.readers, job)]
+            )
         if aborted:
             empty = partial(empty_aborted_batches, aborted, b"".join(result.buffers))
-            batches = await on_worker(log.context.threads, log.context.readers, empty)
+            batches = await run_on_worker(log.context.threads, log.context.readers, empty)
             result = result._replace(buffers=[batches], size=len(batches))
         self._cold = wanted, result if result.size else ReadResult([], 0, end, end)
 

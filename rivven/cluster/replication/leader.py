@@ -54,7 +54,7 @@ from rivven.cluster.replication.messages import Fetch, Hurry, Part, Position, de
 from rivven.cluster.replication.replica import Replica
 from rivven.cluster.replication.throttle import ByteAccounts, ReplicationRates
 from rivven.core.tasks import Tasks
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import ErrorCode, RivvenError
 from rivven.log.files import Buffer
 
@@ -559,11 +559,11 @@ class Leader:
             while self._failed:
                 session, cursor = self._failed.pop()
                 session.offer(cursor)
-            async for cursor in pausing(list(self._held), 256):
+            async for cursor in iterate_with_pauses(list(self._held), 256):
                 self._end_throttle(cursor)
             self._allowances.forget_unused(self._now)
             watched, self._watched = self._watched, {}
-            async for replica in pausing(watched, 256):
+            async for replica in iterate_with_pauses(watched, 256):
                 self._check_lag(replica)
 
     def _check_lag(self, replica: Replica) -> None:

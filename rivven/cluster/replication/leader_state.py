@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection, Mapping
 from msgspec import Struct
 
 from rivven.cluster.metadata.nodes import Node
-from rivven.cluster.metadata.partition_state import PartitionRow, without
+from rivven.cluster.metadata.partition_state import PartitionRow, exclude_nodes
 from rivven.cluster.metadata.placement import SyncedChange
 from rivven.cluster.replication.follower_state import LogView
 from rivven.cluster.replication.messages import Diverged, Position
@@ -261,7 +261,7 @@ class Leadership:
         """Returns the node to take over from a leader that reaches the voters, but that no in-sync follower
         reaches. One `silent` follower is not enough: either end of that link may be at fault."""
         others = [node for node in self.row.synced if node in self.followers]
-        trusted = without(others, self.row.doubted)
+        trusted = exclude_nodes(others, self.row.doubted)
         able = [node for node in trusted if node in nodes and nodes[node].alive and not nodes[node].draining]
         stranded = all(node in silent for node in others) and len(able) >= max(2, self.floor)
         return able[0] if stranded else None

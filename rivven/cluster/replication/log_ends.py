@@ -14,7 +14,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.peer_interfaces import Buffers, Call, Links, Membership, Peer, decoded
 from rivven.cluster.replicas import Replicas
 from rivven.cluster.replication.replica import Replica
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import RivvenError
 
 ANSWER_SECONDS = 2.0
@@ -83,7 +83,7 @@ class LogEnds:
         return [msgpack.encode(await self._own_ends(decoded(request, list[EndAsked])))]
 
     async def _own_ends(self, asked: list[EndAsked]) -> list[LogEnd | None]:
-        return [self._own_end(each) async for each in pausing(asked)]
+        return [self._own_end(each) async for each in iterate_with_pauses(asked)]
 
     def _own_end(self, asked: EndAsked) -> LogEnd | None:
         """Returns the end of this node's replica for an election by log comparison, or None if the log could

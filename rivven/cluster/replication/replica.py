@@ -301,7 +301,7 @@ class Replica(Partition):
             self.log.context.checkpoints.note(self.log)
             self._advance(self.log, end)
 
-    def _progressed(self, log: LogStore) -> None:  # type: ignore[override]  # A log passes no end.
+    def _on_log_progress(self, log: LogStore) -> None:  # type: ignore[override]  # A log passes no end.
         self._advance(log, -1)
         if self._store_waiters and log.online:
             self._store_waiters.committed(log.acknowledgeable_end)

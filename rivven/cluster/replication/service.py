@@ -39,7 +39,7 @@ from contextlib import suppress
 
 from rivven.clock import Clock
 from rivven.cluster.metadata.nodes import NodeChanged
-from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, without
+from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, exclude_nodes
 from rivven.cluster.metadata.placement import AlterSynced
 from rivven.cluster.metadata.remote_keys import RemoteKeyState
 from rivven.cluster.metadata.service import MetadataService
@@ -58,7 +58,7 @@ from rivven.cluster.replication.replica import Replica
 from rivven.cluster.replication.throttle import ReplicationRates
 from rivven.cluster.replication.unclean_elections import AutomaticElections, UncleanElections
 from rivven.core.tasks import Tasks
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import NotLeaderOrFollower, RivvenError
 from rivven.telemetry import Metrics
 
@@ -151,7 +151,7 @@ class Replication:
         self._metrics.watch_replication(
             leaders=lambda: len(self._leader.replicas),
             under_replicated=lambda: sum(
-                count < len(without(led.row.hosts, led.row.adding)) for led, count in self._isr_sizes()
+                count < len(exclude_nodes(led.row.hosts, led.row.adding)) for led, count in self._isr_sizes()
             ),
             below_minimum=lambda: sum(count < led.floor for led, count in self._isr_sizes()),
             lag=self._largest_lag,
@@ -222,7 +222,7 @@ class Replication:
             self._reviews.add(partition)
 
     async def _review_all(self, partitions: list[Partition]) -> None:
-        async for partition in pausing(partitions, 128):
+        async for partition in iterate_with_pauses(partitions, 128):
             self.review(partition)
 
     def review(self, replica: Partition) -> None:
@@ -343,7 +343,7 @@ class Replication:
             self._replicas.cut_off = unleased >= CUT_OFF_TICKS
             # The leaders are checked each second while cut off, and at once when the lease is back.
             if (before or self._replicas.cut_off) and unleased % 4 == 0:
-                async for replica in pausing(list(self._leader.replicas.values()), 128):
+                async for replica in iterate_with_pauses(list(self._leader.replicas.values()), 128):
                     self._update_serving(replica)
 
     def _update_serving(self, replica: Replica) -> None:
@@ -383,10 +383,10 @@ class Replication:
 
     def _log_isr_changes(self, replica: Replica, old: PartitionRow, row: PartitionRow) -> None:
         """Counts and logs the nodes that have joined or left the ISR of a partition that this node leads."""
-        for node in without(row.synced, old.synced):
+        for node in exclude_nodes(row.synced, old.synced):
             self._metrics.synced_joins.value += 1
             self._queue_log_line(logging.INFO, f"node {node} has joined the ISR", replica)
-        for node in without(old.synced, row.synced):
+        for node in exclude_nodes(old.synced, row.synced):
             self._metrics.synced_leaves.value += 1
             if node in row.replicas and node != row.leader:
                 why = self._isr_exit_reason(node, replica, old, row)

@@ -17,7 +17,7 @@ from msgspec import Struct
 
 from rivven.cluster.metadata.effective_broker_configs import CLUSTER_SCOPE
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.partition_state import NO_LEADER, without
+from rivven.cluster.metadata.partition_state import NO_LEADER, exclude_nodes
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.types import PartitionById
 
@@ -101,7 +101,7 @@ class ReplicationRates:
         for topic in image.topics_by_id.values():
             for index, row in enumerate(topic.rows):
                 if len(row.synced) < len(row.replicas) and row.leader != NO_LEADER:
-                    for follower in without(row.replicas, row.synced):
+                    for follower in exclude_nodes(row.replicas, row.synced):
                         for key, _ in _rates(image, topic, index, follower, "follower"):
                             self._leaders[key].add(row.leader)
 

@@ -29,7 +29,13 @@ from msgspec.structs import replace
 from rivven.clock import Clock
 from rivven.cluster.metadata import partition_state
 from rivven.cluster.metadata.commands import InitialiseCluster
-from rivven.cluster.metadata.partition_state import NO_LEADER, LogEnd, PartitionRow, PartitionRules, without
+from rivven.cluster.metadata.partition_state import (
+    NO_LEADER,
+    LogEnd,
+    PartitionRow,
+    PartitionRules,
+    exclude_nodes,
+)
 from rivven.cluster.metadata.placement import (
     ComparedLogs,
     ElectLeaders,
@@ -44,7 +50,7 @@ from rivven.cluster.replication import crash_elections
 from rivven.cluster.replication.log_ends import EndAsked, LogEnds
 from rivven.cluster.replication.partition_queue import abbreviate_list
 from rivven.core.tasks import Tasks
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
 from rivven.types import PartitionById
 
@@ -116,8 +122,8 @@ class UncleanElections:
             if not at_once:  # This brings the node up to date, and waits for a new controller.
                 await self._metadata.submit(InitialiseCluster(self._metadata.image.cluster_id))
         except RivvenError as error:
-            return [self._empty_plan(each).refused(error) async for each in pausing(partitions)]
-        plans = [self._empty_plan(each) async for each in pausing(partitions)]
+            return [self._empty_plan(each).refused(error) async for each in iterate_with_pauses(partitions)]
+        plans = [self._empty_plan(each) async for each in iterate_with_pauses(partitions)]
         heard_at = self._clock.monotonic()
         while True:
             waiting, silent = False, set[int]()
@@ -132,7 +138,7 @@ class UncleanElections:
                         heard_at = self._clock.monotonic()
                 await asyncio.sleep(0)
             if at_once or not waiting or self._clock.monotonic() - heard_at > SILENCE_SECONDS:
-                return [self._choose_winner(plan) async for plan in pausing(plans)]
+                return [self._choose_winner(plan) async for plan in iterate_with_pauses(plans)]
             await asyncio.sleep(ROUND_SECONDS)
 
     async def elect_winners(
@@ -173,7 +179,7 @@ class UncleanElections:
         if state := self._row_and_rules(logs.partition):
             row, rules = state
             if (row.leader, row.leader_epoch) == (NO_LEADER, logs.leader_epoch):
-                nodes = without(
+                nodes = exclude_nodes(
                     partition_state.unclean_candidates(row, rules), [each.node_id for each in logs.ends]
                 )
         return EndAsked(*logs.partition, logs.leader_epoch, EPOCHS_ASKED), nodes
@@ -276,7 +282,7 @@ class AutomaticElections:
                     )
 
     async def _forget_those_with_leaders(self) -> None:
-        async for topic_id in pausing(list(self._leaderless)):
+        async for topic_id in iterate_with_pauses(list(self._leaderless)):
             topic = self._metadata.image.topics_by_id.get(topic_id)
             if topic is None or all(row.leader != NO_LEADER for row in topic.rows):
                 self._leaderless.discard(topic_id)
@@ -286,11 +292,11 @@ class AutomaticElections:
         await self._forget_those_with_leaders()
         now, ready, due = self._clock.monotonic(), [], {}
         self._alive_at.update(dict.fromkeys(self._metadata.image.nodes.alive, now))
-        async for topic_id in pausing(list(self._leaderless)):
+        async for topic_id in iterate_with_pauses(list(self._leaderless)):
             topic = self._metadata.image.topics_by_id.get(topic_id)
             if topic is None or not (rules := rules_of(self._metadata.image, topic.configs)).unclean:
                 continue
-            async for index, row in pausing(enumerate(topic.rows), 256):
+            async for index, row in iterate_with_pauses(enumerate(topic.rows), 256):
                 if partition_state.wants_unclean_election(row, rules):
                     key = (topic_id, index), row.leader_epoch
                     due[key] = self._due_since.get(key, now)
@@ -301,7 +307,7 @@ class AutomaticElections:
 
     def _awaits_replica(self, row: PartitionRow, alive: Iterable[int], since: float) -> bool:
         """Whether a replica that is down may still come back in time with a better log."""
-        down = without(row.hosts, set(alive))
+        down = exclude_nodes(row.hosts, set(alive))
         last = max((max(since, self._alive_at.get(node, since)) for node in down), default=None)
         return last is not None and self._clock.monotonic() - last < crash_elections.ABSENT_SECONDS
 

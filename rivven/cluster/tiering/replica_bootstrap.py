@@ -11,7 +11,7 @@ from rivven.log.files import Files
 from rivven.log.partition_log import PartitionLog
 from rivven.log.producer_snapshots import save_snapshot, snapshot_at
 from rivven.log.remote_start import RemoteStart
-from rivven.workers.threads import on_worker
+from rivven.workers.threads import run_on_worker
 
 
 async def producer_snapshot_at(log: PartitionLog, boundary: int) -> bytes:
@@ -23,7 +23,7 @@ async def producer_snapshot_at(log: PartitionLog, boundary: int) -> bytes:
     )
     job = partial(snapshot_at, context.files, context.cache, plan, segments, loaded.notes, boundary)
     try:
-        return await on_worker(context.threads, context.readers, job)
+        return await run_on_worker(context.threads, context.readers, job)
     except OSError as error:
         raise StorageFailed(f"the producer state at offset {boundary} cannot be read: {error}") from error
 

@@ -14,7 +14,7 @@ from typing import Any, Literal
 
 from rivven import __version__
 from rivven.config.value_types import Address
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol import codec
 from rivven.protocol.api import APIS
@@ -193,7 +193,7 @@ class SourceConnection:
             correlation_id, position = codec.parse_response_header(key, version, frame)
             if correlation_id != header.correlation_id:
                 raise ProtocolError("the response answers another request: its correlation id differs")
-            turn = this_turn()
+            turn = current_time_slice()
             turn.again()
             return await turn.through(
                 _limit_elements(codec.parse_response_in_pieces(key, version, frame, position))

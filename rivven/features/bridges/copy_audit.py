@@ -10,7 +10,7 @@ from uuid import UUID
 from rivven.audit.events import RESIDENCY, SUCCESS, AuditEvent, Fact
 from rivven.audit.trail import AuditTrail
 from rivven.cluster.metadata.mirrors.bridges import Bridge
-from rivven.protocol.namespaces import local
+from rivven.protocol.namespaces import strip_namespace_prefix
 from rivven.telemetry.bridge_metrics import BridgeMetrics
 from rivven.text import visible
 
@@ -53,7 +53,10 @@ class CopyAudit:
         for (_, topic, index), (bridge, first, end, size) in copied.items():
             offsets = {"first_offset": first, "last_offset": end - 1, "bytes": size}
             self._write(
-                bridge, RESIDENCY, "bridge-copy", {"topic": local(topic), "partition": index, **offsets}
+                bridge,
+                RESIDENCY,
+                "bridge-copy",
+                {"topic": strip_namespace_prefix(topic), "partition": index, **offsets},
             )
 
     async def run(self) -> None:

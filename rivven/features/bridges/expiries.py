@@ -8,7 +8,7 @@ from typing import Final
 from rivven.cluster.metadata.mirrors.bridges import Bridges
 from rivven.cluster.metadata.service import MetadataService
 from rivven.core.expiries import Expiries, Expiry, ExpiryKind
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import RivvenError
 from rivven.features.bridges.credentials import unseal_properties
 from rivven.keys.agreed_secret import AgreedSecret
@@ -26,7 +26,7 @@ _EFFECT: Final = "the bridge cannot connect to its source"
 async def bridge_expiries(metadata: MetadataService, secret: AgreedSecret) -> Expiries:
     entries: list[Expiry] = []
     unknown: list[str] = []
-    async for bridge in pausing(list(metadata.image.of(Bridges).by_name.values()), 1):
+    async for bridge in iterate_with_pauses(list(metadata.image.of(Bridges).by_name.values()), 1):
         if bridge.state in ("closing", "promoted"):
             continue
         try:

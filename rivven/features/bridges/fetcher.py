@@ -26,7 +26,7 @@ from uuid import UUID
 
 from rivven.cluster.metadata.mirrors.bridges import Bridge
 from rivven.core.tasks import Tasks
-from rivven.core.time_slices import Scheduler, pausing
+from rivven.core.time_slices import Scheduler, iterate_with_pauses
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.bridges.batches import CannotMirror
 from rivven.features.bridges.connection import SourceConnection, SourceFailed, error_name
@@ -154,7 +154,9 @@ class BridgeFetching:
             while unassigned:
                 now = self._context.clock.monotonic()
                 due = [
-                    c async for c in pausing(list(unassigned), 1024) if self._keep_if_wanted(c, unassigned)
+                    c
+                    async for c in iterate_with_pauses(list(unassigned), 1024)
+                    if self._keep_if_wanted(c, unassigned)
                 ]
                 if due := [copy for copy in due if copy.retry_at <= now]:
                     try:
@@ -178,13 +180,15 @@ class BridgeFetching:
         if self.bridge.source_cluster not in ("", described.cluster_id):
             found = visible((described.cluster_id or "")[:64])
             raise SourceFailed("protocol", f"the source's address leads to another cluster, {found}")
-        topics = {topic.name: topic async for topic in pausing(described.topics, 1024)}
+        topics = {topic.name: topic async for topic in iterate_with_pauses(described.topics, 1024)}
         rows = {
             (name, row.partition_index): row
-            async for name in pausing(topics.keys() & {copy.source_partition[0] for copy in copies})
-            async for row in pausing(topics[name].partitions, 1024)
+            async for name in iterate_with_pauses(
+                topics.keys() & {copy.source_partition[0] for copy in copies}
+            )
+            async for row in iterate_with_pauses(topics[name].partitions, 1024)
         }
-        async for copy in pausing(copies, 1024):
+        async for copy in iterate_with_pauses(copies, 1024):
             topic, row = topics.get(copy.source_partition[0]), rows.get(copy.source_partition)
             mirror = copy.mirror
             if topic is None or topic.error_code or mirror is None:
@@ -263,7 +267,7 @@ class BridgeFetching:
         now = self._context.clock.monotonic()
         ready = [
             (copy, copy.mirror, copy.position())
-            async for copy in pausing(list(led), 256)
+            async for copy in iterate_with_pauses(list(led), 256)
             if self._keep_if_wanted(copy, led) and copy.ready(now)
         ]
         # Later versions name topics only by id, so they serve only if every source topic's id is known.
@@ -304,7 +308,7 @@ class BridgeFetching:
         # `pop` makes sure that a partition is taken once, and only if it was asked for.
         entries = (
             (asked.pop((topic.topic or topic.topic_id, entry.partition_index), None), entry)
-            async for topic in pausing(answer.responses, 1024)
+            async for topic in iterate_with_pauses(answer.responses, 1024)
             for entry in topic.partitions
         )
         count = 0

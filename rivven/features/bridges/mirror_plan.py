@@ -36,7 +36,7 @@ from rivven.config.settings import INT_MAX, LONG_MAX
 from rivven.config.topic_settings import TOPIC_DEFAULTS, TOPIC_SETTINGS
 from rivven.errors import ErrorCode, InvalidConfig
 from rivven.groups.events import CommittedOffset
-from rivven.protocol.namespaces import local, looks_stored
+from rivven.protocol.namespaces import resembles_prefixed_name, strip_namespace_prefix
 
 NAME_TAKEN: Final = "a topic of this name is here already, and is left alone"
 
@@ -85,12 +85,12 @@ class MirrorPlan:
 def mirrored_topics(bridge: Bridge, image: MetadataImage) -> dict[str, Topic]:
     """The mirrors of a bridge, by their names at the source."""
     topics = (image.topics_by_id.get(each.topic_id) for each in image.of(Bridges).mirrors_of(bridge.name))
-    return {local(topic.name): topic for topic in topics if topic is not None}
+    return {strip_namespace_prefix(topic.name): topic for topic in topics if topic is not None}
 
 
 def should_mirror(bridge: Bridge, name: str) -> bool:
     """Whether the bridge mirrors this topic. No wildcard matches a name that begins with two underscores."""
-    if name in RESERVED_TOPICS or looks_stored(name):
+    if name in RESERVED_TOPICS or resembles_prefixed_name(name):
         return False
     return name in bridge.topics if name.startswith("__") else bridge.takes_topic(name)
 

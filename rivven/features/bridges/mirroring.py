@@ -26,7 +26,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.core.tasks import Tasks
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import RivvenError
 from rivven.features.bridges.batches import CannotMirror
 from rivven.features.bridges.fetcher import BridgeFetching
@@ -129,10 +129,10 @@ class Mirroring:
                 or (bridge.bridge_id, bridge.sealed) != (old.bridge_id, old.sealed)
             ):
                 self._fetching.pop(name).close()
-        async for copy in pausing(list(self._copies.values()), 1024):
+        async for copy in iterate_with_pauses(list(self._copies.values()), 1024):
             if copy.mirror is None:
                 del self._copies[copy.partition]
-        async for partition in pausing(self._hosted_partitions(), 256):
+        async for partition in iterate_with_pauses(self._hosted_partitions(), 256):
             if partition.leads:
                 if partition not in self._copies:
                     self._copies[partition] = PartitionCopy(context, partition)
@@ -151,7 +151,7 @@ class Mirroring:
 
     async def _save_checkpoints(self) -> None:
         left = CHECKPOINTS_AT_ONCE
-        async for copy in pausing(list(self._copies.values()), 256):
+        async for copy in iterate_with_pauses(list(self._copies.values()), 256):
             if left and (checkpoint := copy.checkpoint_due) is not None:
                 left -= 1
                 # Move it to the end, so that the others get their turn.

@@ -63,14 +63,14 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.cluster.replication.replica import Replica
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.bridges import batches
 from rivven.features.bridges.batches import GAP_MAX, CannotMirror
 from rivven.features.bridges.record_comparison import KeyComparison, batch_at, diverged_error
 from rivven.features.bridges.rule_check import RuleCheck, Rules, RuleVerdict
 from rivven.protocol.messages import FetchResponse
-from rivven.protocol.namespaces import local
+from rivven.protocol.namespaces import strip_namespace_prefix
 from rivven.records.batch import LOCAL_PRODUCER_IDS, BatchHeader, parse_header, patch_offset_and_epoch
 from rivven.records.control import Marker, build_marker, read_marker
 from rivven.records.record_checks import has_native_checks
@@ -159,7 +159,7 @@ class PartitionCopy:
     def __init__(self, context: CopyContext, partition: Partition) -> None:
         self._context = context
         self.partition = partition
-        self.source_partition = local(partition.topic_name), partition.index
+        self.source_partition = strip_namespace_prefix(partition.topic_name), partition.index
         self.source_start = self.source_end = -1
         self.copied_bytes = 0
         self.stopped = ""
@@ -550,7 +550,7 @@ class PartitionCopy:
 
         Returns their headers, as adopted for this log, and the leader epochs that they had at the source.
         """
-        context, turn = self._context, this_turn()
+        context, turn = self._context, current_time_slice()
         taken: list[BatchHeader] = []
         epochs, unsure = [], []
         try:
@@ -732,7 +732,7 @@ class PartitionCopy:
 
     async def close(self) -> None:
         """Aborts the source's open transactions once the bridge is closing. Raises RivvenError."""
-        partition, turn = self.partition, this_turn()
+        partition, turn = self.partition, current_time_slice()
         async with self._lock:  # Waits for a response that is being stored.
             await partition.log.wait_to_open()
             epoch, since_ms = partition.leader_epoch, bridge.since_ms if (bridge := self.bridge) else 0

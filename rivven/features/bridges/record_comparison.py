@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from rivven.cluster.metadata.mirrors.bridges import TRUNCATED
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.features.bridges import batches
 from rivven.features.bridges.batches import CannotMirror, KeyEvent
 from rivven.records.batch import BatchHeader, BytesLike, parse_header
@@ -63,7 +63,7 @@ class KeyComparison:
         """Consumes the records fetched at `offset`. Returns whether the logs are now known to agree."""
         found: list[tuple[memoryview, BatchHeader]] = []
         try:
-            async for each in pausing(batches.complete_batches(records, self.offset), 256):
+            async for each in iterate_with_pauses(batches.complete_batches(records, self.offset), 256):
                 found.append(each)
         except CannotMirror:
             if not found:  # Otherwise the next fetch begins with the bad batch.

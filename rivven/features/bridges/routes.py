@@ -24,7 +24,7 @@ from rivven.cluster.metadata.mirrors.bridges import (
 from rivven.cluster.metadata.service import MetadataService
 from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
-from rivven.protocol.namespaces import local
+from rivven.protocol.namespaces import strip_namespace_prefix
 from rivven.types import Operation, ResourceType
 
 if TYPE_CHECKING:
@@ -179,7 +179,7 @@ class _BridgeHandlers:
         own = {name: getattr(bridge, name) for name in BridgeInfo.model_fields if hasattr(bridge, name)}
         image = self._metadata.image
         topics = (image.topics_by_id[each.topic_id] for each in image.of(Bridges).mirrors_of(bridge.name))
-        mirrors = sorted(local(topic.name) for topic in topics)
+        mirrors = sorted(strip_namespace_prefix(topic.name) for topic in topics)
         return BridgeInfo(**own, into=bridge.realm, target_region=self._region, mirrors=mirrors)
 
     async def listing(self, call: AdminRequest[object, PageQuery]) -> Listing[BridgeInfo]:
@@ -242,7 +242,7 @@ class _BridgeHandlers:
         bridge, image = self._bridge_in_path(call), self._metadata.image
         patterns = () if call.body is None else tuple(call.body.accept_gaps)
         stops = [
-            local(image.topics_by_id[topic_id].name)
+            strip_namespace_prefix(image.topics_by_id[topic_id].name)
             + ("" if index == WHOLE_TOPIC else f"-{index}")
             + f": {text}"
             for (topic_id, index), text in image.of(Bridges).stops_matching(bridge, patterns, image).items()

@@ -9,7 +9,7 @@ from typing import Any
 
 from rivven.clock import Clock
 from rivven.config.value_types import Address
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import ErrorCode
 from rivven.features.bridges.connection import SourceConnection, SourceFailed, error_name
 from rivven.features.bridges.login import log_in
@@ -135,8 +135,8 @@ class SourceCluster:
     async def offsets(self, described: MetadataResponse, timestamp: int) -> dict[PartitionByName, int]:
         """Returns the topics' LATEST or EARLIEST offsets. A partition whose leader fails is left out."""
         led: dict[int, dict[PartitionByName, int]] = {}
-        async for topic in pausing(described.topics):
-            async for each in pausing(topic.partitions, 1024):
+        async for topic in iterate_with_pauses(described.topics):
+            async for each in iterate_with_pauses(topic.partitions, 1024):
                 if topic.name and each.leader_id in self.nodes:
                     led.setdefault(each.leader_id, {})[topic.name, each.partition_index] = each.leader_epoch
         found: dict[PartitionByName, int] = {}
@@ -165,8 +165,8 @@ class SourceCluster:
         answer = await self.send(ListOffsetsRequest(replica_id=-1, topics=asked, timeout_ms=10_000), node)
         return {
             (topic.name, each.partition_index): each.offset
-            async for topic in pausing(answer.topics)
-            async for each in pausing(topic.partitions, 1024)
+            async for topic in iterate_with_pauses(answer.topics)
+            async for each in iterate_with_pauses(topic.partitions, 1024)
             if not each.error_code and each.offset >= 0 and (topic.name, each.partition_index) in epochs
         }
 
@@ -202,7 +202,7 @@ class SourceCluster:
         if not wanted:
             return found
         for node in list(self.nodes):
-            async for group in pausing(await self.groups_at(node), 256):
+            async for group in iterate_with_pauses(await self.groups_at(node), 256):
                 # An application's id is its group id, and begins the names of its repartition topics.
                 if own := {name for name in names if name.startswith(f"{group.group_id}-")}:
                     offsets, codes = await self.committed_offsets(node, group.group_id)

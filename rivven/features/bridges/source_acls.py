@@ -9,7 +9,7 @@ from msgspec import Struct
 from rivven.cluster.metadata.acls import check_binding, why_never_matches
 from rivven.cluster.metadata.quotas import QuotaAlteration, QuotaFamily
 from rivven.core.actions import TYPE_WORDS
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.features.bridges.connection import error_name
 from rivven.features.bridges.source import SourceCluster
@@ -52,9 +52,9 @@ async def read_acls_and_quotas(source: SourceCluster) -> SourceAccess:
     quotas: DescribeClientQuotasResponse = await source.send(DescribeClientQuotasRequest())
     if quotas.error_code:
         raise _denied_error("quotas", quotas.error_code, "DescribeConfigs")
-    async for resource in pausing(sorted(acls.resources, key=_resource_order)):
+    async for resource in iterate_with_pauses(sorted(acls.resources, key=_resource_order)):
         await _add_acls(found, resource)
-    async for entry in pausing(quotas.entries or ()):
+    async for entry in iterate_with_pauses(quotas.entries or ()):
         _add_quota(found, entry)
     found.quotas.sort(key=lambda each: str(each["entity"]))
     return found
@@ -72,7 +72,7 @@ def _resource_order(resource: DescribeAclsResponse.DescribeAclsResource) -> tupl
 async def _add_acls(found: SourceAccess, resource: DescribeAclsResponse.DescribeAclsResource) -> None:
     actions: dict[tuple[str, str, str], list[str]] = {}
     name, word = resource.resource_name, _WORDS.get(resource.resource_type, "resource")
-    async for acl in pausing(resource.acls, 256):
+    async for acl in iterate_with_pauses(resource.acls, 256):
         permission = "deny" if acl.permission_type == Permission.DENY else "allow"
         try:
             operation = _check_acl(resource, acl)

@@ -9,7 +9,7 @@ from typing import Final, TypeVar
 from msgspec import MsgspecError, json
 
 from rivven.api.configs import BRIDGE_RESOURCE, ConfigResource
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import RivvenError
 from rivven.features.bridges.connection import SourceFailed, error_name
 from rivven.features.bridges.serving.policy import REGION_KEY
@@ -71,7 +71,7 @@ async def read_progress(source: SourceCluster, node: int, group: str) -> GroupPr
     every = [progress for partitions in found.values() for progress in partitions.values()]
     if sum(progress.waiting_count for progress in every) > COPIED_WAITING_MAX:
         raise SourceFailed("protocol", "the source tells too many waiting jobs of a share group")
-    async for progress in pausing(every, 4):
+    async for progress in iterate_with_pauses(every, 4):
         if len(progress.runs) > _RUNS_AT_MOST or not progress.is_valid():
             raise SourceFailed("protocol", "the source tells impossible progress of a share group")
     return found

@@ -18,7 +18,7 @@ from rivven.cluster.metadata.topics import Topics
 from rivven.cluster.partition import Partition
 from rivven.config.topic_settings import TopicConfig
 from rivven.core.fair_share import Ledger
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError
 from rivven.protocol.namespaces import realm_of, tenant_of
 from rivven.records.cache_entries import cache_keys, digest_of, is_small
@@ -175,7 +175,7 @@ class CacheIndexes:
         return index
 
     async def _index_records(self, index: _Index, topic: str, found: list[tuple[bytes, int, int]]) -> None:
-        entries, now_ms, turn = index.entries, self._clock.now_ms(), this_turn()
+        entries, now_ms, turn = index.entries, self._clock.now_ms(), current_time_slice()
         async for some in turn.slices(found):
             for digest, offset, expiry_ms in some:
                 entries.pop(digest, None)

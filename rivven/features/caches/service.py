@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, TypeVar
 
 from rivven.api.fetch import READ_COMMITTED
-from rivven.cluster.metadata.tenants.sharing import export_behind
+from rivven.cluster.metadata.tenants.sharing import export_granting_read
 from rivven.cluster.metadata.topic_names import CACHE_PREFIX
 from rivven.cluster.metadata.topic_settings import running_config
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError, UnknownTopicOrPartition
@@ -96,7 +96,7 @@ class CacheEntry:
             masks = rules.masks_for(call.access, audited=False)
         else:
             image = self._kafka.metadata.image
-            masks = rules.masks_through(export_behind(image, realm_of(call.prefix), self._stored))
+            masks = rules.masks_through(export_granting_read(image, realm_of(call.prefix), self._stored))
         for rule in masks:
             if isinstance(rule.config, MaskField) and rule.config.key != "clear":
                 reason = f"the rule {rule.name} hides this cache's keys from you"

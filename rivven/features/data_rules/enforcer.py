@@ -36,7 +36,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.service import MetadataService
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.data_rules.plans import (
     LIGHT_BYTES,
@@ -149,7 +149,7 @@ class Enforcer:
             # again before records are withheld or refused (`result[1]`), or warned of (`result[2]`).
             if unknown or (work != "scan" and result[1]) or (work == "write" and result[2]):
                 await self._catch_up.wait(PREPARE_SECONDS_MAX)
-                this_turn().again()
+                current_time_slice().again()
                 if (newer := await self._prepare_rules(topic, rules)).plan.stamp != prepared.plan.stamp:
                     result, _ = await self._run(topic, newer, work, data)
         except TimeoutError:
@@ -207,7 +207,7 @@ class Enforcer:
         """Applies a topic's compiled data rules to batches. Returns the result, and whether a record names a
         schema that this node does not know.
         """
-        plan, turn, now = prepared.plan, this_turn(), asyncio.get_running_loop().time
+        plan, turn, now = prepared.plan, current_time_slice(), asyncio.get_running_loop().time
         deadline = now() + PREPARE_SECONDS_MAX
         on_loop = work != "scan" and _is_small(data)
         if on_loop and not prepared.tried:
@@ -246,7 +246,7 @@ class Enforcer:
         prepared.tried = True
         async with self._preparing:
             prepared.runner, prepared.loop_bytes = await asyncio.to_thread(build_runner)
-        this_turn().again()
+        current_time_slice().again()
 
     def _try_on_event_loop(
         self, prepared: _Prepared, supplies: Sequence[Supply], work: str, data: Buffer
@@ -274,7 +274,7 @@ class Enforcer:
         that do not exist to `unknown`.
         """
         supplies: list[Supply] = []
-        size, turn = 0, this_turn()
+        size, turn = 0, current_time_slice()
         for asked in lacking:
             registry = subjects_of(self._metadata.image, topic)
             if (schema := plan.schema(registry, asked)) is None:

@@ -23,7 +23,7 @@ from msgspec import msgpack
 from rivven.cluster.metadata.data_rules import TopicCover
 from rivven.cluster.metadata.registry.records import StoredSchema, in_context
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import InvalidRequest, RivvenError
 from rivven.features.data_rules.plans import TopicPlan
 from rivven.features.data_rules.sample import RecordSample
@@ -101,7 +101,7 @@ class MaskReview:
         cover, clock = TopicCover(masks), asyncio.get_running_loop().time
         topics = await self._topics(masks, cover, bool(given)) if masks else []
         deadline = clock() + SECONDS_MAX
-        async for some in this_turn().slices(enumerate(topics), 50):
+        async for some in current_time_slice().slices(enumerate(topics), 50):
             for position, topic in some:
                 covering, reason = cover.of(topic), _ENDED
                 try:
@@ -119,7 +119,7 @@ class MaskReview:
                     reviews[id(rule)].skip(topic, reason)
         return [
             f"rule {review.rule.name}: {warning}"
-            async for some in this_turn().slices(reviews.values(), 10)
+            async for some in current_time_slice().slices(reviews.values(), 10)
             for review in some
             for warning in islice(review.warnings(), _WARNINGS_OF_A_RULE_MAX)
         ]
@@ -143,7 +143,7 @@ class MaskReview:
         # A subject is named TOPIC-value, TOPIC-key or TOPIC-RECORD. One that begins with ":" is in another
         # context.
         subjects: set[str] = set()
-        async for some in this_turn().slices(list(self._view.own.subjects)):
+        async for some in current_time_slice().slices(list(self._view.own.subjects)):
             for subject in some:
                 topic, _, part = subject.rpartition("-")
                 if topic and part != "key" and not subject.startswith(":"):
@@ -155,7 +155,9 @@ class MaskReview:
             existing = {topic.name for topic in await self._kafka.visible_topics(call)}
             names |= dict.fromkeys(sorted(existing | subjects))
         found = []
-        async for some in this_turn().slices([name for name in names if not name.endswith(WILDCARD)], 50):
+        async for some in current_time_slice().slices(
+            [name for name in names if not name.endswith(WILDCARD)], 50
+        ):
             for name in some:
                 # Keep a topic of this namespace if there is anything to compare its masks with.
                 stored, covering = stored_topic(call, name), cover.of(name)
@@ -264,7 +266,7 @@ class MaskReview:
     ) -> list[_Result]:
         comparison, has_schema = await self._build_comparison(topic, rules, records)
         answer = await self._workers.run("unmatched_in_topic", msgpack.encode(comparison))
-        this_turn().again()
+        current_time_slice().again()
         sampled = f"{len(comparison.samples)} sampled record{'s' * (len(comparison.samples) != 1)}"
         bases = (
             " and ".join(["the schemas"] * own + [sampled] * bool(comparison.samples)) for own in has_schema
@@ -295,7 +297,7 @@ class MaskReview:
             return schema
 
         # The schemas that are compared must all be visible to the caller.
-        async for some in this_turn().slices(first, 5):
+        async for some in current_time_slice().slices(first, 5):
             for schema_id in some:
                 if (schema := await add(schema_id)) is None:
                     raise InvalidRequest("you may not describe all of the topic's schemas")
@@ -306,7 +308,7 @@ class MaskReview:
                 siblings.update(relatives.siblings)
                 referenced.update(relatives.referenced)
         # Their relatives only add names and tags, so one that the caller may not see is left out.
-        async for some in this_turn().slices(sorted((siblings | referenced) - {*first}), 5):
+        async for some in current_time_slice().slices(sorted((siblings | referenced) - {*first}), 5):
             for schema_id in some:
                 await add(schema_id)
         comparison.others = sorted(siblings & comparison.schemas.keys())

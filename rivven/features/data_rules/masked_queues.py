@@ -12,13 +12,13 @@ from contextlib import suppress
 
 from rivven.cluster.metadata.data_rules import TopicCover
 from rivven.cluster.metadata.group_configs import DEAD_LETTER_TOPIC, MASKED_JOBS, GroupConfigs
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import RivvenError
 from rivven.features.data_rules.topic_rules import masks_on_write
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.console.consumers import Consumers
 from rivven.http.relay.kafka import Kafka
-from rivven.protocol.namespaces import local, prefix_of
+from rivven.protocol.namespaces import prefix_of, strip_namespace_prefix
 from rivven.rules.rule import DataRule, MaskField
 from rivven.types import Operation, ResourceType
 
@@ -34,7 +34,7 @@ async def masked_queue_warnings(kafka: Kafka, call: AdminRequest, rules: Sequenc
     with suppress(RivvenError):
         starts = await Consumers(kafka).start_offsets(call, groups)
     found = []
-    async for group in pausing(groups):
+    async for group in iterate_with_pauses(groups):
         for topic in sorted({topic for topic, _ in starts.get(group, ())} or {group}):
             stored = call.stored_topic(topic)
             own = stored in topics and call.owns(stored)  # An import is under its exporter's rules alone.
@@ -48,8 +48,10 @@ async def masked_queue_warnings(kafka: Kafka, call: AdminRequest, rules: Sequenc
 async def _queue_groups(kafka: Kafka, call: AdminRequest) -> list[str]:
     """Returns the groups that have a share group's settings, which `queue create` and every worker make."""
     return [
-        local(stored)
-        async for stored, settings in pausing(sorted(kafka.metadata.image.of(GroupConfigs).by_group.items()))
+        strip_namespace_prefix(stored)
+        async for stored, settings in iterate_with_pauses(
+            sorted(kafka.metadata.image.of(GroupConfigs).by_group.items())
+        )
         if prefix_of(stored) == call.prefix
         and any(name.startswith("share.") or name == DEAD_LETTER_TOPIC for name in settings)
         and call.access.sees(Operation.DESCRIBE, ResourceType.GROUP, stored)

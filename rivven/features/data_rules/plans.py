@@ -14,7 +14,7 @@ from rivven.cluster.metadata.registry.subjects import Subjects
 from rivven.cluster.metadata.topic_names import CACHE_PREFIX
 from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
 from rivven.errors import UnknownTopicOrPartition
-from rivven.protocol.namespaces import local, realm_of, tenant_of
+from rivven.protocol.namespaces import realm_of, strip_namespace_prefix, tenant_of
 from rivven.records.cache_entries import EXPIRY_HEADER
 from rivven.records.dead_letter_signature import signing_key
 from rivven.rules.rule import RELATIVES_MAX, DataRule, DetectPii, MaskField, Relatives, RulePlan, Validate
@@ -67,7 +67,7 @@ class TopicPlan:
         self.rules = rules
         registry, owner = subjects_of(image, topic), owning_namespace(image, topic)
         self.stamp = registry.version, secret
-        name = local(topic) if owner else topic
+        name = strip_namespace_prefix(topic) if owner else topic
         named = [f"{name}-value", f"{name}-key"]
         for rule in rules:
             named += rule.config.subjects if isinstance(rule.config, Validate | MaskField) else ()

@@ -15,14 +15,14 @@ from rivven.cluster.metadata.registry.subjects import Subjects
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants.view import RealmMetadata
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import RivvenError
 from rivven.features.data_rules.mask_review import MaskReview, RulesFor
 from rivven.features.data_rules.masked_queues import masked_queue_warnings
 from rivven.http.admin.problem_details import FieldProblem, Problem
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.kafka import Kafka, stored_topic
-from rivven.protocol.namespaces import local
+from rivven.protocol.namespaces import strip_namespace_prefix
 from rivven.rules.rule import RULE_PATTERNS_MAX, DataRule, MaskField, TextPattern
 from rivven.rules.rule_parser import RuleFault, parse_rules, patterns_of, unused_mask_patterns
 from rivven.types import WILDCARD, Operation, ResourceType
@@ -49,7 +49,11 @@ class RuleReview:
         """Returns the parsed data rules if all can run. Otherwise raises a 422 that locates the fault."""
         try:
             rules = tuple(
-                [rule async for some in this_turn().slices(parse_rules(documents), 10) for rule in some]
+                [
+                    rule
+                    async for some in current_time_slice().slices(parse_rules(documents), 10)
+                    for rule in some
+                ]
             )
             check_size(rules)
             await self._compile_patterns(rules)
@@ -71,7 +75,9 @@ class RuleReview:
                 sets.setdefault((pattern,), f"rules.{positions[rule.name]}.config.patterns.{index}")
         # Patterns that compile alone can be too many or too large together.
         cover = TopicCover(searching)
-        async for some in this_turn().slices(dict.fromkeys(t for rule in searching for t in rule.topics), 50):
+        async for some in current_time_slice().slices(
+            dict.fromkeys(t for rule in searching for t in rule.topics), 50
+        ):
             for topic in some:
                 covering = cover.of(topic.removesuffix(WILDCARD))
                 patterns = tuple(pattern for rule in covering for pattern in patterns_of(rule))
@@ -104,14 +110,14 @@ class RuleReview:
             (metadata.root, metadata.realm) if isinstance(metadata, RealmMetadata) else (metadata, "")
         )
         # Warnings about mirrors get a quarter of the room, so that they cannot crowd out the others.
-        async for mirrors in this_turn().slices(mirror_warnings(root.image, realm, rules), 50):
+        async for mirrors in current_time_slice().slices(mirror_warnings(root.image, realm, rules), 50):
             found += [
                 text
                 for topic, text in mirrors
                 if len(found) < WARNINGS_MAX // 4 and _may_describe(call, topic)
             ]
         named = ((rule, topic) for rule in rules for topic in rule.topics if not topic.endswith(WILDCARD))
-        async for some in this_turn().slices(named, 50):
+        async for some in current_time_slice().slices(named, 50):
             for rule, topic in some:
                 if len(found) < WARNINGS_MAX and (doubt := _topic_warning(call, metadata, topic)):
                     found.append(f"rule {rule.name}: {doubt}")
@@ -143,7 +149,7 @@ class RuleReview:
             for subject in config.subjects:
                 named.setdefault(in_context("", subject), []).append(rule)
         jobs: list[tuple[str, tuple[Any, ...], str, bytes]] = []
-        async for some in this_turn().slices(list(registry.subjects) if masks else (), 20):
+        async for some in current_time_slice().slices(list(registry.subjects) if masks else (), 20):
             for subject in some:
                 own = cover.of(subject.removesuffix("-value")) if subject.endswith("-value") else ()
                 if not (covering := [*own, *named.get(subject, ())]) or not (live := registry.live(subject)):
@@ -169,9 +175,13 @@ async def _unencrypted_tiering_warnings(
     masks = [rule for rule in rules if isinstance(rule.config, MaskField) and rule.config.when == "read"]
     cover, topics, found = TopicCover(masks), metadata.image.topics, list[str]()
     tiered: set[str] = set()
-    async for some in this_turn().slices(list(topics.values()) if masks else (), 200):
-        tiered |= {local(each.name) for each in some if each.configs.get("remote.storage.enable") == "true"}
-    async for names in this_turn().slices(sorted(tiered), 50):
+    async for some in current_time_slice().slices(list(topics.values()) if masks else (), 200):
+        tiered |= {
+            strip_namespace_prefix(each.name)
+            for each in some
+            if each.configs.get("remote.storage.enable") == "true"
+        }
+    async for names in current_time_slice().slices(sorted(tiered), 50):
         for name in names:  # Each name is looked up in the caller's own namespace.
             topic = topics.get(stored := stored_topic(call, name))
             if topic is None or is_imported(call, stored) or not _may_describe(call, stored):

@@ -9,7 +9,7 @@ from typing import Final
 
 from rivven.api.context import RequestContext
 from rivven.cluster.metadata.tenants.sharing import TopicExport
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, InvalidRecord, RivvenError
 from rivven.features.data_rules.enforcer import Enforcer
 from rivven.protocol.primitives import Buffer
@@ -169,7 +169,7 @@ class TopicRules:
         self._enforcer.reports.record_matches(self._topic, counts)
         if len(masked) <= bytes_max:
             return masked
-        async for some in this_turn().slices(iterate_batches(masked)):
+        async for some in current_time_slice().slices(iterate_batches(masked)):
             for at, header in some:
                 if at + header.size_bytes > bytes_max and (at or not at_least_one):
                     return masked[:at]
@@ -178,7 +178,7 @@ class TopicRules:
 
 async def _first_batches(data: bytes, records: int) -> bytes:
     """Returns the leading batches that hold `records` records, so that the rest need not be masked."""
-    async for some in this_turn().slices(iterate_batches(data)):
+    async for some in current_time_slice().slices(iterate_batches(data)):
         for at, header in some:
             if (records := records - header.record_count) <= 0:
                 return data[: at + header.size_bytes]

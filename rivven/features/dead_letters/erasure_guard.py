@@ -27,7 +27,7 @@ from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import ErrorCode, RivvenError
-from rivven.protocol.namespaces import local, prefix_of
+from rivven.protocol.namespaces import prefix_of, strip_namespace_prefix
 
 _log = logging.getLogger("rivven.coordinator")
 
@@ -58,8 +58,9 @@ class ErasureGuard:
         metadata = self._metadata
         for order, _, offsets in list(orders_listing(metadata.image, source.topic_id, partition, copied)):
             failure = (
-                f"a dead letter in {local(target)} may have copied offset {min(offsets)} of"
-                f" {local(source.name)}-{partition} while the order was being placed; search again"
+                f"a dead letter in {strip_namespace_prefix(target)} may have copied offset {min(offsets)} of"
+                f" {strip_namespace_prefix(source.name)}-{partition}"
+                " while the order was being placed; search again"
             )
             _log.warning("erasure %s: %s", order.id, failure)
             # No order covers an importer's topics, and an importer must not be able to stop an erasure.

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from rivven.api.share.coordinator_relay import Relay
 from rivven.app.services import Services
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.share.group import Describe, terms_of
 from rivven.groups.share.job_counts import count_jobs
@@ -32,7 +32,7 @@ async def count_partition_jobs(
     begun = group.partitions(s.metadata.image)
     log_starts = asked.log_starts or [0] * len(asked.places)
     answers: list[tuple[object, ...] | None] = []
-    async for partition, log_start in pausing(zip(asked.places, log_starts, strict=True)):
+    async for partition, log_start in iterate_with_pauses(zip(asked.places, log_starts, strict=True)):
         if partition not in begun:
             answers.append(None)
             continue

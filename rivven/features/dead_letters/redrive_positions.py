@@ -12,7 +12,7 @@ from itertools import chain, islice
 
 from rivven.api.share.coordinator_relay import Relay
 from rivven.app.services import Services
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.groups.share.commands import SetWindows
 from rivven.groups.share.delivery import Run, Window
 from rivven.groups.share.group import Describe
@@ -26,7 +26,7 @@ async def held_letters(s: Services, asked: ListHeldLetters) -> list[tuple[int, i
     """
     group = await _coordinator(s).submit_locally(asked.group_id, Describe())
     found = []
-    async for (topic_id, index), window in pausing(list(group.windows.items()), 16):
+    async for (topic_id, index), window in iterate_with_pauses(list(group.windows.items()), 16):
         if topic_id == asked.topic_id and window.runs:
             # The caller may name any share group, and that of a queue can have far more unfinished records.
             offsets = chain.from_iterable(range(run.first, run.end) for run in window.runs)

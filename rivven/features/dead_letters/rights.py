@@ -25,7 +25,7 @@ from rivven.config.broker_settings import DEAD_LETTER_AUTO_CREATE, DEAD_LETTER_P
 from rivven.config.topic_settings import TopicConfig
 from rivven.errors import ErrorCode, InvalidConfig, RivvenError
 from rivven.identity.users import User
-from rivven.protocol.namespaces import local, realm_of
+from rivven.protocol.namespaces import realm_of, strip_namespace_prefix
 from rivven.rights.authorizer import Subject
 from rivven.rights.request_access import Access
 from rivven.types import Operation, Principal, ResourceType
@@ -97,7 +97,7 @@ def _local_user(s: Services, principal: Principal) -> User | None:
 
 def unusable_topic_reason(s: Services, stored: str) -> str | None:
     """Why a topic can take no dead letters, or None if it can or would be created."""
-    image, name = s.metadata.image, local(stored)
+    image, name = s.metadata.image, strip_namespace_prefix(stored)
     broker, topic = image.broker.values(image.broker_configs), image.topics.get(stored)
     if not name.startswith(prefix := str(broker[DEAD_LETTER_PREFIX])):
         return f"the name {name} does not begin with {prefix!r} ({DEAD_LETTER_PREFIX})"

@@ -24,7 +24,7 @@ from rivven.features.dead_letters.letters import (
 from rivven.http.relay.kafka import OnBehalf, raise_on_error
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven.protocol.namespaces import local, prefix_of
+from rivven.protocol.namespaces import prefix_of, strip_namespace_prefix
 from rivven.records.cache_entries import SMALL_RECORDS, is_small
 from rivven.rules.outcomes import MARKED_READER
 from rivven.types import Operation, ResourceType
@@ -59,12 +59,15 @@ class LetterSender:
         CURRENT.set(self._writer)
         reading = Operation.READ if self._copies else Operation.DESCRIBE
         name = image.translation_for(prefix).local_topic(source.name) if prefix else source.name
-        needs = (reading, source.name, name), (Operation.WRITE, self._target, local(self._target))
+        needs = (
+            (reading, source.name, name),
+            (Operation.WRITE, self._target, strip_namespace_prefix(self._target)),
+        )
         for operation, stored, shown in needs:
             if not access.allowed(operation, ResourceType.TOPIC, stored):
                 who = access.subject.principal
                 raise InvalidConfig(f"{who} lacks {operation.name.title()} on the topic {shown}")
-        self._origin, self._now_ms = (name, index, local(group_id)), s.clock.now_ms()
+        self._origin, self._now_ms = (name, index, strip_namespace_prefix(group_id)), s.clock.now_ms()
         self._may_read = access.sees(Operation.READ, ResourceType.TOPIC, source.name)
         self._withheld: list[int] = []
 
@@ -149,7 +152,9 @@ class LetterSender:
             and self._target not in metadata.image.topics
         ):
             kind = m.CreateTopicsRequest
-            topic = kind.CreatableTopic(name=local(self._target), num_partitions=-1, replication_factor=-1)
+            topic = kind.CreatableTopic(
+                name=strip_namespace_prefix(self._target), num_partitions=-1, replication_factor=-1
+            )
             for name, value in (TAKES_DEAD_LETTERS, "true"), ("message.timestamp.type", "CreateTime"):
                 topic.configs.append(kind.CreatableTopicConfig(name=name, value=value))
             request = kind(topics=[topic], timeout_ms=TIMEOUT_MS)
@@ -201,7 +206,7 @@ class LetterSender:
         else:
             batch, count = await s.client_workers.run("dead_letters", *job)
         partitions = [kind.PartitionProduceData(index=index, records=batch)]
-        topics = [kind.TopicProduceData(name=local(target.name), partition_data=partitions)]
+        topics = [kind.TopicProduceData(name=strip_namespace_prefix(target.name), partition_data=partitions)]
         request = kind(acks=-1, timeout_ms=TIMEOUT_MS, topic_data=topics)
         leader = self._kafka.leader(target.name, index)
         copied = [offset for offset in copies[:count] if offset not in listed]

@@ -28,7 +28,7 @@ from rivven.api.share.coordinator_relay import Relay
 from rivven.app.services import Services
 from rivven.cluster.metadata.group_configs import GroupConfigs
 from rivven.core.tasks import Tasks
-from rivven.core.time_slices import Scheduler, pausing
+from rivven.core.time_slices import Scheduler, iterate_with_pauses
 from rivven.errors import RivvenError
 from rivven.features.dead_letters.erasure_guard import ErasureGuard
 from rivven.features.dead_letters.letters import GONE_ERROR, Failed
@@ -121,7 +121,9 @@ class DeadLetterService:
         s, found = self._s, dict[str, dict[PartitionById, int]]()
         turn, writers = self._turns.begin(), s.metadata.image.of(GroupConfigs).writers
         shares = s.groups.share_groups()
-        async for group in pausing([each[name] for each in shares for name in each.keys() & writers.keys()]):
+        async for group in iterate_with_pauses(
+            [each[name] for each in shares for name in each.keys() & writers.keys()]
+        ):
             terms = terms_of(s.metadata.image, group.group_id, "", s.groups.steady_ms())
             for partition in [partition for partition, window in group.windows.items() if window.runs]:
                 if runs := group.archiving(s.metadata.image, partition, terms).runs:

@@ -22,8 +22,8 @@ from rivven.keys.shredding.certificate import RECORDS_FORMAT, VERSION, key_id_of
 from rivven.log import framed_file
 from rivven.log.context import LogContext
 from rivven.log.erasure import record_list
-from rivven.protocol.namespaces import local, realm_of
-from rivven.workers.threads import on_worker
+from rivven.protocol.namespaces import realm_of, strip_namespace_prefix
+from rivven.workers.threads import run_on_worker
 from rivven_shared.erasure_caveats import OrderCaveats
 
 T = TypeVar("T")
@@ -120,7 +120,7 @@ def _topic_fields(topic: ErasedTopic) -> dict[str, Any]:
                 "compacted_to": max(each.end, each.checked_end),
             }
         partitions.append(fields)
-    name, topic_id = local(topic.name), str(topic.topic_id)
+    name, topic_id = strip_namespace_prefix(topic.name), str(topic.topic_id)
     return {"name": name, "topic_id": topic_id, "compacted": topic.compacted, "partitions": partitions}
 
 
@@ -200,4 +200,4 @@ class CertificateStore:
 
     async def _run_in_thread(self, job: Callable[[], T]) -> T:
         """Runs a blocking job on a thread."""
-        return await on_worker(self._context.threads, self._context.readers, job)
+        return await run_on_worker(self._context.threads, self._context.readers, job)

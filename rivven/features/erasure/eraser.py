@@ -61,7 +61,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.core.tasks import wait_for_event
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import CorruptMessage, RivvenError
 from rivven.features.erasure.certificates import CertificateStore
 from rivven.features.erasure.replica import (
@@ -76,7 +76,7 @@ from rivven.log.compaction.compactor import Workers
 from rivven.log.erasure.leftovers import directory_name, other_directories
 from rivven.log.erasure.segments import NotYet, Search
 from rivven.log.segment_rewrite_keys import RewritingKeys
-from rivven.protocol.namespaces import local, realm_of, tenant_of
+from rivven.protocol.namespaces import realm_of, strip_namespace_prefix, tenant_of
 from rivven.types import PartitionById
 
 if TYPE_CHECKING:
@@ -223,7 +223,9 @@ class Eraser:
         the complete ones whose records it has not yet found gone from its disk.
         """
         due = []
-        async for order in pausing(self._orders.in_state("running", "complete"), ORDERS_PER_PAUSE):
+        async for order in iterate_with_pauses(
+            self._orders.in_state("running", "complete"), ORDERS_PER_PAUSE
+        ):
             image = self._metadata.image
             status = self._orders.status.get(order.key)
             if status is not None and status.state == "running":
@@ -240,7 +242,7 @@ class Eraser:
         """
         waiting = self._orders.in_state("waiting")
         for order in [order for order in waiting if order.key not in self._surveyed]:
-            async for key, part in pausing(self._order_ranges(order, ErasureStatus(order.key))):
+            async for key, part in iterate_with_pauses(self._order_ranges(order, ErasureStatus(order.key))):
                 partition = self._partition(key)
                 try:
                     refused = partition and not part.topic.compacted and was_compacted(partition)
@@ -263,7 +265,7 @@ class Eraser:
         throttle = self._tools.throttle
         reports: Reports = {}
         parts: _Parts = defaultdict(list)
-        async for order in pausing(orders, ORDERS_PER_PAUSE):
+        async for order in iterate_with_pauses(orders, ORDERS_PER_PAUSE):
             # The layout is taken first. If it changes during the work, the report does not count.
             layout = erasure_rules.epochs_digest(order, self._metadata.image)
             status = self._orders.status.get(order.key)
@@ -338,7 +340,7 @@ class Eraser:
         not clean.
         """
         hosted = set()
-        async for (key, period), own in pausing(parts.items()):
+        async for (key, period), own in iterate_with_pauses(parts.items()):
             if not self._hosts_partition(key):
                 continue
             if (partition := self._partition(key)) is None:
@@ -394,11 +396,11 @@ class Eraser:
         """Erases records from the bucket's objects of the partitions that this node leads, for the orders
         whose records are gone from all disks.
         """
-        async for report in pausing(list(reports.values())):
+        async for report in iterate_with_pauses(list(reports.values())):
             if report.clean and self._disks_are_clean(report):
                 reports[report.key] = replace(report, clean=BUCKET)
         ready = {key for key, report in reports.items() if report.clean == BUCKET}
-        async for (key, period), every in pausing(parts.items()):
+        async for (key, period), every in iterate_with_pauses(parts.items()):
             if not (own := [part for part in every if part.key in ready]):
                 continue
             if (
@@ -513,7 +515,7 @@ class Eraser:
 
 def _prefix_with_partition(part: OrderedRange, text: str) -> str:
     """Prefixes a text with the partition, named as its tenant knows it. An empty text stays empty."""
-    return text and f"{local(part.topic.name)}-{part.range.partition}: {text}"
+    return text and f"{strip_namespace_prefix(part.topic.name)}-{part.range.partition}: {text}"
 
 
 def _record_progress(

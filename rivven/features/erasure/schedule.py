@@ -19,10 +19,10 @@ from rivven.clock import Clock
 from rivven.cluster.metadata.erasure_orders import ErasureOrder, ErasureOrders, ErasureStatus, StartErasure
 from rivven.cluster.metadata.erasure_rules import blocking_topics, must_queue
 from rivven.cluster.metadata.service import MetadataService
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.core.timestamp_ages import Ages
 from rivven.errors import RivvenError
-from rivven.protocol.namespaces import local, realm_of
+from rivven.protocol.namespaces import realm_of, strip_namespace_prefix
 
 WAIT_SETTING = "erasure.wait.ms"
 POLL_SECONDS = 0.5
@@ -99,7 +99,11 @@ class ErasureSchedule:
                 f"erasure:{order.id}",
                 FAILURE if status.state == "failed" else SUCCESS,
                 reason=status.failure,
-                details={"topics": list(map(local, names)), "digest": order.digest, "ticket": order.ticket},
+                details={
+                    "topics": list(map(strip_namespace_prefix, names)),
+                    "digest": order.digest,
+                    "ticket": order.ticket,
+                },
             )
             self._record(by_operator(event, realm) if (realm := realm_of(order.prefix)) else event)
 
@@ -113,7 +117,7 @@ class ErasureSchedule:
             # One node with a mistyped setting must not be enough to shorten the wait.
             own_ms = self._metadata.broker_number(WAIT_SETTING)
             due = []
-            async for order in pausing(waiting if self._in_charge() else (), 16):
+            async for order in iterate_with_pauses(waiting if self._in_charge() else (), 16):
                 if ages[order.requested_ms] < max(order.wait_ms, own_ms) or blocking_topics(order, image):
                     continue
                 if self.held_for_ms(order):

@@ -27,7 +27,7 @@ from rivven.cluster.metadata.group_configs import HELD_LETTERS_LEVEL
 from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_settings import ERASABLE
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError, StorageFailed
 from rivven.features.erasure.certificates import CertificateStore, records_digest
 from rivven.features.erasure.models import (
@@ -48,7 +48,7 @@ from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, Raw, denied, missing_right_problem
 from rivven.log.erasure import record_list
-from rivven.protocol.namespaces import local
+from rivven.protocol.namespaces import strip_namespace_prefix
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 from rivven_shared.erasure_caveats import OrderCaveats
 
@@ -116,7 +116,9 @@ class ErasureService:
         call.access.mark_self_service()  # There may be no order whose topics could be asked about.
         own = [order for order in self._orders.orders.values() if order.prefix == call.prefix]
         seen = [
-            order async for order in pausing(own) if any(_may_see_topic(call, t.name) for t in order.topics)
+            order
+            async for order in iterate_with_pauses(own)
+            if any(_may_see_topic(call, t.name) for t in order.topics)
         ]
         present = (order for order in seen if order.key in self._orders.orders)
         shown = partial(self._info, call, survey=CopierSurvey(self._metadata.image))
@@ -138,7 +140,7 @@ class ErasureService:
         return ErasureRecords(
             topics=[
                 ListedRecords(
-                    topic=local(topic.name),
+                    topic=strip_namespace_prefix(topic.name),
                     topic_id=topic.topic_id,
                     compacted=topic.compacted,
                     partitions=list(map(shown, topic.ranges)),
@@ -226,11 +228,13 @@ class ErasureService:
             topic = self._metadata.image.topics_by_id.get(each.topic_id)
             if topic is None or topic.name == each.name or not each.lacks_tombstones:
                 continue
-            name = local(each.name)
+            name = strip_namespace_prefix(each.name)
             if topic.kept is not None:
                 yield f"{name} is deleted and still kept: purge it, or restore it and write its tombstones"
             elif _may_see_topic(call, topic.name):
-                yield f"{name} was restored as {local(topic.name)}, which gets the tombstones"
+                yield (
+                    f"{name} was restored as {strip_namespace_prefix(topic.name)}, which gets the tombstones"
+                )
             else:
                 yield (
                     f"{name} was restored under a name that you may not describe;"
@@ -272,7 +276,7 @@ class ErasureService:
                     problems.append(f"node {node} has a replica that is not in sync")
         topics = [
             OrderedTopic(
-                topic=local(topic.name),
+                topic=strip_namespace_prefix(topic.name),
                 topic_id=topic.topic_id,
                 compacted=topic.compacted,
                 records=sum(record_list.count(each.records) for each in topic.ranges),
@@ -326,7 +330,7 @@ def _requested_topics(call: AdminRequest[SearchedTopics]) -> tuple[ErasedTopic, 
 
 def _require_erase(call: AdminRequest, name: str) -> None:
     if not call.access.allowed(Operation.ERASE, _TOPIC, name):
-        raise missing_right_problem(Operation.ERASE, _TOPIC, local(name))
+        raise missing_right_problem(Operation.ERASE, _TOPIC, strip_namespace_prefix(name))
 
 
 def _may_see_topic(call: AdminRequest, name: str) -> bool:

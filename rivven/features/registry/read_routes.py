@@ -17,7 +17,7 @@ from rivven.cluster.metadata.registry.records import (
     in_context,
     split_subject,
 )
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.features.registry.imported_schemas import IMPORTED
 from rivven.features.registry.request import RegistryRequest, parse_number
 from rivven.http.admin.routes import Raw, denied
@@ -114,7 +114,7 @@ async def list_subjects(request: RegistryRequest) -> Any:
     subjects, own = await _readable_subjects(request), request.own
     live = {
         name
-        async for some in this_turn().slices(subjects)
+        async for some in current_time_slice().slices(subjects)
         for name in some
         if any(not version.deleted for version in own.subjects.get(name, {}).values())
     }
@@ -137,7 +137,7 @@ async def list_schemas(request: RegistryRequest) -> Any:
         raise RegistryRefusal(
             400, "The parameters aliases and ruleType are not supported when listing schemas"
         )
-    turn, first = this_turn(), -1 if request.flag("latestOnly") else 0
+    turn, first = current_time_slice(), -1 if request.flag("latestOnly") else 0
     found: list[tuple[SubjectVersion, StoredSchema]] = []
     for name in await _readable_subjects(request):
         own = request.own  # A version is paired with its schema before a pause, in which both may be deleted.

@@ -14,11 +14,11 @@ from rivven.cluster.metadata.registry.records import (
 )
 from rivven.cluster.metadata.registry.subjects import Subjects
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.metadata.tenants.sharing import export_behind
-from rivven.core.time_slices import this_turn
+from rivven.cluster.metadata.tenants.sharing import export_granting_read
+from rivven.core.time_slices import current_time_slice
 from rivven.features.registry.imported_schemas import IMPORTED, PARTS, imported_index
 from rivven.http.admin.routes import AdminRequest, denied
-from rivven.protocol.namespaces import local, realm_of
+from rivven.protocol.namespaces import realm_of, strip_namespace_prefix
 from rivven.types import Operation, ResourceType
 
 
@@ -59,13 +59,15 @@ class RegistryView:
                     continue
                 schemas = [*exporter.with_guid(guid), exporter.by_id(schema_id)]
                 ids = {schema.id for schema in schemas if schema and not schema.context}
-                used = ids and any(ids & exporter.ids_of(f"{local(stored)}-{part}") for part in PARTS)
+                used = ids and any(
+                    ids & exporter.ids_of(f"{strip_namespace_prefix(stored)}-{part}") for part in PARTS
+                )
                 if used and self.sees(f"{alias}-value"):
                     yield self._imported_registry(alias)
 
     def _exporter(self, stored: str) -> Subjects | None:
         image = self._root.image
-        if export_behind(image, self.call.chosen, stored) is None:
+        if export_granting_read(image, self.call.chosen, stored) is None:
             return None
         return image.realms.images[realm_of(stored)].of(Subjects)
 
@@ -77,7 +79,10 @@ class RegistryView:
         kept = self.call.realm.parts.setdefault("imported schemas", weakref.WeakKeyDictionary())
         by_topic = kept.setdefault(exporter, {})
         if by_topic.get(stored, (None,))[0] != (exporter.version, alias):
-            by_topic[stored] = (exporter.version, alias), imported_index(exporter, local(stored), alias)
+            by_topic[stored] = (
+                (exporter.version, alias),
+                imported_index(exporter, strip_namespace_prefix(stored), alias),
+            )
         index: SubjectIndex = by_topic[stored][1]
         return index
 
@@ -99,7 +104,7 @@ class RegistryView:
         return self.call.access.sees(operation, ResourceType.TOPIC, self._topic(subject))
 
     async def visible(self, subjects: Iterable[str]) -> AsyncIterator[str]:
-        turn = this_turn()
+        turn = current_time_slice()
         for subject in subjects:
             if self.sees(subject):
                 yield subject
@@ -110,7 +115,7 @@ class RegistryView:
         """Whether the caller may read one of these subject versions of its own namespace, or a version whose
         schema references one of them, directly or not.
         """
-        index, turn, waiting, seen = self.own, this_turn(), list(versions), set[StoredSchema]()
+        index, turn, waiting, seen = self.own, current_time_slice(), list(versions), set[StoredSchema]()
         while waiting:
             version = waiting.pop()
             if self.import_of(version.subject) is None and self.sees(version.subject):

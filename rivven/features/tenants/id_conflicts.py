@@ -9,7 +9,7 @@ from rivven.app.services import Services
 from rivven.errors import RivvenError
 from rivven.http.admin.services import AdminServices
 from rivven.http.relay.nodes import ListIdsLikeStoredNames
-from rivven.protocol.namespaces import looks_stored
+from rivven.protocol.namespaces import resembles_prefixed_name
 
 LOADING_TRIES = 50
 
@@ -34,5 +34,5 @@ async def find_on_this_node(s: Services) -> list[str]:
 async def _conflicting_ids(s: Services) -> list[str]:
     groups = [each.group_id for each in await s.groups.list_groups()]
     ids = [each.transactional_id for each in await s.transactions.list_transactions()]
-    found = [f"group {name}" for name in groups if looks_stored(name)]
-    return (found + [f"transactional id {name}" for name in ids if looks_stored(name)])[:10]
+    found = [f"group {name}" for name in groups if resembles_prefixed_name(name)]
+    return (found + [f"transactional id {name}" for name in ids if resembles_prefixed_name(name)])[:10]

@@ -23,7 +23,12 @@ from msgspec import Struct, msgpack
 
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.nodes import NodeChanged
-from rivven.cluster.metadata.remote_keys import HoldRemoteKey, ReleaseRemoteKey, RemoteKeyState, round_of
+from rivven.cluster.metadata.remote_keys import (
+    HoldRemoteKey,
+    ReleaseRemoteKey,
+    RemoteKeyState,
+    rotation_round_of_key,
+)
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import Placed
@@ -153,7 +158,7 @@ class RemoteKeyManager:
             topic = image.topics_by_id.get(topic_id)
             if topic is None or state.reachable_keys(image.nodes):
                 return
-            if any(round_of(key_id) >= state.round for key_id in self.stored(topic_id)):
+            if any(rotation_round_of_key(key_id) >= state.round for key_id in self.stored(topic_id)):
                 return  # The key exists, but is not in the metadata yet.
             key = new_remote_key(state.round, self._entropy)
             self._made.add(key.key_id.hex())
@@ -187,7 +192,9 @@ class RemoteKeyManager:
             return
         have, counted = key_id in self.stored(topic_id), self.member in state.holders.get(key_id, ())
         hosts = _hosts_topic(topic, self._metadata.node_id)
-        if round_of(key_id) < state.oldest_round:  # A re-encryption has replaced the key everywhere.
+        if (
+            rotation_round_of_key(key_id) < state.oldest_round
+        ):  # A re-encryption has replaced the key everywhere.
             await self.keys.retire(topic_id, {bytes.fromhex(key_id)})
         elif not have:
             if counted:  # The key store was replaced by an older copy.

@@ -11,7 +11,7 @@ import asyncio
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from rivven.cluster.metadata.remote_keys import AllowPlainObjects, RemoteKeyState, round_of
+from rivven.cluster.metadata.remote_keys import AllowPlainObjects, RemoteKeyState, rotation_round_of_key
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.log.encryption.sealing import KeyUnavailable, Sealer, SegmentHeader
@@ -118,7 +118,7 @@ class PartitionKeys:
         tag = self._manager.keys.remote_key(self._topic_id, key_id).tag
         content = verify_head(stored, self._topic_id, self._partition, tag)
         self._signer = key_id.hex()
-        self._lowest_round = max(self._lowest_round, round_of(self._signer))
+        self._lowest_round = max(self._lowest_round, rotation_round_of_key(self._signer))
         return content
 
     def sealer(self, header: SegmentHeader) -> Sealer:
@@ -129,7 +129,7 @@ class PartitionKeys:
         Raises RivvenError.
         """
         key_id = await self._key_id(self._state.round)
-        self._lowest_round = max(self._lowest_round, round_of(key_id.hex()))
+        self._lowest_round = max(self._lowest_round, rotation_round_of_key(key_id.hex()))
         return key_id
 
     async def _allow_unencrypted(self) -> None:
@@ -151,7 +151,9 @@ class PartitionKeys:
         keys = (key for key in (self._signer, self._used, *agreed) if key in stored)
         retired = state.round if self._partition in state.resealed else state.oldest_round
         lowest = max(from_round, self._lowest_round, retired)
-        return sorted((key for key in keys if round_of(key) >= lowest), key=round_of)
+        return sorted(
+            (key for key in keys if rotation_round_of_key(key) >= lowest), key=rotation_round_of_key
+        )
 
     async def _key_id(self, from_round: int = 0, *, oldest: bool = False) -> bytes:
         """Returns the id of the newest (or `oldest`) usable remote key, creating a key if there is none."""

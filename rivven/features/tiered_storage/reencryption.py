@@ -15,7 +15,7 @@ from uuid import UUID
 
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.key_operations import KeyOrders
-from rivven.cluster.metadata.remote_keys import PartitionResealed, RemoteKeyState, round_of
+from rivven.cluster.metadata.remote_keys import PartitionResealed, RemoteKeyState, rotation_round_of_key
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.partition import Partition
 from rivven.core.tasks import wait_for_event
@@ -79,7 +79,10 @@ class Resealer:
         done = done if number == state.round else Counter()
         sizes = ((each.index, each.remote.log) for each in self._pending_partitions(state) if each.remote)
         left = sum(max(0, remote.size_bytes - done[index]) for index, remote in sizes if remote)
-        kept = any(round_of(key.hex()) < state.round for key in self.manager.keys.remote_ids(topic_id) or ())
+        kept = any(
+            rotation_round_of_key(key.hex()) < state.round
+            for key in self.manager.keys.remote_ids(topic_id) or ()
+        )
         problem = self._problems.get(topic_id) or self.manager.problems.get(topic_id, "")
         return ReencryptionProgress(done.total(), left, not state.resealing and not kept, problem)
 
@@ -148,7 +151,7 @@ async def reseal(remote: RemoteLog, manager: RemoteKeyManager, number: int) -> A
     assert isinstance(keys, PartitionKeys)
 
     def needs_resealing(piece: Piece) -> bool:
-        return piece.sealed is None or round_of(piece.sealed.topic_key_id.hex()) < number
+        return piece.sealed is None or rotation_round_of_key(piece.sealed.topic_key_id.hex()) < number
 
     async def reseal_piece(piece: Piece, data: memoryview) -> Resealed:
         key_id = await keys.reencryption_key_id()

@@ -36,7 +36,7 @@ from rivven.cluster.tiering.remote_log_view import RemotePart
 from rivven.cluster.tiering.replica_bootstrap import snapshot_saver
 from rivven.config.settings import LONG_MAX
 from rivven.core.tasks import Tasks
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import RivvenError
 from rivven.log.compaction.swap import load_first_dirty_offset
 from rivven.log.encryption.sealing import KeyUnavailable
@@ -49,7 +49,7 @@ from rivven.remote.manifest_writer import Fenced
 from rivven.remote.remote_log import RemoteLog
 from rivven.remote.sealing import NoKeys, PieceKeys
 from rivven.remote.store import NotWritable, RemoteStore
-from rivven.workers.threads import on_worker
+from rivven.workers.threads import run_on_worker
 
 TICK_SECONDS = 0.2
 PARTITIONS_PER_SECOND = 5_000
@@ -160,14 +160,14 @@ class Tiering:
             ]
             if not waiting:
                 return
-            async for led in pausing(waiting, 256):
+            async for led in iterate_with_pauses(waiting, 256):
                 self._reconcile_partition(led.partition)
             await asyncio.sleep(TICK_SECONDS / 4)
 
     async def _run(self) -> None:
         while True:
             partitions = list(self._replicas.with_remote | self.led)
-            async for partition in pausing(partitions, 256):
+            async for partition in iterate_with_pauses(partitions, 256):
                 self._reconcile_partition(partition)
             await asyncio.sleep(max(TICK_SECONDS, len(partitions) / PARTITIONS_PER_SECOND))
 
@@ -303,7 +303,7 @@ class Tiering:
         if partition.log.config.compacted and not part.is_tiered and remote.start < remote.end:
             context = partition.log.context
             load = partial(load_first_dirty_offset, context.files, partition.log.path)
-            compacted_end = await on_worker(context.threads, context.readers, load)
+            compacted_end = await run_on_worker(context.threads, context.readers, load)
             self._check_current(led)
             led.compacted_end = compacted_end if compacted_end > remote.end else 0
         part.log, part.checked_epoch = remote, remote.epoch

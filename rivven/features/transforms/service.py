@@ -36,7 +36,7 @@ from rivven.cluster.metadata.transforms import (
 )
 from rivven.cluster.metadata.wasm import WASM_LEVEL, WasmModules
 from rivven.core.actions import pattern_text
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.transforms.rights import TransformRights
 from rivven.features.transforms.routes.models import (
@@ -299,7 +299,7 @@ class TransformService:
     async def assignments(self, call: AdminRequest[FromRunner]) -> RunnerAssignments:
         rights, items = self._rights(call), []
         realm_claims = {"cluster_id": self._services.broker.cluster_id, "tenant": rights.realm}
-        async for name in pausing(list(rights.transforms.by_name)):
+        async for name in iterate_with_pauses(list(rights.transforms.by_name)):
             with suppress(RivvenError):  # Without a controller, running transforms continue.
                 await self._reconcile(call, rights, rights.transforms.get(name))
             if not isinstance(rights.origin(name, ""), str):

@@ -61,7 +61,7 @@ from rivven.groups.commands import (
 )
 from rivven.groups.consumer import classic_members, heartbeats, migration
 from rivven.groups.consumer.group import ConsumerGroup, TargetEpoch
-from rivven.groups.consumer.reconciliation import held_since
+from rivven.groups.consumer.reconciliation import has_held_since_epoch
 from rivven.groups.consumer.target_assignment import (
     Plan,
     PlanTargets,
@@ -287,7 +287,7 @@ class ConsumerGroups:
         assignment = group.assignments[command.member_id]
         image = self._image()
         held = (
-            held_since(assignment, group.key_of(offset.topic, image), offset.partition, epoch)
+            has_held_since_epoch(assignment, group.key_of(offset.topic, image), offset.partition, epoch)
             for offset in command.offsets
         )
         if 0 < epoch <= assignment.epoch and (epoch == assignment.epoch or all(held)):

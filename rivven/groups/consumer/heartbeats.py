@@ -27,7 +27,7 @@ from rivven.groups.consumer.reconciliation import Available, has_reached_target,
 from rivven.groups.consumer.transition import ConsumerTransition, PreparedAssignment, unknown_member
 from rivven.groups.events import Key
 from rivven.groups.settings import GroupSettings, name_fits
-from rivven.protocol.namespaces import local
+from rivven.protocol.namespaces import strip_namespace_prefix
 
 JOIN, LEAVE, AWAY = 0, -1, -2
 """Special member epochs. A static member that is `AWAY` keeps its partitions until its session ends."""
@@ -39,7 +39,7 @@ TOPICS_AT_ONCE = 1_000
 def check(command: ConsumerHeartbeat, settings: GroupSettings) -> None:
     """Validate a heartbeat's fields, independently of the group's state. Raises RivvenError."""
     for field in ("group_id", "member_id", "instance_id", "rack_id"):
-        name = local(command.group_id) if field == "group_id" else getattr(command, field)
+        name = strip_namespace_prefix(command.group_id) if field == "group_id" else getattr(command, field)
         if name is not None and not (name.strip() and name_fits(name)):
             raise InvalidRequest(f"the heartbeat's {field.replace('_', ' ')} is empty or too long")
     # A rebalance timeout of -1 means that it has not changed since the last heartbeat.

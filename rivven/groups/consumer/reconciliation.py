@@ -127,7 +127,7 @@ def may_continue(current: Assignment, epoch: int, reported: Partitions | None) -
     )
 
 
-def held_since(current: Assignment, topic_id: object, partition: int, epoch: int) -> bool:
+def has_held_since_epoch(current: Assignment, topic_id: object, partition: int, epoch: int) -> bool:
     """Whether the member has held the partition from that epoch until now."""
     return any(
         owned.get(topic_id, {}).get(partition, epoch + 1) <= epoch

@@ -25,7 +25,7 @@ ADDED = Window(0)
 """The delivery state with which a share group begins a newly added partition: at offset 0."""
 
 
-def known_sizes(
+def known_partition_counts(
     topic_ids: Iterable[UUID], members: Iterable[ShareMember], windows: Windows
 ) -> dict[UUID, int]:
     """How many partitions the group knows of each of these topics. Topics that are new to it are left out."""
@@ -46,7 +46,7 @@ def known_sizes(
     return sizes
 
 
-def grow(
+def init_added_partitions(
     sizes: Mapping[UUID, int], known: Mapping[UUID, int], windows: Windows, room: int
 ) -> tuple[dict[UUID, int], dict[PartitionById, Window]]:
     """Creates a share group's delivery state, at offset 0, for at most `room` partitions that were added to
@@ -66,7 +66,7 @@ def grow(
     return reached, added
 
 
-def boundaries(sizes: Iterable[tuple[UUID, int]], windows: Windows) -> list[PartitionById]:
+def partitions_marking_counts(sizes: Iterable[tuple[UUID, int]], windows: Windows) -> list[PartitionById]:
     """Returns the partitions that need an empty delivery state so that the group remembers these topics'
     partition counts. Topics of which it has read nothing are left out.
     """

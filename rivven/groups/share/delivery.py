@@ -270,7 +270,7 @@ def holds_lock(run: Run, terms: Terms) -> bool:
     return run.holder in (terms.member_id, INSURED + terms.member_id)
 
 
-def continues(offer: Offer, end: int) -> bool:
+def is_contiguous_offer(offer: Offer, end: int) -> bool:
     """Whether the offered records go on from offset `end` without leaving any out."""
     return offer.first <= end < offer.end
 
@@ -352,7 +352,7 @@ def acquire(
         wanted = 0
 
     # Step 2: records that were never delivered, as far as the limit on records in flight allows.
-    if continues(offer, end):
+    if is_contiguous_offer(offer, end):
         room = max(0, free_in_flight_slots(untouched + locked, terms))
         for run, batch in split_runs([Run(end, offer.end, deliveries=0)], offer.batches):
             if batch is None:
@@ -391,7 +391,7 @@ def _throttled_count(runs: Sequence[Run], wanted: int, terms: Terms) -> int:
     deliveries = runs[0].deliveries
     if terms.jobs or deliveries + 1 >= terms.deliveries_max:
         return min(wanted, 1)
-    suspects = size(run for run in runs if run.deliveries == deliveries)
+    suspects = count_offsets(run for run in runs if run.deliveries == deliveries)
     share = min(wanted >> fetch_halvings(deliveries, terms), suspects // 2)
     return min(wanted, max(1, share))
 
@@ -417,7 +417,7 @@ def acknowledge(window: Window, spans: Sequence[Span], terms: Terms) -> tuple[Wi
     still acknowledge the records that a worker has taken over.
     """
     runs = []
-    not_held = size(spans)
+    not_held = count_offsets(spans)
     for run, span in split_runs(window.runs, spans):
         if span is None:
             runs.append(run)
@@ -470,7 +470,7 @@ def release_all(window: Window, terms: Terms) -> Window:
     return release_expired_locks(window._replace(runs=runs), terms)
 
 
-def size(ranges: Iterable[Run | Span]) -> int:
+def count_offsets(ranges: Iterable[Run | Span]) -> int:
     return sum(each.end - each.first for each in ranges)
 
 

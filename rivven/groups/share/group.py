@@ -86,7 +86,7 @@ class ShareGroup(Struct):
         assigned = (member.assigned for member in self.members.values())
         topic_ids = {topic_id for topic_id, _ in chain(self.windows, *assigned)}
         partitions = set(self.windows)
-        for topic_id, known in added_partitions.known_sizes(
+        for topic_id, known in added_partitions.known_partition_counts(
             topic_ids, self.members.values(), self.windows
         ).items():
             if topic := image.topics_by_id.get(topic_id):
@@ -194,11 +194,14 @@ class ShareGroup(Struct):
         Pages of waiting jobs go first, so that none outlasts its partition's window.
         """
         keys = chain[PageKey | PartitionById]((key for key, _ in self.pages(partitions)), partitions)
-        some = [ShareStored(self.group_id, key, None) for key in islice(keys, windows_at_once(self.group_id))]
+        some = [
+            ShareStored(self.group_id, key, None)
+            for key in islice(keys, partition_states_per_batch(self.group_id))
+        ]
         return some, next(keys, None) is None
 
 
-def windows_at_once(group_id: str) -> int:
+def partition_states_per_batch(group_id: str) -> int:
     """Returns how many records of partitions' delivery state fit in 1 MiB. The key of each repeats the
     group's name.
     """

@@ -58,9 +58,9 @@ from rivven.groups.share.group import (
     Describe,
     ShareGroup,
     has_jobs,
+    partition_states_per_batch,
     setting,
     terms_of,
-    windows_at_once,
 )
 from rivven.groups.share.progress import is_in_use
 from rivven.groups.share.waiting_jobs import PAGE_JOBS, PageChanges
@@ -245,8 +245,8 @@ class ShareGroups:
             ended = worker_acks.expired_offsets(group.window(partition, terms) or window, window, steady_ms)
             new = dict.fromkeys(ended, worker_acks.EXPIRED) | reported_causes.get(partition, {})
             old = group.causes.get(partition, {})
-            kept = worker_acks.awaited(window, old)
-            for offset, cause in worker_acks.awaited(window, new).items():
+            kept = worker_acks.pending_failure_causes(window, old)
+            for offset, cause in worker_acks.pending_failure_causes(window, new).items():
                 room = self._room(group.group_id, principal, "") // 2 if room is None else room
                 room -= memory_costs.failure_cause(cause)
                 if room >= 0:
@@ -346,7 +346,7 @@ class ShareGroups:
         if not group.waiting:
             return _JobTurn(now.expiry_ms)
         # The key of each page repeats the group's name, and a reset deletes all pages in one command.
-        most = min(jobs.WAITING_MAX, 2 * PAGE_JOBS * windows_at_once(group.group_id))
+        most = min(jobs.WAITING_MAX, 2 * PAGE_JOBS * partition_states_per_batch(group.group_id))
         memory = self._room(group.group_id, "", member_id) // (2 * memory_costs.ENTRY)
         return _JobTurn(now.expiry_ms, memory, group.waiting_count >= most or not memory)
 
@@ -361,17 +361,21 @@ class ShareGroups:
         chosen = {
             partition: window for partition, window in windows.items() if window and partition[0] in topics
         }
-        sizes = added_partitions.known_sizes({topic_id for topic_id, _ in chosen}, (), chosen)
-        known = added_partitions.known_sizes(sizes, (), group.windows)
+        sizes = added_partitions.known_partition_counts({topic_id for topic_id, _ in chosen}, (), chosen)
+        known = added_partitions.known_partition_counts(sizes, (), group.windows)
         after = group.windows | chosen
-        reached, added = added_partitions.grow(sizes, known, after, windows_at_once(group.group_id))
+        reached, added = added_partitions.init_added_partitions(
+            sizes, known, after, partition_states_per_batch(group.group_id)
+        )
         if reached != sizes:
             raise InvalidRequest(
                 "the share group has no offsets yet for too many newly added partitions with lower numbers"
                 " than those in the request; set their offsets first"
             )
         new = [(topic_id, topics[topic_id].partitions) for topic_id in sizes.keys() - known]
-        return added | dict.fromkeys(added_partitions.boundaries(new, after), added_partitions.ADDED)
+        return added | dict.fromkeys(
+            added_partitions.partitions_marking_counts(new, after), added_partitions.ADDED
+        )
 
     def _heartbeat(
         self, group: ShareGroup, beat: Beat, changes: _Changes, steady_ms: int
@@ -448,7 +452,7 @@ class ShareGroups:
                     window, runs = delivery.acquire(window, offer, terms, wanted, command.exact, alone=alone)
                 if window != old:
                     changes[partition] = window
-            wanted -= delivery.size(runs)
+            wanted -= delivery.count_offsets(runs)
             granted.append(runs)
             # Records that have failed often get a fetch of their own, so the other partitions give nothing.
             if runs and delivery.fetch_halvings(runs[0].deliveries - 1, terms):
@@ -478,8 +482,12 @@ def _reassign(
     left out until the next heartbeat.
     """
     former = [group.members[member_id]] if member_id in group.members else []
-    known = added_partitions.known_sizes(sizes, chain(former, group.members.values()), group.windows)
-    reached, added = added_partitions.grow(sizes, known, group.windows, windows_at_once(group.group_id))
+    known = added_partitions.known_partition_counts(
+        sizes, chain(former, group.members.values()), group.windows
+    )
+    reached, added = added_partitions.init_added_partitions(
+        sizes, known, group.windows, partition_states_per_batch(group.group_id)
+    )
     dropped = [size for member in former for size in member.assigned if size[0] not in sizes]
     changes.update((added | _boundaries(group, dropped)).items())
     return tuple(reached.items())
@@ -493,8 +501,10 @@ def _boundaries(
 
     `at_once` members share one limit on these windows. Beyond it, the group later delivers too many records.
     """
-    room = max(1, windows_at_once(group.group_id) // at_once)
-    return dict.fromkeys(added_partitions.boundaries(sizes, group.windows)[:room], added_partitions.ADDED)
+    room = max(1, partition_states_per_batch(group.group_id) // at_once)
+    return dict.fromkeys(
+        added_partitions.partitions_marking_counts(sizes, group.windows)[:room], added_partitions.ADDED
+    )
 
 
 def _find_positions(
@@ -518,7 +528,9 @@ def _find_positions(
         topic_id: index + 1 for topic_id, index in sorted(p for p in partitions if p not in group.windows)
     }
     known = dict(member.assigned) if sizes else {}
-    reached, added = added_partitions.grow(sizes, known, group.windows, windows_at_once(group.group_id))
+    reached, added = added_partitions.init_added_partitions(
+        sizes, known, group.windows, partition_states_per_batch(group.group_id)
+    )
     changes.update(added.items())
     positions = []
     for partition in partitions:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from rivven.groups.share.delivery import Terms, is_archiving, is_available, size
+from rivven.groups.share.delivery import Terms, count_offsets, is_archiving, is_available
 from rivven.groups.share.group import ShareGroup
 from rivven.groups.share.waiting_jobs import WaitingCounts
 from rivven.types import PartitionById
@@ -42,16 +42,16 @@ def count_jobs(
     kept = WaitingCounts(0, 0, None) if waiting is None else waiting.counts_from(log_start)
     unlocked = [run for run in window.runs if is_available(run)]
     free = [run._replace(first=max(run.first, log_start)) for run in unlocked if run.end > log_start]
-    lost = size(unlocked) - size(free)
+    lost = count_offsets(unlocked) - count_offsets(free)
     if waiting is not None:
         lost += waiting.count - kept.jobs
-    unwritten = size(run for run in window.runs if is_archiving(run))
+    unwritten = count_offsets(run for run in window.runs if is_archiving(run))
     return PartitionJobs(
         end=window.end,
-        ready=size(run for run in free if not run.deliveries),
+        ready=count_offsets(run for run in free if not run.deliveries),
         delayed=kept.jobs - kept.retrying,
-        running=size(run for run in window.runs if run.holder),
-        retrying=kept.retrying + size(run for run in free if run.deliveries),
+        running=count_offsets(run for run in window.runs if run.holder),
+        retrying=kept.retrying + count_offsets(run for run in free if run.deliveries),
         due_ms=kept.due_ms,
         full=group.full,
         unwritten=unwritten,

@@ -40,7 +40,7 @@ def page_of(jobs: Iterable[WaitingJob]) -> bytes | None:
     return b"".join(starmap(_JOB.pack, jobs)) or None
 
 
-def _retrying_in(page: bytes) -> int:
+def _count_retrying_jobs(page: bytes) -> int:
     # The last byte of each packed job is its delivery count.
     counts = page[JOB_BYTES - 1 :: JOB_BYTES]
     return len(counts) - counts.count(0)
@@ -143,7 +143,7 @@ class WaitingJobs:
         # Subtract the old page's jobs from the counts, and add the new page's.
         for step, data in (-1, self.pages.pop(number, b"")), (1, page or b""):
             self.count += step * (len(data) // JOB_BYTES)
-            self.retrying += step * _retrying_in(data)
+            self.retrying += step * _count_retrying_jobs(data)
         offsets, dues, _ = zip(*_JOB.iter_unpack(page), strict=True) if page else ((), (), ())
         self._offsets.set(number, min(offsets, default=None))
         self._dues.set(number, min(dues, default=None))
@@ -173,7 +173,9 @@ class WaitingJobs:
         """Counts a page's jobs from `log_start` on. Only a page that also has earlier ones is unpacked."""
         page = self.pages[number]
         if self._offsets.by_page[number] >= log_start:
-            return WaitingCounts(len(page) // JOB_BYTES, _retrying_in(page), self._dues.by_page[number])
+            return WaitingCounts(
+                len(page) // JOB_BYTES, _count_retrying_jobs(page), self._dues.by_page[number]
+            )
         counted = self._counted.get(number)
         if counted is None or counted.page is not page or counted.log_start != log_start:
             counted = self._counted[number] = _CountedPage(page, log_start, _count_page(page, log_start))

@@ -82,7 +82,7 @@ class FailureCause(NamedTuple):
 EXPIRED = FailureCause("LockExpired")
 
 
-def is_about(ack: WorkerAck, run: Run, holder: str) -> bool:
+def matches_current_delivery(ack: WorkerAck, run: Run, holder: str) -> bool:
     """Whether a worker's acknowledgement refers to the record's current delivery. Otherwise it is stale."""
     of_a_member = bool(run.holder) and not delivery.is_held_by_worker(run)
     of_this_worker = run.holder.removeprefix(delivery.INSURED) == holder
@@ -101,7 +101,7 @@ def apply(
     waiting = []
     spans = [Span(offset, offset + 1) for offset in by_offset]
     for run, span in delivery.split_runs(delivery.release_expired_locks(window, terms).runs, spans):
-        if span is None or not is_about(ack := by_offset[span.first], run, sent.holder):
+        if span is None or not matches_current_delivery(ack := by_offset[span.first], run, sent.holder):
             runs.append(run)
             continue
         applied.append(ack)
@@ -136,7 +136,7 @@ def expired_offsets(before: Window, after: Window, steady_ms: int) -> Iterator[i
             yield from range(run.first, run.end)
 
 
-def awaited(window: Window, causes: Mapping[int, FailureCause]) -> dict[int, FailureCause]:
+def pending_failure_causes(window: Window, causes: Mapping[int, FailureCause]) -> dict[int, FailureCause]:
     """Returns the failure causes of the records that still wait to be written to the dead-letter topic."""
     spans = [Span(offset, offset + 1) for offset in sorted(causes)]
     parts = delivery.split_runs(filter(delivery.is_archiving, window.runs), spans)

@@ -18,7 +18,7 @@ from rivven.cluster.metadata.topic_names import RESERVED_TOPICS, name_problem
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.consumer.assignors import Steps
-from rivven.protocol.namespaces import local
+from rivven.protocol.namespaces import strip_namespace_prefix
 
 TASKS_MAX = 10_000
 """Limit (Streams groups): tasks of a topology. Refusal: the status `INCORRECTLY_PARTITIONED_TOPICS`."""
@@ -110,8 +110,10 @@ def check(topology: StreamsTopology) -> Steps[None]:
         for name in part.names:
             if problem := name_problem(name):
                 raise invalid_topology(problem)
-            if local(name) in RESERVED_TOPICS:  # `local` strips the prefix of the tenant's namespace.
-                raise invalid_topology(f"{local(name)} belongs to the broker")
+            if (
+                strip_namespace_prefix(name) in RESERVED_TOPICS
+            ):  # `local` strips the prefix of the tenant's namespace.
+                raise invalid_topology(f"{strip_namespace_prefix(name)} belongs to the broker")
             yield
         # A changelog needs one partition for each task, so only the broker can size it.
         if any(topic.partitions for topic in part.changelogs):
@@ -164,7 +166,8 @@ def lay_out(topology: StreamsTopology, topics: Mapping[str, Topic]) -> Steps[Tas
             missing.append(topic._replace(partitions=sizes[name]))
         elif topics[name].partitions != sizes[name]:
             return _partition_mismatch(
-                f"{local(name)} has {topics[name].partitions} partitions, but needs {sizes[name]}"
+                f"{strip_namespace_prefix(name)} has {topics[name].partitions} partitions,"
+                f" but needs {sizes[name]}"
             )
         yield
     if missing:
@@ -210,4 +213,4 @@ def _partition_mismatch(text: str) -> TaskLayout:
 
 def _abbreviate_names(names: list[str]) -> str:
     more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
-    return ", ".join(map(local, names[:NAMES_SHOWN])) + more
+    return ", ".join(map(strip_namespace_prefix, names[:NAMES_SHOWN])) + more

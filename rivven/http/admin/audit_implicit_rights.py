@@ -26,7 +26,7 @@ from rivven.cluster.metadata.tokens import Tokens
 from rivven.cluster.metadata.transforms import Transforms, required_permissions
 from rivven.core.actions import Grant, Pattern, Permit, grants_of
 from rivven.http.admin.services import AdminServices
-from rivven.protocol.namespaces import local, prefix_of
+from rivven.protocol.namespaces import prefix_of, strip_namespace_prefix
 from rivven.rights.acl import AclAuthorizer, describe_rule
 from rivven.rights.cedar.engine import CedarAuthorizer
 from rivven.rights.cedar.expressions import Json, mentions_of
@@ -200,7 +200,7 @@ class NeedSurvey:
         operations = (Operation.READ, Operation.DESCRIBE) if surveyed.realm else (Operation.READ,)
         for name, topic in list(self._image.topics.items()):
             if topic.internal and prefix_of(name) == surveyed.prefix:
-                rights = _grants_on(ResourceType.TOPIC, local(name), *operations)
+                rights = _grants_on(ResourceType.TOPIC, strip_namespace_prefix(name), *operations)
                 yield FoundNeed("internal", surveyed.namespace, rights=tuple(rights))
 
     def _needs_of_masks(self, surveyed: _SurveyedRealm) -> Iterator[FoundNeed]:
@@ -211,7 +211,7 @@ class NeedSurvey:
             for rule in self._image.rules_covering(name):
                 if isinstance(rule.config, MaskField) and rule.config.when == "read":
                     lift = _grants_on(ResourceType.RULE, rule.name, Operation.UNMASK)
-                    read = _grants_on(ResourceType.TOPIC, local(name), Operation.READ)
+                    read = _grants_on(ResourceType.TOPIC, strip_namespace_prefix(name), Operation.READ)
                     yield FoundNeed("mask", surveyed.namespace, rights=(*lift, *read))
 
     def _needs_of_token_owners(self) -> Iterator[FoundNeed]:
@@ -247,7 +247,7 @@ class NeedSurvey:
             to_read = _grants_on(
                 ResourceType.TOPIC, WILDCARD, Operation.READ if copies else Operation.DESCRIBE
             )
-            reason = f"the dead letters of the group {local(group)} need it"
+            reason = f"the dead letters of the group {strip_namespace_prefix(group)} need it"
             login = self._user_and_groups(writer.principal, writer.groups)
             roles = _roles_in_scopes([writer.scope])
             yield FoundNeed("setting", surveyed.namespace, reason, login, tuple(to_write), scope_roles=roles)
@@ -282,7 +282,9 @@ class NeedSurvey:
     def _needs_of_sources(self, surveyed: _SurveyedRealm) -> Iterator[FoundNeed]:
         """A source is known by its runner's report, which a restart forgets, or by its position's topic."""
         reports = self._services.source_board().of(surveyed.realm, surveyed.number)
-        topics = (local(name) for name in self._image.topics if prefix_of(name) == surveyed.prefix)
+        topics = (
+            strip_namespace_prefix(name) for name in self._image.topics if prefix_of(name) == surveyed.prefix
+        )
         stored = {found[1] for found in map(_POSITION_TOPIC.fullmatch, topics) if found}
         for name in sorted({*reports, *stored}):
             # Only the runner's own file says which topics a source writes.

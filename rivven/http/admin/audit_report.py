@@ -17,7 +17,7 @@ from rivven.cluster.metadata.interfaces import Image
 from rivven.cluster.metadata.roles import Roles
 from rivven.cluster.metadata.transforms import Transforms
 from rivven.core.actions import Grant, Pattern, Permit
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import RivvenError
 from rivven.http.admin.audit import managed_tenant, sees_only_root
 from rivven.http.admin.pagination import Listing, PageQuery, page
@@ -189,7 +189,7 @@ async def _page_by_hash(
 ) -> Listing[_Shown]:
     """Returns a page of rows that have no name, in the order of their hashes. It holds only a few pages."""
     kept: list[tuple[str, _Row]] = []
-    async for some in this_turn().slices(rows, 200):
+    async for some in current_time_slice().slices(rows, 200):
         keyed = ((hashlib.sha256(ascii(identity(each)).encode()).hexdigest(), each) for each in some)
         kept += (each for each in keyed if each[0] > query.after)
         if len(kept) > 2 * query.limit:

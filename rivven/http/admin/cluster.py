@@ -30,7 +30,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import STORED_CHARACTERS_MAX
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import Topics
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import InvalidRequest
 from rivven.http.admin.election_plans import PartitionElection, election_info
 from rivven.http.admin.large_responses import JSON, json_with_items, require_on_topic, require_on_topics
@@ -220,7 +220,7 @@ class _Changes:
         await require_on_topics(
             call, [each.known_as for each in image.topics_by_id.values()], Operation.DESCRIBE
         )
-        moves = await this_turn().through(planning)
+        moves = await current_time_slice().through(planning)
         # Sizes and reasons stay outside the items, because a client may send an item to an older node.
         details = {"bytes": [move.size for move in moves], "reasons": [move.reason for move in moves]}
         return await _moves_response(moves, details if moves else {})
@@ -254,7 +254,7 @@ class _Changes:
             raise InvalidRequest(
                 f"the replication factor of an internal topic cannot be set below {DEFAULT_REPLICAS}"
             )
-        moves = await this_turn().through(
+        moves = await current_time_slice().through(
             plan_replication_factor(image.nodes, image.of(Topics), topic, copies)
         )
         if topic.internal and image.nodes.level >= INTERNAL_REPLICAS_LEVEL:  # Also if nothing has to move.
@@ -265,7 +265,7 @@ class _Changes:
     async def _reassign(
         self, call: AdminRequest[Trial], moves: Sequence[Move], throttle: int | None = None
     ) -> None:
-        async for some in this_turn().slices(moves, PARTITIONS_PER_COMMAND):
+        async for some in current_time_slice().slices(moves, PARTITIONS_PER_COMMAND):
             targets = []
             for name, index, before, after, *_ in some:
                 topic = self._topic(name)
@@ -282,7 +282,7 @@ class _Changes:
                     raise error
 
     async def elect(self, call: AdminRequest[Election]) -> Elected | Raw:
-        name, unclean, turn = call.body.topic, call.body.unclean, this_turn()
+        name, unclean, turn = call.body.topic, call.body.unclean, current_time_slice()
         if call.body.items is not None and (name is None or not unclean):
             raise InvalidRequest("items belong to an unclean election of one topic")
         if name is not None:

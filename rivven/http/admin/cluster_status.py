@@ -25,14 +25,14 @@ from rivven.cluster.metadata.internal_replicas import (
     wanted_replica_count,
 )
 from rivven.cluster.metadata.nodes import MOVE_ORIGINS_LEVEL, Node
-from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, without
+from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, exclude_nodes
 from rivven.cluster.metadata.rack_losses import RackLosses
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import MINIMUM, Topics, rules_of
 from rivven.config.value_types import Address
 from rivven.core.agreed_clock import ClockState, Doubt
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import RivvenError
 from rivven.http.admin.large_responses import operators_topics
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
@@ -292,7 +292,7 @@ class _Survey:
         self._weak_racks: dict[str, WeakRack] = {}
 
     async def complete(self, delays: Mapping[int, SyncDelay | None]) -> None:
-        info, turn, resizing = self._info, this_turn(), False
+        info, turn, resizing = self._info, current_time_slice(), False
         info.nodes = [self._node_info(node, self._members.get(key)) for key, node in self._nodes.items()]
         for node in info.nodes:
             _set_disk_state(node, delays.get(node.id))
@@ -363,7 +363,7 @@ class _Survey:
         self._leads[row.leader] += 1
         if row.leader == NO_LEADER:
             self._add_affected(info.offline, topic, name)
-        elif without(row.hosts, row.in_sync(self._alive) + row.adding):
+        elif exclude_nodes(row.hosts, row.in_sync(self._alive) + row.adding):
             self._add_affected(info.under_replicated, topic, name)
         if row.moving:
             self._add_affected(info.moving, topic, name)
@@ -373,7 +373,7 @@ class _Survey:
             if is_stalled(row, self._down):
                 self._add_affected(info.stalled, topic, name)
         if self._draining and (leaving := self._draining.intersection(row.replicas)):
-            taken = {self._nodes[node].machine for node in without(row.replicas, leaving)}
+            taken = {self._nodes[node].machine for node in exclude_nodes(row.replicas, leaving)}
             needed = min(len(row.replicas), self._internal_copies) if follows else len(row.replicas)
             no_room = not row.moving and len(self._machines | taken) < needed
             if is_stalled(row, self._down):

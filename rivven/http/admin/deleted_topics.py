@@ -17,7 +17,7 @@ from rivven.cluster.metadata.topic_names import NAME_CHARACTERS_MAX
 from rivven.cluster.metadata.topic_state import SoftDeletion, Topic
 from rivven.cluster.metadata.topics import Topics
 from rivven.core.actions import WordError
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.authz import explainer_for
 from rivven.http.admin.pagination import Listing, PageQuery, page
@@ -118,7 +118,7 @@ class DeletedTopicRoutes:
         def key(topic: Topic) -> str:
             return f"{call.local(topic.known_as)} {_soft_deletion_of(topic).deleted_ms:015}"
 
-        return page(await this_turn().through(visible), key, shown, call.query)
+        return page(await current_time_slice().through(visible), key, shown, call.query)
 
     async def restore(self, call: AdminRequest[RestoreRequest]) -> RestoredTopic:
         old, new = call.stored(call.path["topic"]), call.stored(call.body.name or call.path["topic"])
@@ -136,7 +136,7 @@ class DeletedTopicRoutes:
                 f"another topic named {call.local(new)} exists; restore the deleted one under a new name",
                 ErrorCode.TOPIC_ALREADY_EXISTS,
             )
-        gains, dropped = await this_turn().through(self._restore_consequences(call, deletion, new))
+        gains, dropped = await current_time_slice().through(self._restore_consequences(call, deletion, new))
         shown, refusal = _gained_access_info(call, gains), None
         try:
             if gains and not call.body.allow_new_readers:

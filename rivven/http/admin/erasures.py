@@ -15,7 +15,7 @@ from rivven.http.admin.audit import sees_only_root
 from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Body, Handler, Input, Media, Query, Raw, Route
 from rivven.keys.operations import CertificateEntry, KeyService, NotFound
-from rivven.keys.shredding.tenants import realm_erased
+from rivven.keys.shredding.tenants import realm_of_erasure
 from rivven.protocol.namespaces import prefix_of
 from rivven.rights import cluster_right_shortcuts
 from rivven.types import Operation, ResourceType
@@ -58,7 +58,7 @@ class CertificateInfo(BaseModel):
 def visibility_filter(call: AdminRequest) -> Callable[[str], bool]:
     """Returns a predicate for whether the caller may see a topic or an erasure of a given name."""
     hidden = sees_only_root(call)
-    return lambda name: not (hidden and realm_erased(name))
+    return lambda name: not (hidden and realm_of_erasure(name))
 
 
 async def _shred_unless_denied(

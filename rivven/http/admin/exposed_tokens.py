@@ -14,10 +14,10 @@ from rivven.audit.leaked_tokens import tokens_in
 from rivven.cluster.metadata.tenants.realms import is_invited
 from rivven.cluster.metadata.token_records import Token
 from rivven.cluster.metadata.tokens import Tokens
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.http.admin.routes import AdminRequest, Input
 from rivven.http.admin.services import AuditServices, TenantTrailAccess
-from rivven.identity.token_text import PREFIX, secret_in
+from rivven.identity.token_text import PREFIX, extract_secret
 from rivven.text import token_id_in
 
 _EVENTS_AT_ONCE = 1_000
@@ -63,14 +63,14 @@ class _Judge:
                 yield from ((tenant, token) for token in list(image.of(Tokens)))
 
     async def exposed(self, texts: Iterable[str]) -> list[ExposedToken]:
-        async for part in this_turn().slices(self._tokens(), 100):
+        async for part in current_time_slice().slices(self._tokens(), 100):
             for tenant, token in part:
                 if token.state(self._now_ms) == "active":
                     item = ExposedToken(kind="token", id=token.token_id, tenant=tenant)
                     self._by_id[token.token_id] = item
                     self._by_digest |= {stored.digest: item for _, stored in token.secrets(self._now_ms)}
         found: dict[tuple[str, str], ExposedToken] = {}
-        async for some in this_turn().slices(sorted(texts), 20):
+        async for some in current_time_slice().slices(sorted(texts), 20):
             found |= {(each.kind, each.id): each for each in map(self._find_valid_token, some) if each}
         return list(found.values())
 
@@ -78,7 +78,7 @@ class _Judge:
         if text.endswith("="):
             return self._find_by_secret(b64decode(text))
         if text.startswith(PREFIX):
-            if (secret := secret_in(text)) is not None:
+            if (secret := extract_secret(text)) is not None:
                 return self._find_by_secret(secret)
             return self._by_id.get(token_id_in(text)) if len(text) >= _DANGEROUS_CHARACTERS else None
         if text.startswith("rvi_") and not self._tenant:
@@ -122,7 +122,7 @@ async def exposed_in_tenant_trail(
     before = int(call.query.after.partition("-")[2]) if call.query.after else None
     page = await trails.search(tenant, EventFilter(), _EVENTS_AT_ONCE, "", before)
     texts: set[str] = set()
-    async for events in this_turn().slices(page["items"], 20):
+    async for events in current_time_slice().slices(page["items"], 20):
         texts.update(*(tokens_in(json.dumps(event)) for event in events))
     items = await _Judge(services, tenant, call.now_ms).exposed(texts) if texts else []
     return ExposedTokens(items=items, next=page["next"])

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Filter, Permission, Reach
-from rivven.core.time_slices import pausing, this_turn
+from rivven.core.time_slices import current_time_slice, iterate_with_pauses
 from rivven.http.admin.job_counts import JobCounts
 from rivven.http.admin.pagination import KEY_LENGTH_MAX, Listing, PageQuery, page
 from rivven.http.admin.problem_details import Problem
@@ -74,7 +74,7 @@ async def _listing(consumers: Consumers, call: AdminRequest[object, KindsQuery])
         raise Problem(503, "a group coordinator does not answer")
     kinds = call.query.kinds.split(",")
     found = page(
-        [group async for group in pausing(groups.values()) if group.group_type.lower() in kinds],
+        [group async for group in iterate_with_pauses(groups.values()) if group.group_type.lower() in kinds],
         lambda group: group.group_id,
         lambda group: ListedGroup(
             group=group.group_id, kind=group.group_type.lower(), state=group.group_state
@@ -84,10 +84,12 @@ async def _listing(consumers: Consumers, call: AdminRequest[object, KindsQuery])
     busy = {row.group: groups[row.group] for row in found.items if row.state != "Empty"}
     members, committed = await consumers.members(call, busy), await consumers.positions(call, busy)
     for row in found.items:
-        own = this_turn().slices(members.get(row.group, ()), 1)
+        own = current_time_slice().slices(members.get(row.group, ()), 1)
         topics = {topic async for (member,) in own for topic, _ in member.partitions}
         # During a rebalance nothing is assigned.
-        row.reading = sorted(topics or {topic async for topic, _ in pausing(committed.get(row.group, ()))})
+        row.reading = sorted(
+            topics or {topic async for topic, _ in iterate_with_pauses(committed.get(row.group, ()))}
+        )
     return found
 
 
@@ -102,7 +104,7 @@ async def _describe(kafka: Kafka, call: AdminRequest) -> GroupDetails:
     members = []
     for member in (await consumers.members(call, {name: group})).get(name, ()):
         held: dict[str, list[int]] = {}
-        async for some in this_turn().slices(sorted(member.partitions)):
+        async for some in current_time_slice().slices(sorted(member.partitions)):
             for topic, index in some:
                 held.setdefault(topic, []).append(index)
         members.append(
@@ -119,7 +121,7 @@ async def _describe(kafka: Kafka, call: AdminRequest) -> GroupDetails:
             GroupOffset(
                 topic=at[0], partition=at[1], committed=offset, end=ends.get(at), lag=lags[name].get(at)
             )
-            async for at, offset in pausing(sorted(committed.items()))
+            async for at, offset in iterate_with_pauses(sorted(committed.items()))
         ],
     )
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from msgspec import json
 
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.http.admin.routes import AdminRequest, Media, Raw, denied
 from rivven.protocol.namespaces import prefix_of
 from rivven.rights.request_access import Access
@@ -20,7 +20,7 @@ JSON = Media("application/json")
 async def json_with_items(head: Mapping[str, Any], items: Iterable[Any]) -> Raw:
     """A JSON object with the members of `head` and the list `items`."""
     parts = [json.encode({**head, "items": []}).removesuffix(b"]}")]
-    async for some in this_turn().slices(items, 50):
+    async for some in current_time_slice().slices(items, 50):
         text = escape_json(json.encode(some)[1:-1].decode()).encode()
         parts.append(b"," + text if len(parts) > 1 else text)
     return Raw(b"".join([*parts, b"]}"]))
@@ -28,7 +28,7 @@ async def json_with_items(head: Mapping[str, Any], items: Iterable[Any]) -> Raw:
 
 async def require_on_topics(call: AdminRequest, names: Iterable[str], *operations: Operation) -> None:
     """Raises the 403 problem unless the caller has each operation on each topic. Audits only denials."""
-    async for some in this_turn().slices(names, 20):
+    async for some in current_time_slice().slices(names, 20):
         for operation in operations:
             if hidden := set(some) - operators_topics(call.access, operation, some):
                 require_on_topic(call, operation, min(hidden))

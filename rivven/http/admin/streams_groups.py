@@ -8,7 +8,7 @@ from pydantic import BaseModel, Field
 
 from rivven.api.name_filters import visible_names
 from rivven.api.permissions import Filter, Permission, Reach
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.streams.group import DescribeStreams
 from rivven.http.admin.pagination import Listing, PageQuery, page
@@ -70,7 +70,9 @@ def routes(groups: GroupCoordinator) -> list[AnyRoute]:
                 active={key: sorted(own) for (key, active), own in now.assigned.items() if active},
                 standby={key: sorted(own) for (key, active), own in now.assigned.items() if not active},
             )
-            async for ((member_id, (member, now, _, _)),) in this_turn().slices(group.members.items(), 1)
+            async for ((member_id, (member, now, _, _)),) in current_time_slice().slices(
+                group.members.items(), 1
+            )
         ]
         members.sort(key=attrgetter("process", "client"))
         return StreamsGroupDetails(group=call.path["id"], state=group.state, members=members)

@@ -19,7 +19,7 @@ from rivven.api.permissions import Filter, Permission, Reach
 from rivven.cluster.metadata.config_entries import ConfigSource
 from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.topic_state import Topic
-from rivven.core.time_slices import pausing, this_turn
+from rivven.core.time_slices import current_time_slice, iterate_with_pauses
 from rivven.errors import RivvenError
 from rivven.http.admin.deleted_topics import CATCH_UP_SECONDS
 from rivven.http.admin.pagination import KEY_LENGTH_MAX, Listing, PageQuery
@@ -110,7 +110,7 @@ class AdminTopicRoutes:
         query = call.query
         wanted = [
             topic
-            async for topic in pausing(await self._kafka().visible_topics(call))
+            async for topic in iterate_with_pauses(await self._kafka().visible_topics(call))
             if topic.name > query.after and topic.name.startswith(query.prefix)
             if query.internal or not topic.internal
         ]
@@ -178,14 +178,16 @@ class AdminTopicRoutes:
     async def _describe_topics(self, call: AdminRequest, topics: list[Topic]) -> list[TopicDescription]:
         kafka = self._kafka()
         partitions = [
-            (topic.name, index) async for topic in pausing(topics, 1) for index in range(topic.partitions)
+            (topic.name, index)
+            async for topic in iterate_with_pauses(topics, 1)
+            for index in range(topic.partitions)
         ]
         starts = await kafka.offsets(call, partitions, EARLIEST)
         # A node that has not answered is not waited for again.
         ends, sizes = await kafka.offsets(call, starts, LATEST), await kafka.sizes(call, starts)
         records = {
             topic_partition: end - starts[topic_partition]
-            async for topic_partition, end in pausing(ends.items())
+            async for topic_partition, end in iterate_with_pauses(ends.items())
         }
         settings = await self._settings(call, topics)
         return [
@@ -198,12 +200,12 @@ class AdminTopicRoutes:
                 records=_sum_over_partitions(records, topic),
                 size_bytes=_sum_over_partitions(sizes, topic),
             )
-            async for topic in pausing(topics, 1)
+            async for topic in iterate_with_pauses(topics, 1)
         ]
 
     async def _settings(self, call: AdminRequest, topics: list[Topic]) -> dict[str, dict[str, str | None]]:
         kind, found = m.DescribeConfigsRequest, dict[str, dict[str, str | None]]()
-        async for some in this_turn().slices(topics, 100):
+        async for some in current_time_slice().slices(topics, 100):
             resources = [
                 kind.DescribeConfigsResource(
                     resource_type=ConfigResource.TOPIC,

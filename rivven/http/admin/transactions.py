@@ -12,7 +12,7 @@ from pydantic import BaseModel, Field
 from rivven.api.name_authorization import NAMES_AT_ONCE
 from rivven.api.name_filters import visible_names
 from rivven.api.permissions import Filter, Permission, Reach
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.http.admin.pagination import KEY_LENGTH_MAX, Listing, PageQuery, page
 from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Input, Route
@@ -97,7 +97,9 @@ async def _delete_many(transactions: Transactions, call: AdminRequest[IdsToDelet
         return True
 
     call.access.filter(Operation.WRITE, _KIND, ())  # The gate needs a check even with no ids.
-    async for some in this_turn().slices(await _own_transactions(transactions, call), DELETED_AT_ONCE):
+    async for some in current_time_slice().slices(
+        await _own_transactions(transactions, call), DELETED_AT_ONCE
+    ):
         if result.deleted >= DELETED_MAX and not wanted.dry_run:
             result.more = True
             break
@@ -116,7 +118,9 @@ def routes(transactions: Transactions) -> list[AnyRoute]:
     async def listing(call: AdminRequest[object, TransactionQuery]) -> Listing[TransactionInfo]:
         query, first, local = call.query, list[StoredTransaction](), partial(_local_id, call)
         call.access.filter(Operation.DESCRIBE, _KIND, ())  # The gate needs a check even with no ids.
-        async for some in this_turn().slices(await _own_transactions(transactions, call), NAMES_AT_ONCE):
+        async for some in current_time_slice().slices(
+            await _own_transactions(transactions, call), NAMES_AT_ONCE
+        ):
             wanted = {
                 each.transactional_id: each
                 for each in some

@@ -11,7 +11,7 @@ from typing import Any
 from rivven.api.name_filters import visible_names
 from rivven.api.offsets import EARLIEST, LATEST
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
-from rivven.core.time_slices import pausing, this_turn
+from rivven.core.time_slices import current_time_slice, iterate_with_pauses
 from rivven.errors import RivvenError
 from rivven.groups.consumer.embedded_protocol import read_assignment
 from rivven.groups.lag import lag_of
@@ -73,7 +73,11 @@ class Consumers:
         response = raise_on_error(
             await self._kafka.send(call, ApiKey.LIST_GROUPS, m.ListGroupsRequest(), node)
         )
-        return {group.group_id: group async for some in this_turn().slices(response.groups) for group in some}
+        return {
+            group.group_id: group
+            async for some in current_time_slice().slices(response.groups)
+            for group in some
+        }
 
     async def find(self, call: AdminRequest, name: str) -> Any:
         """Returns a group's entry of ListGroups, or None."""
@@ -99,7 +103,7 @@ class Consumers:
 
     async def positions(self, call: AdminRequest, groups: Mapping[str, Any]) -> dict[str, Offsets]:
         """Returns each group's committed offsets, or its start offsets if it is a share group."""
-        shares = {name async for name in pausing(groups) if is_share(groups[name])}
+        shares = {name async for name in iterate_with_pauses(groups) if is_share(groups[name])}
         return await self.committed(call, groups.keys() - shares) | await self.start_offsets(call, shares)
 
     async def positions_of(self, call: AdminRequest, name: str, group: Any) -> Offsets:
@@ -112,7 +116,7 @@ class Consumers:
     ) -> None:
         """Sets the start offsets of a share group without members. Raises RivvenError."""
         kind, node = m.AlterShareGroupOffsetsRequest, self.coordinator(call, name)
-        async for some in this_turn().slices(offsets.items(), PARTITIONS_PER_REQUEST):
+        async for some in current_time_slice().slices(offsets.items(), PARTITIONS_PER_REQUEST):
             parts = [kind.Partition(partition_index=index, start_offset=offset) for index, offset in some]
             request = kind(group_id=name, topics=[kind.Topic(topic_name=topic, partitions=parts)])
             response = await self._kafka.send(call, ApiKey.ALTER_SHARE_GROUP_OFFSETS, request, node)
@@ -124,7 +128,7 @@ class Consumers:
         kind, found = m.DescribeShareGroupOffsetsRequest, dict[str, Offsets]()
         for node, led in (await self._groups_by_coordinator(call, names)).items():
             with suppress(RivvenError):
-                async for some in this_turn().slices(led, GROUPS_PER_REQUEST):
+                async for some in current_time_slice().slices(led, GROUPS_PER_REQUEST):
                     asked = kind(groups=[kind.Group(group_id=name) for name in some])
                     response = await self._kafka.send(call, ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, asked, node)
                     for group in (group for group in response.groups if not group.error_code):
@@ -135,13 +139,13 @@ class Consumers:
         kind, found = m.OffsetFetchRequest, dict[str, Offsets]()
         for node, led in (await self._groups_by_coordinator(call, names)).items():
             with suppress(RivvenError):
-                async for some in this_turn().slices(led, GROUPS_PER_REQUEST):
+                async for some in current_time_slice().slices(led, GROUPS_PER_REQUEST):
                     asked = [kind.OffsetFetchRequestGroup(group_id=name, topics=None) for name in some]
                     response = await self._kafka.send(call, ApiKey.OFFSET_FETCH, kind(groups=asked), node)
                     for group in (group for group in response.groups if not group.error_code):
                         found[group.group_id] = {
                             (topic.name, entry.partition_index): entry.committed_offset
-                            async for (topic,) in this_turn().slices(group.topics, 1)
+                            async for (topic,) in current_time_slice().slices(group.topics, 1)
                             for entry in topic.partitions
                             if entry.committed_offset >= 0
                         }
@@ -151,7 +155,7 @@ class Consumers:
         self, call: AdminRequest, committed: Mapping[str, Offsets]
     ) -> tuple[dict[str, Offsets], Offsets]:
         """Each group's lag in the partitions whose leaders answer, and the ends of these partitions."""
-        turn, partitions = this_turn(), set[PartitionByName]()
+        turn, partitions = current_time_slice(), set[PartitionByName]()
         async for (offsets,) in turn.slices(committed.values(), 1):
             partitions.update(offsets)
         starts = await self._kafka.offsets(call, partitions, EARLIEST)
@@ -161,7 +165,7 @@ class Consumers:
             if isinstance(own := committed[name], ShareOffsets):
                 lags[name] = {
                     topic_partition: own.lags[topic_partition]
-                    async for topic_partition in pausing(own)
+                    async for topic_partition in iterate_with_pauses(own)
                     if topic_partition in own.lags
                 }
                 continue
@@ -179,13 +183,13 @@ class Consumers:
         for node, led in (await self._groups_by_coordinator(call, groups)).items():
             led.sort(key=lambda name: is_share(groups[name]))  # An older node refuses these, so ask last.
             with suppress(RivvenError):
-                async for some in this_turn().slices(led, GROUPS_PER_REQUEST):
+                async for some in current_time_slice().slices(led, GROUPS_PER_REQUEST):
                     for key, request in _describe_requests([groups[name] for name in some]):
                         for group in (await self._kafka.send(call, key, request, node)).groups:
                             if not group.error_code:
                                 found[group.group_id] = [
                                     self._member(call, key, group, member)
-                                    async for (member,) in this_turn().slices(group.members, 1)
+                                    async for (member,) in current_time_slice().slices(group.members, 1)
                                 ]
         return found
 
@@ -195,7 +199,7 @@ class Consumers:
         """Returns the members of each group, like `members`, but skips empty groups."""
         busy = {
             name: group
-            async for some in this_turn().slices(groups.items())
+            async for some in current_time_slice().slices(groups.items())
             for name, group in some
             if group.group_state != "Empty"
         }
@@ -240,7 +244,7 @@ class Consumers:
         led: dict[int, list[str]] = {}
         stored = map(call.stored, names)
         allowed = await visible_names(call.access, Operation.DESCRIBE, ResourceType.GROUP, stored)
-        async for some in this_turn().slices(map(call.local, allowed), GROUPS_PER_REQUEST):
+        async for some in current_time_slice().slices(map(call.local, allowed), GROUPS_PER_REQUEST):
             for name in some:
                 led.setdefault(self.coordinator(call, name), []).append(name)
         return led
@@ -248,7 +252,9 @@ class Consumers:
 
 async def _share_offsets(group: m.DescribeShareGroupOffsetsResponse.Group) -> ShareOffsets:
     found = ShareOffsets()
-    async for topic, entry in pausing((each, part) for each in group.topics for part in each.partitions):
+    async for topic, entry in iterate_with_pauses(
+        (each, part) for each in group.topics for part in each.partitions
+    ):
         if entry.start_offset >= 0:
             found[topic.topic_name, entry.partition_index] = entry.start_offset
         if entry.lag >= 0:

@@ -11,7 +11,7 @@ from pydantic import Field
 
 from rivven.api.offsets import LATEST
 from rivven.api.permissions import Filter, Reach
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode
 from rivven.http.admin.large_responses import JSON, json_with_items
 from rivven.http.admin.problem_details import Problem
@@ -88,7 +88,7 @@ class GroupRoutes:
         self._kafka, self._consumers = kafka, Consumers(kafka)
 
     async def listing(self, call: AdminRequest[object, GroupsQuery]) -> Raw:
-        query, consumers, turn = call.query, self._consumers, this_turn()
+        query, consumers, turn = call.query, self._consumers, current_time_slice()
         groups, incomplete = await consumers.list_on_all_nodes(call)
         # Filtering by topic and sorting by lag need the offsets of every group, so the page is cut at the
         # end. Otherwise it is cut first, and only its own groups are queried.
@@ -117,7 +117,7 @@ class GroupRoutes:
         return await json_with_items({"incomplete": incomplete, **position}, items)
 
     async def one(self, call: AdminRequest[object, GroupQuery]) -> Raw:
-        name, consumers, turn = call.query.group, self._consumers, this_turn()
+        name, consumers, turn = call.query.group, self._consumers, current_time_slice()
         call.require(Operation.DESCRIBE, ResourceType.GROUP, call.stored(name))
         group, node = await consumers.require_group(call, name), consumers.coordinator(call, name)
         committed = await consumers.positions_of(call, name, group)
@@ -178,7 +178,7 @@ class GroupRoutes:
         if is_share(await self._consumers.find(call, body.group)):
             await self._consumers.set_start_offsets(call, body.group, body.topic, body.offsets)
             return
-        async for some in this_turn().slices(body.offsets.items(), PARTITIONS_PER_REQUEST):
+        async for some in current_time_slice().slices(body.offsets.items(), PARTITIONS_PER_REQUEST):
             offsets = [
                 kind.OffsetCommitRequestPartition(partition_index=index, committed_offset=offset)
                 for index, offset in some
@@ -211,12 +211,12 @@ class GroupRoutes:
         members = await self._consumers.active_members(call, groups)
         return {
             name: sum(any(at[0] == call.query.topic for at in member.partitions) for member in members[name])
-            async for (name,) in this_turn().slices(members, 1)
+            async for (name,) in current_time_slice().slices(members, 1)
         }
 
 
 async def _summary(group: Any, committed: Offsets, lags: Offsets) -> dict[str, Any]:
-    topics = {topic async for some in this_turn().slices(committed) for topic, _ in some}
+    topics = {topic async for some in current_time_slice().slices(committed) for topic, _ in some}
     return {
         "name": group.group_id,
         "state": group.group_state,

@@ -10,7 +10,7 @@ from msgspec import convert
 
 from rivven.api.offsets import EARLIEST, LATEST
 from rivven.cluster.metadata.group_configs import DEAD_LETTER_TOPIC, JOBS_LEVEL, GroupConfigs
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import RivvenError
 from rivven.groups.share.job_counts import PartitionJobs
 from rivven.http.admin.job_counts import JobCounts
@@ -53,7 +53,7 @@ class JobStates:
             return None
         ends = await kafka.offsets(call, parts, LATEST)
         found, waiting, lost = JobCounts(dead_letter_topic=self.letter_topic), 0, 0
-        async for at, part in pausing(parts.items()):
+        async for at, part in iterate_with_pauses(parts.items()):
             waiting += part.ready + max(0, ends.get(at, 0) - max(part.end, starts.get(at, 0)))
             lost += part.lost + max(0, starts.get(at, 0) - part.end)
             found.delayed += part.delayed
@@ -109,7 +109,7 @@ class JobStates:
         image.nodes.require_level(JOBS_LEVEL, "the states of jobs")
         named = {
             (topic.topic_id, index): (name, index)
-            async for name, index in pausing(partitions)
+            async for name, index in iterate_with_pauses(partitions)
             if (topic := image.topics.get(call.stored_topic(name)))
         }
         node = Consumers(kafka).coordinator(call, group)
@@ -117,6 +117,6 @@ class JobStates:
         answer = await kafka.nodes.ask(node, CountJobs(call.stored(group), list(named), log_starts))
         return {
             at: convert(part, PartitionJobs)
-            async for at, part in pausing(zip(named.values(), answer, strict=True))
+            async for at, part in iterate_with_pauses(zip(named.values(), answer, strict=True))
             if part is not None
         }

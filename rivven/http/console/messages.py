@@ -21,7 +21,7 @@ from rivven.api.fetch import READ_COMMITTED
 from rivven.api.offsets import EARLIEST, LATEST
 from rivven.api.permissions import Permission, Reach
 from rivven.audit.events import DATA_RULE, VIEW_AS
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.problem_details import Problem, from_error, not_found
@@ -157,7 +157,7 @@ class _Search:
         ends = await kafka.offsets(call, partitions, LATEST, READ_COMMITTED)
         starts = await kafka.offsets(call, ends, EARLIEST if query.time_ms is None else query.time_ms)
         scans = []
-        async for some in this_turn().slices(partitions):
+        async for some in current_time_slice().slices(partitions):
             for topic_partition in some:
                 index = topic_partition[1]
                 if topic_partition not in starts:

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from rivven.api.permissions import Permission, Reach
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import RivvenError
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, Route
@@ -42,7 +42,7 @@ def routes(kafka: Kafka, nodes: NodeRelay) -> list[AnyRoute]:
                 return charts
             return {}
 
-        async for (charts,) in this_turn().slices(await asyncio.gather(*map(ask, alive())), 1):
+        async for (charts,) in current_time_slice().slices(await asyncio.gather(*map(ask, alive())), 1):
             for name in charts.keys() & sums.keys():
                 pairs = zip(sums[name], charts[name], strict=True)
                 sums[name] = [total if own is None else (total or 0) + own for total, own in pairs]

@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 from pydantic import Field
 
 from rivven.api.permissions import Permission, Reach
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.http.admin.large_responses import JSON, json_with_items
 from rivven.http.admin.problem_details import Problem, not_found
@@ -141,7 +141,7 @@ class RecordRoutes:
         for node, led in (
             await self._kafka.by_leader(call, (partitions[index] for index in offsets))
         ).items():
-            async for some in this_turn().slices(led, PARTITIONS_PER_REQUEST):
+            async for some in current_time_slice().slices(led, PARTITIONS_PER_REQUEST):
                 asked = [kind.DeleteRecordsPartition(partition_index=i, offset=offsets[i]) for _, i in some]
                 topics = [kind.DeleteRecordsTopic(name=name, partitions=asked)]
                 try:

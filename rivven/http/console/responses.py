@@ -9,7 +9,7 @@ from typing import Annotated, Any, TypeVar
 from msgspec import json
 from pydantic import Field
 
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, Input, Raw
 from rivven.types import Operation, PartitionByName, ResourceType
@@ -51,7 +51,7 @@ async def paginate(
     """
     text, after, total = query.text.lower(), query.after, 0
     first: list[tuple[str, T]] = []
-    async for some in this_turn().slices(items, 200):
+    async for some in current_time_slice().slices(items, 200):
         keyed = [(name, item) for item in some if text in (name := key(item)).lower()]
         total += len(keyed)
         first += [pair for pair in keyed if after is None or pair[0] > after]
@@ -63,7 +63,12 @@ async def paginate(
 async def filter_by_text(items: Iterable[T], key: Callable[[T], str], query: ListQuery) -> list[T]:
     """Returns all items whose key contains the query's text, ignoring case."""
     text = query.text.lower()
-    return [item async for some in this_turn().slices(items) for item in some if text in key(item).lower()]
+    return [
+        item
+        async for some in current_time_slice().slices(items)
+        for item in some
+        if text in key(item).lower()
+    ]
 
 
 async def paginate_by_value(
@@ -77,7 +82,7 @@ async def paginate_by_value(
     if not (after.isdecimal() and len(after) < 10):
         raise Problem(422, "in a sorted list, the parameter `after` must be a number of rows")
     end, first = int(after) + query.limit, list[tuple[bool, float, T]]()
-    async for some in this_turn().slices(figures.items()):
+    async for some in current_time_slice().slices(figures.items()):
         first += [(figure is None, sign * (figure or 0), item) for item, figure in some]
         first = sorted(first)[:end]
     position = {"total": len(figures), "next": str(end) if end < len(figures) else None}

@@ -30,7 +30,14 @@ from rivven.http.admin.problem_details import Problem
 from rivven.http.peer import HttpPeer
 from rivven.identity.authenticator import Authenticated, Deferred, Entropy, Rejected, Step
 from rivven.identity.jwt_format import MalformedJwt, parse_jwt, quote_untrusted
-from rivven.identity.oidc_fetch import CodeRefused, FetchFailed, KeySource, Provider, fetch_provider, redeem
+from rivven.identity.oidc_fetch import (
+    CodeRefused,
+    FetchFailed,
+    KeySource,
+    Provider,
+    fetch_provider,
+    redeem_authorization_code,
+)
 
 if TYPE_CHECKING:
     from rivven.identity.oidc_service import Oidc
@@ -164,7 +171,9 @@ class SingleSignOn:
         """Redeem the authorisation code. Returns the result of verifying the ID token, and the token."""
         config, verifier = self.config, _derive_from_ticket("verifier", returned.ticket)
         try:
-            token = await redeem(self._key_source(), provider, config, returned.code, verifier)
+            token = await redeem_authorization_code(
+                self._key_source(), provider, config, returned.code, verifier
+            )
             problem = _id_token_problem(
                 parse_jwt(token).claims, config, _derive_from_ticket("nonce", returned.ticket)
             )

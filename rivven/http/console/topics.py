@@ -15,7 +15,7 @@ from rivven.cluster.metadata.config_entries import ConfigSource
 from rivven.cluster.metadata.topic_settings import KNOWN, TIERED
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.config.settings import SettingKind
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.console.consumers import Consumers
@@ -166,7 +166,7 @@ class TopicRoutes:
             dict[PartitionByName, list[dict[str, Any]]](),
         )
         every = ((group, member) for group in sorted(members) for member in members[group])
-        async for some in this_turn().slices(every, 50):
+        async for some in current_time_slice().slices(every, 50):
             for group, member in some:
                 for topic_partition in member.partitions.intersection(partitions):
                     shown = readers.setdefault(topic_partition, [])
@@ -186,13 +186,13 @@ class TopicRoutes:
         )
         totals = {
             topic.name: _sum_over_partitions(values, topic)
-            async for (topic,) in this_turn().slices(topics, 1)
+            async for (topic,) in current_time_slice().slices(topics, 1)
         }
         if figure != "rate":
             return dict(totals)
         rates = {
             topic.name: self._rate(topic, totals[topic.name])
-            async for some in this_turn().slices(topics)
+            async for some in current_time_slice().slices(topics)
             for topic in some
         }
         if again and any(rate is None and totals[name] is not None for name, rate in rates.items()):
@@ -209,7 +209,9 @@ class TopicRoutes:
         if figure == "end":
             return ends
         starts = await self._kafka.offsets(call, ends, EARLIEST)
-        return {at: ends[at] - starts[at] async for some in this_turn().slices(starts) for at in some}
+        return {
+            at: ends[at] - starts[at] async for some in current_time_slice().slices(starts) for at in some
+        }
 
     def _rate(self, topic: Topic, end: int | None) -> float | None:
         return self._rates.rate(topic.topic_id, end, asyncio.get_running_loop().time())
@@ -237,7 +239,7 @@ class TopicRoutes:
                 "rate": self._rate(topic, _sum_over_partitions(figures["end"], topic)),
                 **{figure: _sum_over_partitions(values, topic) for figure, values in figures.items()},
             }
-            async for (topic,) in this_turn().slices(topics, 1)
+            async for (topic,) in current_time_slice().slices(topics, 1)
         ]
 
     async def _settings(self, call: AdminRequest, topics: list[Topic], brief: bool) -> dict[str, Any]:
@@ -272,7 +274,7 @@ class TopicRoutes:
 async def _all_partitions(topics: Iterable[Topic]) -> list[PartitionByName]:
     return [
         topic_partition
-        async for (topic,) in this_turn().slices(topics, 1)
+        async for (topic,) in current_time_slice().slices(topics, 1)
         for topic_partition in partitions_of(topic)
     ]
 

@@ -18,7 +18,7 @@ from rivven.api.permissions import Self_
 from rivven.cluster.metadata.partition_state import NO_LEADER
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.console.logins import CLIENT_ID, logged_out
@@ -65,7 +65,7 @@ class Kafka:
         """Send a request to a node, by default this node, and return the response. Raises RivvenError if the
         node cannot be reached.
         """
-        loop, who, turn = asyncio.get_running_loop(), call.subject.principal, this_turn()
+        loop, who, turn = asyncio.get_running_loop(), call.subject.principal, current_time_slice()
         await asyncio.sleep(self._muted_until.get(who, 0) - loop.time())
         if call.session is not None and call.session.ended:
             raise logged_out()
@@ -106,7 +106,7 @@ class Kafka:
         visible = await visible_names(call.access, Operation.DESCRIBE, ResourceType.TOPIC, topics)
         return [
             replace(topics[name], name=names.topic_name(name))
-            async for some in this_turn().slices(visible)
+            async for some in current_time_slice().slices(visible)
             for name in some
         ]
 
@@ -170,7 +170,7 @@ class Kafka:
 
         return starts, {
             topic_partition: target(topic_partition)
-            async for some in this_turn().slices(partitions)
+            async for some in current_time_slice().slices(partitions)
             for topic_partition in some
         }
 
@@ -198,7 +198,7 @@ class Kafka:
         self, call: AdminRequest, partitions: Iterable[PartitionByName]
     ) -> dict[int, list[PartitionByName]]:
         led: dict[int, list[PartitionByName]] = {}
-        async for some in this_turn().slices(partitions):
+        async for some in current_time_slice().slices(partitions):
             for topic_partition in some:
                 led.setdefault(
                     self.leader(stored_topic(call, topic_partition[0]), topic_partition[1]), []
@@ -215,7 +215,7 @@ class Kafka:
 
         async def ask_node(node: int) -> None:
             with suppress(RivvenError):  # The caller still gets the results of the other nodes.
-                async for some in this_turn().slices(led[node], PARTITIONS_PER_REQUEST):
+                async for some in current_time_slice().slices(led[node], PARTITIONS_PER_REQUEST):
                     topics: dict[str, list[int]] = {}
                     for name, index in some:
                         topics.setdefault(name, []).append(index)

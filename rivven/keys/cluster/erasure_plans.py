@@ -17,7 +17,7 @@ from rivven.cluster.metadata.key_operations import Caveats, KeyOrder, KeyOrders
 from rivven.cluster.metadata.nodes import node_of
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_settings import running_config
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import RivvenError
 from rivven.keys.shredding.files import ErasureFiles
 from rivven.keys.shredding.record import (
@@ -104,7 +104,9 @@ class ErasurePlans:
         config = running_config({}, self._metadata.topic_defaults)
         plain = await asyncio.to_thread(self._files.plain_segments, topic_id)
         partitions = []
-        async for log in pausing(await self._directory.open_partitions(topic_id, indexes, config)):
+        async for log in iterate_with_pauses(
+            await self._directory.open_partitions(topic_id, indexes, config)
+        ):
             await log.wait_to_open()
             partitions.append(with_formerly_plain(erased_partition(log), *plain.get(log.partition, ((), 0))))
         if order.caveats.before_restore in ("plain", "unknown"):

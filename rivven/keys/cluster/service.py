@@ -394,13 +394,13 @@ class ClusterKeys:
 
         async def answer() -> Any:
             try:
-                return await self._answer(question.what, question.subject)
+                return await self._answer_node_query(question.what, question.subject)
             except RivvenError as error:
                 return error
 
         return await asyncio.shield(self._tasks.spawn(answer(), "keys"))
 
-    async def _answer(self, what: str, subject: str) -> Any:
+    async def _answer_node_query(self, what: str, subject: str) -> Any:
         match what:
             case "inventory":
                 return await self._local.inventory()

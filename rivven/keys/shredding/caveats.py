@@ -12,7 +12,7 @@ from rivven.cluster.metadata.key_operations import Caveats
 from rivven.cluster.metadata.remote_keys import storage_before_restore
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.keys.operations import PlaintextHistory
-from rivven.protocol.namespaces import local, prefix_of
+from rivven.protocol.namespaces import prefix_of, strip_namespace_prefix
 
 
 def check_history(image: MetadataImage, topic: Topic) -> None:
@@ -29,9 +29,9 @@ def check_history(image: MetadataImage, topic: Topic) -> None:
 
 
 def caveats_of(image: MetadataImage, topic: Topic, sees: Sees, shredded_with: Sequence[str]) -> Caveats:
-    names = {local(name) for name in (topic.known_as, *(each.name for each in topic.former))}
+    names = {strip_namespace_prefix(name) for name in (topic.known_as, *(each.name for each in topic.former))}
     found = DeadLetterTopics(image, prefix_of(topic.name), sees).of(names.__contains__)
-    others = [name for name in found if name != local(topic.known_as)]
+    others = [name for name in found if name != strip_namespace_prefix(topic.known_as)]
     return Caveats(
         storage_before_restore(image, topic.topic_id),
         tuple(others[:DEAD_LETTER_TOPICS_NAMED]),

@@ -59,7 +59,7 @@ from rivven.keys.shredding.steps import Shredder
 from rivven.keys.shredding.tenants import attribute_audit_event, plan_erasure, resource_of
 from rivven.keys.shredding.topic_files import TopicErasure
 from rivven.keys.topic_keys import TopicKeys
-from rivven.protocol.namespaces import local
+from rivven.protocol.namespaces import strip_namespace_prefix
 from rivven_keys.provider import KeyProviderError, KeyRefused
 
 SHRED_SECONDS_MAX = 100.0
@@ -449,7 +449,7 @@ def _plain_segments_text(partitions: Sequence[ErasedPartition]) -> str:
 
 def no_keys_error(topic: Topic) -> KeyOperationRefused:
     """The error for an attempt to shred a topic that has no keys."""
-    command = "delete" if topic.kept is None else f"purge {local(topic.known_as)}"
+    command = "delete" if topic.kept is None else f"purge {strip_namespace_prefix(topic.known_as)}"
     return KeyOperationRefused(
         f"{topic.name} has no keys, so nothing can be destroyed: delete it with rivven topic {command}"
     )

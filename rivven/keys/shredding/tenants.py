@@ -56,7 +56,7 @@ def plan_erasure(
     )
 
 
-def realm_erased(name: str) -> str:
+def realm_of_erasure(name: str) -> str:
     """Returns the tenant or namespace that an erasure concerns, given the name of the erased topic or
     ``tenant:NAME``. It is "" for a topic outside any tenant.
     """
@@ -69,5 +69,5 @@ def resource_of(name: str) -> str:
 
 def attribute_audit_event(event: AuditEvent, name: str) -> AuditEvent:
     """Attributes an erasure's audit event to the affected tenant or namespace, if there is one."""
-    realm = realm_erased(name)
+    realm = realm_of_erasure(name)
     return by_operator(event, realm) if realm else event

@@ -17,7 +17,7 @@ from rivven.cluster.metadata.topic_settings import ALWAYS
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import ErrorCode, RivvenError, StorageFailed
 from rivven.keys.inventory import NOTHING, Stored
 from rivven.keys.shredding.record import ErasedPartition, ErasedSegment, partition_of
@@ -91,7 +91,9 @@ class TopicErasure:
         """Yields the topic's partitions, pausing in between so that opening their logs does not hold up the
         event loop.
         """
-        async for partition in pausing(self._replicas.partitions_of(topic.name), PARTITIONS_PER_TURN):
+        async for partition in iterate_with_pauses(
+            self._replicas.partitions_of(topic.name), PARTITIONS_PER_TURN
+        ):
             await partition.log.wait_to_open()
             yield partition
 

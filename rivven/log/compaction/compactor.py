@@ -33,7 +33,7 @@ from uuid import UUID
 
 from rivven.clock import Clock
 from rivven.core.tasks import Tasks, wait_for_event
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import CorruptMessage, RivvenError
 from rivven.log.compaction import swap
 from rivven.log.compaction.plan import (
@@ -51,7 +51,7 @@ from rivven.log.segment_rewrite_keys import (
     has_key,
     plain_target,
     sealed_target,
-    source_fields,
+    source_job_fields,
 )
 from rivven.types import PartitionById
 from rivven.workers.jobs import JobTooLong
@@ -314,7 +314,7 @@ class Compactor:
         best: CleanableLog | None = None
         best_rank: tuple[float, bool, float] | None = None
         present: set[CleanableLog] = set()
-        async for log in pausing(self._logs()):
+        async for log in iterate_with_pauses(self._logs()):
             key = (log.topic_id, log.partition)
             present.add(log)
             await log.wait_to_open()
@@ -403,7 +403,7 @@ class Compactor:
         before the values that it deletes.
         """
         sources = await asyncio.to_thread(
-            source_fields, self._files, self._keys, log.topic_id, log.partition, plan.segments
+            source_job_fields, self._files, self._keys, log.topic_id, log.partition, plan.segments
         )
         aborted = await log.aborted_entries(plan.segments[0].base_offset, plan.end_offset)
         end_offset = await self._map_keys(lane, tag, view, plan, sources, aborted)

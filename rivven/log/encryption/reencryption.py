@@ -30,7 +30,7 @@ from uuid import UUID
 
 from rivven.clock import Clock
 from rivven.core.tasks import wait_for_event
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import CorruptMessage, RivvenError, StorageFailed
 from rivven.log.compaction import swap
 from rivven.log.compaction.compactor import Workers
@@ -49,7 +49,7 @@ from rivven.log.segment_rewrite_keys import (
     source_arguments,
 )
 from rivven.types import PartitionById
-from rivven.workers.threads import on_worker
+from rivven.workers.threads import run_on_worker
 
 PART_BYTES = 16 << 20
 """The bytes that one re-encryption job copies. They take less than a second, so compaction in the same worker
@@ -184,7 +184,7 @@ class Reencryptor:
         topics = self._keys.rewriting()
         for topic_id in topics:
             await self._reencrypt_topic(topic_id)
-        present = {log.key async for log in pausing(self._logs())}
+        present = {log.key async for log in iterate_with_pauses(self._logs())}
         for state in (self._damaged, self._paused):
             for key in state.keys() - present:
                 del state[key]
@@ -293,7 +293,7 @@ class Reencryptor:
             return None
         context = logs[0].context
         on_disk = partial(key_ids_on_disk, context.files, context.partitions_path, topic_id)
-        unused = older - await on_worker(context.threads, context.readers, on_disk)
+        unused = older - await run_on_worker(context.threads, context.readers, on_disk)
         if unused:
             await self._keys.retire(topic_id, unused)
         return len(unused)
@@ -384,7 +384,7 @@ class Reencryptor:
 
     async def _remove(self, log: PartitionLog, path: str) -> None:
         context = log.context
-        await on_worker(context.threads, context.janitor, partial(swap.discard, context.files, path))
+        await run_on_worker(context.threads, context.janitor, partial(swap.discard, context.files, path))
 
     # -- segments --------------------------------------------------------------------------------------------
 
@@ -420,7 +420,7 @@ class Reencryptor:
                     raise forged_segment_error(segment)
             return found
 
-        return await on_worker(context.threads, context.readers, job) if segments else []
+        return await run_on_worker(context.threads, context.readers, job) if segments else []
 
     def _is_current(self, log: PartitionLog, header: SegmentHeader | None) -> bool:
         """Whether the segment uses the newest topic key, or is plaintext in an unencrypted topic."""

@@ -26,7 +26,7 @@ from rivven.log.files import FileCache
 from rivven.log.partition_log import PartitionLog
 from rivven.log.segment import UNREAD, Segment
 from rivven.log.segment_scan import BatchDamaged
-from rivven.workers.threads import on_worker
+from rivven.workers.threads import run_on_worker
 
 POLL_SECONDS = 60.0
 """The interval at which encrypted topics that may still have unencrypted segments are checked again. With its
@@ -137,7 +137,7 @@ async def _all_sealed(log: PartitionLog) -> bool:
         unread = [segment for segment in held if segment.sealed is UNREAD]
         if not unread:
             return log.online
-        sealed = await on_worker(
+        sealed = await run_on_worker(
             context.threads, context.readers, partial(_load_and_check_headers, context.cache, unread)
         )
     except (OSError, RivvenError, BatchDamaged) as error:

@@ -27,7 +27,7 @@ from rivven.log.partition_removal import DAMAGED_SUFFIX
 from rivven.log.segment import base_offset_of
 from rivven.log.truncated_data import cut_file_names
 from rivven.types import PartitionById
-from rivven.workers.threads import on_worker
+from rivven.workers.threads import run_on_worker
 
 _WITHOUT_RECORDS = re.compile(
     r"([0-9]{20}\.(index|timeindex|times|snapshot|txnindex)"
@@ -47,13 +47,15 @@ async def remove_leftovers(log: PartitionLog) -> None:
     context = log.context
     first_base = log.usable().segments[0].base_offset
     # The janitor has renamed every deleted segment by the time it lists the directory.
-    names = await on_worker(context.threads, context.janitor, partial(context.files.list, log.path))
+    names = await run_on_worker(context.threads, context.janitor, partial(context.files.list, log.path))
     bases = {name: base for name in names if (base := base_offset_of(name)) is not None}
     below_log = [name for name, base in bases.items() if base < first_base]
     removable = [*cut_file_names(names), *filter(_REMOVABLE.fullmatch, names), *below_log]
     if removable:  # The write-ahead log has a deleted segment's records for as long as its file is there.
         await context.wal.forget(log.wal_lap)
-    await on_worker(context.threads, context.janitor, partial(_remove, context.files, log.path, removable))
+    await run_on_worker(
+        context.threads, context.janitor, partial(_remove, context.files, log.path, removable)
+    )
     if cut_file_names(names):
         log.set_cut_files_size(0)  # The cut files no longer count towards the partition's size.
     if any(
@@ -85,7 +87,7 @@ async def other_directories(context: LogContext, hosted: Collection[str]) -> dic
         return names
 
     found = {}
-    for name in set(await on_worker(context.threads, context.janitor, job)).difference(hosted):
+    for name in set(await run_on_worker(context.threads, context.janitor, job)).difference(hosted):
         if name.endswith(DAMAGED_SUFFIX):
             reason = "a damaged replica is kept until its new one is in sync with another"
         else:

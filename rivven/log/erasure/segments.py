@@ -37,10 +37,10 @@ from rivven.log.segment_rewrite_keys import (
     has_key,
     plain_target,
     sealed_target,
-    source_fields,
+    source_job_fields,
 )
 from rivven.log.segment_scan import BatchDamaged
-from rivven.workers.threads import on_worker
+from rivven.workers.threads import run_on_worker
 
 PART_BYTES, PART_BYTES_MIN = 4 << 20, 64 << 10
 """Bytes per job: one second's worth, within these bounds. A part is synced, which delays commits if large."""
@@ -160,7 +160,7 @@ class SegmentEraser:
         find = partial(first_header_from, context, segment, offset, log.config.index_interval_bytes)
         written = segment.written_position
         try:
-            found = await on_worker(context.threads, context.readers, find)
+            found = await run_on_worker(context.threads, context.readers, find)
         except BatchDamaged as error:
             raise CorruptMessage(f"{segment.data.path}, {error}") from None
         if not segment.retired and segment is not loaded.active:
@@ -169,8 +169,8 @@ class SegmentEraser:
 
     async def _source_arguments(self, log: PartitionLog, segment: ClosedSegment) -> SourceFields:
         context = log.context
-        fields = partial(source_fields, context.files, self._keys, *log.key, [segment])
-        return (await on_worker(context.threads, context.readers, fields))[0]
+        fields = partial(source_job_fields, context.files, self._keys, *log.key, [segment])
+        return (await run_on_worker(context.threads, context.readers, fields))[0]
 
     async def _rewrite(self, log: PartitionLog, segment: Segment, search: Search) -> None:
         context, base = log.context, segment.base_offset
@@ -204,7 +204,7 @@ class SegmentEraser:
             if segment.retired or not await log.replace_segments([base], prepared):
                 raise NotYet("a segment was replaced during the erasure, which will try again")
         except (OSError, RivvenError):
-            await on_worker(context.threads, context.janitor, partial(swap.discard, context.files, path))
+            await run_on_worker(context.threads, context.janitor, partial(swap.discard, context.files, path))
             raise
 
 

@@ -114,7 +114,9 @@ def as_json(entities: list[dict[str, Any]]) -> str:
     return json.dumps(entities)
 
 
-def ask(policies: Any, request: dict[str, Any], entities: Any) -> tuple[bool, list[str], list[str]]:
+def evaluate_request(
+    policies: Any, request: dict[str, Any], entities: Any
+) -> tuple[bool, list[str], list[str]]:
     """Evaluate a request: (allowed, ids of the determining policies, errors). Raises ValueError."""
     answer = cedarpy().is_authorized(request, policies, entities)
     diagnostics = answer.diagnostics

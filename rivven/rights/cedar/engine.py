@@ -190,7 +190,7 @@ class _Memory:
     def _decide_named(self, key: tuple[Any, ...], packed_action: int, name: str) -> Decision:
         operation = Operation(packed_action & 0xFF)
         resource_type = ResourceType(packed_action >> 8)
-        return self._answer(
+        return self._decide_or_refuse(
             key,
             operation,
             resource_type,
@@ -200,14 +200,14 @@ class _Memory:
     def _decide_any(
         self, key: tuple[Any, ...], operation: Operation, resource_type: ResourceType
     ) -> Decision:
-        return self._answer(
+        return self._decide_or_refuse(
             key,
             operation,
             resource_type,
             lambda asker: self.rules.decide_any(asker, operation, resource_type),
         )
 
-    def _answer(
+    def _decide_or_refuse(
         self,
         key: tuple[Any, ...],
         operation: Operation,

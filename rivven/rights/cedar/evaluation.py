@@ -34,7 +34,7 @@ from rivven.rights.cedar.vocabulary import (
     action_of,
 )
 from rivven.rights.operations import NAMEABLE_OPERATIONS
-from rivven.rights.user_resources import spellings
+from rivven.rights.user_resources import equivalent_resource_names
 from rivven.types import Operation, ResourceType
 from rivven_shared.names.certificates import user_key
 
@@ -217,7 +217,9 @@ class Evaluator:
             added = [_resource_entity(each, asker.tenants) for each in resources]
             entities = entities.with_added_json_str(cedarpy_wrapper.as_json(added))
         for compiled in reached:
-            _merge_into_outcome(outcome, *cedarpy_wrapper.ask(compiled.handle, request, entities))
+            _merge_into_outcome(
+                outcome, *cedarpy_wrapper.evaluate_request(compiled.handle, request, entities)
+            )
         return outcome
 
     def matching_groups(
@@ -229,7 +231,7 @@ class Evaluator:
         kind = RESOURCES[resource_type]
         found = []
         question = (action_of(operation, resource_type) or "", kind)
-        named = [(kind, spelling) for spelling in spellings(resource_type, name)]
+        named = [(kind, spelling) for spelling in equivalent_resource_names(resource_type, name)]
         # None stands for the policies whose scope names no particular principal, or no particular resource.
         for principal in (None, *dict.fromkeys(asker.uids)):
             for target in (None, *named, *asker.tenants):

@@ -14,7 +14,7 @@ from typing import Any
 
 from rivven.rights.cedar.expressions import Json, Uid, constraint_of, reads_variable
 from rivven.rights.cedar.vocabulary import USER
-from rivven.rights.user_resources import USER_PREFIX, spellings
+from rivven.rights.user_resources import USER_PREFIX, equivalent_resource_names
 from rivven.types import ResourceType
 
 _PLAIN = "resource by its plain name"
@@ -28,7 +28,7 @@ _COMPARISONS = frozenset({"==", "!=", "in", "is", "like", "contains", "containsA
 def substitute_attributes(name: str) -> dict[str, Uid]:
     """Returns the context attributes that rewritten policies read, for a request about the user `name`."""
     return {
-        _PLAIN: (USER, spellings(ResourceType.USER, name)[-1]),
+        _PLAIN: (USER, equivalent_resource_names(ResourceType.USER, name)[-1]),
         _AS_CALLER: (USER, name.removeprefix(USER_PREFIX)),
     }
 

@@ -11,7 +11,14 @@ from rivven.protocol.api import APIS, ApiKey, is_flexible
 from rivven.protocol.entity_names import entities_of
 from rivven.protocol.layout import Layout
 from rivven.protocol.metadata_cache import SharedTopic
-from rivven.protocol.namespaces import ROOT_TRANSLATION, ForeignName, Translation, local, prefix_of, realm_of
+from rivven.protocol.namespaces import (
+    ROOT_TRANSLATION,
+    ForeignName,
+    Translation,
+    prefix_of,
+    realm_of,
+    strip_namespace_prefix,
+)
 from rivven.protocol.schema import ByType, Struct, fields_of
 
 PREFIX = "@acme/prod.7/"
@@ -108,4 +115,4 @@ def test_metadata_of_a_shared_topic_has_the_real_name_for_its_owner_and_the_alia
 def test_namespace_codec_never_translates_a_name_into_another_namespace(translation, realm, name):
     stored = translation.stored(name)
     assert (realm_of(stored), prefix_of(stored)) == (realm, translation.prefix)
-    assert translation.local(stored) == local(stored) == name
+    assert translation.local(stored) == strip_namespace_prefix(stored) == name

@@ -45,7 +45,7 @@ def forgetting_moves(self, *arguments):
 
 
 def ending_at_once(row, _rules):
-    return partition_state.changed(row, replicas=row.target, adding=(), removing=())
+    return partition_state.next_partition_state(row, replicas=row.target, adding=(), removing=())
 
 
 def restless(self, movable):

@@ -145,7 +145,11 @@ def cancelling_all(nodes, row, _ended):
 
 def dropping_new_replicas(row, target, rules):
     return _reassigned(
-        partition_state.changed(row, synced=partition_state.without(row.synced, row.adding)), target, rules
+        partition_state.next_partition_state(
+            row, synced=partition_state.exclude_nodes(row.synced, row.adding)
+        ),
+        target,
+        rules,
     )
 
 

@@ -24,7 +24,12 @@ from rivven.log.compaction.swap import PreparedSegment
 from rivven.log.encryption.reencryption_jobs import copy_part
 from rivven.log.encryption.sealing import seal_batch as seal_frame
 from rivven.log.segment_rewrite import SourceSegment, Target, read_batches
-from rivven.log.segment_rewrite_keys import plain_target, read_segment_header, sealed_target, source_fields
+from rivven.log.segment_rewrite_keys import (
+    plain_target,
+    read_segment_header,
+    sealed_target,
+    source_job_fields,
+)
 from rivven.records.batch import (
     Record,
     RecordsUnreadable,
@@ -246,7 +251,7 @@ class Partition:
         swap.finish(self.files, DIRECTORY, prepared.base_offset, prepared.end_offset)
 
     def sources(self, segments: Sequence[ClosedSegment]) -> list[SourceSegment]:
-        fields = source_fields(self.files, self.keys, TOPIC, 0, segments)
+        fields = source_job_fields(self.files, self.keys, TOPIC, 0, segments)
         return [SourceSegment(*field) for field in fields]
 
     # -- re-encrypting ---------------------------------------------------------------------------------------

@@ -92,7 +92,13 @@ async def a_node_that_is_away_is_awaited(world):
     assert await values(world, 3) == [b"stays"] * 3 + [b"search"]
 
 
-@rule(patched(erasure_rules, "members_of", lambda _, image: {image.nodes.by_id[n].member for n in (1, 2, 4)}))
+@rule(
+    patched(
+        erasure_rules,
+        "members_holding_files",
+        lambda _, image: {image.nodes.by_id[n].member for n in (1, 2, 4)},
+    )
+)
 async def a_former_replica_is_awaited(world):
     topic_id = await filled(world)
     await world.stop(3)

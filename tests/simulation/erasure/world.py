@@ -36,7 +36,7 @@ from rivven.log.segment_rewrite import SourceSegment, Target
 from rivven.records.batch import iterate_batches, read_records
 from rivven.remote import manifest_writer
 from rivven.testing.files import Directory
-from rivven.workers.threads import on_worker
+from rivven.workers.threads import run_on_worker
 from tests.simulation.replication.nodes import SETTINGS
 from tests.simulation.tiering.single import SingleWorld
 from tests.simulation.tiering.world import TieredWorld
@@ -62,7 +62,7 @@ class Workers:
     async def run(self, name, *args):
         await asyncio.sleep(self.process.world.job_seconds.get((self.process.node_id, name), 0.001))
         job = getattr(self, name, None) or partial(getattr(jobs, name), files=self.process.files)
-        return await on_worker(self.process.threads, self.worker, partial(job, *args))
+        return await run_on_worker(self.process.threads, self.worker, partial(job, *args))
 
     erase_batches = staticmethod(jobs.erase_batches)
 

@@ -39,7 +39,7 @@ def test_consumer_group_behaviour_does_not_depend_on_the_wall_clock(seed):
 RULES = {
     "wait for the release": (transition, "free_partitions", lambda *given: sorted(given[-1]), "two owners"),
     "revoke first": (reconciliation, "still_owns", lambda *_: False, "two owners"),
-    "fence old commits": (groups, "held_since", lambda *_: True, "a late commit"),
+    "fence old commits": (groups, "has_held_since_epoch", lambda *_: True, "a late commit"),
     "hide topics": (ConsumerTransition, "_is_visible", lambda *_: True, "a hidden topic"),
     "carry revocations over": (migration, "unrevoked_partitions", lambda *_: {}, "two owners"),
     "elect after a downgrade": (Group, "elect", lambda *_: None, "no convergence"),

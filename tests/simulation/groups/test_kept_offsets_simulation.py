@@ -108,7 +108,7 @@ def test_offsets_stay_with_their_topic_through_deletion_restore_and_purge():
     ("rule", "without"),
     [
         ("pending_renames", lambda *_: set()),
-        ("_misplaced_pending", lambda *_: iter(())),
+        ("_pending_under_old_names", lambda *_: iter(())),
         ("owner_of", lambda image, name, _topic_id: image.find_topic(name)),
     ],
 )

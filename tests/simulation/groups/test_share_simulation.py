@@ -172,7 +172,7 @@ class World:
         offer = self.offers.pop(self.random.randrange(len(self.offers)))
         wanted, exact = self.random.randint(1, 8), self.random.random() < 0.5
         (runs,) = self.ask(Acquire(member, [(PLACE, offer)], wanted, exact), may_crash=True) or [()]
-        assert not exact or delivery.size(runs) <= wanted
+        assert not exact or delivery.count_offsets(runs) <= wanted
         for run in runs:
             for offset in range(run.first, run.end):
                 assert offset in self.records, "not a record"
@@ -573,7 +573,7 @@ def test_worker_status_update_finishes_only_the_job_delivery_that_it_names():
         JobWorld(seed).run()
 
 
-def of_any_count(note, run, holder, is_about=worker_acks.is_about):
+def of_any_count(note, run, holder, is_about=worker_acks.matches_current_delivery):
     return is_about(note, run._replace(deliveries=note.delivery), holder)
 
 
@@ -581,17 +581,17 @@ def of_any_holder(note, run, _holder):
     return run.deliveries == note.delivery and bool(run.holder)
 
 
-def even_if_free(note, run, holder, is_about=worker_acks.is_about):
+def even_if_free(note, run, holder, is_about=worker_acks.matches_current_delivery):
     return is_about(note, run._replace(holder=run.holder or holder), holder)
 
 
 @pytest.mark.parametrize(
     ("module", "rule", "broken", "harm"),
     [
-        (worker_acks, "is_about", of_any_count, "wrong|held twice|locked again"),
-        (worker_acks, "is_about", of_any_holder, "wrong|held twice|locked again"),
-        (worker_acks, "is_about", even_if_free, "wrong|held twice|locked again"),
-        (worker_acks, "awaited", lambda window, causes: dict(causes), "wrong text"),
+        (worker_acks, "matches_current_delivery", of_any_count, "wrong|held twice|locked again"),
+        (worker_acks, "matches_current_delivery", of_any_holder, "wrong|held twice|locked again"),
+        (worker_acks, "matches_current_delivery", even_if_free, "wrong|held twice|locked again"),
+        (worker_acks, "pending_failure_causes", lambda window, causes: dict(causes), "wrong text"),
         (delivery, "is_held_by_worker", lambda run: False, "wrong|held twice|needless"),
         (delivery, "TAKEN_LOCKS", 1, "wrong|held twice|needless"),
     ],
@@ -636,7 +636,7 @@ def all_at_once(window, epoch, _spans, archive=delivery.archive):
         ("is_exhausted", lambda run, terms: False, "wrong count"),
         ("archive", in_any_epoch, "a letter was lost"),
         ("archive", all_at_once, "a letter was lost"),
-        ("continues", lambda offer, end: True, "lost"),
+        ("is_contiguous_offer", lambda offer, end: True, "lost"),
         (
             "_surviving_runs",
             lambda window, offer: (window.runs, max(window.end, offer.log_start)),

@@ -103,7 +103,7 @@ def test_streams_group_behaviour_does_not_depend_on_the_wall_clock(seed):
 RULES = {
     "wait for the release": (heartbeats, "free_partitions", lambda *given: sorted(given[-1]), "two owners"),
     "revoke first": (reconciliation, "still_owns", lambda *_: False, "two owners|open twice"),
-    "fence old commits": (groups, "held_since", lambda *_: True, "a late commit"),
+    "fence old commits": (groups, "has_held_since_epoch", lambda *_: True, "a late commit"),
 }
 
 

@@ -15,7 +15,7 @@ from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.nodes import ENCRYPTED, ClusterChanged, Node, NodeChanged, member_of
 from rivven.cluster.metadata.partition_state import PartitionRow
-from rivven.cluster.metadata.remote_keys import PartitionResealed, RenewRemoteKey, round_of
+from rivven.cluster.metadata.remote_keys import PartitionResealed, RenewRemoteKey, rotation_round_of_key
 from rivven.cluster.metadata.topics import Placed, TopicCreated
 from rivven.cluster.peer_interfaces import Unanswered, Unreachable
 from rivven.config.broker_settings import broker_defaults
@@ -380,7 +380,7 @@ class World:
     def check_rest(self):
         state, hosts = self.image.remote_keys[TOPIC], {node for row in self.rows for node in row.replicas}
         assert not state.resealing and not any(row.moving for row in self.rows), "it does not come to rest"
-        assert {round_of(key_id) for key_id in state.holders} == {state.round}
+        assert {rotation_round_of_key(key_id) for key_id in state.holders} == {state.round}
         for node_id, life in self.lives.items():
             wanted = set(state.holders) if node_id in hosts else set()
             assert set(life.keeper.stored(TOPIC)) == wanted, "a node keeps a key that it has no use for"

@@ -218,6 +218,6 @@ def test_follower_power_loss_simulation_detects_each_disabled_safety_rule(
         monkeypatch.setattr("rivven.log.recovery._Recovery._note_epoch", lambda *_: None)
     else:
         harm = "the log ends at offset"
-        monkeypatch.setattr(DurableEnds, "_saving", lambda *_: lambda: None)
+        monkeypatch.setattr(DurableEnds, "_save_slots_job", lambda *_: lambda: None)
     with pytest.raises(AssertionError, match=harm):
         simulate(range(100))

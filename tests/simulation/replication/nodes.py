@@ -34,7 +34,7 @@ from rivven.log.compaction.swap import PreparedSegment, cleaned_path
 from rivven.log.context import LogLimits
 from rivven.log.directory import LogDirectory
 from rivven.log.segment_rewrite import SourceSegment, Target
-from rivven.log.segment_rewrite_keys import plain_target, sealed_target, source_fields
+from rivven.log.segment_rewrite_keys import plain_target, sealed_target, source_job_fields
 from rivven.records.batch import Record, build_batch, iterate_batches, read_records
 from rivven.telemetry import Metrics
 from rivven.testing.files import CrashFiles, PowerCut
@@ -417,7 +417,9 @@ class World:
             view.segments[-1].end_offset,
             log.config.encryption_enabled,
         )
-        sources = [SourceSegment(*fields) for fields in source_fields(files, keys, *log.key, view.segments)]
+        sources = [
+            SourceSegment(*fields) for fields in source_job_fields(files, keys, *log.key, view.segments)
+        ]
         path = cleaned_path(log.path, base, self.random.randbytes(4).hex())
         work = CompactionPass(files, PassSettings(now, 0, 4096, {}, bytes(16), aborted))
         work.map_keys(sources, 0, end)

@@ -55,7 +55,7 @@ RULES = {
     ),
     "the best log wins an unclean election": (
         partition_state.best_unclean_leader,
-        "longest(ends) if ends else ",
+        "nodes_with_longest_log(ends) if ends else ",
         "",
     ),
     "every running replica is heard": (placement.unclean_winner, "if lives - heard", "if not heard"),

@@ -141,7 +141,11 @@ def test_unclean_elections_keep_the_best_log_among_stale_empty_and_half_moved_re
 
 
 RULES = {
-    "the best log wins": (partition_state, "longest", lambda ends: tuple(each.node_id for each in ends)),
+    "the best log wins": (
+        partition_state,
+        "nodes_with_longest_log",
+        lambda ends: tuple(each.node_id for each in ends),
+    ),
     "late replicas are waited for": (crash_elections, "ABSENT_SECONDS", 0),
 }
 

@@ -88,7 +88,7 @@ class Comparison:
     async def list_offset(self, timestamp, bound):
         async def ask(partition):
             entry = ListOffsetsResponse.ListOffsetsPartitionResponse()
-            await self.offsets._look_up(self.context, partition, timestamp, bound, entry)
+            await self.offsets._look_up_offset(self.context, partition, timestamp, bound, entry)
             return entry.offset, entry.timestamp, entry.leader_epoch if entry.offset < bound else None
 
         answer, expected = await self.patiently(ask)

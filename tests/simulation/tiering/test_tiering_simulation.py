@@ -131,7 +131,7 @@ WITHOUT_A_RULE = {
         _up_to(lambda log: log.committed_end),
         "differ",
     ),
-    "footers name aborts": (upload_source, "overlapping", lambda *_: [], "committed records differ"),
+    "footers name aborts": (upload_source, "overlapping_aborts", lambda *_: [], "committed records differ"),
     "an unclean leader reads the head first": (
         RemotePart,
         "must_check",

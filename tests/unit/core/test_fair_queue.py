@@ -7,7 +7,7 @@ import threading
 
 from rivven.core.fair_queue import FairQueue
 from rivven.core.time_slices import Scheduler
-from rivven.workers.threads import LoopThreads, on_worker
+from rivven.workers.threads import LoopThreads, run_on_worker
 
 
 def test_fair_queue_delays_a_principal_by_only_one_job_of_another_with_a_long_backlog():
@@ -44,7 +44,7 @@ async def test_hanging_jobs_of_one_principal_leave_a_worker_thread_for_another()
 
     async def run(who, function):
         Scheduler().begin(who)
-        return await on_worker(threads, worker, function)
+        return await run_on_worker(threads, worker, function)
 
     hanging = asyncio.gather(*(run("greedy", release.wait) for _ in range(10)))
     try:

@@ -4,7 +4,7 @@ import asyncio
 import gc
 import itertools
 
-from rivven.core.time_slices import Scheduler, this_turn
+from rivven.core.time_slices import Scheduler, current_time_slice
 from tests.unit.waiting import until
 
 PIECES = 5
@@ -42,7 +42,7 @@ async def test_cancelled_scheduler_waiter_blocks_nobody() -> None:
 
 async def test_scheduler_time_slice_ends_only_when_used_up_and_restarts_after_another_wait() -> None:
     turn = Scheduler(seconds=60).begin()
-    assert this_turn() is turn
+    assert current_time_slice() is turn
     assert not turn.over() and turn.pieces == 1
     hurried = Scheduler(seconds=0).begin()
     assert hurried.over()

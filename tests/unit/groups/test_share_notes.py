@@ -21,7 +21,7 @@ from rivven.groups.groups import GroupMachine
 from rivven.groups.memory_charges import Pool
 from rivven.groups.settings import GroupSettings
 from rivven.groups.share.commands import Acquire, ApplyWorkerAcks, Beat, FindArchiving, FindCauses
-from rivven.groups.share.delivery import Offer, Span, insured_holder, size
+from rivven.groups.share.delivery import Offer, Span, count_offsets, insured_holder
 from rivven.groups.share.group import terms_of
 from rivven.groups.share.worker_acks import WorkerAck, WorkerAcks
 from tests.simulation.groups.consumer_world import new_image
@@ -83,7 +83,7 @@ def test_job_failure_causes_stay_in_memory_only_and_are_dropped_first_when_it_is
     for offset in range(200):
         note = WorkerAck(offset, 1, "reject", error="Failure", text="secret" * 150)
         assert ask(ApplyWorkerAcks([(PLACE, WorkerAcks("a" * 64, [note]))])) == [0]
-    assert size(ask(FindArchiving(PLACE)).runs) == 200
+    assert count_offsets(ask(FindArchiving(PLACE)).runs) == 200
     assert 0 < 900 * len(ask(FindCauses(PLACE))) < ledger.used < bound
     do(DeleteGroup("g", with_members=True))
     assert ledger.used == 0

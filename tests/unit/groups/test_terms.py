@@ -5,7 +5,7 @@ import logging
 
 import pytest
 
-from rivven.cluster.metadata.partition_state import PartitionRow, changed
+from rivven.cluster.metadata.partition_state import PartitionRow, next_partition_state
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode
 from rivven.groups.commands import CommitOffsets, OffsetToCommit
@@ -26,7 +26,7 @@ class Shard:
         self.groups = GroupCoordinator(1, None, GroupSettings(), plane.clock, tasks, lambda _: True)
 
     def elect(self, node_id):
-        self.copy.take(changed(self.copy.row, leader=node_id))
+        self.copy.take(next_partition_state(self.copy.row, leader=node_id))
         self.groups.follow_role(self.copy)
 
     async def waiting(self, command):

@@ -14,7 +14,7 @@ from rivven.log.segment_rewrite_keys import (
     plain_target,
     read_segment_header,
     sealed_target,
-    source_fields,
+    source_job_fields,
 )
 from rivven.testing.files import CrashFiles
 from rivven.testing.segment_keys import StaticSegmentKeys
@@ -33,7 +33,7 @@ def header_of(keys: StaticSegmentKeys, topic_id: UUID = TOPIC, partition: int = 
 
 def test_segment_rewrite_needs_no_key_for_a_plaintext_segment(files: CrashFiles) -> None:
     plain = segment(files, b"\0" * 200)
-    assert source_fields(files, None, TOPIC, 3, [plain]) == ((0, 5, "/d/s", 200, None, ()),)
+    assert source_job_fields(files, None, TOPIC, 3, [plain]) == ((0, 5, "/d/s", 200, None, ()),)
     assert read_segment_header(files, segment(files, b""), TOPIC, 3) is None
     assert plain_target("/d/t") == ("/d/t", None, None)
 
@@ -42,7 +42,9 @@ def test_rewrite_job_for_an_encrypted_segment_carries_its_data_key(files: CrashF
     keys = StaticSegmentKeys()
     header = header_of(keys)
     sealed = segment(files, header.encode() + b"frames")
-    assert source_fields(files, keys, TOPIC, 3, [sealed]) == ((0, 5, "/d/s", 134, keys.export(header), ()),)
+    assert source_job_fields(files, keys, TOPIC, 3, [sealed]) == (
+        (0, 5, "/d/s", 134, keys.export(header), ()),
+    )
 
 
 def test_each_rewritten_segment_gets_its_own_data_key() -> None:
@@ -57,7 +59,7 @@ def test_each_rewritten_segment_gets_its_own_data_key() -> None:
 def test_rewrite_job_for_an_encrypted_segment_is_refused_without_keys(files: CrashFiles) -> None:
     sealed = segment(files, header_of(StaticSegmentKeys()).encode())
     with pytest.raises(KeyUnavailable, match=r"/d/s needs an encryption key"):
-        source_fields(files, None, TOPIC, 3, [sealed])
+        source_job_fields(files, None, TOPIC, 3, [sealed])
     with pytest.raises(KeyUnavailable, match=r"/d/t needs an encryption key"):
         sealed_target(None, TOPIC, 3, "/d/t")
 
@@ -69,7 +71,7 @@ def test_rewrite_job_treats_a_segment_of_another_partition_as_damage(
     keys = StaticSegmentKeys()
     sealed = segment(files, header_of(keys, topic, partition).encode())
     with pytest.raises(CorruptMessage, match=f"belongs to partition {topic}-{partition}"):
-        source_fields(files, keys, TOPIC, 3, [sealed])
+        source_job_fields(files, keys, TOPIC, 3, [sealed])
 
 
 def test_rewrite_job_reports_a_damaged_segment_header_as_damage(files: CrashFiles) -> None:
@@ -83,7 +85,7 @@ def test_rewrite_job_reports_an_undecryptable_data_key_as_damage(files: CrashFil
     keys = StaticSegmentKeys()
     header = header_of(keys)._replace(wrapped_key=bytes(60))
     with pytest.raises(CorruptMessage, match="/d/s at position 0: the data key"):
-        source_fields(files, keys, TOPIC, 3, [segment(files, header.encode())])
+        source_job_fields(files, keys, TOPIC, 3, [segment(files, header.encode())])
 
 
 def test_keys_used_by_a_topics_segment_files_are_found_even_if_its_logs_are_closed(

@@ -15,7 +15,7 @@ from rivven.log.offline.dump import dump_segment
 from rivven.log.offline.verify import verify
 from rivven.log.retention import delete_expired, delete_records_before
 from rivven.log.segment_rewrite import SourceSegment, Target
-from rivven.log.segment_rewrite_keys import source_fields
+from rivven.log.segment_rewrite_keys import source_job_fields
 from rivven.records.batch import parse_header
 from rivven.testing.files import CrashFiles
 from tests.simulation.log.life import Life
@@ -50,7 +50,7 @@ def compact(b: Broker, now_ms: int) -> list[int]:
     work = CompactionPass(
         b.files, PassSettings(now_ms, 100, 4096, view.producer_last_offsets, bytes(16), aborted)
     )
-    sources = [SourceSegment(*fields) for fields in source_fields(b.files, None, TOPIC, 0, view.segments)]
+    sources = [SourceSegment(*fields) for fields in source_job_fields(b.files, None, TOPIC, 0, view.segments)]
     work.map_keys(sources, 0, end)
     done = work.rewrite(sources, Target(path))
     work.close()

@@ -5,7 +5,14 @@ from __future__ import annotations
 import pytest
 
 from rivven.records.decode_errors import RecordsUnreadable
-from rivven.records.record import Record, read_varint, record_at, spans, write_record, write_varint
+from rivven.records.record import (
+    Record,
+    iterate_record_spans,
+    read_varint,
+    record_at,
+    write_record,
+    write_varint,
+)
 
 INT64_MIN, INT64_MAX = -(2**63), 2**63 - 1
 
@@ -55,7 +62,7 @@ def test_encoded_record_has_kafkas_byte_layout() -> None:
 
 def test_record_parser_distinguishes_null_from_empty_keys_and_values() -> None:
     body = body_of(Record(100, 1000, None, b""), Record(101, 1000, b"", None))
-    first, second = spans(body, 2, 1, 1000)
+    first, second = iterate_record_spans(body, 2, 1, 1000)
     assert (first.key_start, first.value_end - first.value_start) == (-1, 0)
     assert (second.key_end - second.key_start, second.value_start) == (0, -1)
     assert record_at(body, first, 100, 1000) == Record(100, 1000, None, b"", [])
@@ -70,7 +77,10 @@ def test_record_parser_locates_every_record_and_header_in_a_batch() -> None:
         for index in range(70)
     ]
     body = body_of(*records)
-    found = [record_at(body, span, 100, 1000 + span.timestamp_delta) for span in spans(body, 70, 69, 1000)]
+    found = [
+        record_at(body, span, 100, 1000 + span.timestamp_delta)
+        for span in iterate_record_spans(body, 70, 69, 1000)
+    ]
     assert found == records
 
 
@@ -80,7 +90,7 @@ GOOD = Record(100, 1000, b"key", b"value", [("name", b"x")])
 @pytest.mark.parametrize("size", range(len(body_of(GOOD))))
 def test_record_body_truncated_at_any_byte_is_refused(size: int) -> None:
     with pytest.raises(RecordsUnreadable):
-        list(spans(body_of(GOOD)[:size], 1, 0, 1000))
+        list(iterate_record_spans(body_of(GOOD)[:size], 1, 0, 1000))
 
 
 @pytest.mark.parametrize(
@@ -99,33 +109,33 @@ def test_record_body_truncated_at_any_byte_is_refused(size: int) -> None:
 )
 def test_record_with_inconsistent_lengths_is_refused(body: str, why: str) -> None:
     with pytest.raises(RecordsUnreadable):
-        list(spans(bytes.fromhex(body), 1, 0, 1000))
+        list(iterate_record_spans(bytes.fromhex(body), 1, 0, 1000))
 
 
 def test_record_offsets_in_a_batch_must_increase() -> None:
     one = body_of(Record(101, 1000, b"k", b"v"))
     with pytest.raises(RecordsUnreadable, match="offset"):
-        list(spans(one + one, 2, 5, 1000))
+        list(iterate_record_spans(one + one, 2, 5, 1000))
 
 
 def test_a_timestamp_outside_64_bits_is_refused() -> None:
     body = body_of(Record(100, 1001, b"k", b"v"))
     with pytest.raises(RecordsUnreadable, match="timestamp"):
-        list(spans(body, 1, 0, INT64_MAX))
+        list(iterate_record_spans(body, 1, 0, INT64_MAX))
 
 
 def test_bytes_after_the_last_record_of_a_batch_are_refused() -> None:
     with pytest.raises(RecordsUnreadable, match="after"):
-        list(spans(body_of(GOOD) + b"\x00", 1, 0, 1000))
+        list(iterate_record_spans(body_of(GOOD) + b"\x00", 1, 0, 1000))
 
 
 def test_record_count_too_large_for_its_batch_is_refused_before_any_record_is_read() -> None:
     with pytest.raises(RecordsUnreadable, match="fewer"):
-        next(spans(b"\x00" * 100, 2**31 - 1, 2**31 - 2, 0))
+        next(iterate_record_spans(b"\x00" * 100, 2**31 - 1, 2**31 - 2, 0))
 
 
 def test_record_header_name_must_be_valid_text() -> None:
     body = body_of(Record(100, 1000, None, None, [("x", b"")])).replace(b"x", b"\xff")
-    (span,) = spans(body, 1, 0, 1000)
+    (span,) = iterate_record_spans(body, 1, 0, 1000)
     with pytest.raises(RecordsUnreadable, match="UTF-8"):
         record_at(body, span, 100, 1000)

@@ -19,14 +19,21 @@ from rivven.remote.manifest import (
     encode_page,
     joined_epochs,
 )
-from rivven.remote.piece import BLOCK_BYTES, Block, Footer, decode_footer, describe, split_into_blocks
+from rivven.remote.piece import (
+    BLOCK_BYTES,
+    Block,
+    Footer,
+    build_entry_and_footer,
+    decode_footer,
+    split_into_blocks,
+)
 from tests.unit.log.harness import batch_of
 
 NAME = f"{0:020d}-0-{'a' * 16}"
 
 
 def piece(base, end):
-    return describe(NAME, base, end, Footer((Block(end, 100, 5, 0),), ()), 0, b"")[0]
+    return build_entry_and_footer(NAME, base, end, Footer((Block(end, 100, 5, 0),), ()), 0, b"")[0]
 
 
 PAGE, PAGE_CONTENT = encode_page(f"{NAME}.page", [piece(0, 2), piece(2, 4)])
@@ -73,7 +80,7 @@ def test_manifest_page_or_object_footer_that_differs_from_its_manifest_entry_is_
     for entry in (PAGE, replace(PAGE, digest=sha256(other).digest())):
         with pytest.raises(Altered):
             decode_page("t/0/", entry, other)
-    entry, content = describe(NAME, 0, 2, Footer((Block(2, 100, 5, 0),), ()), 0, b"")
+    entry, content = build_entry_and_footer(NAME, 0, 2, Footer((Block(2, 100, 5, 0),), ()), 0, b"")
     for changes in ({"size": 99}, {"end_offset": 1}, {"digest": bytes(32)}):
         with pytest.raises(Altered):
             decode_footer("key", replace(entry, **changes), content)

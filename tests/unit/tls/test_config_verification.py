@@ -11,7 +11,14 @@ import pytest
 
 from rivven.config.models import Config
 from rivven.tls import pki
-from rivven.tls.config_verification import OK, PROBLEM, WARNING, TlsFinding, covers, verify_config
+from rivven.tls.config_verification import (
+    OK,
+    PROBLEM,
+    WARNING,
+    TlsFinding,
+    certificate_covers_host,
+    verify_config,
+)
 from rivven.tls.inspection import CertificateFileError, certificate_facts
 
 NOW = datetime.now(UTC)
@@ -300,4 +307,4 @@ def test_certificate_covers_a_host_by_dns_name_wildcard_or_ip_address(
 ) -> None:
     pair = shop.pair("a.example", "*.wild.example", "10.0.0.1", "::1")
     [facts] = certificate_facts(Path(pair["cert_path"]))
-    assert covers(facts, host) is fits
+    assert certificate_covers_host(facts, host) is fits

@@ -173,10 +173,10 @@ class Bridge(Struct, frozen=True, omit_defaults=True):
         return self.state in ("following", "promoting")
 
     def takes_topic(self, name: str) -> bool:
-        return bool(_matcher(self.topics).match(name))
+        return bool(_compile_globs(self.topics).match(name))
 
     def takes_group(self, name: str) -> bool:
-        return bool(self.groups and _matcher(self.groups).match(name))
+        return bool(self.groups and _compile_globs(self.groups).match(name))
 
 
 class MirrorGap(Command[None], frozen=True, omit_defaults=True):
@@ -391,7 +391,7 @@ class Bridges:
             if not self.mirrors_of(bridge.name):
                 return (BridgeDropped(bridge.name),), None
             # Leaders may still be copying, so the bridge is dropped only once they have closed the mirrors.
-            return (replace(_with_state(bridge, "closing", now_ms), forced=True, deleted=True),), None
+            return (replace(_bridge_in_state(bridge, "closing", now_ms), forced=True, deleted=True),), None
         # What remains is `ChangeBridge`.
         _check_running(bridge)
         fields = ("topics", "groups", "address", "sealed", "key_id", "author")
@@ -427,7 +427,7 @@ class Bridges:
         return {
             (mirror.topic_id, partition): reason
             for mirror in (self.mirrors_of(bridge.name) if patterns else ())
-            if _matcher(patterns).match(names[mirror.topic_id].removeprefix(bridge.prefix))
+            if _compile_globs(patterns).match(names[mirror.topic_id].removeprefix(bridge.prefix))
             for partition, reason in mirror.stopped.items()
             if not mirror.has_ended(partition)
         }
@@ -483,7 +483,7 @@ class Bridges:
             raise RivvenError(
                 f"the bridge is {bridge.state}, and cannot become {state}", ErrorCode.POLICY_VIOLATION
             )
-        moved = replace(_with_state(bridge, state, now_ms), note=command.note)
+        moved = replace(_bridge_in_state(bridge, state, now_ms), note=command.note)
         events: list[Any] = []
         if state == "closing":
             moved = replace(moved, forced=command.forced)
@@ -509,7 +509,7 @@ class Bridges:
             if isinstance(asked, ForMirror):
                 if mirror is None or (mirror.bridge, mirror.source_id) != (asked.name, asked.source_id):
                     raise RivvenError("the topic is not a mirror of this bridge", ErrorCode.POLICY_VIOLATION)
-            elif mirror is not None and (what := _mirrored_changes(command, events, topic.configs)):
+            elif mirror is not None and (what := _describe_mirror_changes(command, events, topic.configs)):
                 reason = f"the topic is a mirror, and has the {what} of its source"
                 raise RivvenError(reason, ErrorCode.POLICY_VIOLATION)
         return (*events, *self._drop_ended_mirrors(events)) if self.by_name else events
@@ -567,16 +567,16 @@ def gap_kind(reason: str) -> GapKind:
 
 
 @lru_cache(2 * BRIDGES_MAX)
-def _matcher(patterns: tuple[str, ...]) -> re.Pattern[str]:
+def _compile_globs(patterns: tuple[str, ...]) -> re.Pattern[str]:
     """Compiles glob patterns. Only `*` is special, because a group id may contain any other character."""
     return re.compile("|".join(translate(re.sub(r"[?[]", r"[\g<0>]", each)) for each in patterns))
 
 
-def _with_state(bridge: Bridge, state: BridgeState, now_ms: int) -> Bridge:
+def _bridge_in_state(bridge: Bridge, state: BridgeState, now_ms: int) -> Bridge:
     return replace(bridge, state=state, since_ms=max(now_ms, bridge.since_ms + 1), step=bridge.step + 1)
 
 
-def _mirrored_changes(command: Any, events: tuple[Any, ...], before: Mapping[str, str]) -> str:
+def _describe_mirror_changes(command: Any, events: tuple[Any, ...], before: Mapping[str, str]) -> str:
     """Describes what a user's command would change among the topic properties that a mirror copies from its
     source.
     """

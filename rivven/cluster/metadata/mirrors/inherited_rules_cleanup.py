@@ -14,7 +14,7 @@ from rivven.cluster.metadata.mirrors.inherited_rules import Inherited, adopt_rul
 from rivven.cluster.metadata.tenants.realms import RealmEvent
 from rivven.cluster.metadata.topics import TopicDeleted, TopicRenamed
 from rivven.errors import InvalidRequest
-from rivven.protocol.namespaces import local
+from rivven.protocol.namespaces import strip_namespace_prefix
 
 
 def ended_inheritances(events: Sequence[Any], image: MetadataImage, now_ms: int) -> Iterator[Any]:
@@ -29,7 +29,7 @@ def ended_inheritances(events: Sequence[Any], image: MetadataImage, now_ms: int)
             by_realm.setdefault(entries[event.topic_id].realm, []).append(entries[event.topic_id])
         elif isinstance(event, TopicRenamed) and event.kept is None and event.topic_id in entries:
             entry = entries[event.topic_id]  # A deleted mirror is restored as an ordinary topic.
-            rules = tuple(replace(rule, topics=(local(event.name),)) for rule in entry.rules)
+            rules = tuple(replace(rule, topics=(strip_namespace_prefix(event.name),)) for rule in entry.rules)
             by_realm.setdefault(entry.realm, []).append(replace(entry, rules=rules))
     for realm, freed in by_realm.items():
         try:

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from rivven.cluster.metadata.data_rules import TopicCover
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.mirrors.bridges import Bridges
-from rivven.protocol.namespaces import local
+from rivven.protocol.namespaces import strip_namespace_prefix
 from rivven.rules.rule import DataRule, DetectPii, MaskField
 
 WAITS: Final = "waits at the first record that the rule would change or refuse"
@@ -79,7 +79,7 @@ def mirror_warnings(image: MetadataImage, realm: str, rules: Sequence[DataRule])
         # Also warn of topics that the rules name and that the bridge would mirror later.
         coming = {bridge.prefix + name for name in named if bridge.takes_topic(name)}
         for stored in sorted(inherited.keys() | {name for name in coming if name not in image.topics}):
-            name = local(stored)
+            name = strip_namespace_prefix(stored)
             checked = {rule.name for rule in checked_rules(cover.of(name), inherited.get(stored, ()))}
             for rule in cover.of(name):
                 what = WAITS if rule.name in checked else "also gets what its source stored before this rule"

@@ -26,7 +26,7 @@ from rivven.cluster.metadata.tenants.realms import RealmDropped, RealmEvent
 from rivven.cluster.metadata.topics import TopicDeleted, Topics
 from rivven.cluster.metadata.users import ScramDeleted, deleted_users
 from rivven.core.actions import TYPE_WORDS
-from rivven.protocol.namespaces import local, realm_of, tenant_of
+from rivven.protocol.namespaces import realm_of, strip_namespace_prefix, tenant_of
 from rivven.types import AclBinding
 
 
@@ -90,7 +90,7 @@ def _removed_resources(events: list[Any], image: Image) -> Iterator[tuple[str, s
     for event in events:
         match event:
             case TopicDeleted(topic_id):
-                yield "topic", local(image.of(Topics).by_id[topic_id].name)
+                yield "topic", strip_namespace_prefix(image.of(Topics).by_id[topic_id].name)
             case RealmDropped(realm):
                 yield "namespace" if "/" in realm else "tenant", realm
             case BridgeDropped(name):

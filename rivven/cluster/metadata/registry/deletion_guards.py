@@ -18,7 +18,7 @@ from rivven.cluster.metadata.registry.records import (
     topic_of_subject,
 )
 from rivven.cluster.metadata.topics import Topics
-from rivven.protocol.namespaces import local, realm_of
+from rivven.protocol.namespaces import realm_of, strip_namespace_prefix
 from rivven.rules.rule import DataRule, MaskField
 
 SEARCHED_CHARACTERS_MAX = 2 << 20
@@ -68,7 +68,7 @@ def _soft_deleted_topic_using(subject: str, image: Any) -> str:
         if realms.images.get(realm_of(prefix), root) is image:
             for topic in topics.values():
                 if any(in_context("", each) == subject for each in topic.kept.subjects):
-                    return local(topic.known_as)
+                    return strip_namespace_prefix(topic.known_as)
     return ""
 
 

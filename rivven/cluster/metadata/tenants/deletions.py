@@ -35,7 +35,7 @@ from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import TopicDeleted, Topics
 from rivven.errors import ErrorCode, RivvenError
 from rivven.machine.command import Command
-from rivven.protocol.namespaces import local, realm_of
+from rivven.protocol.namespaces import realm_of, strip_namespace_prefix
 
 TOPICS_LISTED_MAX = 5_000
 """The most topics that a tenant's erasure certificate lists, about 2 MB. Further ones are only counted.
@@ -241,7 +241,9 @@ def _shred_order(
         requested_ms=now_ms,
         key_names=(tenant.key,),
         topics=tuple(
-            ListedTopic(realm_of(topic.name), local(topic.known_as), topic.topic_id, topic.partitions)
+            ListedTopic(
+                realm_of(topic.name), strip_namespace_prefix(topic.known_as), topic.topic_id, topic.partitions
+            )
             for topic in topics[:TOPICS_LISTED_MAX]
         ),
         topic_count=len(topics),

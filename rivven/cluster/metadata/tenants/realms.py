@@ -588,7 +588,7 @@ class Realms:
             case CreateTenant():
                 return self._create_tenant(command, image, now_ms)
             case SetUpTenant():
-                return self._set_up(command, image, now_ms)
+                return self._set_up_tenant(command, image, now_ms)
             case ChangeTenant():
                 return self._change_tenant(command, image)
             case CreateNamespace():
@@ -684,7 +684,7 @@ class Realms:
         first = self._decide_together(tenant, RealmImage(image), command.first, now_ms)
         return (tenant, default, *first), tenant
 
-    def _set_up(self, command: SetUpTenant, image: Image, now_ms: int) -> Decided:
+    def _set_up_tenant(self, command: SetUpTenant, image: Image, now_ms: int) -> Decided:
         tenant = self.tenant(command.name, command.number)
         if command.invitation is not None and not is_invited(tenant, command.invitation, now_ms):
             raise RivvenError("the tenant's invitation is not valid", ErrorCode.SASL_AUTHENTICATION_FAILED)

@@ -2,7 +2,7 @@
 one. Pure.
 
 An import gives a topic of another namespace a local name. It can be read only while its owner exports that
-very topic to that very namespace, which `export_behind` asks anew each time.
+very topic to that very namespace, which `export_granting_read` asks anew each time.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from rivven.cluster.metadata.topic_names import RESERVED_TOPICS, collision_key, 
 from rivven.cluster.metadata.topics import Topics
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError, UnknownTopicOrPartition
 from rivven.machine.command import Command
-from rivven.protocol.namespaces import Translation, local, realm_of
+from rivven.protocol.namespaces import Translation, realm_of, strip_namespace_prefix
 
 EXPORTS_MAX = 1_000
 """The limit on one namespace's exports. A topic counts once for each namespace that gets it.
@@ -177,7 +177,7 @@ class Sharing:
         if problem or alias in RESERVED_TOPICS:
             raise InvalidRequest(problem or "the name is reserved for the broker")
         source = namespaces[command.owner].prefix + command.topic if command.owner in namespaces else ""
-        if export_behind(image, command.realm, source) is None:
+        if export_granting_read(image, command.realm, source) is None:
             # One error for every cause, so that the caller cannot probe another namespace's topics.
             raise RivvenError("no such topic is exported to this namespace", ErrorCode.RESOURCE_NOT_FOUND)
         for other in self.imports.values():
@@ -202,7 +202,7 @@ class Sharing:
 
     def has_alias(self, stored: str) -> bool:
         """Whether the name of a new topic in this namespace collides with an import's alias."""
-        return collision_key(local(stored)) in map(collision_key, self.imports)
+        return collision_key(strip_namespace_prefix(stored)) in map(collision_key, self.imports)
 
     def apply(self, event: Any, version: int) -> None:
         self.version = version
@@ -221,7 +221,7 @@ class Sharing:
         return iter([*self.exports.values(), *self.imports.values()])
 
 
-def export_behind(image: Any, reader: str, stored: str) -> TopicExport | None:
+def export_granting_read(image: Any, reader: str, stored: str) -> TopicExport | None:
     """The export by which the namespace `reader` may read a topic of another one now, if there is any."""
     realms, topic, owner = image.realms, image.topics.get(stored), realm_of(stored)
     if topic is None or reader not in realms.namespaces or realms.state_of(owner) != "active":

@@ -16,12 +16,14 @@ from rivven.cluster.metadata.tenants.sharing import Sharing
 from rivven.cluster.metadata.topics import CLUSTER_PARTITIONS_MAX, PARTITIONS_TOTAL_MAX, Topics
 from rivven.core.fair_share import allowance
 from rivven.errors import ErrorCode, RivvenError
-from rivven.protocol.namespaces import looks_stored, prefix_of, realm_of, tenant_of
+from rivven.protocol.namespaces import prefix_of, realm_of, resembles_prefixed_name, tenant_of
 
 
 def check_stored_names(command: Any, events: tuple[Any, ...], reply: Any, image: MetadataImage) -> None:
     """Raises RivvenError if a decided command violates its namespace's state, quotas or imports."""
-    if isinstance(command, CreateTopic | CreatePartitions | RestoreTopic) and looks_stored(command.name):
+    if isinstance(command, CreateTopic | CreatePartitions | RestoreTopic) and resembles_prefixed_name(
+        command.name
+    ):
         realm = _open_namespace(command.name, image)
         before = image.topics.get(command.name)
         if before is None and image.realms.images[realm].of(Sharing).has_alias(command.name):

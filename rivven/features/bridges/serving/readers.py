@@ -35,7 +35,7 @@ from rivven.features.bridges.serving.policy import (
 )
 from rivven.features.bridges.serving.share_groups import SHARE_GROUPS_KEY, ServedShareGroups
 from rivven.features.data_rules.plans import owning_namespace, subjects_of
-from rivven.protocol.namespaces import local
+from rivven.protocol.namespaces import strip_namespace_prefix
 from rivven.rights.data_residency import RegionGuard
 from rivven.types import ANONYMOUS
 
@@ -124,7 +124,9 @@ class BridgeReaders:
             raise self._refuse(reader, "a bridge copies neither internal nor imported topics")
         limits = [permitted for _, permitted in self._guard.limits(reader.realm)]
         if (inherited := image.inherited.get(topic.topic_id)) and inherited.regions:
-            if why := region_violation(reader.region, inherited.regions, f"the source of {local(stored)}"):
+            if why := region_violation(
+                reader.region, inherited.regions, f"the source of {strip_namespace_prefix(stored)}"
+            ):
                 raise self._refuse(reader, f"the target {why}")
             limits.append(inherited.regions)
         regions = tuple(sorted(set(limits[0]).intersection(*limits))) if limits else ()
@@ -135,7 +137,7 @@ class BridgeReaders:
         rules, registry = image.rules_covering(topic.name), subjects_of(image, topic.name)
         key, found = (rules, registry, registry.version, regions), self._terms.get(topic.topic_id)
         if found is None or found[0] != key:
-            name = local(topic.name) if owning_namespace(image, topic.name) else topic.name
+            name = strip_namespace_prefix(topic.name) if owning_namespace(image, topic.name) else topic.name
             terms = topic_policy(name, rules, registry, regions)
             found = self._terms[topic.topic_id] = key, terms, terms.stamp(topic.topic_id)
         return found[1:]
@@ -144,7 +146,8 @@ class BridgeReaders:
         rules = self._handles.rules_of(stored)
         if rules is not None and (masks := rules.masks_for(context.access, audited=False)):
             reason = (
-                f"{local(stored)} is masked by the rule {masks[0].name}, and the bridge lacks unmask on it"
+                f"{strip_namespace_prefix(stored)} is masked by the rule {masks[0].name},"
+                " and the bridge lacks unmask on it"
             )
             raise self._refuse(reader, f"{reason}: see `rivven bridge allow --unmask`")
 
@@ -187,7 +190,10 @@ class BridgeReaders:
         encoded = json.encode([stamp, self._metadata.image.topics[stored].topic_id, terms])
         context.terms_bytes += len(encoded)
         if len(encoded) > TERMS_BYTES_MAX:
-            reason = f"the rules and schemas of {local(stored)} take more than {TERMS_BYTES_MAX >> 20} MiB"
+            reason = (
+                f"the rules and schemas of {strip_namespace_prefix(stored)}"
+                f" take more than {TERMS_BYTES_MAX >> 20} MiB"
+            )
             raise self._refuse(reader, reason)
         return encoded.decode()
 
@@ -229,7 +235,9 @@ class BridgeReaders:
             return reader if not stamp or stamp in agreed else None
         if terms.masked:
             self._refuse(
-                reader, f"{local(stored)} is masked, and the reader is no bridge that keeps the masks"
+                reader,
+                f"{strip_namespace_prefix(stored)} is masked,"
+                " and the reader is no bridge that keeps the masks",
             )
             return None
         return reader

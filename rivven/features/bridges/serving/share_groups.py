@@ -16,12 +16,12 @@ from msgspec import Meta, Struct, json
 from rivven.api.context import RequestContext
 from rivven.api.share.coordinator_relay import Relay
 from rivven.cluster.metadata.group_configs import GroupConfigs
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.share.group import Describe, ShareGroup, terms_of
 from rivven.groups.share.progress import ShareProgress, progress_of
-from rivven.protocol.namespaces import local
+from rivven.protocol.namespaces import strip_namespace_prefix
 from rivven.types import Operation, ResourceType
 
 SHARE_GROUPS_KEY: Final = "rivven.bridge.share-groups"
@@ -78,26 +78,26 @@ class ServedShareGroups:
         groups = {name: group for shard in self._groups.share_groups() for name, group in shard.items()}
         settings = self._groups.image().of(GroupConfigs).by_group
         # A queue may consist of its settings alone until its first worker starts.
-        async for name in pausing(list(settings.keys() - listed)):
+        async for name in iterate_with_pauses(list(settings.keys() - listed)):
             if _share_settings(settings.get(name, {})) and self._is_coordinator(name):
                 groups.setdefault(name, ShareGroup(name))
         shown = []
         read_by_others: set[str] = set()
         # A consent's scope has only Describe, which stands for the settings too if its giver may read them.
         owner = context.access.of_owner()
-        async for name, group in pausing(groups.items(), 16):
+        async for name, group in iterate_with_pauses(groups.items(), 16):
             if not context.names.owns(name):
                 continue
             topics = self._readable_topics(context, group)
             described = context.access.sees(Operation.DESCRIBE, ResourceType.GROUP, name)
             if not (described and owner.sees(Operation.DESCRIBE_CONFIGS, ResourceType.GROUP, name)):
-                read_by_others.update(map(local, topics))
+                read_by_others.update(map(strip_namespace_prefix, topics))
                 continue
             shown.append(
                 SourceShareGroup(
                     name=name if context.translation is None else context.translation.local(name),
                     settings=_share_settings(settings.get(name, {})),
-                    topics=sorted(map(local, topics)),
+                    topics=sorted(map(strip_namespace_prefix, topics)),
                     has_begun=bool(group.windows),
                     has_members=bool(group.members),
                     waiting_jobs=group.waiting_count,
@@ -115,12 +115,12 @@ class ServedShareGroups:
         readable = self._readable_topics(context, group)
         found: GroupProgress = {}
         room = COPIED_WAITING_MAX
-        async for partition in pausing(sorted(group.windows), 16):
+        async for partition in iterate_with_pauses(sorted(group.windows), 16):
             topic = image.topics_by_id.get(partition[0])
             if topic is not None and topic.name in readable and partition[1] < topic.partitions:
                 progress = progress_of(group.unfinished(partition, terms), room)
                 room -= progress.waiting_count
-                found.setdefault(local(topic.name), {})[partition[1]] = progress
+                found.setdefault(strip_namespace_prefix(topic.name), {})[partition[1]] = progress
         return found
 
     def _readable_topics(self, context: RequestContext, group: ShareGroup) -> set[str]:

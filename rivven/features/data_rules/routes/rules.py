@@ -24,7 +24,7 @@ from rivven.cluster.metadata.dead_letter_topics import DeadLetterTopics
 from rivven.cluster.metadata.nodes import DATA_RULES_LEVEL
 from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.service import MetadataService
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.data_rules.routes.models import RuleDocument
 from rivven.features.data_rules.start import DataRulesFeature
@@ -238,7 +238,7 @@ class _Handlers:
         self._root.image.nodes.require_level(DATA_RULES_LEVEL, "rules on data")
         if expected is not None and expected != command.after and command.rules != before:
             raise self._data_rules(call).conflict(expected)
-        found = this_turn().slices(lifted_masks(before, command.rules), 10)
+        found = current_time_slice().slices(lifted_masks(before, command.rules), 10)
         lifted = [LiftedInfo(**each._asdict()) async for some in found for each in some]
         call.outcome = _lifted_masks_audit_details(lifted)
         refusal = _protect_masks_refusal(lifted, {*call.body.lift, *removed}) if self._protect_masks else ""
@@ -270,7 +270,7 @@ class _Handlers:
             return []
         sees = partial(call.access.sees, Operation.DESCRIBE, ResourceType.TOPIC)
         topics, found = DeadLetterTopics(self._root.image, call.prefix, sees), list[str]()
-        async for some in this_turn().slices(masks, 1):
+        async for some in current_time_slice().slices(masks, 1):
             for rule, config in some:
                 covers = TopicCover([rule]).of
                 names = [name for name in topics.of(covers) if not (config.when == "read" and covers(name))]

@@ -12,7 +12,7 @@ from rivven.audit.time_ranges import seconds_of
 from rivven.cluster.metadata.audit_trail_heads import AuditHeads, AuditKey
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants.deletions import audit_topic_of
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.tenants.audit.topics import TenantAuditTopics
 
@@ -51,7 +51,7 @@ class TenantTrailReader:
         self, tenant: str, wanted: EventFilter, limit: int, text: str = "", before: int | None = None
     ) -> dict[str, Any]:
         items: list[dict[str, Any]] = []
-        needle, searched, turn = text.encode().lower(), 0, this_turn()
+        needle, searched, turn = text.encode().lower(), 0, current_time_slice()
         topic = self._topic(tenant)
         after = max(wanted.after, await self._offset_since(topic, wanted.since) - 1)
         async for line in self._topics.read_backwards(topic, before):
@@ -71,7 +71,7 @@ class TenantTrailReader:
         return await self._topics.offset_since(topic, int((seconds_of(since) or 0) * 1000)) if since else 0
 
     async def verify(self, tenant: str) -> dict[str, Any]:
-        topic, turn = self._topic(tenant), this_turn()
+        topic, turn = self._topic(tenant), current_time_slice()
         span = await self._topics.read(topic, None)
         start = max(span.start, span.end - VERIFY_LINES_MAX)
         verifier = TenantVerifier([(key.node, key.pem) for key in self.keys()])

@@ -19,7 +19,7 @@ from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, decoded
 from rivven.cluster.replicas import Replicas
 from rivven.config.audit import AUDIT_TOPIC
 from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError, UnknownTopicOrPartition
-from rivven.protocol.namespaces import local, prefix_of
+from rivven.protocol.namespaces import prefix_of, strip_namespace_prefix
 from rivven.records.batch import iterate_batches, read_records
 
 T = TypeVar("T")
@@ -130,7 +130,7 @@ class TenantAuditTopics:
 
     async def _handle_request(self, node_id: int, request: AppendLines | ReadLines) -> Any:
         topic = self._metadata.image.topics.get(request.topic)
-        if topic is None or not prefix_of(topic.name) or local(topic.name) != AUDIT_TOPIC:
+        if topic is None or not prefix_of(topic.name) or strip_namespace_prefix(topic.name) != AUDIT_TOPIC:
             raise UnknownTopicOrPartition("there is no such audit topic")
         if self._replicas.partition(topic.name, 0) is None:
             await self._replicas.ensure(topic)

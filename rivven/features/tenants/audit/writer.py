@@ -41,7 +41,7 @@ from rivven.cluster.metadata.tenants.deletions import audit_topic_of
 from rivven.cluster.metadata.tenants.realms import Tenant
 from rivven.core.fair_share import allowance
 from rivven.core.tasks import wait_for_event
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.tenants.audit.topics import TenantAuditTopics
 from rivven.identity.session_audit import oldest_connection_times
@@ -267,11 +267,11 @@ class TenantTrails:
         topics = {tenant: audit_topic_of(image, tenant) for tenant in image.realms.tenants}
 
         async def record() -> None:
-            async for event in pausing(counts):
+            async for event in iterate_with_pauses(counts):
                 self._admit_event(event, topics.get(event.tenant))
                 self._s.trail.record(event)
-            async for topic, events in pausing(coarse):
-                async for event in pausing(events):
+            async for topic, events in iterate_with_pauses(coarse):
+                async for event in iterate_with_pauses(events):
                     if (outbox := self._outboxes.get(topic)) is not None:
                         self._queue(event, topic, outbox)
 

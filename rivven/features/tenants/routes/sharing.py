@@ -16,13 +16,13 @@ from rivven.cluster.metadata.tenants.sharing import (
     TopicImport,
     WithdrawExport,
     WithdrawImport,
-    export_behind,
+    export_granting_read,
 )
 from rivven.cluster.metadata.topic_names import NAME_CHARACTERS_MAX
 from rivven.errors import InvalidRequest
 from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
-from rivven.protocol.namespaces import local, realm_of
+from rivven.protocol.namespaces import realm_of, strip_namespace_prefix
 from rivven.types import Operation, ResourceType
 
 if TYPE_CHECKING:
@@ -89,8 +89,8 @@ def _export_info(topic: str, export: TopicExport) -> ExportInfo:
 def _import_info(realm: Realm, entry: TopicImport) -> ImportInfo:
     return ImportInfo(
         alias=entry.alias,
-        source=f"{realm_of(entry.source)}/{local(entry.source)}",
-        readable=export_behind(realm.metadata.image, realm.name, entry.source) is not None,
+        source=f"{realm_of(entry.source)}/{strip_namespace_prefix(entry.source)}",
+        readable=export_granting_read(realm.metadata.image, realm.name, entry.source) is not None,
         created_ms=entry.created_ms,
     )
 
@@ -101,7 +101,7 @@ async def _list_exports(call: AdminRequest[object, PageQuery]) -> Listing[Export
         image = call.realm.metadata.image
         for export in image.of(Sharing).exports.values():
             if topic := image.topics_by_id.get(export.topic_id):
-                found.append((local(topic.name), export))
+                found.append((strip_namespace_prefix(topic.name), export))
     return page(found, lambda each: f"{each[0]}/{each[1].to}", lambda each: _export_info(*each), call.query)
 
 

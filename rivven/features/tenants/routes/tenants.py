@@ -25,7 +25,7 @@ from rivven.cluster.metadata.tenants.realms import (
     Tenant,
 )
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC, TRANSACTION_TOPIC
-from rivven.core.time_slices import this_turn
+from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.features.tenants.routes.admins import FirstAdmins, WayIn, admin_setup_commands, invite
 from rivven.features.tenants.routes.namespaces import (
@@ -41,7 +41,7 @@ from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.http.admin.services import AdminServices
-from rivven.protocol.namespaces import looks_stored
+from rivven.protocol.namespaces import resembles_prefixed_name
 from rivven.rights.authorizer import Action
 from rivven.rights.explain import Explainer
 from rivven.text import REGIONS_MAX
@@ -249,7 +249,7 @@ class TenantRoutes:
         from rivven.features.tenants.id_conflicts import find_on_all_nodes
 
         with_settings = self._metadata.image.of(GroupConfigs).by_group
-        found = [f"group {name}" for name in with_settings if looks_stored(name)]
+        found = [f"group {name}" for name in with_settings if resembles_prefixed_name(name)]
         found = sorted({*found, *await find_on_all_nodes(self._services)})
         if found:
             raise Problem(
@@ -263,7 +263,7 @@ class TenantRoutes:
         alter = Action(Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME)
         reads = [Action(Operation.READ, ResourceType.TOPIC, name) for name in SHARED_TOPICS]
         found = []
-        async for some in this_turn().slices(self._explainer.candidates(), 20):
+        async for some in current_time_slice().slices(self._explainer.candidates(), 20):
             for member in some:
                 if any(holds(member, read).allowed for read in reads) and not holds(member, alter).allowed:
                     found.append(member)

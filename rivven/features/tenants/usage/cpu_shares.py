@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Collection, Hashable, Mapping
 from typing import Final, TypeVar
 
-from rivven.rights.quota_allocator import divide
+from rivven.rights.quota_allocator import divide_fairly
 
 BUSY: Final = 0.9
 
@@ -38,7 +38,7 @@ def event_loop_allowances(
         return {}
     scale = min(max(busy / total, 1.0), SCALE_MAX)
     wishes = {tenant: 1.0 if tenant in held else time * scale for tenant, time in used.items()}
-    parts = divide(BUSY, wishes)
+    parts = divide_fairly(BUSY, wishes)
     level = PART_MAX if parts == wishes else min(max(parts.values()), PART_MAX)
     return {
         tenant: level / scale

@@ -15,7 +15,7 @@ from rivven.cluster.metadata.topic_names import GROUP_TOPIC, TRANSACTION_TOPIC
 from rivven.cluster.metadata.topics import Topics
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import RivvenError
 from rivven.protocol.namespaces import realm_of
 from rivven.rights.connection_throttle import HOLD_S
@@ -62,7 +62,7 @@ class StoredBytes:
             or _may_have_changed(meters.by_number.get(namespace.number))
         ]
         self._round += 1
-        async for namespace in pausing(due):
+        async for namespace in iterate_with_pauses(due):
             size = await self._size_of(namespace)
             if size or namespace.number in meters.by_number:
                 meter = self._meter(namespace.name)
@@ -75,7 +75,7 @@ class StoredBytes:
             *topics.in_namespace(namespace.prefix).values(),
             *topics.soft_deleted_in(namespace.prefix).values(),
         ]
-        async for topic in pausing(own):
+        async for topic in iterate_with_pauses(own):
             if topic.internal:
                 continue
             for partition in self._replicas.partitions_of(topic.name):

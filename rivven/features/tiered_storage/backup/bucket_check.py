@@ -20,7 +20,7 @@ from rivven.features.tiered_storage.backup import objects
 from rivven.features.tiered_storage.backup.objects import Contents
 from rivven.remote.bucket import Altered, Bucket, Missing
 from rivven.remote.faults import BucketFaults
-from rivven.remote.manifest import HEAD_NAME, ManifestEntry, Piece, from_offset, topic_folder
+from rivven.remote.manifest import HEAD_NAME, ManifestEntry, Piece, entries_ending_after, topic_folder
 from rivven.remote.manifest_reader import Archive
 from rivven.remote.store import FENCE_KEY, OWNER_KEY, read_owner
 
@@ -202,7 +202,7 @@ class BucketCheck:
             strange = {key for key in others if not _SPAN.fullmatch(key.removeprefix(archive.folder))}
             self._report_unknown(sorted(strange), topic, "no manifest lists it")
             self.unlisted += len(others - strange)
-        for piece in from_offset(listed, max(offset, archive.start)):
+        for piece in entries_ending_after(listed, max(offset, archive.start)):
             key, size = archive.key(piece), piece.size + piece.footer_size
             with self._errors_as_findings(key, topic):
                 if sizes.get(key, size) != size:

@@ -45,7 +45,7 @@ from rivven.keys.secrets import AUDIT_SIGNING, ERASURE_SIGNING, PLAIN_FILES
 from rivven.log.epochs import LeaderEpochs
 from rivven.log.files import OsFiles
 from rivven.log.identity import LOCK_NAME, lock_directory
-from rivven.machine.journal_frames import slices
+from rivven.machine.journal_frames import chunk_records
 from rivven.remote.store import OwnerMark
 from rivven.telemetry import Metrics
 from rivven_keys.files import path_exists
@@ -214,7 +214,7 @@ async def _restore_metadata(
     try:
         # A journal must be loaded before its first append, even a new one.
         _ = [record async for record in journal.load()]
-        for some in slices(map(records.encode, events)):
+        for some in chunk_records(map(records.encode, events)):
             await journal.append(some)
     finally:
         await journal.close()

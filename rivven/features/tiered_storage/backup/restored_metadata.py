@@ -21,7 +21,7 @@ from rivven.cluster.metadata.identifiers import ClusterInitialised, Identifiers,
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.key_operations import KeyOrder, KeyOrders, MemberKeys, OrderPart
 from rivven.cluster.metadata.nodes import ENCRYPTED, ClusterChanged, NodeChanged, NodeEvent, member_of
-from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, without
+from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, exclude_nodes
 from rivven.cluster.metadata.placement import RECOVERY_LEAP
 from rivven.cluster.metadata.regions import Location
 from rivven.cluster.metadata.remote_folders import FolderReleased
@@ -141,6 +141,6 @@ def _reassignment_row(target: tuple[int, ...], founder: int, epoch: int, old: Pa
         NO_LEADER,
         epoch,
         old.partition_epoch + RECOVERY_LEAP,
-        adding=without(target, (founder,)),
+        adding=exclude_nodes(target, (founder,)),
         removing=removing,
     )

@@ -32,13 +32,13 @@ from rivven.cluster.metadata.bucket_fence import FenceAdvanced
 from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.remote_folders import FolderReleased
-from rivven.cluster.metadata.remote_keys import RemoteKeys, round_of
+from rivven.cluster.metadata.remote_keys import RemoteKeys, rotation_round_of_key
 from rivven.cluster.metadata.replica_history import TopicHolders
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import TopicDeleted
 from rivven.cluster.peer_interfaces import Membership
 from rivven.cluster.replicas import Replicas
-from rivven.core.time_slices import pausing
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import RivvenError, StorageFailed
 from rivven.features.tiered_storage.backup import objects
 from rivven.features.tiered_storage.backup.backlog import UploadBacklog, UploadProgress
@@ -275,7 +275,10 @@ class BackupWriter:
         image = self._metadata.image
         for state in image.remote_keys.values():
             for key_id in dropped.intersection(state.holders):
-                last = set(state.holders[key_id]) <= {new.member} and round_of(key_id) >= state.oldest_round
+                last = (
+                    set(state.holders[key_id]) <= {new.member}
+                    and rotation_round_of_key(key_id) >= state.oldest_round
+                )
                 if last and (topic := image.topics_by_id.get(state.topic_id)):
                     raise StorageFailed(
                         f"the key store is older than its backup, which has the only remote key of topic"
@@ -316,9 +319,12 @@ class BackupWriter:
                 return
         label = SnapshotLabel(**self._label(), index=self._metadata.index)
         changes, events = self._changes, self._metadata.image.events()
-        encoded = [records.encode(event) async for event in pausing(events)]
+        encoded = [records.encode(event) async for event in iterate_with_pauses(events)]
         if not self._metadata.image.nodes.by_id:
-            encoded += [records.encode(event) async for event in pausing(await self._encryption_histories())]
+            encoded += [
+                records.encode(event)
+                async for event in iterate_with_pauses(await self._encryption_histories())
+            ]
         content = await asyncio.to_thread(lambda: objects.seal(label, secret, payload_of(encoded)))
         self._store.check_writable()
         try:
@@ -335,7 +341,7 @@ class BackupWriter:
         only beside its segments, and not in the metadata.
         """
         plain: dict[UUID, bool] = {}
-        async for partition in pausing(self._replicas):
+        async for partition in iterate_with_pauses(self._replicas):
             log = partition.log
             plain[partition.topic_id] = (
                 plain.get(partition.topic_id) or not log.config.encryption_enabled or log.plaintext_history

@@ -14,7 +14,7 @@ from rivven.cluster.metadata.tenants.realms import (
     InRealm,
     Tenant,
 )
-from rivven.cluster.metadata.tenants.sharing import ExportTopic, ImportTopic, export_behind
+from rivven.cluster.metadata.tenants.sharing import ExportTopic, ImportTopic, export_granting_read
 from rivven.cluster.metadata.topics import Topics
 from rivven.errors import ErrorCode
 from tests.unit.cluster.metadata.deciding import FULL, refusal, restored, run
@@ -54,15 +54,19 @@ def source(machine):
 
 def test_metadata_snapshot_keeps_both_the_export_and_the_import_of_a_topic(machine, source):
     image = restored(machine).image
-    assert export_behind(image, READER, source) == export_behind(machine.image, READER, source) is not None
+    assert (
+        export_granting_read(image, READER, source)
+        == export_granting_read(machine.image, READER, source)
+        is not None
+    )
     assert image.translation_for(stored(machine, READER, "")).stored_topic("their.orders") == source
 
 
 def test_suspended_tenant_shares_no_exported_topics(machine, source):
     run(machine, ChangeTenant("acme", state="suspended"))
-    assert export_behind(machine.image, READER, source) is None
+    assert export_granting_read(machine.image, READER, source) is None
     run(machine, ChangeTenant("acme", state="active"))
-    assert export_behind(machine.image, READER, source)
+    assert export_granting_read(machine.image, READER, source)
 
 
 def test_recreated_namespace_inherits_no_imports_and_no_right_to_import(machine, source):

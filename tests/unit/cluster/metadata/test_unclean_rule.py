@@ -9,7 +9,7 @@ from rivven.cluster.metadata.partition_state import (
     PartitionRules,
     best_unclean_leader,
     elected_uncleanly,
-    longest,
+    nodes_with_longest_log,
 )
 
 RULES = PartitionRules(frozenset({1, 2, 3, 11}), frozenset(), 2, unclean=False, durable=True)
@@ -32,7 +32,7 @@ def log(node, end, *epochs, start=0, told=True):
     ],
 )
 def test_later_epoch_wins_unless_its_log_is_empty_and_ends_earlier(other, wins):
-    assert longest([log(1, 100, (0, 0), (3, 40)), other]) == ((2,) if wins else (1,))
+    assert nodes_with_longest_log([log(1, 100, (0, 0), (3, 40)), other]) == ((2,) if wins else (1,))
 
 
 @pytest.mark.parametrize(

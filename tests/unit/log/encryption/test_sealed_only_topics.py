@@ -19,7 +19,7 @@ from rivven.log.encryption.reencryption import Reencryptor
 from rivven.log.encryption.sealed_only_topics import POLL_SECONDS, SealedSurvey, mark_if_only_sealed
 from rivven.log.retention import delete_expired
 from rivven.log.segment import UNREAD, segment_path
-from rivven.log.segment_rewrite_keys import source_fields
+from rivven.log.segment_rewrite_keys import source_job_fields
 from rivven.records.batch import patch_offset_and_epoch
 from rivven.testing.files import CrashFiles
 from tests.unit.log.encryption.reencryption_keys import ReencryptionTestKeys
@@ -478,13 +478,13 @@ def test_reencryption_does_not_seal_a_forged_plain_segment(
     b = reopened()
     view = b.open(0).usable().segments[0]
     closed = [ClosedSegment(0, 2, FIRST, view.end_position)]
-    [source] = source_fields(disk, keys, TOPIC, 0, closed)
+    [source] = source_job_fields(disk, keys, TOPIC, 0, closed)
     assert source[4] is None, "the control: plain, and to be read as such"
     task = reencryption(b, keys, NoWorkers())
     assert b.run(task.request(TOPIC)).left_bytes, "the control: it would be sealed"
     keys.marked.add(TOPIC)
     with pytest.raises(CorruptMessage, match="is not sealed"):
-        source_fields(disk, keys, TOPIC, 0, closed)
+        source_job_fields(disk, keys, TOPIC, 0, closed)
     b.run(task.run_round())
     progress = task.progress(TOPIC)
     assert progress is not None and "is not sealed" in progress.problem and not progress.finished

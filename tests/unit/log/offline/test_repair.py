@@ -17,7 +17,7 @@ from rivven.log.offline.repair import Repair
 from rivven.log.offline.verify import verify
 from rivven.log.partition_notes import NOTES_NAME
 from rivven.log.segment_rewrite import SourceSegment, Target
-from rivven.log.segment_rewrite_keys import source_fields
+from rivven.log.segment_rewrite_keys import source_job_fields
 from rivven.log.segment_scan import BatchDamaged
 from rivven.testing.files import CrashFiles
 from tests.effort import examples
@@ -156,7 +156,7 @@ def test_compaction_removes_the_byte_ranges_that_log_repair_marked_as_lost() -> 
         b.threads.advance(10)
         view = b.log.cleanable(b.clock.ms)
         assert view is not None
-        sources = source_fields(files, None, TOPIC, 0, view.segments[:3])
+        sources = source_job_fields(files, None, TOPIC, 0, view.segments[:3])
         compaction = CompactionPass(files, PassSettings(b.clock.ms, 0, 1 << 16, {}, bytes(16)))
         group = [SourceSegment(*fields) for fields in sources]
         compaction.map_keys(group, 0, view.segments[2].end_offset)

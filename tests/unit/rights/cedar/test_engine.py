@@ -85,8 +85,10 @@ def test_cedar_check_for_describe_does_not_reevaluate_the_policies_per_implying_
 ) -> None:
     """Describe follows from four operations; policies about every action have answered for all of them."""
     asked: list[object] = []
-    ask = cedarpy_wrapper.ask
-    monkeypatch.setattr(cedarpy_wrapper, "ask", lambda *question: asked.append(question) or ask(*question))
+    ask = cedarpy_wrapper.evaluate_request
+    monkeypatch.setattr(
+        cedarpy_wrapper, "evaluate_request", lambda *question: asked.append(question) or ask(*question)
+    )
     engine = authorizer(tmp_path, '@id("x") permit(principal, action, resource) when { context.tls };')
     assert not on_topic(engine, DESCRIBE)(user("u", tls=False), "t").allowed
     assert len(asked) == 1

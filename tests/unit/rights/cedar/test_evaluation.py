@@ -100,7 +100,7 @@ def everything_at_once(text: str, asker: Asker, action: str, topic: str) -> tupl
         "resource": {"type": "Topic", "id": topic},
         "context": asker.context,
     }
-    return cedarpy_wrapper.ask(text, request, entities)
+    return cedarpy_wrapper.evaluate_request(text, request, entities)
 
 
 def test_cedar_is_not_called_when_no_policy_can_apply(tmp_path: Path) -> None:
