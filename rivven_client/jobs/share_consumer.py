@@ -302,6 +302,11 @@ class JobMember:
             self.commit()
             self._repeat_accepts(math.inf)
         self.closing_since = _now()
+        if not self.used:
+            # The first assignment may still wait for its topics' names. librdkafka would apply it while it
+            # closes, and then wait forever for those partitions. Unsubscribing discards it.
+            with suppress(KafkaException):
+                self.client.unsubscribe()
         with suppress(KafkaException):  # The callback has told of lost acknowledgements.
             self.client.close()
         del self.client

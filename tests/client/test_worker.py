@@ -12,6 +12,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from rivven.testing import Broker
 from rivven_client import (
     JSON,
     TLS,
@@ -474,6 +475,26 @@ def test_job_worker_survives_a_broker_restart_and_fails_when_the_broker_stays_do
         with pytest.raises(Unavailable):
             queue.run()
         broker.start()  # The share consumers cannot close without it.
+        members.until_ended()
+
+
+def test_job_worker_that_stops_just_after_its_first_assignment_closes_its_share_consumer(caplog):
+    members = NewThreads("rivven-worker")
+    caplog.set_level("DEBUG", "rivven_client.librdkafka")
+    with Broker(queues=["jobs"]) as broker:
+        joining = broker.slow(0.5, "ShareGroupHeartbeat")
+        worker = sync.Worker(
+            "jobs", group="jobs", handler=print, settings={"debug": "cgrp"}, **broker.settings_for("rivven")
+        )
+        ended = in_thread(worker.run)
+        try:
+            until(lambda: joining.met)
+            broker.slow(1.5, "Metadata")
+            until(lambda: "Metadata not found for the assigned topic id" in caplog.text, 20)
+        finally:
+            worker.stop()
+        ended.result(60)
+        assert "without the broker's answer" not in caplog.text
         members.until_ended()
 
 
