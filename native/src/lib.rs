@@ -1,4 +1,4 @@
-//! tikv's raft for Python. It has no clock, socket, disk or thread: `rivven.machine.member` brings those.
+//! tikv's raft for Python. It has no clock, socket, disk or thread: `rivven.machine.raft_member` brings those.
 //! The modules `tls_*` are TLS 1.3 by rustls, for listeners and between nodes.
 //!
 //! `rivven_raft.pyi` describes each call.
