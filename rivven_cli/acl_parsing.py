@@ -1,4 +1,4 @@
-"""Parses the principals, resources and actions of ACLs, as `core.actions` defines them.
+"""Parses the principals, resources and actions of ACLs, as `core.permission_actions` defines them.
 
 Invalid input raises UsageError. This module contacts no broker.
 """
@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import click
 
-from rivven.core.actions import (
+from rivven.core.permission_actions import (
     ACTIONS,
     BUILT_IN_ROLES,
     CLUSTER,
@@ -17,8 +17,8 @@ from rivven.core.actions import (
     WordError,
     operation_of,
 )
-from rivven.core.actions import operations_for as operations_of_words
-from rivven.core.actions import parse_resource as parse_words
+from rivven.core.permission_actions import operations_for as operations_of_words
+from rivven.core.permission_actions import parse_resource as parse_words
 from rivven_shared.names.principals import read_principal
 from rivven_shared.names.resources import resource_word
 

@@ -13,7 +13,7 @@ from msgspec import Meta, Struct
 from rivven.config.errors import ConfigError, ConfigProblem
 from rivven.config.load import read_yaml
 from rivven.config.validation_messages import from_msgspec
-from rivven.core.extensions import how_to_install
+from rivven.core.plugin_lookup import how_to_install
 from rivven_connect.masking import Masking, token_keys
 from rivven_connect.postgres.settings import PostgresSettings
 from rivven_keys.secret_reference import SecretReference

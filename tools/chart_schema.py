@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from rivven.config.broker_settings import BROKER_SETTINGS
-from rivven.config.key_paths import fields_at
+from rivven.config.setting_paths import fields_at
 from rivven.config.models import Config
 from rivven.config.settings import INT_MAX, Setting, SettingKind
 

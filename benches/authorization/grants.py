@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from rivven.cluster.metadata.roles import DynamicRole, Roles
-from rivven.core.actions import Permit
+from rivven.core.permission_actions import Permit
 from rivven.rights.roles import RoleDirectory
 from rivven.types import AclBinding, Operation, PatternType, Permission, ResourceType
 

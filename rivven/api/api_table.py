@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from rivven.api.audit_events import Audited
-from rivven.api.context import RequestContext
+from rivven.api.request_context import RequestContext
 from rivven.api.fast_paths import Backoff, Header, PreparedFetch, PreparedProduce
 from rivven.api.permissions import (
     ENTITIES,

@@ -12,8 +12,8 @@ from enum import IntEnum
 from typing import Generic, NamedTuple, Protocol, TypeVar
 from uuid import UUID
 
-from rivven.api.context import RequestContext
-from rivven.audit.change_kinds import LOG_STARTS, PURGE_REFUSALS
+from rivven.api.request_context import RequestContext
+from rivven.audit.change_classification import LOG_STARTS, PURGE_REFUSALS
 from rivven.audit.events import (
     FAILURE,
     INTENT,

@@ -16,7 +16,7 @@ Auditing a change
 -----------------
 The *intent* is stored before the handler runs, and the *result* after it. If the intent cannot be stored, the
 request is refused. So a crash can leave an intent without a result, but no change without an intent. For a
-routine repeat, that is the intent of an earlier, equal request (`audit.repeated_changes`).
+routine repeat, that is the intent of an earlier, equal request (`audit.repeated_change_counts`).
 """
 
 from __future__ import annotations

@@ -12,9 +12,9 @@ from typing import TypeVar
 
 from msgspec import structs
 
-from rivven.api.admin_address import ADMIN_RESOURCE, admin_entries
+from rivven.api.admin_api_discovery import ADMIN_RESOURCE, admin_entries
 from rivven.api.broker_loggers import alter_loggers, describe_loggers
-from rivven.api.context import RequestContext
+from rivven.api.request_context import RequestContext
 from rivven.api.encryption_check import EncryptionRule
 from rivven.api.feature_hooks import BridgeAdmission
 from rivven.api.masking import MASKS_RESOURCE, RulesOf, described_masking
@@ -53,7 +53,7 @@ from rivven.cluster.metadata.group_configs import (
     AlterGroupConfigs,
     GroupConfigs,
 )
-from rivven.cluster.metadata.refusals import topic_not_found
+from rivven.cluster.metadata.kafka_errors import topic_not_found
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.replicas import Replicas

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from functools import partial
 from typing import TypeVar
 
-from rivven.api.context import RequestContext
+from rivven.api.request_context import RequestContext
 from rivven.api.group_members import MemberRequests
 from rivven.api.groups import random_id
 from rivven.api.permissions import DESCRIBE_TOPIC, Require, Rule, Split

@@ -17,10 +17,10 @@ from fnmatch import fnmatchcase
 
 from msgspec import Struct, json
 
-from rivven.api.realms import Realm
+from rivven.api.realm_security import Realm
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.tokens import Tokens
-from rivven.core.actions import WordError
+from rivven.core.permission_actions import WordError
 from rivven.identity.users import Users
 from rivven.protocol.namespaces import ROOT_TRANSLATION
 from rivven.rights.authorizer import Action, Subject, Verdict

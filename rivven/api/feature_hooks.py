@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Protocol
 
-from rivven.api.context import RequestContext
-from rivven.cluster.metadata.tenants.sharing import TopicExport
+from rivven.api.request_context import RequestContext
+from rivven.cluster.metadata.tenants.topic_sharing import TopicExport
 from rivven.cluster.partition import Partition
 from rivven.protocol.primitives import Buffer
 from rivven.rights.authorizer import Subject
@@ -41,7 +41,7 @@ class TopicDataRules(Protocol):
 
 
 class BridgeAdmission(Protocol):
-    """Decides what another cluster's bridge may read. `features.bridges.serving.readers` implements it."""
+    """Decides what another cluster's bridge may read. `features.bridges.serving.bridge_admission` implements it."""
 
     async def settings(
         self, context: RequestContext, topic: str | None, asked: str

@@ -17,7 +17,7 @@ from rivven.api import (
     cluster_admin,
     configs,
     consumer_groups,
-    credentials,
+    scram_credentials,
     delegation_tokens,
     fetch,
     group_offsets,
@@ -38,9 +38,9 @@ from rivven.api.api_table import UNAUDITED, Handler, Row, Table
 from rivven.api.client_metrics.handlers import ClientMetricsHandlers, client_metrics_rows
 from rivven.api.permissions import Reach
 from rivven.api.produce_fast_path import prepare_produce
-from rivven.api.share.api_rows import share_rows
-from rivven.api.streams.api_rows import streams_rows
-from rivven.api.tail_fetch import prepare_fetch
+from rivven.api.share.api_table_rows import share_rows
+from rivven.api.streams.api_table_rows import streams_rows
+from rivven.api.fetch_fast_path import prepare_fetch
 from rivven.protocol import messages as m
 from rivven.protocol.api import APIS, TELEMETRY_APIS
 
@@ -64,7 +64,7 @@ class HandlerSet(Struct, frozen=True):
     topics: topics.TopicHandlers
     configs: configs.ConfigHandlers
     acls: acls.AclHandlers
-    credentials: credentials.CredentialHandlers
+    scram_credentials: scram_credentials.CredentialHandlers
     tokens: delegation_tokens.DelegationTokenHandlers
     cluster: cluster_admin.ClusterHandlers
     placement: replica_placement.PlacementHandlers
@@ -397,13 +397,13 @@ def _security_rows(h: HandlerSet) -> list[Row]:
         Row(
             m.DescribeUserScramCredentialsRequest,
             Reach.TENANT,
-            credentials.DESCRIBE_USER_SCRAM_CREDENTIALS_RULES,
+            scram_credentials.DESCRIBE_USER_SCRAM_CREDENTIALS_RULES,
             h.credentials.describe_user_scram_credentials,
         ),
         Row(
             m.AlterUserScramCredentialsRequest,
             Reach.TENANT,
-            credentials.ALTER_USER_SCRAM_CREDENTIALS_RULES,
+            scram_credentials.ALTER_USER_SCRAM_CREDENTIALS_RULES,
             h.credentials.alter_user_scram_credentials,
             audited=audit_events.ALTER_USER_SCRAM_CREDENTIALS,
         ),

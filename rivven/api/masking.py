@@ -11,7 +11,7 @@ from collections.abc import Callable
 from enum import StrEnum
 from typing import Final
 
-from rivven.api.context import RequestContext
+from rivven.api.request_context import RequestContext
 from rivven.api.feature_hooks import TopicDataRules
 from rivven.api.permissions import DENIED
 from rivven.errors import ErrorCode, RivvenError

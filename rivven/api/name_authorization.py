@@ -26,7 +26,7 @@ from uuid import UUID
 
 from rivven.api.permissions import DENIED_CODES, ENTITIES, RESOURCE_TYPES, Each
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.tenants.sharing import TopicExport, export_granting_read
+from rivven.cluster.metadata.tenants.topic_sharing import TopicExport, export_granting_read
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS, name_problem
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import Topics, TopicsView

@@ -6,10 +6,10 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
 
-from rivven.api.context import RequestContext
+from rivven.api.request_context import RequestContext
 from rivven.api.fetch import READ_COMMITTED, check_leader_epoch
 from rivven.api.permissions import Split
-from rivven.api.topic_handle import BUCKET_SECONDS, TopicHandles
+from rivven.api.topic_log_access import BUCKET_SECONDS, TopicHandles
 from rivven.cluster.partition import Partition
 from rivven.cluster.partition_waiters import FetchWaiter
 from rivven.core.time_slices import current_time_slice

@@ -27,11 +27,11 @@ from uuid import UUID
 
 import msgspec
 
-from rivven.api.context import RequestContext
+from rivven.api.request_context import RequestContext
 from rivven.api.dispatch import respond_or_fail
 from rivven.api.fast_paths import HEAD_BYTES_MAX, Buffers
 from rivven.api.produce import TOPIC_IDS_SINCE, ProduceHandler, close_on_error
-from rivven.api.topic_handle import HANDLES_MAX, CheckedBatches, TopicHandle
+from rivven.api.topic_log_access import HANDLES_MAX, CheckedBatches, TopicHandle
 from rivven.audit.request_context import CURRENT
 from rivven.cluster.partition import Partition
 from rivven.cluster.partition_waiters import RequestWait

@@ -10,7 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 from uuid import UUID
 
-from rivven.api.context import RequestContext
+from rivven.api.request_context import RequestContext
 from rivven.api.permissions import Require
 from rivven.cluster.metadata.nodes import NODES_MAX
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow

@@ -19,7 +19,7 @@ import types
 from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
-from rivven.api.context import RequestContext
+from rivven.api.request_context import RequestContext
 from rivven.api.fetch_quota import FetchRoom, next_quota_turns
 from rivven.api.tenant_time_slices import Pacing
 from rivven.clock import Clock

@@ -12,7 +12,7 @@ from functools import cache
 from typing import TYPE_CHECKING, TypeVar
 from uuid import UUID
 
-from rivven.api.context import RequestContext
+from rivven.api.request_context import RequestContext
 from rivven.api.encryption_check import ENABLED, KEY, EncryptionRule
 from rivven.api.name_authorization import Names
 from rivven.api.offsets import wait_for_high_watermark
@@ -22,7 +22,7 @@ from rivven.api.tenant_settings import NO_TOPIC_LIMITS, TopicLimits, check_topic
 from rivven.cluster.metadata.commands import CreatePartitions, CreateTopic, DeleteTopic
 from rivven.cluster.metadata.config_entries import ConfigEntry
 from rivven.cluster.metadata.nodes import PAST_READERS_LEVEL
-from rivven.cluster.metadata.refusals import (
+from rivven.cluster.metadata.kafka_errors import (
     topic_not_found,
 )
 from rivven.cluster.metadata.service import NULL_UUID, MetadataService

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, TypeVar
 from uuid import UUID
 
 from rivven.api.api_table import Handler, Respond, Starter, Table
-from rivven.api.context import RequestContext
+from rivven.api.request_context import RequestContext
 from rivven.errors import ErrorCode
 from rivven.log.file_spans import FileSpan
 from rivven.protocol import messages as m
@@ -115,7 +115,7 @@ class RequestTracing:
         return response
 
     def _trace_fast_fetch(self, context: RequestContext, read: list[tuple[str, memoryview]]) -> None:
-        """Trace an answer of `api.tail_fetch`. `read` has the topic and the records of each partition."""
+        """Trace an answer of `api.fetch_fast_path`. `read` has the topic and the records of each partition."""
         if self._sampled():
             topics = [topic for topic, _ in read]
             self._record("fetch", context, topics, _Batches(records for _, records in read), [])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from operator import attrgetter
 
-from rivven.api.context import RequestContext
+from rivven.api.request_context import RequestContext
 from rivven.api.name_filters import matching_names
 from rivven.api.permissions import Filter, Require, Split
 from rivven.cluster.replicas import Replicas

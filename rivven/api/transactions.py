@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 
-from rivven.api.context import RequestContext
+from rivven.api.request_context import RequestContext
 from rivven.api.group_members import charged_principal
 from rivven.api.group_offsets import GroupOffsetHandlers
 from rivven.api.permissions import Each, Require, Split

@@ -9,7 +9,7 @@ from functools import cache, cached_property, partial
 from typing import TYPE_CHECKING
 
 from rivven import __version__
-from rivven.api.admin_address import mark_as_configured
+from rivven.api.admin_api_discovery import mark_as_configured
 from rivven.api.authorization_gate import Gate
 from rivven.app.console import ConsoleParts
 from rivven.app.groups import shards_loading
@@ -22,7 +22,7 @@ from rivven.audit.trail import AuditTrail
 from rivven.cluster.metadata.service import MetadataService
 from rivven.config.models import Config
 from rivven.core.private_files import PrivateFileError
-from rivven.core.registry_extra import has_registry_extra
+from rivven.core.schema_registry_install_check import has_registry_extra
 from rivven.core.start_failures import ExitCode, StartFailed, address_failure
 from rivven.http.admin.server import AdminServer
 from rivven.http.admin.services import AdminServices, AuditServices, BrokerView, ListenerView
@@ -38,7 +38,7 @@ from rivven_shared.extras import how_to_install
 
 if TYPE_CHECKING:
     from rivven.app.routes import Features
-    from rivven.cluster.change_feed import ChangeFeed
+    from rivven.cluster.metadata_change_feed import ChangeFeed
     from rivven.http.admin.authentication import RequestAuthentication
     from rivven.http.admin.dispatch import AdminDispatch
     from rivven.http.admin.request_checks import AsgiApplication
@@ -224,7 +224,7 @@ class Administration:
 
         @cache
         def feed() -> ChangeFeed:
-            from rivven.cluster.change_feed import ChangeFeed
+            from rivven.cluster.metadata_change_feed import ChangeFeed
 
             return ChangeFeed(metadata, self._clock.now_ms())
 

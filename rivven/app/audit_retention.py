@@ -19,7 +19,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from rivven.audit.disk_space import DAY_MS, TrailSpace, Volume, budget_of, default_size_limit, space_of
-from rivven.audit.fair_shares_file import FairSharesFile
+from rivven.audit.user_bytes_file import FairSharesFile
 from rivven.audit.file_sink import FileRules, FileSink
 from rivven.audit.rotated_files import closed_files, resolve_log_link
 from rivven.audit.signing import PUBLIC_NAME

@@ -42,14 +42,14 @@ from rivven.audit.sinks import (
 from rivven.audit.topic_sink import TopicDelivery
 from rivven.audit.trail import PERIOD_SECONDS, AuditTrail, TrailSettings
 from rivven.clock import Clock
-from rivven.cluster.metadata.audit_trail_heads import SAVED_TRAILS_LEVEL, AuditHeads, KeepAuditHead
+from rivven.cluster.metadata.audit_trail_hashes import SAVED_TRAILS_LEVEL, AuditHeads, KeepAuditHead
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.config.audit import AUDIT_TOPIC, AuditOutput
 from rivven.config.models import Config
-from rivven.core.extensions import Extensions, UnknownExtension
+from rivven.core.plugin_lookup import Extensions, UnknownExtension
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.errors import ErrorCode, RivvenError, StorageFailed
 from rivven.keys.secrets import AUDIT_SIGNING, Secrets
@@ -332,7 +332,7 @@ class Auditing:
         kept, paths = heads.head(self._member), self.paths
         if paths is None or metadata.image.nodes.level < SAVED_TRAILS_LEVEL or (kept and kept.since_ms):
             return 0, 0
-        from rivven.app.audit_roster import trail_origin
+        from rivven.app.audit_trail_list_sync import trail_origin
 
         former = heads.newest_of(metadata.node_id) if kept is None else None
         return await self._on_thread("origin", partial(trail_origin, self._files, paths[0], former))
@@ -340,7 +340,7 @@ class Auditing:
     async def maintain_roster(self, metadata: MetadataService) -> None:
         """In a cluster, warn of trails that leave it, and list all beside the log, until cancelled."""
         if self._member:
-            from rivven.app.audit_roster import RosterKeeper
+            from rivven.app.audit_trail_list_sync import RosterKeeper
 
             keeper = RosterKeeper(metadata, self._files, partial(self._on_thread, "roster"))
             if self.paths is not None:

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from rivven.api.denials import RecentDenials
+from rivven.api.access_denials import RecentDenials
 from rivven.app.services import Services
 from rivven.app.unknown_name_warnings import BrokerNames
 from rivven.cluster.metadata.acls import AclsAdded, AclsRemoved
@@ -18,7 +18,7 @@ from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.users import UserForgotten, UserSettingsChanged, UserSettingsFamily
 from rivven.config.models import Config
-from rivven.core.extensions import UnknownExtension
+from rivven.core.plugin_lookup import UnknownExtension
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Decision

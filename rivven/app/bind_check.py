@@ -8,7 +8,7 @@ import os
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
-from rivven.app.processes.layout import addresses_of, wanted_configs
+from rivven.app.processes.per_process_config import addresses_of, wanted_configs
 from rivven.config.models import Config
 from rivven.core.start_failures import address_failure
 from rivven.server.listener import bind_sockets, resolve_bind_addresses

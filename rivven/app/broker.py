@@ -13,10 +13,10 @@ from rivven.app.advertised_addresses import warn_of_shared_addresses
 from rivven.app.audit_signing import AuditSigning
 from rivven.app.authorization import build_chain, follow_denials
 from rivven.app.client_limits import build_admission, follow_connection_limits
-from rivven.app.clock_watch import ClockWatch
+from rivven.app.clock_skew_monitor import ClockWatch
 from rivven.app.credential_expiry import follow_expiries
 from rivven.app.first_start import ensure_credentials, ensure_dev_certificates
-from rivven.app.group_handover import hand_over_groups
+from rivven.app.coordinator_handover import hand_over_groups
 from rivven.app.groups import start_groups, start_transactions
 from rivven.app.handlers import serve_kafka
 from rivven.app.identity import open_realms, open_users, start_logins, start_tokens
@@ -28,15 +28,15 @@ from rivven.app.log_maintenance import (
 )
 from rivven.app.metadata import follow_metadata, make_metadata, open_metadata
 from rivven.app.process_tuning import freeze_after_growth
-from rivven.app.processes.role import ProcessRole
+from rivven.app.processes.process_role import ProcessRole
 from rivven.app.raft_engine import require_engine
 from rivven.app.regions import claim_region
 from rivven.app.restart_check_setup import Restarts
 from rivven.app.reused_user_names import watch_reused_names
-from rivven.app.secret_report import SecretReporter
+from rivven.app.accepted_secrets_report import SecretReporter
 from rivven.app.services import Services, Stage
 from rivven.app.unknown_name_warnings import NameLog
-from rivven.cluster.metadata.remote_folders import RemoteFolders
+from rivven.cluster.metadata.bucket_folders import RemoteFolders
 from rivven.cluster.metadata.topics import Topics
 from rivven.cluster.replicas import Replicas
 from rivven.config.models import Config
@@ -47,7 +47,7 @@ from rivven.identity.session_audit import audit_sessions
 from rivven.rights.role_loader import open_roles
 
 if TYPE_CHECKING:
-    from rivven.app.cluster_keys import NodeKeys
+    from rivven.app.cluster_key_setup import NodeKeys
 
 
 class Broker:
@@ -81,7 +81,7 @@ class Broker:
         node_keys = await self._open_partitions()
         s.audit_signing = AuditSigning(s.auditing, s.storage.secrets)
         if s.storage.encryption is not None:
-            from rivven.app.key_service import start_key_operations  # Only encryption needs these.
+            from rivven.app.key_management_setup import start_key_operations  # Only encryption needs these.
 
             await start_key_operations(s, s.storage.encryption, node_keys)
         f.tiered_storage.start()
@@ -140,7 +140,7 @@ class Broker:
 
     def _bound_addresses(self) -> list[str]:
         """The addresses on which this process listens: as configured, and with their real ports."""
-        from rivven.app.processes.layout import addresses_of
+        from rivven.app.processes.per_process_config import addresses_of
 
         s = self.services
         found = [bind for _, bind in addresses_of(s.config)]

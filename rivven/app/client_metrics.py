@@ -6,7 +6,7 @@ from importlib import import_module
 
 from rivven.api.client_metrics.sink import MetricsSink
 from rivven.config.tracing import ClientMetricsConfig
-from rivven.core.extensions import how_to_install
+from rivven.core.plugin_lookup import how_to_install
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.telemetry import Metrics
 from rivven_shared.tls import client_context

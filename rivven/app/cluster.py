@@ -15,23 +15,23 @@ from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from rivven import __version__
-from rivven.api.admin_address import mark_as_configured
+from rivven.api.admin_api_discovery import mark_as_configured
 from rivven.app.audit_relay import AuditRelay
 from rivven.app.cluster_setup import bootstrap_cluster
 from rivven.app.first_start import require_bootstrap_user
 from rivven.app.metadata import location_of, make_metadata, new_state_machine
-from rivven.app.processes.role import ProcessRole
+from rivven.app.processes.process_role import ProcessRole
 from rivven.app.storage import METADATA_JOURNAL, QUORUM_JOURNAL, Storage, single_joining_failure
 from rivven.audit.events import FAILURE, SUCCESS, AuditEvent, Fact
 from rivven.audit.trail import AuditTrail
-from rivven.cluster.membership.disk_survey import DiskSurvey
+from rivven.cluster.membership.disk_usage_collector import DiskSurvey
 from rivven.cluster.membership.handshake import Handshaker, failure_of, raise_if_final
 from rivven.cluster.membership.member_file import MemberFile, MemberState, NodeList
 from rivven.cluster.membership.metadata_log import MetadataLog
-from rivven.cluster.membership.roster import NodeRoster, Standing
+from rivven.cluster.membership.member_list import NodeRoster, Standing
 from rivven.cluster.membership.service import NodeMembership, storage_failure
-from rivven.cluster.metadata.audit_trail_heads import KeepAuditHead
-from rivven.cluster.metadata.bucket_fence import AdvanceFence
+from rivven.cluster.metadata.audit_trail_hashes import KeepAuditHead
+from rivven.cluster.metadata.bucket_fencing_token import AdvanceFence
 from rivven.cluster.metadata.commands import InitialiseCluster, ReserveProducerIds
 from rivven.cluster.metadata.key_operations import GiveOrder
 from rivven.cluster.metadata.nodes import LEVELS, EnrolNode, Node
@@ -51,7 +51,7 @@ from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
 from rivven.identity.authentication_setup import Authentication
 from rivven.identity.sessions import Sessions
-from rivven.identity.token_text import TokenHashKeys
+from rivven.identity.token_format import TokenHashKeys
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.secret_rotation import SigningSecret
 from rivven.keys.secret_sharing import SecretSharing
@@ -60,7 +60,7 @@ from rivven.peers.network import PeerNetwork
 from rivven.telemetry import Metrics
 
 if TYPE_CHECKING:
-    from rivven.app.cluster_keys import NodeKeys
+    from rivven.app.cluster_key_setup import NodeKeys
 
 _log = logging.getLogger("rivven.cluster")
 
@@ -329,7 +329,7 @@ class Cluster:
             raise_if_final(error, node_id)
         if encryption is None:
             return None
-        from rivven.app.cluster_keys import NodeKeys  # Only encryption needs these.
+        from rivven.app.cluster_key_setup import NodeKeys  # Only encryption needs these.
 
         assert self._log is not None
         keys = NodeKeys(encryption, metadata, replicas, self.links, self._log.runner.wait_applied)

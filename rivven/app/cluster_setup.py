@@ -17,7 +17,7 @@ from rivven.app.storage import Storage
 from rivven.clock import Clock, SystemClock
 from rivven.cluster.membership.member_file import MemberFile, MemberState
 from rivven.cluster.metadata import records
-from rivven.cluster.metadata.audit_trail_heads import AuditHeadKept, AuditHeads
+from rivven.cluster.metadata.audit_trail_hashes import AuditHeadKept, AuditHeads
 from rivven.cluster.metadata.config_changes import TOPIC_SYNONYMS
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.key_operations import MemberKeys, kek_claim_id

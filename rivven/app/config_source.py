@@ -77,7 +77,7 @@ def config_of_process(machine: Config, position: int) -> Config:
     """
     if position == 0 and not may_have_processes(machine):
         return machine
-    from rivven.app.processes.layout import config_at_index
+    from rivven.app.processes.per_process_config import config_at_index
 
     try:
         return config_at_index(machine, position)

@@ -47,7 +47,7 @@ class ConsoleParts:
 
     async def verify_trail(self) -> dict[str, Any]:
         """Verifies this node's audit trail in one of the relay's worker processes. Raises RivvenError."""
-        from rivven.http.relay.nodes import VerifyAudit
+        from rivven.http.relay.console_node_calls import VerifyAudit
 
         report: dict[str, Any] = await self._s.node_relay.ask(self._s.config.node.id, VerifyAudit())
         return report

@@ -16,7 +16,7 @@ from __future__ import annotations
 import fcntl
 from pathlib import Path
 
-from rivven.app.container_marker import MARK_NAME, container_marker_path
+from rivven.app.container_data_marker import MARK_NAME, container_marker_path
 from rivven.app.first_start import init_dev_admin, make_dev_certificates, served_hosts
 from rivven.app.missing_data_check import require_data
 from rivven.app.raft_engine import require_engine

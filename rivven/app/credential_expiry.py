@@ -16,14 +16,14 @@ from rivven.app.services import Services
 from rivven.cluster.metadata.tenants.idp_issuers import IdpIssuers
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.cluster.metadata.transforms import Transforms
-from rivven.core.expiries import DAY_MS, Expiries, Expiry
+from rivven.core.credential_expiries import DAY_MS, Expiries, Expiry
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.identity.token_expiry import token_expiry
 from rivven.tls.expiry import outgoing_expiries
 from rivven.tls.expiry_entries import CERTIFICATE_NOTICE_MS, certificates_of, expiry_times
 
 if TYPE_CHECKING:
-    from rivven.http.relay.nodes import ListExpiries
+    from rivven.http.relay.console_node_calls import ListExpiries
     from rivven.telemetry.source_status import SourceBoard
 
 LISTED_MAX: Final = 100

@@ -19,7 +19,7 @@ from rivven.api.encryption_check import KeyNames
 from rivven.clock import Clock
 from rivven.config.models import Config
 from rivven.config.storage import EncryptionConfig, provider_location
-from rivven.core.extensions import UnknownExtension
+from rivven.core.plugin_lookup import UnknownExtension
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.errors import InvalidConfig, RivvenError

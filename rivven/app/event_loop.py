@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from rivven.core.extensions import how_to_install
+from rivven.core.plugin_lookup import how_to_install
 from rivven.core.start_failures import ExitCode, StartFailed
 
 VARIABLE: Final = "RIVVEN_EVENT_LOOP"

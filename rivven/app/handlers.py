@@ -16,7 +16,7 @@ from rivven.api.client_metrics.handlers import ClientMetricsHandlers
 from rivven.api.cluster_admin import ClusterHandlers
 from rivven.api.configs import ConfigHandlers
 from rivven.api.consumer_groups import ConsumerGroupHandlers
-from rivven.api.credentials import CredentialHandlers
+from rivven.api.scram_credentials import CredentialHandlers
 from rivven.api.delegation_tokens import DelegationTokenHandlers
 from rivven.api.dispatch import Dispatch
 from rivven.api.encryption_check import EncryptionRule
@@ -35,14 +35,14 @@ from rivven.api.producers import ProducerHandlers
 from rivven.api.quorum import QuorumHandlers
 from rivven.api.quotas import QuotaHandlers
 from rivven.api.replica_placement import PlacementHandlers
-from rivven.api.topic_handle import TopicHandles
+from rivven.api.topic_log_access import TopicHandles
 from rivven.api.topic_partitions import TopicPartitionsHandler
 from rivven.api.topics import RefusalsOfReaders, TopicHandlers, wait_for_partitions
-from rivven.api.topology import Topology
+from rivven.api.advertised_topology import Topology
 from rivven.api.transaction_admin import TransactionAdminHandlers
 from rivven.api.transactions import TransactionHandlers
 from rivven.app.client_limits import Limiting, record_limits
-from rivven.app.fixed_settings import fixed_broker_settings
+from rivven.app.fixed_kafka_settings import fixed_broker_settings
 from rivven.app.identity import start_certificates
 from rivven.app.services import Services, Stage
 from rivven.app.share_groups import share_handler
@@ -61,7 +61,7 @@ from rivven.telemetry import Metrics
 
 if TYPE_CHECKING:
     from rivven.api.deleted_topic_readers import ReaderSurvey
-    from rivven.api.topic_readers import TopicReaders
+    from rivven.api.topic_reader_check import TopicReaders
 
 
 def serve_kafka(
@@ -187,7 +187,7 @@ def _reader_survey(s: Services, realm: str) -> ReaderSurvey:
 def _reader_refusals(s: Services) -> RefusalsOfReaders:
     @cache
     def readers() -> TopicReaders:
-        from rivven.api.topic_readers import TopicReaders  # Only a protected topic needs this.
+        from rivven.api.topic_reader_check import TopicReaders  # Only a protected topic needs this.
 
         return TopicReaders(s.metadata.node_id, s.groups, s.links)
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 from rivven.api.authentication import CertificateIdentities
-from rivven.api.realms import LiveRealms, Realm, RealmSource
+from rivven.api.realm_security import LiveRealms, Realm, RealmSource
 from rivven.app.network import asks_for_certificates
 from rivven.app.secrets import decoy_key, optional_secret, token_key
 from rivven.app.services import Services, Stage
@@ -18,7 +18,7 @@ from rivven.identity.authenticator import TRANSFORM, Credential
 from rivven.identity.oidc_service import start_oidc
 from rivven.identity.session_rechecks import SessionsFollowMetadata
 from rivven.identity.token_maintenance import open_tokens
-from rivven.identity.token_text import TokenHashKeys
+from rivven.identity.token_format import TokenHashKeys
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.secret_rotation import SecretRotation, SigningSecret
 from rivven.keys.secrets import TOKEN_SIGNING

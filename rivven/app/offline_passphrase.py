@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
-from rivven.app.processes.layout import stored_process_paths
+from rivven.app.processes.per_process_config import stored_process_paths
 from rivven.config.models import Config
 from rivven.config.storage import EncryptionConfig
 from rivven.core.start_failures import ExitCode, StartFailed

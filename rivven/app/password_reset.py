@@ -16,8 +16,8 @@ import os
 from rivven.app.auditing import Auditing
 from rivven.app.metadata import offline_metadata, offline_storage
 from rivven.app.missing_data_check import require_data
-from rivven.app.processes.layout import as_only_process, use_new_secret
-from rivven.app.processes.role import ProcessRole
+from rivven.app.processes.per_process_config import as_only_process, use_new_secret
+from rivven.app.processes.process_role import ProcessRole
 from rivven.app.raft_engine import require_engine
 from rivven.app.storage import METADATA_JOURNAL, QUORUM_JOURNAL, file_exists
 from rivven.audit.events import INTENT, SUCCESS, AuditEvent, Fact

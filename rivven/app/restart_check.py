@@ -21,7 +21,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final, Literal, NamedTuple
 
-from rivven.app.fresh_process import NotChecked
+from rivven.app.subprocess_call import NotChecked
 from rivven.clock import Clock
 from rivven.config.load import ConfigError
 from rivven.config.models import Config

@@ -18,9 +18,9 @@ from rivven.core.watched_files import Signature, refused_changes, signature_of, 
 
 if TYPE_CHECKING:
     from rivven.app.config_report import ConfigReporter
-    from rivven.app.key_check import KeyCheck
+    from rivven.app.restart_key_check import KeyCheck
     from rivven.app.start_dry_run import NextStart
-    from rivven.http.relay.nodes import CheckRestart, ReportConfig
+    from rivven.http.relay.console_node_calls import CheckRestart, ReportConfig
 
 REUSE_SECONDS: Final = 60.0
 """For how long files that have passed, and are unchanged since, need not be read again."""
@@ -102,7 +102,7 @@ class Restarts:
         """Why the next start would not get its keys. It may be the first start that encrypts."""
         if self._s.storage.encryption is None and not config.storage.encryption.enabled:
             return []
-        from rivven.app.key_check import KeyCheck  # Only encryption needs it.
+        from rivven.app.restart_key_check import KeyCheck  # Only encryption needs it.
 
         self._key_check = self._key_check or KeyCheck(self._s)
         return await self._key_check.problems(config, thorough)

@@ -21,7 +21,7 @@ from typing import TypeVar
 
 from rivven.app.broker import Broker
 from rivven.app.config_changes import ConfigChanges, ReloadReporter
-from rivven.app.container_marker import remove_container_marker
+from rivven.app.container_data_marker import remove_container_marker
 from rivven.app.event_loop import loop_factory
 from rivven.app.host_checks import warn_about_host
 from rivven.app.missing_data_check import require_data

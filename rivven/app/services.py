@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 from rivven.api.dispatch import Dispatch
 from rivven.api.handler_catalogue import HandlerSet
-from rivven.api.realms import LiveRealms
-from rivven.api.topic_handle import TopicHandles
+from rivven.api.realm_security import LiveRealms
+from rivven.api.topic_log_access import TopicHandles
 from rivven.app.audit_signing import AuditSigning
 from rivven.app.auditing import Auditing
 from rivven.app.client_metrics import build_sink
@@ -27,14 +27,14 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.replicas import Replicas
 from rivven.config.models import Config
 from rivven.core.agreed_clock import AgreedClock
-from rivven.core.expiries import ExpiryList
+from rivven.core.credential_expiries import ExpiryList
 from rivven.core.tasks import Tasks
 from rivven.groups.service import GroupCoordinator
 from rivven.identity.authentication_setup import Authentication
 from rivven.identity.connection_admission import Admission
 from rivven.identity.sessions import Sessions
 from rivven.identity.token_service import TokenService
-from rivven.identity.token_text import TokenHashKeys
+from rivven.identity.token_format import TokenHashKeys
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.secrets import SecretService
 from rivven.log.compaction.compactor import JOB_SECONDS_MAX, NICENESS
@@ -51,8 +51,8 @@ if TYPE_CHECKING:
     from rivven.app.cluster import Cluster
     from rivven.cluster.peer_interfaces import Links, Membership
     from rivven.cluster.replication.unclean_elections import UncleanElections
-    from rivven.http.relay.kafka import Kafka
-    from rivven.http.relay.nodes import NodeRelay
+    from rivven.http.relay.in_process_client import Kafka
+    from rivven.http.relay.console_node_calls import NodeRelay
     from rivven.identity.certificate_service import ClientCertificates
     from rivven.identity.oidc_service import Oidc
     from rivven.keys.operations import KeyService
@@ -146,7 +146,7 @@ class Services:
         self.cluster: Cluster | None = None
         self.keys: KeyService | None = None
         self.relay_handlers: dict[str, Callable[[Any], Any]] = {}
-        """The features' handlers for requests of `http.relay.nodes`, by tag.
+        """The features' handlers for requests of `http.relay.console_node_calls`, by tag.
 
         A handler may be asynchronous.
         """
@@ -185,7 +185,7 @@ class Services:
     @property
     def node_relay(self) -> NodeRelay:
         """The relay to other nodes, built lazily. If two threads race here, both get the first instance."""
-        from rivven.http.relay.nodes import NodeRelay
+        from rivven.http.relay.console_node_calls import NodeRelay
 
         if not self._node_relays:
             node = self.config.node.id, self.links, self.kafka, self.sessions, self.transactions
@@ -195,7 +195,7 @@ class Services:
 
     @cached_property
     def kafka_relay(self) -> Kafka:
-        from rivven.http.relay.kafka import Kafka
+        from rivven.http.relay.in_process_client import Kafka
 
         return Kafka(self.node_relay, self.metadata)
 

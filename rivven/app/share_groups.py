@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 from rivven.api.api_table import Handler
 from rivven.api.memory_budget import MemoryBudget
-from rivven.api.topic_handle import TopicHandles
-from rivven.api.topology import Topology
+from rivven.api.topic_log_access import TopicHandles
+from rivven.api.advertised_topology import Topology
 from rivven.cluster.peer_interfaces import Call, Links
 from rivven.groups.service import GroupCoordinator
 from rivven.protocol.api import ApiKey

@@ -19,9 +19,9 @@ from rivven.app.network import asks_for_certificates
 from rivven.app.raft_engine import require_engine
 from rivven.app.tracing import Tracing
 from rivven.config.models import Config
-from rivven.config.policies import CedarConfig
+from rivven.config.shadow_authorization import CedarConfig
 from rivven.core.agreed_clock import AgreedClock
-from rivven.core.extensions import UnknownExtension
+from rivven.core.plugin_lookup import UnknownExtension
 from rivven.core.start_failures import ExitCode, StartCheck, StartFailed, failures_of
 from rivven.identity.authentication_setup import load_mechanisms
 from rivven.log.files import OsFiles
@@ -125,7 +125,7 @@ def _config_checks(
 
 
 def _check_processes(config: Config, clock: AgreedClock) -> None:
-    from rivven.app.processes.layout import wanted_configs
+    from rivven.app.processes.per_process_config import wanted_configs
     from rivven.peers.network import PeerNetwork
 
     _, *further = wanted_configs(config)

@@ -9,7 +9,7 @@ from rivven import __version__
 from rivven.api.api_table import Table
 from rivven.cluster.metadata.service import MetadataService
 from rivven.config.models import Config
-from rivven.core.extensions import how_to_install
+from rivven.core.plugin_lookup import how_to_install
 from rivven.core.start_failures import ExitCode, StartFailed
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Any
 
-from rivven.api.realms import Realm
+from rivven.api.realm_security import Realm
 from rivven.app.services import Services
 from rivven.cluster.metadata.acls import AclsAdded, why_never_matches
 from rivven.cluster.metadata.quotas import QuotasChanged
@@ -20,7 +20,7 @@ from rivven.cluster.metadata.tenants.idp_issuers import IdpIssuer, IdpIssuers
 from rivven.cluster.metadata.tenants.realms import RealmEvent
 from rivven.cluster.metadata.topics import Topics
 from rivven.config.oidc import OidcIssuerConfig
-from rivven.core.actions import TYPE_WORDS
+from rivven.core.permission_actions import TYPE_WORDS
 from rivven.identity.issuers import TrustedIssuer
 from rivven.rights.cedar.engine import CedarAuthorizer
 from rivven.rights.ineffective_denials import why_ineffective
@@ -40,7 +40,7 @@ _OWN_MECHANISMS = frozenset({"PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBE
 
 
 class BrokerNames:
-    """Implements `http.admin.known_names.NameSource`, on the event loop."""
+    """Implements `http.admin.resource_name_listing.NameSource`, on the event loop."""
 
     def __init__(self, s: Services) -> None:
         self._s = s

@@ -9,4 +9,4 @@ and the last line's hash. The *backlog* is the events that a required sink has n
 
 from rivven.workers.registry import register_jobs
 
-register_jobs("rivven.audit.jobs", "search_trail", "read_trail", "find_tokens", "verify_trail")
+register_jobs("rivven.audit.trail_read_jobs", "search_trail", "read_trail", "find_tokens", "verify_trail")

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from rivven.audit.change_kinds import may_give_access, takes_access_away
+from rivven.audit.change_classification import may_give_access, takes_access_away
 from rivven.audit.events import FAILURE, INTENT, AuditEvent
-from rivven.audit.repeated_changes import ResourceChange, group_by_resource, resource_key, with_intents
+from rivven.audit.repeated_change_counts import ResourceChange, group_by_resource, resource_key, with_intents
 from rivven.audit.trail import AuditTrail
 from rivven.core.time_slices import iterate_with_pauses
 

@@ -32,7 +32,7 @@ from rivven.audit.events import (
     principal_text,
 )
 from rivven.audit.flood_guard import AccountCharge, FairShareUsage, FloodGuard, refusal_event
-from rivven.audit.repeated_changes import RepeatedChanges
+from rivven.audit.repeated_change_counts import RepeatedChanges
 from rivven.audit.request_context import current_request_id
 from rivven.audit.sinks import AuditUnavailable, ShareUsedUp, SinkQueue
 from rivven.clock import Clock

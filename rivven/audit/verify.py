@@ -25,7 +25,7 @@ from rivven.audit.file_tail import Numbered, parse_line_header, read_first
 from rivven.audit.rotated_files import chain_files as chain_files
 from rivven.audit.rotated_files import first_sequence, open_lines
 from rivven.audit.signing import public_keys
-from rivven.audit.time_ranges import lines_of
+from rivven.audit.time_range_search import lines_of
 from rivven.audit.trail import CHECKPOINT_LINES, PERIOD_SECONDS
 from rivven.log.files import Files
 

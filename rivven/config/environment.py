@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from rivven.config.errors import ConfigError, ConfigProblem
-from rivven.config.key_paths import fields_at, key_path, model_at
+from rivven.config.setting_paths import fields_at, key_path, model_at
 
 ENVIRONMENT_PREFIX = "RIVVEN_"
 OVERRIDES_MAX = 500  # variables; every key of the file several times over

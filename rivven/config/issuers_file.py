@@ -12,7 +12,7 @@ from typing import Any
 from pydantic import Field, ValidationError
 
 from rivven.config.errors import ConfigError, ConfigProblem
-from rivven.config.key_paths import key_path
+from rivven.config.setting_paths import key_path
 from rivven.config.load import PROBLEMS_MAX, parse_yaml, read_yaml
 from rivven.config.oidc import ISSUERS_MAX, OidcIssuerConfig
 from rivven.config.validation_messages import from_pydantic

@@ -16,7 +16,7 @@ from pydantic import ValidationError
 from rivven.config.broker_settings import BROKER_SETTINGS
 from rivven.config.environment import ENVIRONMENT_PREFIX, overrides_from
 from rivven.config.errors import ConfigError, ConfigProblem
-from rivven.config.key_paths import fields_at, key_path
+from rivven.config.setting_paths import fields_at, key_path
 from rivven.config.models import Config
 from rivven.config.validation_messages import from_pydantic
 from rivven_shared.file_owners import why_failed

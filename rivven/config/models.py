@@ -27,7 +27,7 @@ from rivven.config.broker_settings import (
 )
 from rivven.config.cluster import CLUSTER_DEFAULTS, ClusterConfig
 from rivven.config.file_backed_settings import is_given, value_of
-from rivven.config.governance import DataGovernanceConfig
+from rivven.config.data_governance import DataGovernanceConfig
 from rivven.config.limits import LimitsConfig
 from rivven.config.listeners import ListenerConfig
 from rivven.config.oidc import issuers_problem, split_url

@@ -12,7 +12,7 @@ from urllib.parse import SplitResult, urlsplit
 
 from pydantic import Field, field_validator, model_validator
 
-from rivven.config.name_prefixes import prefixes_problem
+from rivven.config.principal_prefixes import prefixes_problem
 from rivven.config.value_types import Address, FilePath, Strict
 
 ISSUERS_MAX = 32  # each is a task that fetches keys, and a set of keys in memory

@@ -85,7 +85,7 @@ from rivven.groups.memory_charges import Charges, Pool
 from rivven.groups.offset_memory import Allowance, OffsetTables
 from rivven.groups.pending_offsets import PendingOffsets
 from rivven.groups.settings import GroupSettings
-from rivven.groups.transition import Transition
+from rivven.groups.state_transition import Transition
 from rivven.machine.state_machine import JournalRecord, Moment, Outcome, Wake
 from rivven.machine.timers import Timers
 from rivven.shards.memory_pools import room_on_node

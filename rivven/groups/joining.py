@@ -18,7 +18,7 @@ from rivven.groups import rebalance
 from rivven.groups.commands import JoinGroup, JoinReply
 from rivven.groups.group import Group, GroupState, Member
 from rivven.groups.settings import MEMBER_BYTES_MAX, GroupSettings, group_id_fits, name_fits
-from rivven.groups.transition import Transition
+from rivven.groups.state_transition import Transition
 
 
 def check(command: JoinGroup, group: Group | None, settings: GroupSettings) -> ErrorCode:

@@ -15,7 +15,7 @@ from rivven.groups.commands import Heartbeat, LeaveGroup, SyncGroup
 from rivven.groups.group import Group, GroupState
 from rivven.groups.joining import check_member
 from rivven.groups.settings import GROUP_BYTES_MAX
-from rivven.groups.transition import Transition
+from rivven.groups.state_transition import Transition
 
 
 def check_sync(command: SyncGroup, group: Group | None) -> ErrorCode:

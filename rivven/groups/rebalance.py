@@ -19,7 +19,7 @@ from __future__ import annotations
 
 from rivven.errors import ErrorCode
 from rivven.groups.group import GroupState
-from rivven.groups.transition import Transition
+from rivven.groups.state_transition import Transition
 
 
 def prepare(transition: Transition) -> None:

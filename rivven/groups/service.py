@@ -22,7 +22,7 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from rivven.clock import Clock
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.refusals import group_not_found, wrong_group_type
+from rivven.cluster.metadata.kafka_errors import group_not_found, wrong_group_type
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC, is_soft_deleted
 from rivven.core.tasks import Tasks
 from rivven.core.time_slices import TimeSlice, current_time_slice

@@ -20,7 +20,7 @@ from urllib.parse import unquote
 import h11
 
 from rivven.core.tasks import Tasks
-from rivven.http.peer import SCOPE_KEY, HttpPeer
+from rivven.http.remote_endpoint import SCOPE_KEY, HttpPeer
 from rivven.server.stalled_transfers import STEP_BYTES, TransferProgress, undelivered_bytes
 from rivven.server.transport import TlsTransport, Transport, WouldBlock, as_views
 from rivven.telemetry import get_logger

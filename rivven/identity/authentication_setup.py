@@ -18,13 +18,13 @@ from rivven.cluster.metadata.users import (
     UserSettingsChanged,
 )
 from rivven.config.models import Config
-from rivven.core.extensions import UnknownExtension
+from rivven.core.plugin_lookup import UnknownExtension
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.identity.authenticator import AuthenticatorSource
 from rivven.identity.authenticator_services import AuthenticationServices
 from rivven.identity.decoy_credentials import Decoys, VerifierShape
-from rivven.identity.external_names import ExternalNames, OwnNames
+from rivven.identity.external_principal_names import ExternalNames, OwnNames
 from rivven.identity.mechanism_loader import load_authenticators
 from rivven.identity.password_check_queue import PasswordVerifications
 from rivven.identity.sessions import Sessions

@@ -23,9 +23,9 @@ from rivven.core.watched_files import WatchedFiles
 from rivven.identity.authenticator import Credential
 from rivven.identity.certificates import CertificateAuthentication, ClientCertificate, read_certificate
 from rivven.identity.denied_certificates import DeniedCertificates, DeniedEntryError, parse_denied
-from rivven.identity.external_names import ExternalNames, LocalNames
+from rivven.identity.external_principal_names import ExternalNames, LocalNames
 from rivven.identity.principal_rules import NameMapping, RuleError, name_mapping
-from rivven.identity.revocation_review import unknown_authority
+from rivven.identity.revocation_impact import unknown_authority
 from rivven.identity.sessions import Sessions
 from rivven.telemetry import Metrics
 from rivven.tls.certificate import MalformedCertificate

@@ -16,7 +16,7 @@ from cryptography.x509.oid import NameOID
 from msgspec import Struct
 
 from rivven.identity.authenticator import CERTIFICATE_MECHANISM, Authenticated, Credential, Rejected
-from rivven.identity.external_names import ExternalNames
+from rivven.identity.external_principal_names import ExternalNames
 from rivven.identity.principal_rules import CertificateNames, MappedName, NameMapping, Unmapped
 from rivven.rights.authorizer import Subject
 from rivven.tls.certificate import NODE_DOMAIN, MalformedCertificate

@@ -16,7 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from rivven.core.private_files import PrivateFileError, read_private, write_private
-from rivven.core.registry_extra import has_registry_extra
+from rivven.core.schema_registry_install_check import has_registry_extra
 from rivven.identity.first_admin import FirstAdmin
 from rivven_shared.extras import how_to_install
 

@@ -14,7 +14,7 @@ from typing import Protocol
 from msgspec.structs import replace
 
 from rivven.identity.authenticator import Authenticated, Credential, Deferred, LoginObserver, Rejected, Step
-from rivven.identity.external_names import ExternalNames
+from rivven.identity.external_principal_names import ExternalNames
 from rivven.identity.issuers import Issuers, TrustedIssuer
 from rivven.identity.jwk_set import NoMatchingKey, VerificationKey
 from rivven.identity.jwt_claims import (

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from rivven.core.extensions import Extensions
+from rivven.core.plugin_lookup import Extensions
 from rivven.identity.authenticator import AuthenticatorFactory
 
 AUTHENTICATORS = Extensions(

@@ -19,14 +19,14 @@ from rivven.config.issuers_file import parse_issuers
 from rivven.config.load import CONFIG_BYTES_MAX
 from rivven.config.models import Config
 from rivven.config.oidc import OidcIssuerConfig, issuers_problem
-from rivven.core.extensions import how_to_install
+from rivven.core.plugin_lookup import how_to_install
 from rivven.core.reloadable_file import FollowedFile, error_reason
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.core.watched_files import WatchedFiles
 from rivven.identity.authentication_setup import Authentication
 from rivven.identity.authenticator import Credential
-from rivven.identity.external_names import ExternalNames
+from rivven.identity.external_principal_names import ExternalNames
 from rivven.identity.issuers import Issuers, TrustedIssuer
 from rivven.identity.jwks import Jwks
 from rivven.identity.jwt_verifier import JwtVerifier

@@ -26,7 +26,7 @@ from rivven.cluster.metadata.tokens import RevokeToken
 from rivven.cluster.metadata.users import ScramCredentials, ScramUpserted
 from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, decoded
 from rivven.config.models import Config
-from rivven.core.actions import BUILT_IN_ROLES
+from rivven.core.permission_actions import BUILT_IN_ROLES
 from rivven.core.private_files import write_private
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import wait_for_event

@@ -28,7 +28,7 @@ from rivven.core.time_slices import time_slice_owner
 from rivven.errors import InvalidRequest
 from rivven.identity.authenticator import NO_CREDENTIAL, TRANSFORM, Credential, Entropy
 from rivven.identity.token_owners import TokenOwners
-from rivven.identity.token_text import (
+from rivven.identity.token_format import (
     SALT_BYTES,
     SECRET_BYTES,
     NewToken,
@@ -36,7 +36,7 @@ from rivven.identity.token_text import (
     new_token,
     token_verifiers,
 )
-from rivven.identity.token_uses import TokenUses
+from rivven.identity.token_last_use import TokenUses
 from rivven.rights.authorizer import Subject
 from rivven.rights.request_access import Access
 from rivven.types import ANONYMOUS, Consent, Operation, Principal, ResourceType

@@ -14,7 +14,7 @@ from typing import Protocol
 
 from rivven.identity.authenticator import TRANSFORM, Authenticated, Credential, Rejected
 from rivven.identity.decoy_credentials import Decoys, VerifierShape
-from rivven.identity.token_text import (
+from rivven.identity.token_format import (
     SALT_BYTES,
     SCRAM_ITERATIONS,
     MalformedToken,

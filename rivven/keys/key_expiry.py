@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable, Collection
 from typing import Final
 
-from rivven.core.expiries import DAY_MS, Expiries, Expiry, ExpiryList
+from rivven.core.credential_expiries import DAY_MS, Expiries, Expiry, ExpiryList
 from rivven.keys.metered_provider import ObservedProvider
 from rivven_keys.provider import KeyGone, KeyProviderError, ProviderUnavailable
 

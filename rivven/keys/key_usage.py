@@ -10,7 +10,7 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Container, Mapping, Sequence
 
-from rivven.cluster.metadata.remote_keys import RemoteKeyState, storage_before_restore
+from rivven.cluster.metadata.bucket_key_holders import RemoteKeyState, storage_before_restore
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.core.time_slices import iterate_with_pauses

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from rivven.config.storage import EncryptionConfig, provider_location
-from rivven.core.extensions import Extensions, UnknownExtension
+from rivven.core.plugin_lookup import Extensions, UnknownExtension
 from rivven.keys.metered_provider import ObservedProvider
 from rivven_keys.provider import ENTRY_POINTS, KeyProviderError, KeyRefused
 

@@ -31,13 +31,13 @@ from uuid import UUID
 
 from rivven.audit.events import FAILURE, INTENT, SUCCESS, AuditEvent, Fact
 from rivven.audit.trail import AuditTrail
-from rivven.cluster.metadata.remote_keys import RemoteKeys
+from rivven.cluster.metadata.bucket_key_holders import RemoteKeys
 from rivven.cluster.metadata.replica_history import KEY_SETTING
 from rivven.cluster.metadata.service import MetadataService
 from rivven.config.errors import ConfigError
 from rivven.config.models import Config
 from rivven.config.storage import EncryptionConfig, provider_location
-from rivven.core.extensions import UnknownExtension
+from rivven.core.plugin_lookup import UnknownExtension
 from rivven.errors import RivvenError, StorageFailed
 from rivven.keys.former_keks import last_former_provider
 from rivven.keys.keks import Keks

@@ -24,7 +24,7 @@ from rivven.clock import Clock
 from rivven.config.cluster import SECRET_VARIABLE, ClusterConfig
 from rivven.config.environment import overrides_from
 from rivven.config.load import ConfigError, read_yaml
-from rivven.core.expiries import Expiries, ExpiryList
+from rivven.core.credential_expiries import Expiries, ExpiryList
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.watched_files import WatchedFiles
 from rivven.peers.certificates import Certificates, derived_certificates, other_machines, read_certificates

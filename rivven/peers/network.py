@@ -17,7 +17,7 @@ from rivven.cluster.peer_interfaces import Buffers, Call, Handler, Peer, Roster,
 from rivven.config.models import Config
 from rivven.config.value_types import Address, parse_address
 from rivven.core.agreed_clock import AgreedClock
-from rivven.core.expiries import ExpiryList
+from rivven.core.credential_expiries import ExpiryList
 from rivven.core.start_failures import address_failure
 from rivven.core.tasks import Tasks
 from rivven.peers.calls import Answerer, PeerCaller

@@ -1,4 +1,4 @@
-"""Reads a usual Fetch request and writes its response straight from and to bytes, for `api.tail_fetch`.
+"""Reads a usual Fetch request and writes its response straight from and to bytes, for `api.fetch_fast_path`.
 
 The codec builds an object for each partition, and knows every field. This module builds none, and knows only
 what consumers send and what they get while nothing is wrong: no tagged fields, errors or aborted

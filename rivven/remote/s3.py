@@ -27,7 +27,7 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from rivven.config.storage import RemoteConfig
-from rivven.core.extensions import how_to_install
+from rivven.core.plugin_lookup import how_to_install
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.time_slices import time_slice_owner
 from rivven.remote import bucket as seam

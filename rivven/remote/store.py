@@ -85,7 +85,7 @@ class BucketChange(Enum):
 
 class WriteFence(Protocol):
     """The guard that keeps an old copy or a clone of this cluster from writing to the bucket.
-    `features.tiered_storage.fence.Fence` implements it.
+    `features.tiered_storage.bucket_fencing.Fence` implements it.
     """
 
     admitted: bool

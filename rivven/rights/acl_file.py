@@ -16,7 +16,7 @@ from collections.abc import Mapping
 from enum import IntEnum
 from typing import Any, TypeVar
 
-from rivven.core.actions import RESOURCE_TYPES
+from rivven.core.permission_actions import RESOURCE_TYPES
 from rivven.types import (
     KAFKA_OPERATIONS,
     AclBinding,

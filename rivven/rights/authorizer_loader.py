@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import cast
 
-from rivven.core.extensions import Extensions, UnknownExtension
+from rivven.core.plugin_lookup import Extensions, UnknownExtension
 from rivven.rights.acl import AclAuthorizer, AclSource
 from rivven.rights.authorizer import Authorizer
 from rivven.rights.cedar.engine import CedarAuthorizer, CompiledPolicies

@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from msgspec import Struct
 from msgspec.structs import replace
 
-from rivven.core.actions import ACTIONS, RBAC_ACTIONS, TYPE_WORDS, Pattern, pattern_text
+from rivven.core.permission_actions import ACTIONS, RBAC_ACTIONS, TYPE_WORDS, Pattern, pattern_text
 from rivven.rights.acl import ENGINE as ACL
 from rivven.rights.authorizer import Action
 from rivven.rights.operations import ALLOWED_BITS, NAMEABLE_BITS

@@ -12,7 +12,7 @@ from typing import Protocol
 
 from msgspec import Struct, structs
 
-from rivven.core.actions import (
+from rivven.core.permission_actions import (
     CLUSTER,
     RBAC_ACTIONS,
     TYPE_WORDS,

@@ -16,7 +16,7 @@ from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.interfaces import Image
 from rivven.cluster.metadata.roles import Roles
 from rivven.cluster.metadata.tokens import Tokens
-from rivven.core.actions import Permit
+from rivven.core.permission_actions import Permit
 from rivven.rights.acl import describe_rule
 from rivven.rights.acl_index import keys_of, principal_key
 from rivven.rights.authorizer_chain import STORED_SUPER_USER, SUPER_USER, AuthorizerChain

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rivven.core.actions import RESOURCE_TYPES, operation_of
+from rivven.core.permission_actions import RESOURCE_TYPES, operation_of
 from rivven.rights.operations import VALID_OPERATIONS
 from rivven.types import Operation, ResourceType
 from rivven_shared.names.hosts import canonical_host

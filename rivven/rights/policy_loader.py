@@ -9,8 +9,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from rivven.clock import Clock
-from rivven.config.policies import CedarConfig
-from rivven.core.extensions import how_to_install
+from rivven.config.shadow_authorization import CedarConfig
+from rivven.core.plugin_lookup import how_to_install
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.rights.cedar.cedarpy_wrapper import CedarMissing
 from rivven.rights.cedar.store import Known, PolicyStore, ReloadObserver

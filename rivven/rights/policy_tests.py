@@ -22,7 +22,7 @@ from typing import Any
 from msgspec import Struct
 
 from rivven.config.strict_yaml import YamlProblem, parse_mapping
-from rivven.core.actions import ACTIONS, TYPE_WORDS, WordError, operations_for, parse_resource
+from rivven.core.permission_actions import ACTIONS, TYPE_WORDS, WordError, operations_for, parse_resource
 from rivven.rights.authorizer import Action, canonical_host
 from rivven.rights.cedar.vocabulary import CONTEXT
 from rivven.rights.dry_run import Candidate, Question

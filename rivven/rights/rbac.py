@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 
-from rivven.core.actions import Permit, WordError, check_role_name, grants_of, pattern_text
+from rivven.core.permission_actions import Permit, WordError, check_role_name, grants_of, pattern_text
 from rivven.rights.authorizer import Action, Decision, Subject
 from rivven.rights.authorizer_chain import SCOPE
 from rivven.rights.roles import RoleDirectory, roles_of_subject, rules_of

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Literal, Protocol
 
-from rivven.core.actions import BUILT_IN_ROLES, EVERY_NAMESPACE, Permit, grants_of
+from rivven.core.permission_actions import BUILT_IN_ROLES, EVERY_NAMESPACE, Permit, grants_of
 from rivven.rights.authorizer import Subject
 from rivven.types import WILDCARD, AclBinding, Permission
 from rivven_shared.names import never_matches

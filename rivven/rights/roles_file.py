@@ -23,7 +23,7 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
 from rivven.config.strict_yaml import YamlProblem, line_numbers_by_key, parse_mapping
-from rivven.core.actions import BUILT_IN_ROLES, Permit, WordError, check_role_name, grants_of
+from rivven.core.permission_actions import BUILT_IN_ROLES, Permit, WordError, check_role_name, grants_of
 from rivven.rights.roles import FileRoles, Role, RoleBinding
 from rivven_shared.names import NAME_LENGTH_MAX
 from rivven_shared.names.principals import MEMBER_TYPES, split_principal

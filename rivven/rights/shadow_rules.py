@@ -25,7 +25,7 @@ from rivven.audit.events import (
 from rivven.clock import Clock
 from rivven.cluster.metadata.acls import check_binding
 from rivven.config.authorization import AuthorizationConfig
-from rivven.core.extensions import UnknownExtension
+from rivven.core.plugin_lookup import UnknownExtension
 from rivven.core.reloadable_file import FollowedFile, error_reason
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks

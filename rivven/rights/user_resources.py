@@ -10,7 +10,7 @@ about a user who is called ``User:alice``. That user is written ``User:User:alic
 
 from __future__ import annotations
 
-from rivven.core.actions import Pattern
+from rivven.core.permission_actions import Pattern
 from rivven.types import WILDCARD, PatternType, ResourceType
 
 USER_PREFIX = "User:"

@@ -12,7 +12,7 @@ from typing import Any
 
 from rivven.api.dispatch import Dispatch, KafkaRequest
 from rivven.api.fetch import ERROR_OF_ALL_SINCE, fetch_failed
-from rivven.api.session import ListenerFacts
+from rivven.api.connection_session import ListenerFacts
 from rivven.errors import ErrorCode
 from rivven.log.files import OsFiles
 from rivven.protocol.api import ApiKey

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from rivven.api.session import ListenerFacts
+    from rivven.api.connection_session import ListenerFacts
     from rivven.config.models import Config
     from rivven.server.listener import Listener
     from rivven.testing.controlled_broker import SteeredBroker

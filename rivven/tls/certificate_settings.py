@@ -15,7 +15,7 @@ from pydantic import BaseModel
 
 from rivven.config.issuers_file import read_issuers
 from rivven.config.models import Config
-from rivven.core.expiries import ExpiryKind
+from rivven.core.credential_expiries import ExpiryKind
 
 
 class FileUse(NamedTuple):

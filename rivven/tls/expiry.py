@@ -12,7 +12,7 @@ from contextlib import suppress
 from rivven.clock import Clock
 from rivven.config.errors import ConfigError
 from rivven.config.models import Config
-from rivven.core.expiries import Expiries, Expiry, ExpiryList
+from rivven.core.credential_expiries import Expiries, Expiry, ExpiryList
 from rivven.core.tasks import wait_for_event
 from rivven.tls.certificate_settings import CLIENTS, REVOKED, SERVER, files_of_issuers, outgoing_files
 from rivven.tls.chains import chain_problem

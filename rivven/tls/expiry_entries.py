@@ -9,7 +9,7 @@ from typing import Final
 from cryptography import x509
 from cryptography.utils import CryptographyDeprecationWarning
 
-from rivven.core.expiries import DAY_MS, HOUR_MS, Expiry, ExpiryKind
+from rivven.core.credential_expiries import DAY_MS, HOUR_MS, Expiry, ExpiryKind
 from rivven.text import truncate_text
 from rivven.tls.certificate import BUNDLE_MAX, MalformedCertificate, certificates_in, validity
 from rivven.tls.x509_names import distinguished_name

@@ -16,7 +16,7 @@ from rivven.cluster.metadata.acls import NAME_CHARACTERS_MAX
 from rivven.cluster.metadata.roles import DESCRIPTION_LENGTH_MAX, PERMISSIONS_MAX
 from rivven.cluster.metadata.users import check_group, settings_in
 from rivven.config.units import parse_boolean_word
-from rivven.core.actions import Permit, check_role_name, grants_of, only_in_tenants, parse_member
+from rivven.core.permission_actions import Permit, check_role_name, grants_of, only_in_tenants, parse_member
 from rivven.identity.passwords import GENERATED_ITERATIONS, require_complexity
 from rivven.identity.users import check_user_name
 from rivven.protocol.scram import ScramMechanism

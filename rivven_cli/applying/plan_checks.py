@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from rivven.core.actions import Permit, grants_of, parse_member
+from rivven.core.permission_actions import Permit, grants_of, parse_member
 from rivven.types import Operation, ResourceType
 from rivven_cli.applying.access import AclHandler, MemberHandler, RoleHandler, UserHandler, rule_of
 from rivven_cli.applying.resources import ApplySite, Members, PlannedChange, ResourceKey

@@ -403,7 +403,7 @@ def report(
 def _complete_lines(paths: list[str]) -> Iterator[bytes]:
     from rivven.audit.compressed_format import DamagedFile
     from rivven.audit.rotated_files import open_lines
-    from rivven.audit.time_ranges import lines_of
+    from rivven.audit.time_range_search import lines_of
     from rivven.log.files import OsFiles
 
     for path in paths:

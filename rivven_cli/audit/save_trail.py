@@ -37,7 +37,7 @@ from rivven.audit.rotated_files import (
     resolve_log_link,
 )
 from rivven.audit.signing import PUBLIC_NAME
-from rivven.audit.trail_roster import ListedTrail, TrailRoster, parse_listed_trail, roster_file
+from rivven.audit.cluster_trail_list import ListedTrail, TrailRoster, parse_listed_trail, roster_file
 from rivven.audit.verify import LOST_LINES, AuditReport, Verifier
 from rivven.log.files import OsFiles
 from rivven.log.identity import LOCK_NAME

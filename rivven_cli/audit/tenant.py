@@ -73,7 +73,7 @@ def write_rosters(folders: tuple[Path, ...]) -> None:
     import msgspec
 
     from rivven.audit.file_tail import read_first
-    from rivven.audit.trail_roster import ListedTrail, TrailRoster, roster_file
+    from rivven.audit.cluster_trail_list import ListedTrail, TrailRoster, roster_file
     from rivven.log.files import OsFiles
     from rivven_cli.audit.missing_trails import last_line
 

@@ -253,7 +253,7 @@ def _load_candidate(
 
 
 def _load_policies(policies: Path, schema: Path | None) -> CompiledPolicies:
-    from rivven.core.extensions import how_to_install
+    from rivven.core.plugin_lookup import how_to_install
     from rivven.rights.cedar.cedarpy_wrapper import CedarMissing
     from rivven.rights.cedar.store import read_rules
     from rivven.rights.cedar.validated_policies import PoliciesRefused

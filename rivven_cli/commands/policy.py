@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from rivven.core.actions import BUILT_IN_ROLES
+from rivven.core.permission_actions import BUILT_IN_ROLES
 from rivven_cli.exit_codes import CommandFailed, Exit
 from rivven_cli.known_names import parse_known_names
 from rivven_cli.output import output_option, show_one, show_rows
@@ -47,7 +47,7 @@ def check(
 
     Ends with code 1 when a broker would refuse them. Warnings are shown and refuse nothing.
     """
-    from rivven.core.extensions import how_to_install
+    from rivven.core.plugin_lookup import how_to_install
     from rivven.rights.cedar.cedarpy_wrapper import CedarMissing
     from rivven.rights.cedar.linter import lint
     from rivven.rights.cedar.policies import load_policies, load_schema

@@ -60,7 +60,7 @@ def try_module(
     blocks = records_of_files(files, as_json, key_separator)
     code = _verify_module(module, vendor)
     if find_spec("wasmtime") is None:
-        from rivven.core.extensions import how_to_install
+        from rivven.core.plugin_lookup import how_to_install
 
         raise CommandFailed("transforms need the extra wasm", how_to_install("wasm"))
     from rivven_connect.wasm_guest import Budgets, Guest, ModuleRefused

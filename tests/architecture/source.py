@@ -19,8 +19,8 @@ ROOT = Path(__file__).parents[2]
 PACKAGES = ("rivven", "rivven_cli", "rivven_client", "rivven_connect", "rivven_keys", "rivven_shared")
 REQUEST_PATH = (
     "rivven.api",
-    "rivven.features.bridges.serving.policy",
-    "rivven.features.bridges.serving.readers",
+    "rivven.features.bridges.serving.topic_governance",
+    "rivven.features.bridges.serving.bridge_admission",
     "rivven.features.caches.index",
     *(
         f"rivven.features.data_rules.{name}"

@@ -114,7 +114,7 @@ RULES = (
             "rivven.audit.*": "only reads with them",
             "rivven.app.encryption": "only reads, to find traces of encryption",
             "rivven.app.start_check": "builds the audit trail's parts, and opens no file for writing",
-            "rivven.app.key_check": "only reads, and keeps its changes in memory",
+            "rivven.app.restart_key_check": "only reads, and keeps its changes in memory",
             "rivven.features.tiered_storage.backup.*": "only reads, or runs while no broker does",
             "rivven.app.password_reset": "runs while no broker does",
             "rivven.app.offline_passphrase": "runs while no broker does",
@@ -137,7 +137,7 @@ RULES = (
         r"print|sys\.(stdout|stderr|stdin)(\..*)?|input",
         "a server speaks through logging; the command line through click",
         {
-            "rivven.app.fresh_process": "its process reads the configuration from a pipe",
+            "rivven.app.subprocess_call": "its process reads the configuration from a pipe",
             "rivven.app.serve": "the ready line, the first start and the reason of a refused start",
             "rivven.telemetry.logs": "where logs go",
             "rivven.workers.process": "the pipe to its parent",
@@ -151,7 +151,7 @@ RULES = (
         r"asyncio\.create_subprocess_\w+",
         "work on records runs in worker processes; nothing else starts programs",
         {
-            "rivven.app.fresh_process": "runs the checks of a start, one at a time",
+            "rivven.app.subprocess_call": "runs the checks of a start, one at a time",
             "rivven.workers.pool": "is the place",
             "rivven.remote.s3": "starts the workers that run boto3",
             "rivven.app.processes.child_handle": "starts the brokers of a machine",

@@ -25,7 +25,7 @@ ASKS, LOOKS_UP, FILTERS, DIGS = "asks about a name", "looks an id up", "filters"
 EXCEPTIONS = {
     # A prepared request asks again what the gate asked for the first of its kind.
     "rivven.api.produce_fast_path": {ASKS},
-    "rivven.api.tail_fetch": {ASKS},
+    "rivven.api.fetch_fast_path": {ASKS},
     # They ask about the names of rules, which no request has.
     "rivven.features.data_rules.topic_rules": {ASKS},
     "rivven.features.transforms.rights": {ASKS},

@@ -25,7 +25,7 @@ PURE = (
     "rivven.protocol*",
     "rivven.records*",
     "rivven.features.bridges.batches",
-    "rivven.features.tenants.delegation",
+    "rivven.features.tenants.delegated_role_admin",
     "rivven.features.tenants.exchanged_tokens",
     "rivven.features.tenants.isolation",
     "rivven.features.tenants.namespace_acls",
@@ -35,7 +35,7 @@ PURE = (
     "rivven.machine.state_machine",
     "rivven.cluster.metadata*",
     "!rivven.cluster.metadata.service",  # drives the machine
-    "!rivven.cluster.metadata.tenants.view",  # the same service, as one realm sees it
+    "!rivven.cluster.metadata.tenants.realm_view",  # the same service, as one realm sees it
     "!rivven.cluster.metadata.read_barrier",  # waits for that service
     "rivven.cluster.replication.follower_state",
     "rivven.cluster.replication.leader_state",
@@ -72,7 +72,7 @@ PURE = (
     "!rivven.rights.data_residency",  # reports refusals
     "!rivven.rights.shadow_evaluation",  # compares in a task
     "rivven.tls.certificate",
-    "rivven.core.extensions",
+    "rivven.core.plugin_lookup",
     "rivven.core.fair_share",
     "rivven.log.compaction.plan",
     "rivven.log.compaction.batch",
@@ -81,20 +81,20 @@ PURE = (
     "rivven.log.epochs",
     "rivven.log.index",
     "rivven.log.producers",
-    "rivven.api.context",
+    "rivven.api.request_context",
     "rivven.api.memory_budget",
     "rivven.api.name_authorization",
     "rivven.api.permissions",
-    "rivven.api.session",
+    "rivven.api.connection_session",
     "rivven.api.api_table",
     "rivven.audit.decision_counts",
     "rivven.audit.chain",
-    "rivven.audit.change_kinds",
+    "rivven.audit.change_classification",
     "rivven.audit.events",
     "rivven.audit.flood_guard",
-    "rivven.audit.repeated_changes",
+    "rivven.audit.repeated_change_counts",
     "rivven.config.broker_settings",
-    "rivven.config.name_prefixes",
+    "rivven.config.principal_prefixes",
     "rivven.config.settings",
     "rivven.config.strict_yaml",
     "rivven.config.topic_settings",

@@ -55,7 +55,7 @@ PINNED = [
     # The reasons of audit events
     Pinned("rivven/audit/decision_counts.py", "^counted together", "audit report"),
     Pinned("rivven/audit/flood_guard.py", "^counted together", "audit report"),
-    Pinned("rivven/features/data_rules/reports.py", "^counted together", "audit report"),
+    Pinned("rivven/features/data_rules/outcome_counts.py", "^counted together", "audit report"),
 ]
 
 

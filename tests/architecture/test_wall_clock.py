@@ -23,7 +23,7 @@ READ_THE_MACHINE = {
         features.tiered_storage.backup.restore features.tiered_storage.backup.restored_directory testing.*""",
     "judges a certificate, as OpenSSL does": "peers.tls_setup",
     "date a figure": "http.metrics_exposition telemetry.loop_stalls",
-    "use only the monotonic clock": "api.topology features.registry.record_codec",
+    "use only the monotonic clock": "api.advertised_topology features.registry.record_codec",
     "notices that a file has changed": "core.watched_files",
     "keep or judge a segment's time, which `set_segment_mtime` has taken from the broker's clock": """
         log.compaction.swap log.truncated_data log.files log.retention log.wal_replay""",

@@ -1,4 +1,4 @@
-"""`tests/features/data_rules/ways.py` lists each way of records, and clients' ways pass `api.topic_handle`.
+"""`tests/features/data_rules/ways.py` lists each way of records, and clients' ways pass `api.topic_log_access`.
 
 An import contract keeps the checks and the reader from other modules. It cannot see the methods that a
 partition and its log offer, so this looks for their names.
@@ -14,12 +14,12 @@ from tests.features.data_rules.ways import NO_WAYS, SAMPLES, WAYS, kinds_in_the_
 from tests.features.tenants.isolation.routes import catalogue
 
 SERVE_CLIENTS = ("rivven.api", "rivven.app.routes", "rivven.features", "rivven.http", "rivven.server")
-HANDLE = "rivven.api.topic_handle"
+HANDLE = "rivven.api.topic_log_access"
 USE_A_LOG = {
     "rivven.features.bridges.record_comparison": "a bridge copies batches as a replica does",
     "rivven.features.bridges.fetcher": "a bridge copies batches as a replica does",
     "rivven.features.bridges.partition_mirror": "a bridge copies batches as a replica does",
-    "rivven.features.tiered_storage.backup.logs": "a restore writes logs before any client is served",
+    "rivven.features.tiered_storage.backup.log_restore": "a restore writes logs before any client is served",
     "rivven.features.erasure.bucket_objects": "it only drops cached pieces that an erasure has replaced",
     "rivven.features.tenants.audit.topics": "only the broker writes a tenant's audit topic",
 }

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from rivven.core.actions import pattern_text
+from rivven.core.permission_actions import pattern_text
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey

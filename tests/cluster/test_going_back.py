@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven.audit.repeated_changes import WRITTEN_FIRST
+from rivven.audit.repeated_change_counts import WRITTEN_FIRST
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.scram import ScramMechanism, salted_password

@@ -7,7 +7,7 @@ import sys
 
 from rivven.api.fetch import FetchHandler
 from rivven.api.produce import ProduceHandler
-from rivven.api.topic_handle import TopicHandle
+from rivven.api.topic_log_access import TopicHandle
 from rivven.errors import InvalidRecord
 from rivven.records.batch import HEADER_BYTES, assemble_batch, iterate_batches
 from rivven_cli.main import run

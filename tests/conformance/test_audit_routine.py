@@ -7,7 +7,7 @@ import pytest
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import AdminClient
 
-from rivven.audit.repeated_changes import WRITTEN_FIRST
+from rivven.audit.repeated_change_counts import WRITTEN_FIRST
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey

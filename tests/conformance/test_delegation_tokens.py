@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from rivven.errors import ErrorCode as E
-from rivven.identity.token_text import format_token
+from rivven.identity.token_format import format_token
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.testing.canary import leaks

@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from rivven.errors import ErrorCode
-from rivven.identity.token_text import format_token
+from rivven.identity.token_format import format_token
 from rivven.protocol.api import ApiKey
 from rivven.protocol.messages import CreateDelegationTokenRequest, SaslHandshakeRequest
 from tests.conformance.bearer import (

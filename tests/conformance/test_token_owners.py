@@ -8,7 +8,7 @@ import time
 import pytest
 
 from rivven.errors import ErrorCode
-from rivven.identity.token_text import format_token
+from rivven.identity.token_format import format_token
 from rivven.protocol.api import ApiKey
 from rivven.protocol.messages import CreateDelegationTokenRequest, SaslHandshakeRequest
 from rivven.types import Operation, ResourceType

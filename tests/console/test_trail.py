@@ -8,7 +8,7 @@ import shutil
 import pytest
 from msgspec import msgpack
 
-from rivven.audit import jobs, time_ranges
+from rivven.audit import trail_read_jobs, time_range_search
 from rivven.audit.chain import line_hash
 from rivven.audit.event_reader import EventFilter
 from rivven.audit.rotated_files import DIGITS
@@ -35,11 +35,11 @@ def log(written, tmp_path):
 
 
 def test_console_audit_search_covers_all_files_in_bounded_steps_across_a_rotation(log, monkeypatch):
-    monkeypatch.setattr(time_ranges, "BLOCK_BYTES", 3_000)
-    monkeypatch.setattr(jobs, "SEARCH_BYTES_MAX", 10_000)
+    monkeypatch.setattr(time_range_search, "BLOCK_BYTES", 3_000)
+    monkeypatch.setattr(trail_read_jobs, "SEARCH_BYTES_MAX", 10_000)
     wanted, found, cursor = msgpack.encode(EventFilter(action="consume", result="allowed")), [], ""
     while cursor is not None:
-        page = jobs.search_trail(str(log), wanted, "tOPIC-", 100, cursor)
+        page = trail_read_jobs.search_trail(str(log), wanted, "tOPIC-", 100, cursor)
         assert len(page["items"]) < 30
         found += [event["resource"] for event in page["items"]]
         cursor = page["next"]
@@ -53,13 +53,13 @@ def test_console_audit_verification_reports_truncation_and_missing_keys(log, mon
     content, keys = log.read_bytes(), log.with_name("signing.pub")
     arguments = (str(log), str(keys), line_hash(content.splitlines()[-1]))
     log.write_bytes(content + b'{"being written')
-    report = jobs.verify_trail(*arguments)
+    report = trail_read_jobs.verify_trail(*arguments)
     assert report["whole"] and report["files"] > 1 and not report["findings"]
-    monkeypatch.setattr(jobs, "VERIFY_BYTES_MAX", 1)
-    report = jobs.verify_trail(*arguments)
+    monkeypatch.setattr(trail_read_jobs, "VERIFY_BYTES_MAX", 1)
+    report = trail_read_jobs.verify_trail(*arguments)
     assert not report["whole"] and report["files"] == 1 and not report["findings"]
     log.write_bytes(content[:-9])
-    assert "cut off" in str(jobs.verify_trail(*arguments)["findings"])
+    assert "cut off" in str(trail_read_jobs.verify_trail(*arguments)["findings"])
     log.write_bytes(content)
     keys.write_bytes(b"")
-    assert jobs.verify_trail(*arguments)["findings"]
+    assert trail_read_jobs.verify_trail(*arguments)["findings"]

@@ -14,7 +14,7 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from rivven.core.registry_extra import has_registry_extra
+from rivven.core.schema_registry_install_check import has_registry_extra
 from rivven_client.taskiq import SERIES
 from rivven_shared import extras
 from tests.architecture.source import ROOT

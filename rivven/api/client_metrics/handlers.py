@@ -10,9 +10,9 @@ from collections.abc import Callable, Mapping
 from uuid import UUID
 
 from rivven.api.api_table import Row
-from rivven.api.client_metrics.instance import ClientInstance
+from rivven.api.client_metrics.client_subscription import ClientInstance
 from rivven.api.client_metrics.sink import CODECS, PUSH_BYTES_MAX, MetricsSink
-from rivven.api.context import RequestContext
+from rivven.api.request_context import RequestContext
 from rivven.api.name_filters import matching_names
 from rivven.api.permissions import Reach, Self_
 from rivven.clock import Clock

@@ -1,1 +1,1 @@
-"""The APIs of share groups (KIP-932). Only `api_rows` is imported before a client uses one."""
+"""The APIs of share groups (KIP-932). Only `api_table_rows` is imported before a client uses one."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from rivven.api.consumer_groups import describe_each
-from rivven.api.context import RequestContext
+from rivven.api.request_context import RequestContext
 from rivven.api.group_members import charged_principal
 from rivven.api.permissions import DESCRIBE_TOPIC
 from rivven.api.share.coordinator_relay import Relay

@@ -13,15 +13,15 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from rivven.api.context import RequestContext
+from rivven.api.request_context import RequestContext
 from rivven.api.masking import MaskingTime, masking_of
-from rivven.api.topic_handle import TopicHandles
+from rivven.api.topic_log_access import TopicHandles
 from rivven.cluster.metadata.group_configs import duration_ms
 from rivven.cluster.partition import Partition
 from rivven.errors import NotLeaderOrFollower
 from rivven.groups.share.commands import SharePosition
 from rivven.groups.share.delivery import Delay, Offer, Run, Span, count_offsets
-from rivven.groups.share.jobs import subtract_spans
+from rivven.groups.share.job_delivery import subtract_spans
 from rivven.log.aborted_transactions import AbortedBatches
 from rivven.records.batch import iterate_batches
 from rivven.records.cache_entries import is_small

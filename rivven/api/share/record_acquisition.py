@@ -12,7 +12,7 @@ from rivven.api.share.coordinator_relay import Relay
 from rivven.api.share.partition_reader import Found, MaskedJobsRefused, Reading, is_behind
 from rivven.api.share.response_builder import Answer
 from rivven.api.share.sessions import POLL_SECONDS, ShareSession
-from rivven.api.topic_handle import UNMASKED_READER, TopicHandles
+from rivven.api.topic_log_access import UNMASKED_READER, TopicHandles
 from rivven.cluster.metadata.group_configs import ISOLATION, JOBS, MASKED_JOBS, OFFSET_RESET, GroupConfigs
 from rivven.cluster.partition import Partition
 from rivven.core.time_slices import current_time_slice

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from uuid import UUID
 
-from rivven.api.context import RequestContext
+from rivven.api.request_context import RequestContext
 from rivven.api.permissions import READ_TOPIC
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode

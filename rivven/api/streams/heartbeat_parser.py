@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rivven.api.context import RequestContext
+from rivven.api.request_context import RequestContext
 from rivven.errors import InvalidRequest
 from rivven.groups.commands import Partitions
 from rivven.groups.consumer.assignors import Steps

@@ -22,8 +22,8 @@ from typing import Any
 
 from rivven.app.broker import Broker
 from rivven.app.config_source import ConfigOrigin
-from rivven.app.processes.layout import has_partitions, stored_node_ids
-from rivven.app.processes.role import ProcessRole, node_ids, process_index
+from rivven.app.processes.per_process_config import has_partitions, stored_node_ids
+from rivven.app.processes.process_role import ProcessRole, node_ids, process_index
 from rivven.app.serve import run_broker
 from rivven.audit.events import AuditEvent
 from rivven.cluster.metadata.placement import RemoveNode

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any
 
 from rivven.app.config_source import ConfigOrigin
-from rivven.app.processes.layout import settings_of
-from rivven.app.processes.role import ProcessRole
+from rivven.app.processes.per_process_config import settings_of
+from rivven.app.processes.process_role import ProcessRole
 from rivven.config.models import Config
 
 ANSWER_SECONDS = 3.0

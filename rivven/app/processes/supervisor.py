@@ -19,10 +19,10 @@ from rivven.app.broker import Broker
 from rivven.app.config_changes import ConfigChanges, ReloadReporter
 from rivven.app.first_start import require_bootstrap_user
 from rivven.app.missing_data_check import require_data
-from rivven.app.processes import layout
+from rivven.app.processes import per_process_config
 from rivven.app.processes.child_handle import Process
 from rivven.app.processes.metrics import MachineMetrics
-from rivven.app.processes.role import ProcessRole, node_ids
+from rivven.app.processes.process_role import ProcessRole, node_ids
 from rivven.app.raft_engine import require_engine
 from rivven.app.reload_result import send_reload_result
 from rivven.app.storage import is_new
@@ -52,7 +52,7 @@ _MISCONFIGURED = (ExitCode.CONFIG, ExitCode.ADDRESS, ExitCode.NO_CREDENTIALS, Ex
 def run(config: Config, *, config_path: Path | None, ready_file: Path | None, changes: ConfigChanges) -> int:
     """Serve until a signal, and return the exit code."""
     try:
-        if not layout.needs_supervisor(config):
+        if not per_process_config.needs_supervisor(config):
             return _run_only_process(config, config_path, ready_file, changes)
         require_engine()
         gc.enable()  # The command has turned it off for the start.
@@ -67,9 +67,9 @@ def run(config: Config, *, config_path: Path | None, ready_file: Path | None, ch
 def _run_only_process(
     config: Config, config_path: Path | None, ready_file: Path | None, changes: ConfigChanges
 ) -> int:
-    own = layout.as_only_process(config)
+    own = per_process_config.as_only_process(config)
     if config.cluster is None and own.cluster is not None:
-        layout.use_new_secret()
+        per_process_config.use_new_secret()
 
     def make() -> Broker:
         broker = Broker(own, config_path=config_path)
@@ -125,7 +125,7 @@ class ProcessSupervisor:
         except DirectoryRefused as error:
             raise StartFailed(error.message, error.hint, ExitCode.DATA_DIRECTORY) from None
         if self._config.cluster is None:
-            layout.use_new_secret()
+            per_process_config.use_new_secret()
         self._launch(self._wanted[0])
         if self._metrics_address:
             await self._metrics.start()
@@ -141,7 +141,7 @@ class ProcessSupervisor:
 
     def _try_addresses(self) -> None:
         """Bind each address once, to report a port in use before the data directory is changed."""
-        configs = layout.wanted_configs(self._config)
+        configs = per_process_config.wanted_configs(self._config)
         name, bind = "metrics", self._config.metrics.bind
         try:
             with ExitStack() as held:
@@ -149,7 +149,7 @@ class ProcessSupervisor:
                     self._metrics_address = str(self._metrics.bind())
                     self._binds += [bind, self._metrics_address]
                 for config in configs:
-                    for listener, bind in layout.addresses_of(config):
+                    for listener, bind in per_process_config.addresses_of(config):
                         name = f"{listener} of node {config.node.id}"
                         self._binds.append(bind)
                         for sock in bind_sockets(bind):
@@ -161,7 +161,7 @@ class ProcessSupervisor:
         machine, first = self._config, self._wanted[0]
         beside = None if node_id == first else first
         role = ProcessRole(machine.cluster is None, len(self._wanted), beside, node_id not in self._wanted)
-        config = layout.config_of_node(machine, node_id)
+        config = per_process_config.config_of_node(machine, node_id)
         if beside is not None and config.audit.enabled and (trail := config.audit.file_path(config.data_dir)):
             make_directory(OsFiles(), str(trail.parent))
         process = Process(
@@ -190,7 +190,7 @@ class ProcessSupervisor:
         first, *further = self._active_processes()
         if first.facts and not self._all_launched:
             self._all_launched = True
-            for node_id in set(layout.stored_node_ids(self._config)).difference(first.members):
+            for node_id in set(per_process_config.stored_node_ids(self._config)).difference(first.members):
                 self._archive_directories(node_id)
             for node_id in sorted({*self._wanted[1:], *first.members}):
                 self._launch(node_id)
@@ -213,7 +213,7 @@ class ProcessSupervisor:
         notify(os.environ, "READY=1", "STATUS=serving")
 
     def _archive_directories(self, node_id: int) -> None:
-        kept = layout.archive_directories(self._config, node_id, self._clock.now_ms())
+        kept = per_process_config.archive_directories(self._config, node_id, self._clock.now_ms())
         _log.info("node %d is removed; what it has left is in %s", node_id, ", ".join(kept) or "no directory")
 
     async def _supervise(self, process: Process) -> None:

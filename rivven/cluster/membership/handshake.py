@@ -44,7 +44,7 @@ from typing import Any
 from msgspec import Struct, msgpack
 
 from rivven.cluster.membership.member_file import NodeList, Seen
-from rivven.cluster.membership.roster import NodeRoster, Standing, hello_of
+from rivven.cluster.membership.member_list import NodeRoster, Standing, hello_of
 from rivven.cluster.metadata.nodes import LEVELS, EnrolNode, node_of
 from rivven.cluster.metadata.placement import ReplaceNode
 from rivven.cluster.metadata.regions import Location, check_same_region, node_locations

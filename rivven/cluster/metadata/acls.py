@@ -14,7 +14,7 @@ from msgspec import Struct
 from rivven.cluster.metadata.commands import CreateAcls, DeleteAcls, RemoveAcls
 from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image
 from rivven.cluster.metadata.nodes import Nodes
-from rivven.core.actions import TYPE_WORDS
+from rivven.core.permission_actions import TYPE_WORDS
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.types import (
     CLUSTER_NAME,

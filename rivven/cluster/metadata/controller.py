@@ -17,8 +17,8 @@ from rivven.cluster.metadata.image import FAMILIES, MetadataImage
 from rivven.cluster.metadata.mirrors.bridges import Bridges, ForMirror
 from rivven.cluster.metadata.mirrors.inherited_rules_cleanup import ended_inheritances
 from rivven.cluster.metadata.ownership.cleanup import dropped_labels
-from rivven.cluster.metadata.remote_folders import RemoteFolders
-from rivven.cluster.metadata.tenants.keys import with_tenant_key
+from rivven.cluster.metadata.bucket_folders import RemoteFolders
+from rivven.cluster.metadata.tenants.encryption_key_rules import with_tenant_key
 from rivven.cluster.metadata.tenants.topics import check_stored_names
 from rivven.cluster.metadata.topic_names import ANY_NAME, TopicNameRule
 from rivven.machine.state_machine import JournalRecord, Outcome, Wake

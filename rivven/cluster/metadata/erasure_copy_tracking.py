@@ -28,7 +28,7 @@ from msgspec.structs import replace
 from rivven.cluster.metadata.erasure_orders import ErasedTopic, ErasureOrder, ErasureOrders
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.tenants.realms import RealmEvent
-from rivven.cluster.metadata.tenants.sharing import ExportDropped, Sharing
+from rivven.cluster.metadata.tenants.topic_sharing import ExportDropped, Sharing
 from rivven.cluster.metadata.token_records import Token, TokensForgotten
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.cluster.metadata.transforms import Transform, TransformDropped, Transforms

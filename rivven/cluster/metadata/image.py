@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from rivven.cluster.metadata.acls import Acls
-from rivven.cluster.metadata.audit_trail_heads import AuditHeads
-from rivven.cluster.metadata.bucket_fence import BucketFence
+from rivven.cluster.metadata.audit_trail_hashes import AuditHeads
+from rivven.cluster.metadata.bucket_fencing_token import BucketFence
 from rivven.cluster.metadata.client_metrics import ClientMetrics
 from rivven.cluster.metadata.data_rules import DataRules
 from rivven.cluster.metadata.effective_broker_configs import BrokerValues
@@ -30,15 +30,15 @@ from rivven.cluster.metadata.placement import Placement
 from rivven.cluster.metadata.quotas import QuotaFamily
 from rivven.cluster.metadata.regions import KeptLocation
 from rivven.cluster.metadata.registry.subjects import Subjects
-from rivven.cluster.metadata.remote_folders import RemoteFolders
-from rivven.cluster.metadata.remote_keys import RemoteKeys
+from rivven.cluster.metadata.bucket_folders import RemoteFolders
+from rivven.cluster.metadata.bucket_key_holders import RemoteKeys
 from rivven.cluster.metadata.replica_history import Holders
 from rivven.cluster.metadata.revocations import Revocations
 from rivven.cluster.metadata.roles import Roles
 from rivven.cluster.metadata.shared_secrets import SharedSecrets
 from rivven.cluster.metadata.tenants.deletions import Endings
 from rivven.cluster.metadata.tenants.realms import Realms
-from rivven.cluster.metadata.tenants.sharing import Sharing
+from rivven.cluster.metadata.tenants.topic_sharing import Sharing
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.cluster.metadata.topic_names import ANY_NAME, COORDINATOR_TOPICS, TopicNameRule
 from rivven.cluster.metadata.topics import (

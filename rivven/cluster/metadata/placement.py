@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from rivven.cluster.metadata import drains, partition_state
 from rivven.cluster.metadata.assignment import DEFAULT_REPLICAS, check_replicas
-from rivven.cluster.metadata.audit_trail_heads import REMOVED, REPLACED, AuditHeads
+from rivven.cluster.metadata.audit_trail_hashes import REMOVED, REPLACED, AuditHeads
 from rivven.cluster.metadata.effective_broker_configs import CLUSTER_SCOPE
 from rivven.cluster.metadata.identifiers import Identifiers, ProducerIdsReserved
 from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image
@@ -43,7 +43,7 @@ from rivven.cluster.metadata.partition_state import (
     exclude_nodes,
 )
 from rivven.cluster.metadata.regions import Location, check_location
-from rivven.cluster.metadata.remote_keys import RemoteKeys
+from rivven.cluster.metadata.bucket_key_holders import RemoteKeys
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import (

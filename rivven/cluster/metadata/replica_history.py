@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.nodes import ENCRYPTED, NodeChanged, Nodes
 from rivven.cluster.metadata.partition_state import PartitionRow
-from rivven.cluster.metadata.remote_keys import RemoteKeyState
+from rivven.cluster.metadata.bucket_key_holders import RemoteKeyState
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import Placed, TopicConfigsChanged, TopicDeleted, Topics
 

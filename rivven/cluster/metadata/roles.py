@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from rivven.cluster.metadata.interfaces import EventCodec, Image
 from rivven.cluster.metadata.nodes import DATA_RULES_LEVEL, Nodes
-from rivven.core.actions import (
+from rivven.core.permission_actions import (
     BUILT_IN_ROLES,
     Permit,
     WordError,

@@ -30,7 +30,7 @@ from rivven.cluster.metadata.partition_state import after_restore
 from rivven.cluster.metadata.registry.records import in_context
 from rivven.cluster.metadata.registry.subjects import Subjects
 from rivven.cluster.metadata.tenants.realms import SOFT_DELETED_PARTITIONS, RealmEvent
-from rivven.cluster.metadata.tenants.sharing import ExportDropped, Sharing
+from rivven.cluster.metadata.tenants.topic_sharing import ExportDropped, Sharing
 from rivven.cluster.metadata.topic_names import soft_deleted_name
 from rivven.cluster.metadata.topic_state import FormerName, SoftDeletion, Topic
 from rivven.cluster.metadata.topics import (

@@ -63,7 +63,7 @@ from rivven.cluster.metadata.partition_state import (
     pack_rows,
     unpack_rows,
 )
-from rivven.cluster.metadata.refusals import (
+from rivven.cluster.metadata.kafka_errors import (
     shown_name,
     topic_exists,
     topic_not_found,

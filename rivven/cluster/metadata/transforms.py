@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.nodes import Nodes
 from rivven.cluster.metadata.wasm import WASM_LEVEL, WasmModules
-from rivven.core.actions import Grant, Pattern
+from rivven.core.permission_actions import Grant, Pattern
 from rivven.errors import ErrorCode, RivvenError
 from rivven.machine.command import Command
 from rivven.types import Operation, PatternType, ResourceType

@@ -13,7 +13,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.peer_interfaces import Membership
 from rivven.cluster.replicas import Replicas
 from rivven.cluster.replication import follower_state
-from rivven.cluster.replication.partition_queue import Backlog, abbreviate_list
+from rivven.cluster.replication.partition_work_queue import Backlog, abbreviate_list
 from rivven.cluster.replication.replica import Replica
 from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError

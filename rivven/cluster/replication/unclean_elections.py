@@ -46,9 +46,9 @@ from rivven.cluster.metadata.placement import (
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import Placed, rules_of
 from rivven.cluster.peer_interfaces import Membership
-from rivven.cluster.replication import crash_elections
-from rivven.cluster.replication.log_ends import EndAsked, LogEnds
-from rivven.cluster.replication.partition_queue import abbreviate_list
+from rivven.cluster.replication import post_crash_elections
+from rivven.cluster.replication.log_end_queries import EndAsked, LogEnds
+from rivven.cluster.replication.partition_work_queue import abbreviate_list
 from rivven.core.tasks import Tasks
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
@@ -309,7 +309,7 @@ class AutomaticElections:
         """Whether a replica that is down may still come back in time with a better log."""
         down = exclude_nodes(row.hosts, set(alive))
         last = max((max(since, self._alive_at.get(node, since)) for node in down), default=None)
-        return last is not None and self._clock.monotonic() - last < crash_elections.ABSENT_SECONDS
+        return last is not None and self._clock.monotonic() - last < post_crash_elections.ABSENT_SECONDS
 
     def _drop_postponed(self, plans: list[UncleanPlan]) -> list[UncleanPlan]:
         """Drops the plans that must wait again, because a replica has gone while the others were asked."""
@@ -333,7 +333,7 @@ class AutomaticElections:
             for plan in plans
             if plan.refusal is not None
             and now - self._due_since[plan.logs.partition, plan.logs.leader_epoch]
-            > crash_elections.ABSENT_SECONDS
+            > post_crash_elections.ABSENT_SECONDS
         ]
         if blocked and now - self._blocked_at > 60:
             self._blocked_at = now

@@ -46,7 +46,7 @@ from rivven.cluster.metadata.mirrors.bridges import (
 )
 from rivven.cluster.metadata.service import MetadataService
 from rivven.errors import DiskFull, RivvenError
-from rivven.features.bridges.copy_audit import CopyAudit
+from rivven.features.bridges.mirroring_audit import CopyAudit
 from rivven.features.bridges.mirror_plan import NAME_TAKEN, RETRIABLE_ERRORS, mirrored_topics, plan_topics
 from rivven.features.bridges.mirroring import MirrorReport
 from rivven.features.bridges.node_calls import HAS_MEMBERS, NO_COORDINATOR, BridgeFindings, BridgeNodes
@@ -60,8 +60,8 @@ from rivven.features.bridges.promotion_warnings import (
     join_notes,
     warnings_about,
 )
-from rivven.features.bridges.queues import QueueMover, QueuePlan
-from rivven.features.bridges.rule_check import RULE_WAIT
+from rivven.features.bridges.share_group_sync import QueueMover, QueuePlan
+from rivven.features.bridges.data_rule_check import RULE_WAIT
 from rivven.features.bridges.source import SourceCluster
 from rivven.features.bridges.source_metadata import SourceGroups, Survey
 from rivven.protocol.messages.transactions import ListTransactionsRequest

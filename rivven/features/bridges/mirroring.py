@@ -31,7 +31,7 @@ from rivven.errors import RivvenError
 from rivven.features.bridges.batches import CannotMirror
 from rivven.features.bridges.fetcher import BridgeFetching
 from rivven.features.bridges.partition_mirror import CopyContext, PartitionCopy
-from rivven.features.bridges.rule_check import RuleCheck
+from rivven.features.bridges.data_rule_check import RuleCheck
 from rivven.features.bridges.source import SourceCluster
 from rivven.workers.pool import WorkerPool
 

@@ -24,7 +24,7 @@ from rivven.features.bridges.mirroring import MirrorReport
 from rivven.groups.commands import CommitOffsets, MemberRefused, OffsetToCommit, ShareRequest
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.share.commands import CopyProgress
-from rivven.groups.share.progress import ShareProgress
+from rivven.groups.share.partition_progress import ShareProgress
 from rivven.protocol.namespaces import Translation
 from rivven.types import PartitionById, PartitionByName
 

@@ -68,7 +68,7 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.features.bridges import batches
 from rivven.features.bridges.batches import GAP_MAX, CannotMirror
 from rivven.features.bridges.record_comparison import KeyComparison, batch_at, diverged_error
-from rivven.features.bridges.rule_check import RuleCheck, Rules, RuleVerdict
+from rivven.features.bridges.data_rule_check import RuleCheck, Rules, RuleVerdict
 from rivven.protocol.messages import FetchResponse
 from rivven.protocol.namespaces import strip_namespace_prefix
 from rivven.records.batch import LOCAL_PRODUCER_IDS, BatchHeader, parse_header, patch_offset_and_epoch

@@ -1,4 +1,4 @@
-"""The target's side of `serving/policy.py`: fetches each topic's policy from the source, and applies it.
+"""The target's side of `serving/topic_governance.py`: fetches each topic's policy from the source, and applies it.
 
 A topic's *policy* (`TopicTerms`) is what must protect its records on the target too: data rules, schemas and
 permitted regions. Its *stamp* is a digest of it. The target asks for policies by DescribeConfigs, and shows
@@ -17,16 +17,16 @@ from uuid import UUID
 from msgspec import DecodeError, json
 
 from rivven.api.configs import BRIDGE_RESOURCE, ConfigResource
-from rivven.api.context import BRIDGE_CLIENT
+from rivven.api.request_context import BRIDGE_CLIENT
 from rivven.cluster.metadata.data_rules import DataRules, PutDataRules
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.mirrors.inherited_rules import Inheritances, Inherited, adopt_rules, merge_rules
 from rivven.cluster.metadata.registry.records import CopySchemas
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.metadata.tenants.view import RealmMetadata
+from rivven.cluster.metadata.tenants.realm_view import RealmMetadata
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import ErrorCode, RivvenError
-from rivven.features.bridges.serving.policy import (
+from rivven.features.bridges.serving.topic_governance import (
     ASK_AGAIN,
     REFUSAL_KEY,
     REGION_KEY,
@@ -34,7 +34,7 @@ from rivven.features.bridges.serving.policy import (
     TERMS_KEY,
     TopicTerms,
 )
-from rivven.features.data_rules.plans import subjects_of
+from rivven.features.data_rules.plan_builder import subjects_of
 from rivven.protocol import messages as m
 from rivven.rights.data_residency import RegionGuard
 from rivven.rules.rule_parser import RuleFault, document_of, parse_rules

@@ -210,7 +210,7 @@ class _BridgeHandlers:
         )
 
     async def _prepare_promotion(self, call: AdminRequest, *, forced: bool, dry_run: bool) -> dict[str, Any]:
-        from rivven.features.bridges.queues import Promoter
+        from rivven.features.bridges.share_group_sync import Promoter
 
         def may_write(group: str, topic: str) -> bool:
             alters = call.access.allowed(Operation.ALTER_CONFIGS, ResourceType.GROUP, group)

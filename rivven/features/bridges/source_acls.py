@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from rivven.cluster.metadata.acls import check_binding, why_never_matches
 from rivven.cluster.metadata.quotas import QuotaAlteration, QuotaFamily
-from rivven.core.actions import TYPE_WORDS
+from rivven.core.permission_actions import TYPE_WORDS
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.features.bridges.connection import error_name

@@ -18,7 +18,7 @@ from rivven.keys.secrets import BRIDGE_SEALING
 if TYPE_CHECKING:
     from rivven.features.bridges.runtime import LiveBridges
     from rivven.features.bridges.service import BridgeService
-    from rivven.features.bridges.serving.readers import BridgeReaders
+    from rivven.features.bridges.serving.bridge_admission import BridgeReaders
 
 
 class BridgesFeature:
@@ -60,7 +60,7 @@ class BridgesFeature:
     @cached_property
     def readers(self) -> BridgeReaders:
         from rivven.api.share.coordinator_relay import Relay
-        from rivven.features.bridges.serving.readers import BridgeReaders
+        from rivven.features.bridges.serving.bridge_admission import BridgeReaders
         from rivven.features.bridges.serving.share_groups import ServedShareGroups
 
         s = self._s

@@ -10,7 +10,7 @@ from collections.abc import Hashable
 from itertools import islice
 
 from rivven.api.offsets import NEW_LEADER_SECONDS, wait_for_high_watermark
-from rivven.api.topic_handle import TURN_BYTES, TopicHandle, TopicHandles
+from rivven.api.topic_log_access import TURN_BYTES, TopicHandle, TopicHandles
 from rivven.clock import Clock
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import CACHE_PREFIX

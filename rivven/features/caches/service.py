@@ -8,15 +8,15 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, TypeVar
 
 from rivven.api.fetch import READ_COMMITTED
-from rivven.cluster.metadata.tenants.sharing import export_granting_read
+from rivven.cluster.metadata.tenants.topic_sharing import export_granting_read
 from rivven.cluster.metadata.topic_names import CACHE_PREFIX
 from rivven.cluster.metadata.topic_settings import running_config
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError, UnknownTopicOrPartition
 from rivven.features.caches.index import ttl_of
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.kafka import Kafka, raise_on_error
-from rivven.http.relay.nodes import FindCacheKey, NodeRelay
+from rivven.http.relay.in_process_client import Kafka, raise_on_error
+from rivven.http.relay.console_node_calls import FindCacheKey, NodeRelay
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.namespaces import realm_of

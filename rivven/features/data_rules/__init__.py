@@ -2,4 +2,4 @@
 
 from rivven.workers.registry import register_jobs
 
-register_jobs("rivven.features.data_rules.jobs", "apply_rules", "schema_shape")
+register_jobs("rivven.features.data_rules.rule_engine_jobs", "apply_rules", "schema_shape")

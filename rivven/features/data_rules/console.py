@@ -7,10 +7,10 @@ from dataclasses import replace
 from typing import Any
 
 from rivven.api.permissions import Permission, Reach
-from rivven.core.actions import WordError
+from rivven.core.permission_actions import WordError
 from rivven.errors import RivvenError
-from rivven.features.data_rules.mask_review import MaskReview
-from rivven.features.data_rules.review import is_imported
+from rivven.features.data_rules.unmatched_mask_warnings import MaskReview
+from rivven.features.data_rules.rule_validation import is_imported
 from rivven.features.data_rules.routes.masks import topic_masks
 from rivven.features.data_rules.start import CONFIGURED_RULE
 from rivven.features.data_rules.topic_rules import TopicRules
@@ -21,7 +21,7 @@ from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, Route
 from rivven.http.admin.services import AdminServices
 from rivven.http.console.data_rules import ReaderView
 from rivven.http.console.responses import answer
-from rivven.http.relay.kafka import stored_topic
+from rivven.http.relay.in_process_client import stored_topic
 from rivven.rights.authorizer import Action
 from rivven.rights.explain import Explainer
 from rivven.rules.rule_parser import document_of

@@ -38,7 +38,7 @@ from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.service import MetadataService
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
-from rivven.features.data_rules.plans import (
+from rivven.features.data_rules.plan_builder import (
     LIGHT_BYTES,
     TopicPlan,
     needs_header_hmac,
@@ -46,7 +46,7 @@ from rivven.features.data_rules.plans import (
     owning_namespace,
     subjects_of,
 )
-from rivven.features.data_rules.reports import Reports
+from rivven.features.data_rules.outcome_counts import Reports
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.protocol.namespaces import prefix_of
 from rivven.protocol.primitives import Buffer
@@ -56,7 +56,7 @@ from rivven.rules.rule import DataRule
 from rivven.workers.pool import WorkerPool
 
 if TYPE_CHECKING:
-    from rivven.features.data_rules.jobs import PlanRunner, Supply
+    from rivven.features.data_rules.rule_engine_jobs import PlanRunner, Supply
 
 _log = logging.getLogger("rivven.rules")
 
@@ -238,7 +238,7 @@ class Enforcer:
         """Builds the engine for the event loop. Imports and pattern compilation run on a thread."""
 
         def build_runner() -> tuple[PlanRunner, int]:
-            jobs = import_module("rivven.features.data_rules.jobs")
+            jobs = import_module("rivven.features.data_rules.rule_engine_jobs")
             runner = jobs.PlanRunner(prepared.plan.encoded)
             runner.warm_up(work)
             return runner, jobs.LOOP_BYTES

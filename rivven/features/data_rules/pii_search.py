@@ -14,14 +14,14 @@ from functools import lru_cache
 from typing import Any
 
 from rivven.api.offsets import EARLIEST, LATEST
-from rivven.config.governance import PiiDetectionConfig
+from rivven.config.data_governance import PiiDetectionConfig
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.data_rules.routes.pii import PiiFindings, ScanQuery, ScanStep, StoredPii, WrittenPii
 from rivven.features.data_rules.topic_rules import TopicRules
 from rivven.http.admin.pagination import LIMIT_MAX
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.kafka import Kafka, raise_on_error, stored_topic
-from rivven.http.relay.nodes import ListFindings, NodeRelay
+from rivven.http.relay.in_process_client import Kafka, raise_on_error, stored_topic
+from rivven.http.relay.console_node_calls import ListFindings, NodeRelay
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.records.batch import iterate_batches

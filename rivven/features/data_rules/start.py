@@ -7,7 +7,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from rivven.app.services import Services, Stage
-from rivven.config.governance import PiiDetectionConfig
+from rivven.config.data_governance import PiiDetectionConfig
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.secrets import MASK_TOKEN
 from rivven.rules.rule import DataRule, DetectPii, SeverityAction, TextPattern
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from rivven.features.data_rules.dry_run import RuleDryRun
     from rivven.features.data_rules.enforcer import Enforcer
     from rivven.features.data_rules.pii_search import PiiSearch
-    from rivven.features.data_rules.review import RuleReview
+    from rivven.features.data_rules.rule_validation import RuleReview
     from rivven.features.data_rules.routes.models import TrialRequest
     from rivven.features.data_rules.topic_rules import TopicRules
     from rivven.http.admin.routes import AdminRequest
@@ -76,7 +76,7 @@ class DataRulesFeature:
         return TopicRules(self.enforcer, topic, rules)
 
     def review(self) -> RuleReview:
-        from rivven.features.data_rules.review import RuleReview
+        from rivven.features.data_rules.rule_validation import RuleReview
 
         return RuleReview(self._s.kafka_relay, self._s.node_relay.workers, self.candidate_rules)
 
@@ -99,7 +99,7 @@ class DataRulesFeature:
     @cached_property
     def enforcer(self) -> Enforcer:
         from rivven.features.data_rules.enforcer import Enforcer
-        from rivven.features.data_rules.reports import Reports
+        from rivven.features.data_rules.outcome_counts import Reports
 
         s = self._s
         reports = Reports(s.trail, s.metrics, s.clock)

@@ -7,8 +7,8 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
-from rivven.api.context import RequestContext
-from rivven.cluster.metadata.tenants.sharing import TopicExport
+from rivven.api.request_context import RequestContext
+from rivven.cluster.metadata.tenants.topic_sharing import TopicExport
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, InvalidRecord, RivvenError
 from rivven.features.data_rules.enforcer import Enforcer

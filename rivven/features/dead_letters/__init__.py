@@ -2,4 +2,4 @@
 
 from rivven.workers.registry import register_jobs
 
-register_jobs("rivven.features.dead_letters.letters", "dead_letters", "existing_offsets")
+register_jobs("rivven.features.dead_letters.batch_builder", "dead_letters", "existing_offsets")

@@ -8,7 +8,7 @@ import logging
 
 from msgspec.structs import replace
 
-from rivven.api.context import RequestContext
+from rivven.api.request_context import RequestContext
 from rivven.api.permissions import Filter
 from rivven.app.services import Services
 from rivven.cluster.metadata.config_changes import changed_configs

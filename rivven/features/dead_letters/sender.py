@@ -14,14 +14,14 @@ from rivven.cluster.metadata.topics import WatchTrims
 from rivven.errors import ErrorCode, InvalidConfig, RivvenError
 from rivven.features.dead_letters import rights
 from rivven.features.dead_letters.erasure_guard import ErasureGuard
-from rivven.features.dead_letters.letters import (
+from rivven.features.dead_letters.batch_builder import (
     Failed,
     dead_letters,
     existing_offsets,
     missing_record_ranges,
     split_missing_ranges,
 )
-from rivven.http.relay.kafka import OnBehalf, raise_on_error
+from rivven.http.relay.in_process_client import OnBehalf, raise_on_error
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.namespaces import prefix_of, strip_namespace_prefix

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from rivven.api.context import RequestContext
+from rivven.api.request_context import RequestContext
 from rivven.app.services import Services, Stage
 from rivven.cluster.metadata.group_configs import AlterGroupConfigs, GroupConfigs
 from rivven.core.tasks import Tasks
 
 if TYPE_CHECKING:
     from rivven.features.dead_letters.service import DeadLetterService
-    from rivven.http.relay.nodes import CountJobs, HoldLetters, ListHeldLetters
+    from rivven.http.relay.console_node_calls import CountJobs, HoldLetters, ListHeldLetters
 
 
 class DeadLettersFeature:

@@ -56,7 +56,7 @@ from rivven.cluster.metadata.erasure_orders import (
     ErasureStatus,
     ReportErasure,
 )
-from rivven.cluster.metadata.remote_folders import SECOND_SWEEP_MS, RemoteFolders
+from rivven.cluster.metadata.bucket_folders import SECOND_SWEEP_MS, RemoteFolders
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas

@@ -35,7 +35,7 @@ from rivven.http.admin.request_checks import (
     header_values,
 )
 from rivven.http.admin.routes import DRY_RUN_ROOT, AdminRequest, AnyRoute, Media, Raw, Route
-from rivven.http.peer import peer_in
+from rivven.http.remote_endpoint import peer_in
 from rivven.types import Operation, ResourceType
 
 MEDIA_TYPES = (

@@ -18,7 +18,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.features.registry import console_forms
 from rivven.features.registry.application import problem_of
 from rivven.features.registry.backend import RegistryBackend
-from rivven.features.registry.view import RegistryView
+from rivven.features.registry.caller_view import RegistryView
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Input, Query, Raw, Route

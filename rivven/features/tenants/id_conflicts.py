@@ -8,7 +8,7 @@ from contextlib import suppress
 from rivven.app.services import Services
 from rivven.errors import RivvenError
 from rivven.http.admin.services import AdminServices
-from rivven.http.relay.nodes import ListIdsLikeStoredNames
+from rivven.http.relay.console_node_calls import ListIdsLikeStoredNames
 from rivven.protocol.namespaces import resembles_prefixed_name
 
 LOADING_TRIES = 50

@@ -15,7 +15,7 @@ from rivven.config.oidc import OidcIssuerConfig, split_url, url_problem
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.features.tenants.issuer_guard import IssuerGuard
 from rivven.identity.authenticator import Credential, Deferred, Step
-from rivven.identity.external_names import ExternalNames
+from rivven.identity.external_principal_names import ExternalNames
 from rivven.identity.issuers import Issuers
 from rivven.identity.jwks import Jwks
 from rivven.identity.jwt_verifier import Finish, JwtVerifier

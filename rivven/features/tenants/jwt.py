@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import lru_cache, partial
 
-from rivven.api.realms import LiveRealms, Realm
+from rivven.api.realm_security import LiveRealms, Realm
 from rivven.clock import Clock
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.service import MetadataService

@@ -17,7 +17,7 @@ from dataclasses import replace
 from functools import lru_cache
 from typing import cast
 
-from rivven.api.realms import LiveRealms
+from rivven.api.realm_security import LiveRealms
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants.realms import DEFAULT_NAMESPACE, Realms
@@ -33,7 +33,7 @@ from rivven.identity.certificates import CertificateAuthentication
 from rivven.identity.decoy_credentials import VerifierShape, shown_name
 from rivven.identity.jwt_verifier import Finish, Verdict
 from rivven.identity.principal_rules import Unmapped
-from rivven.identity.token_text import MalformedToken, is_token_id, parse_token
+from rivven.identity.token_format import MalformedToken, is_token_id, parse_token
 from rivven.identity.tokens import TokenAuthentication, in_ranges
 from rivven.identity.users import Users
 from rivven.protocol.namespaces import tenant_of

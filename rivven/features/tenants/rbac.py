@@ -15,9 +15,9 @@ from typing import Any
 from rivven.cluster.metadata.acls import Acls
 from rivven.cluster.metadata.roles import DynamicRole, GrantRole, PutRole, RevokeRole, Roles
 from rivven.cluster.metadata.tenants.realms import ChangeRules, InRealm, Realms, knows_role
-from rivven.core.actions import BUILT_IN_ROLES, Permit
+from rivven.core.permission_actions import BUILT_IN_ROLES, Permit
 from rivven.errors import ErrorCode, RivvenError
-from rivven.features.tenants.delegation import HeldRights, refusal_reason
+from rivven.features.tenants.delegated_role_admin import HeldRights, refusal_reason
 from rivven.protocol.namespaces import tenant_of
 from rivven.rights.authorizer import Subject
 from rivven.types import Operation

@@ -26,10 +26,10 @@ from msgspec import structs
 
 from rivven.api.acls import AclHandlers
 from rivven.api.authorization_gate import Gate
-from rivven.api.credentials import CredentialHandlers
+from rivven.api.scram_credentials import CredentialHandlers
 from rivven.api.handler_catalogue import realm_rows
 from rivven.api.quotas import QuotaHandlers
-from rivven.api.realms import Realm
+from rivven.api.realm_security import Realm
 from rivven.app.authorization import log_authorizer_failure
 from rivven.app.services import Services, Stage
 from rivven.audit.trail import AuditTrail
@@ -38,7 +38,7 @@ from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.revocations import Revocations
 from rivven.cluster.metadata.roles import Roles
 from rivven.cluster.metadata.tenants.realms import Namespace, RealmDropped, RealmEvent, Tenant
-from rivven.cluster.metadata.tenants.view import RealmMetadata
+from rivven.cluster.metadata.tenants.realm_view import RealmMetadata
 from rivven.cluster.metadata.topics import (
     PartitionsAdded,
     Placed,
@@ -56,7 +56,7 @@ from rivven.features.tenants.logins import RealmCredentials, RealmLogins, realm_
 from rivven.features.tenants.namespace_acls import NamespaceAcls
 from rivven.identity.authenticator import CERTIFICATE_MECHANISM, Credential
 from rivven.identity.authenticator_services import AuthenticationServices
-from rivven.identity.external_names import ExternalNames, OwnNames
+from rivven.identity.external_principal_names import ExternalNames, OwnNames
 from rivven.identity.sessions import Sessions
 from rivven.identity.token_maintenance import ApiTokens
 from rivven.identity.tokens import StoredToken
@@ -112,7 +112,7 @@ class _Remembered:
 
 class RealmBuilder:
     """Builds and drops the logins and authorizers of tenants and namespaces, on the event loop. Implements
-    `api.realms.RealmSource`.
+    `api.realm_security.RealmSource`.
     """
 
     def __init__(self, s: Services, policies: PolicyStore | None) -> None:

@@ -15,9 +15,9 @@ from dataclasses import replace
 from string import punctuation
 from urllib.parse import quote
 
-from rivven.api.realms import LiveRealms, Realm
+from rivven.api.realm_security import LiveRealms, Realm
 from rivven.cluster.metadata.tenants.realms import DEFAULT_NAMESPACE
-from rivven.core.actions import (
+from rivven.core.permission_actions import (
     CLUSTER,
     ERASE,
     EVERY_NAMESPACE,

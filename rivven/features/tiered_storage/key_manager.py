@@ -2,7 +2,7 @@
 
 A topic's *remote key* protects its objects in the bucket. All its replicas need the same one, because any of
 them may lead. The metadata lists each key's *holders*, and a re-encryption begins a new *round* with a new
-key. `cluster/metadata/remote_keys.py` has the state machine, and `_reconcile_key` brings one key in step with
+key. `cluster/metadata/bucket_key_holders.py` has the state machine, and `_reconcile_key` brings one key in step with
 it.
 
 A key is stored before the metadata lists this node as its holder, and removed only after the metadata has
@@ -23,7 +23,7 @@ from msgspec import Struct, msgpack
 
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.nodes import NodeChanged
-from rivven.cluster.metadata.remote_keys import (
+from rivven.cluster.metadata.bucket_key_holders import (
     HoldRemoteKey,
     ReleaseRemoteKey,
     RemoteKeyState,

@@ -13,7 +13,7 @@ from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.types import Operation, ResourceType
 
 if TYPE_CHECKING:
-    from rivven.http.relay.kafka import Kafka
+    from rivven.http.relay.in_process_client import Kafka
 
 
 class LocalStart(BaseModel):

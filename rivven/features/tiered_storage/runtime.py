@@ -17,11 +17,11 @@ from msgspec.structs import replace
 
 from rivven.app.services import Services, Stage
 from rivven.cluster.metadata.identifiers import Identifiers
-from rivven.cluster.metadata.remote_folders import RemoteFolders
+from rivven.cluster.metadata.bucket_folders import RemoteFolders
 from rivven.cluster.partition import Partition
-from rivven.features.tiered_storage.backup import objects
+from rivven.features.tiered_storage.backup import object_format
 from rivven.features.tiered_storage.bucket import OpenedBucket, open_bucket
-from rivven.features.tiered_storage.fence import Fence
+from rivven.features.tiered_storage.bucket_fencing import Fence
 from rivven.features.tiered_storage.partition_keys import PartitionKeys
 from rivven.features.tiered_storage.service import Tiering
 from rivven.features.tiered_storage.sweeper import Sweeper, register_folder
@@ -66,7 +66,7 @@ def start_remote(
 
     sweeper = Sweeper(store, s.metadata, may_delete_folders)
     if s.replicas.backs_up:
-        from rivven.features.tiered_storage.backup.former_folders import FormerFolders
+        from rivven.features.tiered_storage.backup.former_bucket_folders import FormerFolders
 
         sweeper.needed = FormerFolders(store, lambda: s.metadata.image).is_needed
     s.tasks.spawn(sweeper.run(), "sweep the bucket")
@@ -128,9 +128,9 @@ async def _mark_backup_off(s: Services, store: RemoteStore) -> None:
     """Marks this node's last backup heartbeat as `turned_off`. Otherwise a restore would conclude from the
     missing heartbeats that this cluster is gone.
     """
-    key = objects.heartbeat_key(_identity(s)[1], s.metadata.node_id)
+    key = object_format.heartbeat_key(_identity(s)[1], s.metadata.node_id)
     with suppress(Missing, Altered):
-        beat, _ = await objects.read_label(store.bucket, key, objects.WriterHeartbeat)
+        beat, _ = await object_format.read_label(store.bucket, key, object_format.WriterHeartbeat)
         store.check_writable()
         await store.put(key, [json.encode(replace(beat, turned_off=True))])
         _log.warning("the backup is turned off, and what it has uploaded stays in the bucket and grows old")

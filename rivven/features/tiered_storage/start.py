@@ -11,7 +11,7 @@ from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.secrets import BACKUP_SEALING
 
 if TYPE_CHECKING:
-    from rivven.features.tiered_storage.backup.inspection import RemoteInspection
+    from rivven.features.tiered_storage.backup.status_and_verify import RemoteInspection
     from rivven.features.tiered_storage.backup.writer import BackupWriter
     from rivven.features.tiered_storage.service import Tiering
     from rivven.remote.store import RemoteStore

@@ -9,7 +9,7 @@ from contextlib import suppress
 from uuid import UUID
 
 from rivven.cluster.metadata.identifiers import Identifiers
-from rivven.cluster.metadata.remote_folders import NoteSweep, RemoteFolders, UseFolder
+from rivven.cluster.metadata.bucket_folders import NoteSweep, RemoteFolders, UseFolder
 from rivven.cluster.metadata.service import MetadataService
 from rivven.core.timestamp_ages import Ages
 from rivven.errors import RivvenError

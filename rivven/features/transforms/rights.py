@@ -11,7 +11,7 @@ import hashlib
 
 from msgspec import Struct, json
 
-from rivven.api.realms import Realm
+from rivven.api.realm_security import Realm
 from rivven.cluster.metadata.data_rules import DataRules
 from rivven.cluster.metadata.mirrors.inherited_rules import Inheritances, merge_rules
 from rivven.cluster.metadata.service import MetadataService
@@ -24,7 +24,7 @@ from rivven.cluster.metadata.transforms import (
     module_refusal,
     required_permissions,
 )
-from rivven.core.actions import Grant, Pattern
+from rivven.core.permission_actions import Grant, Pattern
 from rivven.identity.authenticator import TRANSFORM, Credential
 from rivven.identity.authenticator_services import AuthenticationServices
 from rivven.identity.token_service import TokenService

@@ -35,7 +35,7 @@ from rivven.cluster.metadata.transforms import (
     required_permissions,
 )
 from rivven.cluster.metadata.wasm import WASM_LEVEL, WasmModules
-from rivven.core.actions import pattern_text
+from rivven.core.permission_actions import pattern_text
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.transforms.rights import TransformRights
@@ -59,11 +59,11 @@ from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, denied
 from rivven.http.admin.services import AdminServices
 from rivven.http.console.consumers import Consumers
-from rivven.http.relay.kafka import partitions_of
-from rivven.http.relay.nodes import ReadPrinted
+from rivven.http.relay.in_process_client import partitions_of
+from rivven.http.relay.console_node_calls import ReadPrinted
 from rivven.identity.authenticator import TRANSFORM
 from rivven.identity.token_service import TokenTerms
-from rivven.identity.token_text import TOKEN_USER
+from rivven.identity.token_format import TOKEN_USER
 from rivven.rights import cluster_right_shortcuts
 from rivven.text import truncate_text
 from rivven.types import ANONYMOUS, Operation, Principal, ResourceType

@@ -6,7 +6,7 @@ from collections import deque
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
-from rivven.api.realms import Realm
+from rivven.api.realm_security import Realm
 from rivven.app.services import Services
 from rivven.cluster.metadata.wasm import ChangeWasm, WasmSuccession
 from rivven.identity.authenticator import Credential
@@ -14,7 +14,7 @@ from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.secrets import WASM_SIGNING
 
 if TYPE_CHECKING:
-    from rivven.features.transforms.modules import WasmService
+    from rivven.features.transforms.wasm_modules import WasmService
 
 
 class TransformsFeature:
@@ -39,7 +39,7 @@ class TransformsFeature:
 
     @cached_property
     def modules(self) -> WasmService:
-        from rivven.features.transforms.modules import WasmService
+        from rivven.features.transforms.wasm_modules import WasmService
 
         return WasmService(self._s.metadata, self.secret)
 

@@ -28,7 +28,7 @@ from rivven.groups.commands import (
 from rivven.groups.consumer import embedded_protocol
 from rivven.groups.consumer.group import ConsumerGroup, ConsumerMember, MemberProgress
 from rivven.groups.consumer.reconciliation import free_partitions
-from rivven.groups.consumer.transition import ConsumerTransition, unknown_member
+from rivven.groups.consumer.state_transition import ConsumerTransition, unknown_member
 from rivven.groups.offsets import CONSUMER
 from rivven.groups.settings import name_fits
 

@@ -40,7 +40,7 @@ from collections.abc import Callable
 from typing import Any
 
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.refusals import (
+from rivven.cluster.metadata.kafka_errors import (
     wrong_group_type,
 )
 from rivven.errors import ErrorCode, RivvenError
@@ -70,7 +70,7 @@ from rivven.groups.consumer.target_assignment import (
     is_outdated,
     is_too_recent,
 )
-from rivven.groups.consumer.transition import ConsumerTransition, MemberSeen, unknown_member
+from rivven.groups.consumer.state_transition import ConsumerTransition, MemberSeen, unknown_member
 from rivven.groups.events import ConsumerStored, Key, StreamsStored
 from rivven.groups.group import Group
 from rivven.groups.settings import GroupSettings

@@ -24,7 +24,7 @@ from rivven.groups.commands import (
 )
 from rivven.groups.consumer.group import Assignment, ConsumerGroup, ConsumerMember, MemberProgress
 from rivven.groups.consumer.reconciliation import Available, has_reached_target, may_continue
-from rivven.groups.consumer.transition import ConsumerTransition, PreparedAssignment, unknown_member
+from rivven.groups.consumer.state_transition import ConsumerTransition, PreparedAssignment, unknown_member
 from rivven.groups.events import Key
 from rivven.groups.settings import GroupSettings, name_fits
 from rivven.protocol.namespaces import strip_namespace_prefix

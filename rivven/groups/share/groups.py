@@ -29,12 +29,12 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.refusals import group_not_found, wrong_group_type
+from rivven.cluster.metadata.kafka_errors import group_not_found, wrong_group_type
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.groups import memory_costs
 from rivven.groups.commands import MemberRefused, ShareRequest
 from rivven.groups.events import CausesKept, LocksResumed, LocksTimed, ShareMemberSeen, ShareStored
-from rivven.groups.share import added_partitions, delivery, jobs, worker_acks
+from rivven.groups.share import added_partitions, delivery, job_delivery, worker_acks
 from rivven.groups.share.commands import (
     JOIN,
     LEAVE,
@@ -62,7 +62,7 @@ from rivven.groups.share.group import (
     setting,
     terms_of,
 )
-from rivven.groups.share.progress import is_in_use
+from rivven.groups.share.partition_progress import is_in_use
 from rivven.groups.share.waiting_jobs import PAGE_JOBS, PageChanges
 from rivven.groups.share.worker_acks import FailureCause
 from rivven.machine.state_machine import Moment, Outcome
@@ -346,7 +346,7 @@ class ShareGroups:
         if not group.waiting:
             return _JobTurn(now.expiry_ms)
         # The key of each page repeats the group's name, and a reset deletes all pages in one command.
-        most = min(jobs.WAITING_MAX, 2 * PAGE_JOBS * partition_states_per_batch(group.group_id))
+        most = min(job_delivery.WAITING_MAX, 2 * PAGE_JOBS * partition_states_per_batch(group.group_id))
         memory = self._room(group.group_id, "", member_id) // (2 * memory_costs.ENTRY)
         return _JobTurn(now.expiry_ms, memory, group.waiting_count >= most or not memory)
 
@@ -444,7 +444,7 @@ class ShareGroups:
                 if terms.jobs or partition in group.waiting:
                     pages = PageChanges(group.waiting.get(partition))
                     expiry_ms, _, full = turn
-                    window, runs = jobs.acquire(
+                    window, runs = job_delivery.acquire(
                         window, pages, offer, terms, expiry_ms, wanted, command.exact, alone=alone, full=full
                     )
                     _store_pages(changes, partition, pages)
@@ -566,7 +566,7 @@ def _job_position(
             due_in_ms = waiting.due_ms - turn.expiry_ms
         else:
             pages = PageChanges(waiting)
-            window = jobs.activate_due_jobs(window, pages, terms, turn.expiry_ms, max(1, turn.memory))
+            window = job_delivery.activate_due_jobs(window, pages, terms, turn.expiry_ms, max(1, turn.memory))
             if pages.changed:
                 changes[partition] = window
                 _store_pages(changes, partition, pages)

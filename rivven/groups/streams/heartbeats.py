@@ -22,7 +22,7 @@ from rivven.groups.commands import MemberRequest, Subscription, Unassigned
 from rivven.groups.consumer import heartbeats
 from rivven.groups.consumer.heartbeats import AWAY, JOIN
 from rivven.groups.consumer.reconciliation import Available, free_partitions
-from rivven.groups.consumer.transition import ConsumerTransition
+from rivven.groups.consumer.state_transition import ConsumerTransition
 from rivven.groups.events import Key
 from rivven.groups.streams.commands import StreamsHeartbeat, StreamsReply, TaskOffsets, TaskRole
 from rivven.groups.streams.group import ApplicationRun, DelayTimed, StreamsGroup, StreamsMember

@@ -36,7 +36,7 @@ from rivven.http.admin.request_checks import (
 )
 from rivven.http.admin.routes import DRY_RUN_ROOT, UNSAFE, AdminRequest, AnyRoute, Media, Raw
 from rivven.http.admin.validation import answer_json, validate_request
-from rivven.http.peer import peer_in
+from rivven.http.remote_endpoint import peer_in
 from rivven.text import escape_json
 
 INVITATION_HEADER = "x-felix-bootstrap-token"

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator
 from functools import cached_property
 from typing import Literal, NamedTuple
 
-from rivven.api.realms import Realm
+from rivven.api.realm_security import Realm
 from rivven.cluster.metadata.acls import Acls
 from rivven.cluster.metadata.group_configs import DEAD_LETTER_COPY, DEAD_LETTER_TOPIC, GroupConfigs
 from rivven.cluster.metadata.interfaces import Image
@@ -24,7 +24,7 @@ from rivven.cluster.metadata.tenants.idp_issuers import IdpIssuers
 from rivven.cluster.metadata.token_records import Token
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.cluster.metadata.transforms import Transforms, required_permissions
-from rivven.core.actions import Grant, Pattern, Permit, grants_of
+from rivven.core.permission_actions import Grant, Pattern, Permit, grants_of
 from rivven.http.admin.services import AdminServices
 from rivven.protocol.namespaces import prefix_of, strip_namespace_prefix
 from rivven.rights.acl import AclAuthorizer, describe_rule

@@ -16,7 +16,7 @@ from rivven.cluster.metadata.acls import Acls
 from rivven.cluster.metadata.interfaces import Image
 from rivven.cluster.metadata.roles import Roles
 from rivven.cluster.metadata.transforms import Transforms
-from rivven.core.actions import Grant, Pattern, Permit
+from rivven.core.permission_actions import Grant, Pattern, Permit
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import RivvenError
 from rivven.http.admin.audit import managed_tenant, sees_only_root
@@ -121,7 +121,7 @@ class _Given(NamedTuple):
 
 
 async def _get_trail_coverage(services: AdminServices, call: AdminRequest) -> TrailCoverage:
-    from rivven.http.relay.nodes import CatchUpTrail
+    from rivven.http.relay.console_node_calls import CatchUpTrail
 
     sees = call.access.sees
     all_tokens = sees(Operation.DESCRIBE_TOKENS, ResourceType.USER, WILDCARD) or sees(
@@ -162,7 +162,7 @@ async def _get_trail_coverage(services: AdminServices, call: AdminRequest) -> Tr
 
 
 async def _read_audit_file(services: AdminServices, call: AdminRequest[object, FileQuery]) -> FileLines:
-    from rivven.http.relay.nodes import ReadAudit
+    from rivven.http.relay.console_node_calls import ReadAudit
 
     relay = services.nodes()
     asked = ReadAudit(call.query.since, call.query.after, sees_only_root(call))

@@ -7,9 +7,9 @@ from typing import Literal
 from msgspec.structs import asdict
 from pydantic import BaseModel, Field
 
-from rivven.api.audit_trails import listed_trails
+from rivven.api.audit_trail_listing import listed_trails
 from rivven.api.permissions import Permission, Reach
-from rivven.cluster.metadata.audit_trail_heads import NoteTrailCopy, TrailCopy, unsaved_warning
+from rivven.cluster.metadata.audit_trail_hashes import NoteTrailCopy, TrailCopy, unsaved_warning
 from rivven.cluster.metadata.service import MetadataService
 from rivven.errors import InvalidRequest
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route

@@ -19,7 +19,7 @@ from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
 from rivven.errors import ErrorCode
 from rivven.http.admin.problem_details import Problem
-from rivven.http.peer import HttpPeer
+from rivven.http.remote_endpoint import HttpPeer
 from rivven.identity.authenticator import (
     CERTIFICATE_MECHANISM,
     Authenticated,

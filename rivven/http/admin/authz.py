@@ -17,8 +17,8 @@ from typing import Any
 from pydantic import BaseModel, ConfigDict, Field
 
 from rivven.api.permissions import Filter, Permission, Reach
-from rivven.api.realms import BOUND_KINDS, LiveRealms, Realm
-from rivven.core.actions import (
+from rivven.api.realm_security import BOUND_KINDS, LiveRealms, Realm
+from rivven.core.permission_actions import (
     CLUSTER,
     ERASE,
     EVERY_NAMESPACE,

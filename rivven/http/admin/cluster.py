@@ -12,7 +12,7 @@ from pydantic import BaseModel, Field
 from rivven.api.permissions import Filter, Permission, Reach
 from rivven.audit.events import Fact
 from rivven.cluster.metadata.assignment import DEFAULT_REPLICAS, check_replicas
-from rivven.cluster.metadata.audit_trail_heads import AuditHeads
+from rivven.cluster.metadata.audit_trail_hashes import AuditHeads
 from rivven.cluster.metadata.balance import Move, plan_rebalance, plan_replication_factor
 from rivven.cluster.metadata.commands import InitialiseCluster
 from rivven.cluster.metadata.nodes import INTERNAL_REPLICAS_LEVEL, NODES_MAX, AdmitNode, Nodes, UpgradeCluster

@@ -85,7 +85,7 @@ async def reports_of_members(services: AdminServices) -> Reports:
 
 
 async def _report_of(services: AdminServices, node_id: int) -> SecretReport | str:
-    from rivven.http.relay.nodes import ListSecrets
+    from rivven.http.relay.console_node_calls import ListSecrets
 
     node = services.metadata.image.nodes.by_id.get(node_id)
     if node is not None and node.software and node.levels[1] < KNOWN_FROM:

@@ -26,7 +26,7 @@ from rivven.cluster.metadata.internal_replicas import (
 )
 from rivven.cluster.metadata.nodes import MOVE_ORIGINS_LEVEL, Node
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, exclude_nodes
-from rivven.cluster.metadata.rack_losses import RackLosses
+from rivven.cluster.metadata.rack_failure_check import RackLosses
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import MINIMUM, Topics, rules_of

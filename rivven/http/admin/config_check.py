@@ -39,7 +39,7 @@ class ConfigCheck(BaseModel):
 def routes(services: AdminServices) -> list[AnyRoute]:
 
     async def ask(node_id: int) -> NodeReport | None:
-        from rivven.http.relay.nodes import ReportConfig
+        from rivven.http.relay.console_node_calls import ReportConfig
 
         try:
             async with asyncio.timeout(ANSWER_SECONDS):

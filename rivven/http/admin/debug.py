@@ -73,7 +73,7 @@ class _DebugHandlers:
 
     async def alter(self, call: AdminRequest[LevelChange]) -> NodeLoggers:
         """Change a node's log levels by a Kafka request, so that the node itself authorises and audits it."""
-        from rivven.http.relay.kafka import raise_on_error
+        from rivven.http.relay.in_process_client import raise_on_error
 
         node = self._node_id_in_path(call)
         resource = _Alter.AlterConfigsResource(
@@ -102,7 +102,7 @@ class _DebugHandlers:
         return node
 
     async def _request_diagnostics(self, node: int, *, levels_only: bool) -> Any:
-        from rivven.http.relay.nodes import Diagnose
+        from rivven.http.relay.console_node_calls import Diagnose
 
         try:
             return await self._services.nodes().ask(node, Diagnose(levels_only))

@@ -16,7 +16,7 @@ from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.topic_names import NAME_CHARACTERS_MAX
 from rivven.cluster.metadata.topic_state import SoftDeletion, Topic
 from rivven.cluster.metadata.topics import Topics
-from rivven.core.actions import WordError
+from rivven.core.permission_actions import WordError
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.authz import explainer_for

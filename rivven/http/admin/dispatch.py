@@ -17,7 +17,7 @@ from pydantic import BaseModel
 from rivven.api.audit_events import change_event
 from rivven.api.authorization_gate import Gate, GatedRequest
 from rivven.api.permissions import ENTITIES, Filter, Open, Permission, Self_, Split
-from rivven.api.realms import LiveRealms
+from rivven.api.realm_security import LiveRealms
 from rivven.audit.events import FAILURE, INTENT, SUCCESS, UNKNOWN, AuditEvent
 from rivven.audit.request_context import CURRENT
 from rivven.clock import Clock
@@ -29,7 +29,7 @@ from rivven.http.admin.problem_details import Problem, from_error, not_found, un
 from rivven.http.admin.quorum_check import Isolation
 from rivven.http.admin.realm_routing import RealmResolver
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, fill_template, missing_right_problem
-from rivven.http.peer import HttpPeer
+from rivven.http.remote_endpoint import HttpPeer
 from rivven.identity.authenticator import Authenticated
 from rivven.rights.authorizer import Subject
 from rivven.text import truncate_text

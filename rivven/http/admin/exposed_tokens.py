@@ -17,7 +17,7 @@ from rivven.cluster.metadata.tokens import Tokens
 from rivven.core.time_slices import current_time_slice
 from rivven.http.admin.routes import AdminRequest, Input
 from rivven.http.admin.services import AuditServices, TenantTrailAccess
-from rivven.identity.token_text import PREFIX, extract_secret
+from rivven.identity.token_format import PREFIX, extract_secret
 from rivven.text import token_id_in
 
 _EVENTS_AT_ONCE = 1_000
@@ -108,7 +108,7 @@ async def exposed_in_own_trail(
     services: AuditServices, call: AdminRequest[object, ExposedQuery]
 ) -> ExposedTokens:
     """Returns the still valid tokens that appear in one part of this node's audit files."""
-    from rivven.http.relay.nodes import FindTokens
+    from rivven.http.relay.console_node_calls import FindTokens
 
     page = await services.nodes().ask(services.metadata.node_id, FindTokens(call.query.after))
     items = await _Judge(services, "", call.now_ms).exposed(page["items"]) if page["items"] else []

@@ -17,7 +17,7 @@ from rivven.types import Operation, ResourceType
 
 if TYPE_CHECKING:
     from rivven.http.console.consumers import Consumers
-    from rivven.http.relay.kafka import Kafka
+    from rivven.http.relay.in_process_client import Kafka
 
 
 class KindsQuery(PageQuery):

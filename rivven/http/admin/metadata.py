@@ -12,7 +12,7 @@ from uuid import UUID
 from pydantic import Field
 
 from rivven.api.permissions import Filter, Reach
-from rivven.cluster.change_feed import ChangeFeed
+from rivven.cluster.metadata_change_feed import ChangeFeed
 from rivven.cluster.metadata import acls, nodes, quotas, roles, topics, users
 from rivven.cluster.metadata.image import FAMILIES
 from rivven.cluster.metadata.service import MetadataService

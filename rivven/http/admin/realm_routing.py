@@ -18,7 +18,7 @@ from pydantic import BaseModel
 
 from rivven.api.authorization_gate import Gate
 from rivven.api.permissions import Filter, Open, Permission, Reach, Self_
-from rivven.api.realms import BOUND_KINDS, LiveRealms, Realm
+from rivven.api.realm_security import BOUND_KINDS, LiveRealms, Realm
 from rivven.cluster.metadata.tenants.realms import DEFAULT_NAMESPACE
 from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Raw, denied

@@ -14,7 +14,7 @@ from rivven.types import Operation, ResourceType
 
 if TYPE_CHECKING:
     from rivven.http.console.redrive_state import RedriveFacts
-    from rivven.http.relay.kafka import Kafka
+    from rivven.http.relay.in_process_client import Kafka
 
 _Index = Annotated[int, Field(ge=0, lt=2**31)]
 _Offset = Annotated[int, Field(ge=0, lt=2**63)]

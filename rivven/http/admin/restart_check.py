@@ -63,7 +63,7 @@ class RestartVerdicts(BaseModel):
 def routes(services: AdminServices) -> list[AnyRoute]:
 
     async def ask(node_id: int, query: RestartQuery) -> NodeRestart:
-        from rivven.http.relay.nodes import CheckRestart
+        from rivven.http.relay.console_node_calls import CheckRestart
 
         if node_id != services.broker.node_id:
             node = services.metadata.image.nodes.by_id.get(node_id)

@@ -26,7 +26,7 @@ from rivven.config.timestamps import check_milliseconds
 from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.http.admin.services import AdminServices
-from rivven.identity.revocation_review import RevocationReview
+from rivven.identity.revocation_impact import RevocationReview
 from rivven.types import Operation
 from rivven_shared.names.certificates import normal_fingerprint, normal_serial
 

@@ -17,7 +17,7 @@ from rivven.cluster.metadata.roles import (
     PutRole,
     RevokeRole,
 )
-from rivven.core.actions import EVERY_NAMESPACE, Permit, WordError, only_in_tenants, parse_member
+from rivven.core.permission_actions import EVERY_NAMESPACE, Permit, WordError, only_in_tenants, parse_member
 from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
@@ -29,7 +29,7 @@ from rivven_shared.names.principals import why_principal_never_matches
 from rivven_shared.names.resources import why_resource_never_matches
 
 if TYPE_CHECKING:
-    from rivven.api.realms import Realm
+    from rivven.api.realm_security import Realm
     from rivven.http.admin.services import AdminServices
 
 

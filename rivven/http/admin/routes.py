@@ -21,9 +21,9 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
 from pydantic import BaseModel, ConfigDict, Field
 
 from rivven.api.permissions import Filter, Open, Permission, Reach, Self_
-from rivven.api.session import Session
+from rivven.api.connection_session import Session
 from rivven.audit.events import Fact
-from rivven.core.actions import pattern_text
+from rivven.core.permission_actions import pattern_text
 from rivven.http.admin.problem_details import Problem, ProblemCode
 from rivven.identity.authenticator import Authenticated
 from rivven.machine.command import Command, Reply
@@ -35,7 +35,7 @@ from rivven.types import CLUSTER_NAME, Operation, PatternType, ResourceType
 if TYPE_CHECKING:
     import typing_extensions
 
-    from rivven.api.realms import Realm
+    from rivven.api.realm_security import Realm
     from rivven.cluster.metadata.service import MetadataService
     from rivven.protocol.namespaces import Translation
 

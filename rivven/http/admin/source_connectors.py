@@ -131,7 +131,7 @@ class SourceRoutes:
 
     async def _broadcast_report(self, call: AdminRequest, facts: SourceFacts | None) -> None:
         """Pass a report on to every live node. Failures are ignored, because the next report follows."""
-        from rivven.http.relay.nodes import KeepSource
+        from rivven.http.relay.console_node_calls import KeepSource
         from rivven.telemetry.source_status import SourceKey
 
         self._require_level()

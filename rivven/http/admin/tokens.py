@@ -22,14 +22,14 @@ from rivven.cluster.metadata.tokens import (
     SCOPE_CHARACTERS_MAX,
     SCOPE_ENTRIES_MAX,
 )
-from rivven.core.actions import WordError
+from rivven.core.permission_actions import WordError
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route, denied, tenant_only_field
 from rivven.identity.authenticator import NO_CREDENTIAL
 from rivven.identity.token_service import TokenService, TokenTerms, may_manage_tokens, visible_tokens
-from rivven.identity.token_text import NewToken
+from rivven.identity.token_format import NewToken
 from rivven.identity.tokens import canonical_range
 from rivven.rights.rbac import parse_scope
 from rivven.rights.roles import RoleDirectory

@@ -31,7 +31,7 @@ from rivven.protocol.api import ApiKey
 from rivven.types import Operation, ResourceType
 
 if TYPE_CHECKING:
-    from rivven.http.relay.topics import TopicChanges
+    from rivven.http.relay.topic_changes import TopicChanges
 
 _TOPIC = ResourceType.TOPIC
 
@@ -165,7 +165,7 @@ class AdminTopicRoutes:
         return DeletionResult(name=name, grace_ms=self._metadata.broker_number("delete.topic.grace.ms"))
 
     def _topic_changes(self, call: AdminRequest, name: str) -> TopicChanges:
-        from rivven.http.relay.topics import TopicChanges  # The relay is loaded at its first use.
+        from rivven.http.relay.topic_changes import TopicChanges  # The relay is loaded at its first use.
 
         call.access.used = True  # The gate decides about the Kafka requests.
         return TopicChanges(self._kafka(), call, name)

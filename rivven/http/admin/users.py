@@ -36,7 +36,7 @@ from rivven.rights.grants import GrantFinder, abbreviate_lines
 from rivven.types import Operation
 
 if TYPE_CHECKING:
-    from rivven.api.realms import Realm
+    from rivven.api.realm_security import Realm
     from rivven.http.admin.services import AdminServices
 
 AUDITED = "user_change"

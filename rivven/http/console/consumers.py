@@ -17,7 +17,7 @@ from rivven.groups.consumer.embedded_protocol import read_assignment
 from rivven.groups.lag import lag_of
 from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.kafka import PARTITIONS_PER_REQUEST, Kafka, raise_on_error, stored_topic
+from rivven.http.relay.in_process_client import PARTITIONS_PER_REQUEST, Kafka, raise_on_error, stored_topic
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.shards.sharding import shard_of

@@ -20,7 +20,7 @@ from pydantic import Field
 from rivven.api.fetch import READ_COMMITTED
 from rivven.api.offsets import EARLIEST, LATEST
 from rivven.api.permissions import Filter, Reach
-from rivven.api.topic_handle import UNMASKED_READER
+from rivven.api.topic_log_access import UNMASKED_READER
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.problem_details import Problem, from_error
@@ -32,7 +32,7 @@ from rivven.http.console.messages import FETCH_BYTES
 from rivven.http.console.records import TIMEOUT_MS
 from rivven.http.console.redrive_state import RedriveFacts
 from rivven.http.console.responses import ROWS_MAX, TEXT_LENGTH_MAX, Index, Name, Number, answer
-from rivven.http.relay.kafka import Kafka, partitions_of, raise_on_error
+from rivven.http.relay.in_process_client import Kafka, partitions_of, raise_on_error
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.records.batch import build_batch

@@ -31,7 +31,7 @@ from rivven.http.console.responses import (
     partition_key,
     rights,
 )
-from rivven.http.relay.kafka import (
+from rivven.http.relay.in_process_client import (
     PARTITIONS_PER_REQUEST,
     RELAYED,
     Kafka,

@@ -12,13 +12,13 @@ import hmac
 from dataclasses import dataclass, field, replace
 from functools import partial
 
-from rivven.api.session import ListenerFacts, Session
+from rivven.api.connection_session import ListenerFacts, Session
 from rivven.clock import Clock, steady_clock
 from rivven.core.fair_share import Ledger
 from rivven.http.admin.authentication import protect_from_eviction
 from rivven.http.admin.dispatch import LISTENER
 from rivven.http.admin.problem_details import Problem
-from rivven.http.peer import HttpPeer
+from rivven.http.remote_endpoint import HttpPeer
 from rivven.identity.authenticator import Authenticated, Entropy
 from rivven.identity.sessions import Sessions
 from rivven.rights.authorizer import Subject

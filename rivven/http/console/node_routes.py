@@ -15,7 +15,7 @@ from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.admin.services import TenantTrailAccess
 from rivven.http.console.responses import ROWS_MAX, ListQuery, answer
-from rivven.http.relay.nodes import (
+from rivven.http.relay.console_node_calls import (
     EndSession,
     ListExpiries,
     ListSessions,

@@ -8,12 +8,12 @@ from pydantic import Field
 
 from rivven.api.permissions import Reach
 from rivven.config.units import to_plain_number
-from rivven.http.admin.known_names import NameSource, names_for
+from rivven.http.admin.resource_name_listing import NameSource, names_for
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.console.responses import ListQuery, Name, answer, paginate
-from rivven.http.relay.kafka import RELAYED, Kafka, raise_on_error
+from rivven.http.relay.in_process_client import RELAYED, Kafka, raise_on_error
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 

@@ -27,7 +27,7 @@ from rivven.clock import Clock, steady_clock
 from rivven.config.admin import SsoConfig
 from rivven.http.admin.authentication import RequestAuthentication
 from rivven.http.admin.problem_details import Problem
-from rivven.http.peer import HttpPeer
+from rivven.http.remote_endpoint import HttpPeer
 from rivven.identity.authenticator import Authenticated, Deferred, Entropy, Rejected, Step
 from rivven.identity.jwt_format import MalformedJwt, parse_jwt, quote_untrusted
 from rivven.identity.oidc_fetch import (

@@ -31,8 +31,8 @@ from rivven.http.console.responses import (
     rights,
 )
 from rivven.http.console.topic_rates import SHORTEST_SECONDS, TopicRates
-from rivven.http.relay.kafka import RELAYED, Kafka, partitions_of, stored_topic
-from rivven.http.relay.topics import TopicChanges
+from rivven.http.relay.in_process_client import RELAYED, Kafka, partitions_of, stored_topic
+from rivven.http.relay.topic_changes import TopicChanges
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, PartitionByName, ResourceType

@@ -28,10 +28,10 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, Unanswered, Unreachable, decoded
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError, StorageFailed
-from rivven.keys.cluster.certificate import ClusterErasure
-from rivven.keys.cluster.kek_claims import KeyClaims, claims_of
-from rivven.keys.cluster.totals import total_inventory, total_progress
-from rivven.keys.cluster.worker import OrderWorker
+from rivven.keys.cluster.erasure_certificate import ClusterErasure
+from rivven.keys.cluster.kek_usage_reporting import KeyClaims, claims_of
+from rivven.keys.cluster.inventory_totals import total_inventory, total_progress
+from rivven.keys.cluster.key_operation_runner import OrderWorker
 from rivven.keys.inventory import KeyInventory
 from rivven.keys.key_operations import KeyOperations
 from rivven.keys.operations import (

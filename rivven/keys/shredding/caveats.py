@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from rivven.cluster.metadata.dead_letter_topics import DEAD_LETTER_TOPICS_NAMED, DeadLetterTopics, Sees
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.key_operations import Caveats
-from rivven.cluster.metadata.remote_keys import storage_before_restore
+from rivven.cluster.metadata.bucket_key_holders import storage_before_restore
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.keys.operations import PlaintextHistory
 from rivven.protocol.namespaces import prefix_of, strip_namespace_prefix

@@ -33,7 +33,7 @@ from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
 from rivven.cluster.metadata.dead_letter_topics import Sees
 from rivven.cluster.metadata.key_operations import Caveats, TenantOrder
-from rivven.cluster.metadata.remote_keys import RemoteKeys, RemoteKeyState, storage_before_restore
+from rivven.cluster.metadata.bucket_key_holders import RemoteKeys, RemoteKeyState, storage_before_restore
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.core.tasks import Tasks

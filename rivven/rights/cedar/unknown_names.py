@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from itertools import takewhile
 from typing import Any
 
-from rivven.core.actions import TYPE_WORDS
+from rivven.core.permission_actions import TYPE_WORDS
 from rivven.rights.cedar.expressions import Uid, nodes_of
 from rivven.rights.cedar.validated_policies import Policy
 from rivven.rights.cedar.vocabulary import ACTION, GROUP, RESOURCES, ROLE, TENANT, USER

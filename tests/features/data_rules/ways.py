@@ -60,10 +60,10 @@ WAYS = {
         "rivven.http.console.dead_letters, POST /console/api/group/redrive,"
         " POST /console/api/group/redrive/plan"
     ),
-    "fetch": Way("FETCH, rivven.api.fetch, rivven.api.fetch_sessions, rivven.api.tail_fetch"),
+    "fetch": Way("FETCH, rivven.api.fetch, rivven.api.fetch_sessions, rivven.api.fetch_fast_path"),
     "share group": Way(
         "SHARE_FETCH, rivven.api.share.record_acquisition, rivven.api.share.fetch,"
-        " rivven.api.share.partition_reader, rivven.api.share.api_rows"
+        " rivven.api.share.partition_reader, rivven.api.share.api_table_rows"
     ),
     "delayed job": Way(),
     "retried job": Way(),
@@ -73,17 +73,17 @@ WAYS = {
     "cache get": Way(
         "rivven.features.caches.service, rivven.features.caches.index, GET /v1/caches/{cache}/{key}"
     ),
-    "rules test": Way("rivven.features.data_rules.sample, POST /v1/rules/test"),
+    "rules test": Way("rivven.features.data_rules.record_sampling, POST /v1/rules/test"),
     "rules scan": Way("rivven.features.data_rules.pii_search, GET /v1/rules/scan/{topic}"),
     "transform input": Way(),
     "import": Way("POST /v1/exports"),
-    "bridge out": Way("rivven.features.bridges.serving.readers"),
+    "bridge out": Way("rivven.features.bridges.serving.bridge_admission"),
     "log dump": Way("rivven_cli.commands.log", ((ON_READ, "masks on read do not apply"),)),
     "fetch from the bucket": Way("rivven.remote.remote_log"),
     "objects in the bucket": Way(
         "rivven.remote.upload_source", ((ON_READ, "goes to the bucket unencrypted"),)
     ),
-    "restore": Way("rivven.features.tiered_storage.backup.logs"),
+    "restore": Way("rivven.features.tiered_storage.backup.log_restore"),
     "undone deletion": Way("POST /v1/deleted-topics/{topic}/restore"),
 }
 
@@ -103,7 +103,7 @@ GUARDS = (
 """What keeps a reader from a record that is stored already, or erases it."""
 
 NO_WAYS = {
-    "All ways of clients pass through it.": "rivven.api.topic_handle",
+    "All ways of clients pass through it.": "rivven.api.topic_log_access",
     "They only connect the parts.": "rivven.app.handlers, rivven.app.services, rivven.app.share_groups,"
     " rivven.api.handler_catalogue, rivven.cluster.partition",
     "They look at sizes, offsets and times.": "rivven.api.offsets, rivven.api.throttling, rivven.api.tracing,"

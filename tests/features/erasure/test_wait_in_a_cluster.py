@@ -25,7 +25,7 @@ SETTINGS = {"offsets.topic.num.partitions": 1}
 
 GATED_PRODUCE = """
 import asyncio, pathlib
-from rivven.http.relay.kafka import Kafka
+from rivven.http.relay.in_process_client import Kafka
 from rivven.protocol.api import ApiKey
 
 send, gate = Kafka.send, pathlib.Path({gate!r})

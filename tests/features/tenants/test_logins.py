@@ -12,7 +12,7 @@ import pytest
 from confluent_kafka import Producer
 
 from rivven.errors import ErrorCode as E
-from rivven.identity.token_text import format_token
+from rivven.identity.token_format import format_token
 from rivven.protocol import messages as m
 from rivven.protocol import scram
 from rivven.protocol.api import ApiKey

@@ -8,7 +8,7 @@ from functools import partial
 
 import pytest
 
-from rivven.features.tiered_storage.backup.inspection import LISTED_MAX
+from rivven.features.tiered_storage.backup.status_and_verify import LISTED_MAX
 from rivven.protocol import messages as m
 from rivven.shards.live_records import INDEX_AFTER_MIN
 from rivven.shards.sharding import shard_of
@@ -429,7 +429,7 @@ def test_remote_verify_spans_many_responses_and_unknown_objects_hide_no_damage(s
         wait_for_backup(node)
     with admin_of(node) as admin:
         whole = admin.verify_remote("orders")
-    hurried(node, "rivven.features.tiered_storage.backup.inspection", "VERIFY_SECONDS")
+    hurried(node, "rivven.features.tiered_storage.backup.status_and_verify", "VERIFY_SECONDS")
     assert api_of(node).post(path("remote", "verify"), {"topic": "orders"})["next"]
     with admin_of(node) as admin:
         assert admin.verify_remote("orders") == whole and whole["objects"] == 3

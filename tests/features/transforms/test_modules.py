@@ -215,7 +215,7 @@ def test_broker_and_admin_api_do_not_import_wasm_module_dependencies():
     loaded = subprocess.check_output([sys.executable, "-c", script], text=True).split()
     assert not {
         "wasmtime",
-        *select("rivven_shared.wasm_signatures", "rivven.features.transforms.modules"),
+        *select("rivven_shared.wasm_signatures", "rivven.features.transforms.wasm_modules"),
     } & set(loaded)
 
 

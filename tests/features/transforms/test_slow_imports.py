@@ -7,17 +7,17 @@ from types import SimpleNamespace
 
 import pytest
 
-from rivven.features.transforms import modules
+from rivven.features.transforms import wasm_modules
 from rivven.http.admin.problem_details import Problem
 
 
 async def test_only_the_import_in_the_last_place_is_refused_for_a_slow_body(monkeypatch):
-    monkeypatch.setattr(modules, "LAST_SLOT_SECONDS_MAX", 0.01)
-    service = modules.WasmService(None, None)  # No import gets as far as the metadata.
+    monkeypatch.setattr(wasm_modules, "LAST_SLOT_SECONDS_MAX", 0.01)
+    service = wasm_modules.WasmService(None, None)  # No import gets as far as the metadata.
     endless = SimpleNamespace(body=asyncio.Event().wait)
     slow = [
         asyncio.create_task(service.import_module(None, f"tenant-{number}", endless))
-        for number in range(modules.IMPORTS_MAX - 1)
+        for number in range(wasm_modules.IMPORTS_MAX - 1)
     ]
     try:
         await asyncio.sleep(0)

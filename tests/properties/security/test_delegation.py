@@ -16,9 +16,9 @@ from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.roles import DynamicRole, GrantRole, PutRole, RevokeRole, Roles
 from rivven.cluster.metadata.tenants.realms import CreateNamespace, CreateTenant, InRealm, Realms, Tenant
 from rivven.config.broker_settings import broker_defaults
-from rivven.core.actions import RBAC_ACTIONS, Permit, parse_policy
+from rivven.core.permission_actions import RBAC_ACTIONS, Permit, parse_policy
 from rivven.errors import ErrorCode, RivvenError
-from rivven.features.tenants import delegation
+from rivven.features.tenants import delegated_role_admin
 from rivven.features.tenants.rbac import NotDelegated, TenantRules
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Subject
@@ -189,10 +189,10 @@ def test_delegated_admin_can_never_grant_a_right_that_it_lacks():
 
 
 SWITCHES = {
-    "what is held": (delegation._Names, "contain", lambda *_: True),
-    "the delegate's denials": (delegation._Grants, "overlap", lambda *_: False),
-    "the right over rules": (delegation.HeldRights, "covers", lambda *_: True),
-    "denials through a role": (delegation.HeldRights, "denies_through", lambda *_: False),
+    "what is held": (delegated_role_admin._Names, "contain", lambda *_: True),
+    "the delegate's denials": (delegated_role_admin._Grants, "overlap", lambda *_: False),
+    "the right over rules": (delegated_role_admin.HeldRights, "covers", lambda *_: True),
+    "denials through a role": (delegated_role_admin.HeldRights, "denies_through", lambda *_: False),
     "the checked version": (Realms, "rules_version", lambda *_: ""),
 }
 

@@ -8,7 +8,7 @@ import json
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from rivven.core.actions import (
+from rivven.core.permission_actions import (
     ACTIONS,
     RESOURCE_TYPES,
     Permit,

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 from rivven.api.fetch import check_leader_epoch
 from rivven.api.permissions import READ_TOPIC
-from rivven.api.topology import LEADER_MOVED, read_replica
+from rivven.api.advertised_topology import LEADER_MOVED, read_replica
 from rivven.cluster.partition_waiters import FetchWaiter
 from rivven.errors import ErrorCode as E
 from rivven.errors import (

@@ -34,9 +34,9 @@ from rivven.api.fetch import FETCH_RULES, MAX_WAIT_MS, FetchHandler, fetch_faile
 from rivven.api.fetch_sessions import FetchSession, FetchSessions, WantedPartition
 from rivven.api.memory_budget import MemoryBudget
 from rivven.api.permissions import Reach
-from rivven.api.tail_fetch import TailFetch, prepare_fetch
+from rivven.api.fetch_fast_path import TailFetch, prepare_fetch
 from rivven.api.throttling import RealmLimits, Throttling
-from rivven.api.topic_handle import TopicHandle
+from rivven.api.topic_log_access import TopicHandle
 from rivven.audit.request_context import CURRENT
 from rivven.features.data_rules import enforcer, topic_rules
 from rivven.protocol import messages as m

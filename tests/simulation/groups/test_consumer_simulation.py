@@ -8,9 +8,9 @@ from rivven.groups.consumer import (
     migration,
     reconciliation,
     target_assignment,
-    transition,
+    state_transition,
 )
-from rivven.groups.consumer.transition import ConsumerTransition
+from rivven.groups.consumer.state_transition import ConsumerTransition
 from rivven.groups.group import Group
 from tests.effort import examples
 from tests.seeds import seeds
@@ -37,7 +37,7 @@ def test_consumer_group_behaviour_does_not_depend_on_the_wall_clock(seed):
 
 
 RULES = {
-    "wait for the release": (transition, "free_partitions", lambda *given: sorted(given[-1]), "two owners"),
+    "wait for the release": (state_transition, "free_partitions", lambda *given: sorted(given[-1]), "two owners"),
     "revoke first": (reconciliation, "still_owns", lambda *_: False, "two owners"),
     "fence old commits": (groups, "has_held_since_epoch", lambda *_: True, "a late commit"),
     "hide topics": (ConsumerTransition, "_is_visible", lambda *_: True, "a hidden topic"),

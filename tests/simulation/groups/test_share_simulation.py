@@ -21,7 +21,7 @@ from rivven.groups.commands import MemberRefused, ShareRequest
 from rivven.groups.groups import GroupMachine
 from rivven.groups.memory_charges import Pool
 from rivven.groups.settings import GroupSettings
-from rivven.groups.share import delivery, jobs, waiting_jobs, worker_acks
+from rivven.groups.share import delivery, job_delivery, waiting_jobs, worker_acks
 from rivven.groups.share.commands import (
     WORKER_RACK,
     Acknowledge,
@@ -53,7 +53,7 @@ def lock_ms(holder):
 
 
 class World:
-    jobs = False
+    job_delivery = False
 
     def __init__(self, seed):
         self.random, self.image, self.now = random.Random(seed), new_image(), 1
@@ -272,7 +272,7 @@ class World:
 class JobWorld(World):
     """The model knows each delivery by a number of its own, which no note carries."""
 
-    jobs = True
+    job_delivery = True
 
     def __init__(self, seed):
         self.serial, self.present, self.known, self.mail, self.causes = 0, {}, {}, [], {}
@@ -516,7 +516,7 @@ class WaitingWorld(JobWorld):
         runs = group.windows.get(PLACE, delivery.Window(0)).runs
         offsets = [job.offset for job in found] + [at for run in runs for at in range(run.first, run.end)]
         assert len(offsets) == len(set(offsets)), "held twice"
-        assert group.waiting_count == len(found) <= jobs.WAITING_MAX + 20 + UNFINISHED, "too many"
+        assert group.waiting_count == len(found) <= job_delivery.WAITING_MAX + 20 + UNFINISHED, "too many"
         for summary in group.waiting.values():
             assert summary.retrying == sum(job.deliveries > 0 for job in found)
             assert summary.oldest == min(job.offset for job in found)
@@ -535,7 +535,7 @@ def small_pages(monkeypatch):
     import_module("rivven.groups.share.groups")  # A first import under the patch would keep the small pages.
     monkeypatch.setattr(waiting_jobs, "PAGE_JOBS", 3)
     monkeypatch.setattr(waiting_jobs, "PAGES_AT_ONCE", 2)
-    monkeypatch.setattr(jobs, "WAITING_MAX", 15)
+    monkeypatch.setattr(job_delivery, "WAITING_MAX", 15)
 
 
 def test_no_delayed_job_starts_early_or_vanishes_in_random_histories(small_pages):
@@ -544,7 +544,7 @@ def test_no_delayed_job_starts_early_or_vanishes_in_random_histories(small_pages
         WaitingWorld(seed).run()
 
 
-def without_pages(window, _pages, end, truncated=jobs.drop_truncated_jobs):
+def without_pages(window, _pages, end, truncated=job_delivery.drop_truncated_jobs):
     return truncated(window, waiting_jobs.PageChanges(None), end)
 
 
@@ -561,7 +561,7 @@ def without_pages(window, _pages, end, truncated=jobs.drop_truncated_jobs):
 def test_share_simulation_detects_each_disabled_rule_of_waiting_jobs(
     small_pages, monkeypatch, rule, broken, harm
 ):
-    monkeypatch.setattr(jobs, rule, broken)
+    monkeypatch.setattr(job_delivery, rule, broken)
     with pytest.raises(AssertionError, match=harm):
         for seed in range(60):
             WaitingWorld(seed).run()

@@ -6,14 +6,14 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
-from rivven.cluster.metadata import remote_keys
-from rivven.cluster.metadata.remote_keys import RemoteKeyState
+from rivven.cluster.metadata import bucket_key_holders
+from rivven.cluster.metadata.bucket_key_holders import RemoteKeyState
 from rivven.features.tiered_storage import key_manager, partition_keys
 from tests.seeds import seeds
 from tests.simulation.keys.remote_world import World
 
 SEEDS = seeds(4)
-_with_resealed_partition = remote_keys._with_resealed_partition
+_with_resealed_partition = bucket_key_holders._with_resealed_partition
 
 
 @pytest.fixture(autouse=True)
@@ -47,7 +47,7 @@ def retired_at_once(old, command, topic):
 
 
 async def reported_first(self, topic, key_id):
-    await self._metadata.submit(remote_keys.HoldRemoteKey(topic.topic_id, key_id, self.member))
+    await self._metadata.submit(bucket_key_holders.HoldRemoteKey(topic.topic_id, key_id, self.member))
 
 
 WITHOUT_A_RULE = {
@@ -59,7 +59,7 @@ WITHOUT_A_RULE = {
     ),
     "dropping": ((RemoteKeyState, "is_everywhere", lambda *_: False), "no use for"),
     "storing first": ((key_manager.RemoteKeyManager, "_fetch", reported_first), "lacks a key|only copy"),
-    "all partitions": ((remote_keys, "_with_resealed_partition", retired_at_once), "lacks a key"),
+    "all partitions": ((bucket_key_holders, "_with_resealed_partition", retired_at_once), "lacks a key"),
 }
 
 

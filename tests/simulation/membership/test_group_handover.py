@@ -4,7 +4,7 @@ from uuid import UUID
 
 import pytest
 
-from rivven.app.group_handover import WAIT_SECONDS
+from rivven.app.coordinator_handover import WAIT_SECONDS
 from rivven.cluster.membership.supervisor import PREFERRED_SECONDS
 from rivven.cluster.metadata.commands import CreateTopic
 from rivven.cluster.metadata.placement import HandOverGroups

@@ -7,7 +7,7 @@ import itertools
 import pytest
 from msgspec import msgpack
 
-from rivven.cluster.membership.roster import Hello
+from rivven.cluster.membership.member_list import Hello
 from rivven.cluster.metadata.nodes import LEVELS, AdmitNode, EnrolNode
 from rivven.cluster.metadata.placement import DrainNode, RemoveNode, ReplaceNode, SettleRows
 from rivven.cluster.peer_interfaces import Call, Peer

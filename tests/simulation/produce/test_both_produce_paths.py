@@ -15,7 +15,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from rivven.api import produce_fast_path, topic_handle
+from rivven.api import produce_fast_path, topic_log_access
 from rivven.api.api_table import Row, Table
 from rivven.api.authorization_gate import Gate
 from rivven.api.dispatch import Dispatch
@@ -235,7 +235,7 @@ async def run_history(seed):
     random, seen, version = Random(f"history {seed}"), Counter(), version_for(seed, VERSIONS)
     brokers = fast, general = Broker(seed, fast=True), Broker(seed, fast=False)
 
-    def can_bulk_append(context, config, real=topic_handle.can_bulk_append):
+    def can_bulk_append(context, config, real=topic_log_access.can_bulk_append):
         return context is fast.plane.directory.context and real(context, config)
 
     def append(usual, *arguments, real=AppendPass.append):
@@ -243,7 +243,7 @@ async def run_history(seed):
         seen["passed"] += len(usual.bases) - usual.bases.count(NOT_APPENDED)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(topic_handle, "can_bulk_append", can_bulk_append)
+        patch.setattr(topic_log_access, "can_bulk_append", can_bulk_append)
         patch.setattr(AppendPass, "append", append)
         patch.setattr(enforcer, "LOOP_SECONDS_MAX", 1e9)
         patch.setattr("rivven.api.produce_fast_path.PAUSE_REQUESTS", 0)  # Every frame is offered to it.
@@ -295,7 +295,7 @@ def _any_sequence(producers, producer_id, *_):
         (Access, "grants", lambda *_: True, "decisions|answers"),
         (Access, "grants_one", lambda *_: True, "decisions|answers"),
         (Producers, "entry_after", _any_sequence, "answers|partitions"),
-        (topic_handle.TopicHandle, "quotas_for_topics", lambda *_: None, "throttles|tenant|answers"),
+        (topic_log_access.TopicHandle, "quotas_for_topics", lambda *_: None, "throttles|tenant|answers"),
         (AppendPass, "synced", lambda _: None, "answers"),
     ],
 )

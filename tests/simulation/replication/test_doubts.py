@@ -14,8 +14,8 @@ from rivven.cluster.metadata import partition_state
 from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow
 from rivven.cluster.metadata.placement import SettleRows
-from rivven.cluster.replication import crash_elections
-from rivven.cluster.replication.crash_elections import ABSENT_SECONDS
+from rivven.cluster.replication import post_crash_elections
+from rivven.cluster.replication.post_crash_elections import ABSENT_SECONDS
 from rivven.log.checkpoint import CHECKPOINT_NAME, ENDS_NAME
 from rivven.log.retention import delete_records_before
 from tests.seeds import seeds
@@ -124,7 +124,7 @@ def _first_leads(row, ends, may_join, rules, compared=partition_state.after_log_
 RULES = {
     "a crashed node is in doubt": (partition_state, "after_restart", _trusting),
     "the longest log leads": (partition_state, "after_log_comparison", _first_leads),
-    "late replicas are waited for": (crash_elections, "ABSENT_SECONDS", 0),
+    "late replicas are waited for": (post_crash_elections, "ABSENT_SECONDS", 0),
     "replicas outside the ISR count": (PartitionRow, "comparable", property(lambda row: row.synced)),
 }
 

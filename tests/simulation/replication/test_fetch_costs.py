@@ -10,7 +10,7 @@ import pytest
 
 from rivven.api.memory_budget import MemoryBudget
 from rivven.api.share import sessions
-from rivven.api.topology import Topology
+from rivven.api.advertised_topology import Topology
 from rivven.app.share_groups import share_handler
 from rivven.cluster.metadata.group_configs import GroupConfigsChanged
 from rivven.cluster.metadata.nodes import CONSUMER_GROUPS_LEVEL, UpgradeCluster

@@ -20,8 +20,8 @@ from rivven.cluster.metadata.placement import (
     ReplaceNode,
 )
 from rivven.cluster.metadata.topics import Placed
-from rivven.cluster.replication import crash_elections, unclean_elections
-from rivven.cluster.replication.crash_elections import ABSENT_SECONDS
+from rivven.cluster.replication import post_crash_elections, unclean_elections
+from rivven.cluster.replication.post_crash_elections import ABSENT_SECONDS
 from rivven.errors import ErrorCode
 from rivven.http.admin.election_plans import election_info
 from rivven.log.retention import delete_records_before
@@ -146,7 +146,7 @@ RULES = {
         "nodes_with_longest_log",
         lambda ends: tuple(each.node_id for each in ends),
     ),
-    "late replicas are waited for": (crash_elections, "ABSENT_SECONDS", 0),
+    "late replicas are waited for": (post_crash_elections, "ABSENT_SECONDS", 0),
 }
 
 

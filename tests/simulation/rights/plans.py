@@ -13,7 +13,7 @@ from itertools import product
 from typing import NamedTuple
 
 from rivven.config.audit import AUDIT_TOPIC
-from rivven.core.actions import Permit, pattern_text
+from rivven.core.permission_actions import Permit, pattern_text
 from rivven.rights.acl import describe_rule
 from rivven.rights.authorizer import Action
 from rivven.rights.roles import member_text

@@ -6,7 +6,7 @@ import asyncio
 from types import SimpleNamespace
 
 from rivven.api.offsets import EARLIEST, MAX_TIMESTAMP, OffsetHandlers
-from rivven.api.topic_handle import TopicHandle, TopicHandles
+from rivven.api.topic_log_access import TopicHandle, TopicHandles
 from rivven.errors import OffsetOutOfRange, RivvenError
 from rivven.log.retention import delete_records_before
 from rivven.protocol.messages import ListOffsetsResponse

@@ -324,7 +324,7 @@ class History:
         world.decide(DeleteTopic(topic_id))
         # A late write into the folder of an earlier era waits for that folder's second sweep.
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("rivven.cluster.metadata.remote_folders.SECOND_SWEEP_MS", 3000)
+            patch.setattr("rivven.cluster.metadata.bucket_folders.SECOND_SWEEP_MS", 3000)
             await world.until(lambda: not any(key.startswith(str(topic_id)) for key in world.objects))
         assert not world.objects.complaints + world.alarms
 

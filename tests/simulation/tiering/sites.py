@@ -11,10 +11,10 @@ from rivven.cluster.metadata import records
 from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.regions import Location
-from rivven.cluster.metadata.remote_folders import RemoteFolders
-from rivven.features.tiered_storage.backup import objects
+from rivven.cluster.metadata.bucket_folders import RemoteFolders
+from rivven.features.tiered_storage.backup import object_format
 from rivven.features.tiered_storage.backup.bucket_check import Unreported
-from rivven.features.tiered_storage.backup.inspection import RemoteInspection
+from rivven.features.tiered_storage.backup.status_and_verify import RemoteInspection
 from rivven.features.tiered_storage.backup.restore_preparation import Restoration
 from rivven.features.tiered_storage.backup.restored_directory import _restore_logs
 from rivven.features.tiered_storage.backup.restored_metadata import restored_events
@@ -132,11 +132,11 @@ def new_site(operator, size, backup, place):
 def backed_up_image(site):
     """The metadata that a restore would take, or None."""
     stored = site.bucket.objects
-    keys = [key for key in map(objects.snapshot_key, range(site.generation + 1)) if key in stored]
+    keys = [key for key in map(object_format.snapshot_key, range(site.generation + 1)) if key in stored]
     if not keys:
         return None
     image = MetadataMachine(site.image.broker).image
-    for record in records_of(objects.unseal(keys[-1], stored[keys[-1]], SECRET)):
+    for record in records_of(object_format.unseal(keys[-1], stored[keys[-1]], SECRET)):
         image.apply(records.decode(record))
     return image
 
@@ -160,7 +160,7 @@ async def restored(old, place):
     """`rivven cluster restore --force` for a single node, without keys."""
     operator, bucket = old.operator, old.bucket
     site, image = new_site(operator, 1, True, place), backed_up_image(old)
-    backup = SimpleNamespace(image=image, contents=await objects.read_contents(bucket), keys_of=lambda _: [])
+    backup = SimpleNamespace(image=image, contents=await object_format.read_contents(bucket), keys_of=lambda _: [])
     defaults = site.image.broker.topic_defaults(image.broker_configs)
     restoration = Restoration(RemoteStore(bucket, Unreported(), site), backup, defaults, ())
     owner, etag = await read_owner(bucket)

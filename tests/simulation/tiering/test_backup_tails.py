@@ -9,7 +9,7 @@ import pytest
 
 from rivven.cluster.metadata.commands import DeleteTopic
 from rivven.errors import RivvenError
-from rivven.features.tiered_storage.backup.former_folders import FormerFolders
+from rivven.features.tiered_storage.backup.former_bucket_folders import FormerFolders
 from rivven.remote.bucket import NoVerdict
 from tests.simulation.tiering.uploads import TIERED, objects_in, uploaded
 from tests.simulation.tiering.world import TieredWorld

@@ -6,10 +6,10 @@ import math
 
 import pytest
 
-from rivven.cluster.metadata.bucket_fence import BucketFence
-from rivven.features.tiered_storage import fence
-from rivven.features.tiered_storage.backup.inspection import RemoteInspection
-from rivven.features.tiered_storage.fence import Fence
+from rivven.cluster.metadata.bucket_fencing_token import BucketFence
+from rivven.features.tiered_storage import bucket_fencing
+from rivven.features.tiered_storage.backup.status_and_verify import RemoteInspection
+from rivven.features.tiered_storage.bucket_fencing import Fence
 from rivven.remote.store import BucketChange, RemoteStore
 from tests.seeds import seeds
 from tests.simulation.tiering.operating import Operator
@@ -64,8 +64,8 @@ WITHOUT_A_RULE = {
         lambda own, token: token == own.newest.token,
         FENCED,
     ),
-    "a node that starts waits for an answer": (fence, "ANSWER_SECONDS", 0, FENCED),
-    "a running node answers": (fence, "POLL_SECONDS", 1000, FENCED),
+    "a node that starts waits for an answer": (bucket_fencing, "ANSWER_SECONDS", 0, FENCED),
+    "a running node answers": (bucket_fencing, "POLL_SECONDS", 1000, FENCED),
     "only the same directory need not wait": (Fence, "__init__", _in_one_place, FENCED),
     "uploads bring a new token": (Fence, "_fence_after_changes", _nothing, OLDER),
     "a new token comes before the metadata": (
@@ -80,7 +80,7 @@ WITHOUT_A_RULE = {
         _counted_as(BucketChange.HEARTBEAT, BucketChange.PIECE),
         OLDER,
     ),
-    "a confirmation expires": (fence, "LEASE_SECONDS", math.inf, OLDER),
+    "a confirmation expires": (bucket_fencing, "LEASE_SECONDS", math.inf, OLDER),
     "every change passes the fence": (RemoteStore, "_permit", _nothing, OLDER),
     "a fenced copy vouches for nothing": (RemoteInspection, "_owns_backup", _always, MISSING),
 }

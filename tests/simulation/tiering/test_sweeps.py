@@ -6,8 +6,8 @@ import asyncio
 from uuid import UUID
 
 from rivven.cluster.metadata.commands import DeleteTopic
-from rivven.cluster.metadata.remote_folders import RemoteFolders
-from rivven.features.tiered_storage.fence import POLL_SECONDS
+from rivven.cluster.metadata.bucket_folders import RemoteFolders
+from rivven.features.tiered_storage.bucket_fencing import POLL_SECONDS
 from rivven.remote.store import FENCE_KEY, OWNER_KEY
 from tests.simulation.tiering.uploads import TIERED, objects_in, uploaded
 from tests.simulation.tiering.world import TieredWorld
@@ -16,7 +16,7 @@ from tests.simulation.tiering.world import TieredWorld
 def test_bucket_folder_abandoned_by_disabling_tiering_is_cleaned_twice_and_the_new_folder_is_kept(
     monkeypatch,
 ):
-    monkeypatch.setattr("rivven.cluster.metadata.remote_folders.SECOND_SWEEP_MS", 20_000)
+    monkeypatch.setattr("rivven.cluster.metadata.bucket_folders.SECOND_SWEEP_MS", 20_000)
 
     async def scenario(world):
         topic_id, released = await world.topic(**TIERED), world.image.of(RemoteFolders).released

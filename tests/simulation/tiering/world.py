@@ -17,10 +17,10 @@ from rivven.cluster.metadata.commands import (
 from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
 from rivven.cluster.metadata.placement import RegisterNode
-from rivven.cluster.metadata.remote_folders import RemoteFolders
+from rivven.cluster.metadata.bucket_folders import RemoteFolders
 from rivven.errors import RivvenError
-from rivven.features.tiered_storage.backup.former_folders import FormerFolders
-from rivven.features.tiered_storage.fence import Fence
+from rivven.features.tiered_storage.backup.former_bucket_folders import FormerFolders
+from rivven.features.tiered_storage.bucket_fencing import Fence
 from rivven.features.tiered_storage.service import Tiering
 from rivven.features.tiered_storage.sweeper import Sweeper, register_folder
 from rivven.log.encryption.frame_search import decrypt_frame_at

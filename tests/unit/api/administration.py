@@ -12,7 +12,7 @@ from rivven.api import (
     acls,
     cluster_admin,
     configs,
-    credentials,
+    scram_credentials,
     producers,
     quorum,
     replica_placement,
@@ -22,7 +22,7 @@ from rivven.api import (
 from rivven.api.dispatch import Dispatch
 from rivven.api.encryption_check import EncryptionRule, KeyNames
 from rivven.api.partition_fair_shares import PartitionFairShares
-from rivven.api.topology import Topology
+from rivven.api.advertised_topology import Topology
 from rivven.clock import SystemClock
 from rivven.cluster.metadata.commands import CreateAcls, CreateTopic
 from rivven.cluster.metadata.image import MetadataImage
@@ -183,7 +183,7 @@ class World:
                 metadata, replicas, config.entries_of, rule, PartitionFairShares(metadata), readers=None
             ),
             "acls": acls.AclHandlers(metadata, self.acl_enabled),
-            "credentials": credentials.CredentialHandlers(metadata, self.users, min_iterations=4096),
+            "credentials": scram_credentials.CredentialHandlers(metadata, self.users, min_iterations=4096),
             "cluster": cluster_admin.ClusterHandlers(
                 topology, metadata.image.cluster_id, replicas, self.disk
             ),

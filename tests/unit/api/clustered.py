@@ -5,7 +5,7 @@ from uuid import uuid4
 
 from msgspec.structs import replace
 
-from rivven.api.topology import Topology
+from rivven.api.advertised_topology import Topology
 from rivven.clock import SystemClock
 from rivven.cluster.metadata.commands import CreateTopic
 from rivven.cluster.metadata.nodes import EnrolNode

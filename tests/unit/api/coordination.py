@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from rivven.api import group_offsets, groups
-from rivven.api.topology import Topology
+from rivven.api.advertised_topology import Topology
 from rivven.clock import SystemClock
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.core.tasks import Tasks

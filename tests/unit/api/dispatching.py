@@ -1,6 +1,6 @@
 """Frames, sessions and an observer for the tests of the dispatch."""
 
-from rivven.api.session import ListenerFacts, Session
+from rivven.api.connection_session import ListenerFacts, Session
 from rivven.identity.authenticator import Authenticated
 from rivven.protocol.api import ApiKey
 from rivven.protocol.codec import RequestHeader, request_header_bytes, write_request

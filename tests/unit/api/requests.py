@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from rivven.api.context import RequestContext
+from rivven.api.request_context import RequestContext
 from rivven.api.name_authorization import Names
-from rivven.api.session import ListenerFacts, Session
+from rivven.api.connection_session import ListenerFacts, Session
 from rivven.api.throttling import Throttling
-from rivven.api.topic_handle import TopicHandles
+from rivven.api.topic_log_access import TopicHandles
 from rivven.clock import SystemClock
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.identity.authenticator import Authenticated

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from rivven.api.authentication import AuthenticationHandlers, VersionsHandler
-from rivven.api.session import Session
+from rivven.api.connection_session import Session
 from rivven.errors import ErrorCode as E
 from rivven.identity.authenticator import AuthContext, Authenticated
 from rivven.identity.connection_admission import Admission

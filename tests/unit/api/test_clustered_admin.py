@@ -6,7 +6,7 @@ import pytest
 
 from rivven.api.groups import FindCoordinatorHandler
 from rivven.api.metadata import MetadataHandler
-from rivven.cluster.metadata.audit_trail_heads import KeepAuditHead
+from rivven.cluster.metadata.audit_trail_hashes import KeepAuditHead
 from rivven.cluster.metadata.placement import DrainNode
 from rivven.cluster.peer_interfaces import Quorum, QuorumMember
 from rivven.config.models import Config

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from rivven.api.groups import FindCoordinatorHandler
 from rivven.api.metadata import MetadataHandler
-from rivven.api.topology import AWAY_MS, Topology
+from rivven.api.advertised_topology import AWAY_MS, Topology
 from rivven.cluster.metadata.nodes import NodeChanged
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.errors import ErrorCode as E

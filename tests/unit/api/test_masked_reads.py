@@ -11,7 +11,7 @@ from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.registry.records import StoredSchema, SubjectVersion
 from rivven.errors import ErrorCode as E
 from rivven.errors import RivvenError
-from rivven.features.data_rules import enforcer, reports, topic_rules
+from rivven.features.data_rules import enforcer, outcome_counts, topic_rules
 from rivven.features.data_rules.topic_rules import TopicRules
 from rivven.workers.jobs import WorkersBusy
 from tests.conformance.client import read_all
@@ -84,7 +84,7 @@ async def test_busy_masking_workers_give_an_error_that_clients_retry(site):
 
 
 async def test_unexpected_masking_error_quotes_no_record(site, monkeypatch, caplog, capsys):
-    monkeypatch.setattr("rivven.features.data_rules.jobs.PlanRunner._run_engine", lambda *_: int(CANARY))
+    monkeypatch.setattr("rivven.features.data_rules.rule_engine_jobs.PlanRunner._run_engine", lambda *_: int(CANARY))
     await site.topic("t", LARGE)
     assert await site.read("t") == [(E.KAFKA_STORAGE_ERROR, [])]
     assert "ValueError" in caplog.text and CANARY.decode() not in caplog.text + capsys.readouterr().err
@@ -133,7 +133,7 @@ async def test_cache_of_compiled_masking_rules_is_bounded(site, monkeypatch):
 
 
 async def test_audit_events_for_withheld_records_are_aggregated_and_bounded(site, monkeypatch):
-    monkeypatch.setattr(reports, "KINDS_MAX", 3)
+    monkeypatch.setattr(outcome_counts, "KINDS_MAX", 3)
     for topic in "aaabcde":
         site.enforcer.reports.record_withheld(context().subject, topic, {"cards": 2})
     site.enforcer.reports.flush()

@@ -2,7 +2,7 @@
 
 import pytest
 
-from rivven.api import topic_handle
+from rivven.api import topic_log_access
 from rivven.cluster.metadata.topic_names import soft_deleted_name
 from tests.unit.api.masking import Site
 from tests.unit.api.requests import context
@@ -53,7 +53,7 @@ async def test_in_memory_fetch_fast_path_is_not_used_for_read_committed_on_a_log
 
 async def test_in_memory_fetch_fast_path_is_not_used_for_a_large_read(monkeypatch):
     _, handle, partition = await followed()
-    monkeypatch.setattr(topic_handle, "TURN_BYTES", 100)
+    monkeypatch.setattr(topic_log_access, "TURN_BYTES", 100)
     assert handle.read_tail(partition, 1, 1000, False, True) is None
     assert handle.read_tail(partition, 2, 1000, False, True) is not None
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from rivven.api.context import RequestContext
+from rivven.api.request_context import RequestContext
 from rivven.api.throttling import GROUP_APIS, Throttling, Usage, measure_loop_time
 from rivven.clock import SystemClock
 from rivven.protocol import messages as m

@@ -15,7 +15,7 @@ from rivven.audit.events import AuditEvent
 from rivven.audit.signing import public_keys
 from rivven.audit.sinks import Opened
 from rivven.audit.verify import Verifier
-from rivven.core.extensions import Extensions
+from rivven.core.plugin_lookup import Extensions
 from rivven.core.start_failures import StartFailed
 from rivven.identity.session_audit import audit_sessions
 from rivven.identity.sessions import Refusal, Sessions

@@ -17,7 +17,7 @@ from rivven.audit.events import AuditEvent
 from rivven.cluster.metadata.acls import AclsAdded, AclsRemoved
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.config.load import validate
-from rivven.core.actions import Permit
+from rivven.core.permission_actions import Permit
 from rivven.core.tasks import Tasks
 from rivven.rights.authorizer import Action
 from rivven.rights.authorizer_chain import AuthorizerChain

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from rivven.app.processes.layout import archive_directories, settings_of, wanted_configs
+from rivven.app.processes.per_process_config import archive_directories, settings_of, wanted_configs
 from rivven.app.start_check import start_problems
 from rivven.config.load import load, validate
 from tests.architecture.source import ROOT

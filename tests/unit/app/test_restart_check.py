@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from rivven.app import fresh_process, restart_check
-from rivven.app.fresh_process import NotChecked, run_in_fresh_process
+from rivven.app import subprocess_call, restart_check
+from rivven.app.subprocess_call import NotChecked, run_in_fresh_process
 from rivven.app.host_checks import available_memory
 from rivven.app.restart_check import RestartCheck, RestartProblem
 from rivven.clock import SystemClock
@@ -104,7 +104,7 @@ async def test_no_process_is_started_where_the_memory_limit_leaves_no_room(tmp_p
     (tmp_path / "proc/self/cgroup").write_text("0::/\n")
     (group / "memory.max").write_text(f"{128 << 20}\n")
     (group / "memory.stat").write_text(f"anon {100 << 20}\nfile {28 << 20}\n")
-    monkeypatch.setattr(fresh_process, "available_memory", lambda: available_memory(tmp_path))
+    monkeypatch.setattr(subprocess_call, "available_memory", lambda: available_memory(tmp_path))
     with pytest.raises(NotChecked, match="the memory limit leaves 28 MiB"):
         await run_in_fresh_process("rivven.app.start_check:findings", config, {}, 60)
 

@@ -11,7 +11,7 @@ from rivven.audit.compressed_format import BLOCK_BYTES, first_member
 from rivven.audit.event_reader import EventFilter, search_page
 from rivven.audit.file_sink import SIZE_RULE, FileRules, FileSink
 from rivven.audit.rotated_files import COMPRESSED, chain_files, open_lines
-from rivven.audit.time_ranges import lines_of
+from rivven.audit.time_range_search import lines_of
 from rivven.audit.verify import Verifier
 from rivven.testing.files import CrashFiles, Fault, PowerCut
 from tests.unit.audit.trails import KEY, PUBLIC, START_MS, Written, empty_disk

@@ -8,7 +8,7 @@ import pytest
 
 from rivven.audit.decision_counts import HOUR_MS
 from rivven.audit.events import AuditEvent, encode
-from rivven.audit.fair_shares_file import FairSharesFile
+from rivven.audit.user_bytes_file import FairSharesFile
 from rivven.audit.flood_guard import ACCOUNTS_MAX, TOGETHER, FloodGuard, TrailBudget
 from rivven.audit.sinks import AuditUnavailable
 from rivven.testing.files import CrashFiles

@@ -5,7 +5,7 @@ from itertools import islice
 
 import pytest
 
-from rivven.audit import time_ranges
+from rivven.audit import time_range_search
 from rivven.audit.event_reader import EventFilter, events_backwards, events_of, search_page
 from rivven.audit.events import AuditEvent, timestamp
 from rivven.audit.file_sink import FileRules, FileSink
@@ -23,9 +23,9 @@ both_forms = pytest.mark.parametrize("compressed", [False, True], ids=["plain", 
 @pytest.fixture(autouse=True)
 def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keeps the trails small enough for a fast test."""
-    monkeypatch.setattr(time_ranges, "PROBE_STEP_BYTES", 32 << 10)
-    monkeypatch.setattr(time_ranges, "WHOLE_BYTES", 32 << 10)
-    monkeypatch.setattr(time_ranges, "BLOCK_BYTES", 32 << 10)
+    monkeypatch.setattr(time_range_search, "PROBE_STEP_BYTES", 32 << 10)
+    monkeypatch.setattr(time_range_search, "WHOLE_BYTES", 32 << 10)
+    monkeypatch.setattr(time_range_search, "BLOCK_BYTES", 32 << 10)
 
 
 class Reads:

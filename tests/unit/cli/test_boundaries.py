@@ -62,7 +62,7 @@ MAY_IMPORT_THE_BROKER = {
     "transform/testing.py",
 }
 
-VOCABULARY = ("rivven.core.actions", "rivven.text", "rivven.tls", "rivven.tls.pki")
+VOCABULARY = ("rivven.core.permission_actions", "rivven.text", "rivven.tls", "rivven.tls.pki")
 """What imports nothing else of the broker: help texts and answers are made of it, and certificates."""
 
 IMPORTED_LATE = (

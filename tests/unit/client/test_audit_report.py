@@ -11,13 +11,13 @@ from html.parser import HTMLParser
 import pytest
 
 from rivven.api.audit_events import CREATE_ACLS
-from rivven.audit import jobs
+from rivven.audit import trail_read_jobs
 from rivven.audit.chain import Chain, Head
 from rivven.audit.decision_counts import Decisions
 from rivven.audit.events import EVENT_TYPES, AuditEvent, in_realm, timestamp
 from rivven.audit.flood_guard import TOGETHER, FloodGuard, TrailBudget
 from rivven.audit.verify import LOST_LINES
-from rivven.core.actions import Permit
+from rivven.core.permission_actions import Permit
 from rivven.http.admin.audit_report import _Given, _grant_info
 from rivven.protocol import messages as m
 from rivven.rights.acl import describe_rule
@@ -393,7 +393,7 @@ def test_audit_report_takes_the_end_of_a_tenants_logging_gap_from_the_gap_event(
 def test_audit_paging_follows_file_rotations_and_hides_tenant_lines_without_breaking_the_chain(
     tmp_path, monkeypatch
 ):
-    monkeypatch.setattr(jobs, "PAGE_BYTES", 2_000)
+    monkeypatch.setattr(trail_read_jobs, "PAGE_BYTES", 2_000)
     trail = MadeUp()
     for second in range(100, 3_000, 100):
         trail.does(second, "ann", "consume", "topic:t", realm="secret/prod" if second % 500 else "")
@@ -407,7 +407,7 @@ def test_audit_paging_follows_file_rotations_and_hides_tenant_lines_without_brea
     def read(since, root_only):
         page = {"next": ""}
         while page["next"] is not None:
-            page = jobs.read_trail(str(tmp_path / "audit.log"), since, page["next"], root_only)
+            page = trail_read_jobs.read_trail(str(tmp_path / "audit.log"), since, page["next"], root_only)
             yield from page["lines"].encode().splitlines()
 
     assert list(read("", False)) == trail.lines
@@ -423,7 +423,7 @@ def test_audit_paging_skips_no_earlier_file_because_of_a_file_with_a_wrong_date(
     trail = MadeUp().does(2_000, "ann", "consume", "topic:t").does(-9_000, "x", "a", "b")
     for name, line in zip((f".{0:020}", f".{1:020}", ""), trail.lines, strict=True):
         (tmp_path / f"audit.log{name}").write_bytes(line + b"\n")
-    assert jobs.read_trail(str(tmp_path / "audit.log"), SINCE, "", False)["lines"].encode() == trail.lines[0]
+    assert trail_read_jobs.read_trail(str(tmp_path / "audit.log"), SINCE, "", False)["lines"].encode() == trail.lines[0]
 
 
 def test_flushing_audit_counts_early_for_a_report_affects_one_tenant_and_is_rate_limited():

@@ -3,7 +3,7 @@
 import asyncio
 from types import SimpleNamespace
 
-from rivven.cluster.membership import propagation
+from rivven.cluster.membership import revocation_propagation
 from rivven.cluster.peer_interfaces import Quorum, QuorumMember, Unreachable
 from rivven.errors import ErrorCode, RivvenError
 from tests.unit.cluster.metadata.controller import Controller
@@ -31,7 +31,7 @@ async def unheard(answers, stored, *, down=()):
         )
 
     log = SimpleNamespace(applied_index=INDEX, committed=world)
-    return await propagation.ChangePropagation(
+    return await revocation_propagation.ChangePropagation(
         1, log, SimpleNamespace(serve=lambda *_: None, call=call), quorum
     ).unheard()
 
@@ -41,5 +41,5 @@ async def test_node_counts_as_having_a_revocation_if_it_or_the_controller_confir
     assert await unheard({2: "yes"}, {}, down=[3]) == [3]
     assert await unheard({2: "unreachable", 3: "unreachable"}, {2: INDEX, 3: INDEX - 1}) == [3]
     assert await unheard({2: "earlier version", 3: "yes"}, {2: INDEX}) == []
-    monkeypatch.setattr(propagation, "CONFIRM_SECONDS", 0.01)
+    monkeypatch.setattr(revocation_propagation, "CONFIRM_SECONDS", 0.01)
     assert await unheard({2: "earlier version", 3: "late"}, {2: INDEX - 1}) == [2, 3]

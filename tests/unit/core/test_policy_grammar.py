@@ -2,7 +2,7 @@
 
 import pytest
 
-from rivven.core.actions import (
+from rivven.core.permission_actions import (
     Permit,
     WordError,
     grants_of,

@@ -3,7 +3,7 @@
 import pytest
 
 from rivven.groups.share.delivery import REJECTED, Run, Terms, Window, next_offset, release_expired_locks
-from rivven.groups.share.progress import ShareProgress, progress_of
+from rivven.groups.share.partition_progress import ShareProgress, progress_of
 from rivven.groups.share.waiting_jobs import OpenRecords, WaitingJob, WaitingJobs, jobs_of, page_of
 
 

@@ -10,7 +10,7 @@ from rivven.groups.commands import DeleteGroup, ShareRequest
 from rivven.groups.groups import GroupMachine
 from rivven.groups.memory_charges import Pool
 from rivven.groups.settings import GroupSettings
-from rivven.groups.share import jobs
+from rivven.groups.share import job_delivery
 from rivven.groups.share.commands import Acknowledge, Acquire, Beat, FindPositions
 from rivven.groups.share.delivery import Delay, Offer, Span
 from rivven.groups.share.group import Describe
@@ -64,7 +64,7 @@ class Queue:
 
 @pytest.mark.parametrize("bound", ["count", "memory", "long name"])
 def test_share_group_at_its_limit_of_delayed_jobs_takes_no_more_until_some_finish(monkeypatch, bound):
-    monkeypatch.setattr(jobs, "WAITING_MAX", 2000 if bound == "count" else 10**6)
+    monkeypatch.setattr(job_delivery, "WAITING_MAX", 2000 if bound == "count" else 10**6)
     settings = {"offsets_bytes_max": 200_000} if bound == "memory" else {}
     queue = Queue("g" * (32_000 if bound == "long name" else 1), **settings)
     group = queue.fill()

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.topics import TopicCreated
-from rivven.features.tiered_storage.backup.logs import GroupOffsets
+from rivven.features.tiered_storage.backup.log_restore import GroupOffsets
 from rivven.groups import stored_records
 from rivven.groups.commands import CommitOffsets, MatchTopicIds, OffsetToCommit
 from rivven.groups.events import OffsetRemoved

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any
 
 from rivven.identity.authenticator import Authenticated, Credential, Deferred, Rejected, Step
-from rivven.identity.external_names import ExternalNames
+from rivven.identity.external_principal_names import ExternalNames
 from rivven.identity.issuers import Issuers, TrustedIssuer
 from rivven.identity.jwk_set import JwkSet, VerificationKey, parse_jwk_set
 from rivven.identity.jwt_verifier import JwtVerifier, Verdict

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from rivven.identity.external_names import ExternalNames, OwnNames
+from rivven.identity.external_principal_names import ExternalNames, OwnNames
 
 
 @dataclass

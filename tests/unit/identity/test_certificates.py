@@ -15,7 +15,7 @@ from rivven.identity.certificates import (
     CertificateAuthentication,
     read_certificate,
 )
-from rivven.identity.external_names import ExternalNames
+from rivven.identity.external_principal_names import ExternalNames
 from rivven.identity.principal_rules import name_mapping
 from rivven.rights.authorizer import Subject
 from rivven.tls.certificate import MalformedCertificate

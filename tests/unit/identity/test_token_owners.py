@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from rivven.cluster.metadata.forwarding import pack
-from rivven.core.actions import Grant, Pattern
+from rivven.core.permission_actions import Grant, Pattern
 from rivven.core.tasks import Tasks
-from rivven.features.tenants.delegation import HeldRights
+from rivven.features.tenants.delegated_role_admin import HeldRights
 from rivven.identity import token_owners
 from rivven.identity.authenticator import Credential
 from rivven.rights.authorizer import Action, Decision, Subject

@@ -8,7 +8,7 @@ import pytest
 
 from rivven.cluster.metadata.token_records import TokenOrigin
 from rivven.identity.authenticator import Authenticated, Credential, Rejected
-from rivven.identity.token_text import NewToken, TokenHashKey, new_token
+from rivven.identity.token_format import NewToken, TokenHashKey, new_token
 from rivven.identity.tokens import canonical_range, in_ranges
 from rivven.protocol.scram import ScramMechanism
 from rivven.types import Principal

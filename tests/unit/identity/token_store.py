@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from rivven.cluster.metadata.token_records import HashedSecret, Token
 from rivven.identity.authenticator import Authenticated, Rejected
-from rivven.identity.token_text import NewToken, TokenHashKey, TokenHashKeys, new_token, token_verifiers
+from rivven.identity.token_format import NewToken, TokenHashKey, TokenHashKeys, new_token, token_verifiers
 from rivven.identity.tokens import TokenAuthentication
 from rivven.types import Principal
 

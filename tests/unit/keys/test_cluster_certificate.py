@@ -8,7 +8,7 @@ from uuid import uuid4
 import pytest
 
 from rivven.cluster.metadata.key_operations import KeyOrder
-from rivven.keys.cluster.certificate import ClusterErasure
+from rivven.keys.cluster.erasure_certificate import ClusterErasure
 from rivven.keys.key_file import PrivateOsFiles
 from rivven.keys.secrets import Secrets
 from rivven.keys.shredding.certificate import CertificateRefused, verify_with_parts

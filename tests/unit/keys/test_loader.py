@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from rivven.config.storage import EncryptionConfig
-from rivven.core.extensions import Extensions, UnknownExtension
+from rivven.core.plugin_lookup import Extensions, UnknownExtension
 from rivven.keys.loader import PROVIDERS, load_provider
 from rivven.keys.metered_provider import OPERATIONS, OUTCOMES, ObservedProvider
 from rivven_keys.provider import (

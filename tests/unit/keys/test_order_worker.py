@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from rivven.cluster.metadata.key_operations import KeyOrder, KeyOrders
-from rivven.keys.cluster.worker import OrderWorker
+from rivven.keys.cluster.key_operation_runner import OrderWorker
 from tests.unit.keys.key_world import TOPIC, World, opens, sealed
 
 

@@ -8,10 +8,10 @@ from uuid import uuid4
 import pytest
 
 from rivven.cluster.metadata.key_operations import KeyOrder
-from rivven.cluster.metadata.remote_keys import RemoteKeys, RemoteKeyState
+from rivven.cluster.metadata.bucket_key_holders import RemoteKeys, RemoteKeyState
 from rivven.config.storage import RemoteConfig
 from rivven.errors import StorageFailed
-from rivven.keys.cluster.certificate import ClusterErasure
+from rivven.keys.cluster.erasure_certificate import ClusterErasure
 from rivven.keys.key_store_backup import StoreCopies, export_store, keks_in, remote_keys_in, topics_in
 from rivven.keys.keyring_file import KeyringFile
 from rivven.keys.operations import PlaintextHistory

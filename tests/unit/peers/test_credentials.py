@@ -13,7 +13,7 @@ import pytest
 from rivven.clock import SystemClock
 from rivven.cluster.peer_interfaces import Buffers, Call, Incompatible, Unanswered
 from rivven.config.value_types import parse_address
-from rivven.core.expiries import ExpiryList
+from rivven.core.credential_expiries import ExpiryList
 from rivven.core.start_failures import StartFailed
 from rivven.core.tasks import Tasks
 from rivven.peers.certificates import node_key, node_name

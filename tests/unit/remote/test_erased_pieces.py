@@ -2,7 +2,7 @@
 
 import pytest
 
-from rivven.features.tiered_storage.backup.logs import gap_filler_batch
+from rivven.features.tiered_storage.backup.log_restore import gap_filler_batch
 from rivven.log.compaction.batch import without_records
 from rivven.records.batch import iterate_batches, parse_header
 from tests.unit.log.harness import NOW, batch_of

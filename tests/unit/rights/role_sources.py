@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from rivven.cluster.metadata.roles import DynamicRole
-from rivven.core.actions import Permit
+from rivven.core.permission_actions import Permit
 from rivven.rights.roles import RoleDirectory
 
 

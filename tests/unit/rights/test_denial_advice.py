@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from rivven.core.actions import RESOURCE_TYPES, TYPE_WORDS, Permit, parse_member
+from rivven.core.permission_actions import RESOURCE_TYPES, TYPE_WORDS, Permit, parse_member
 from rivven.rights.authorizer import Action
 from rivven.rights.authorizer_chain import AuthorizerChain, wildcard_action
 from rivven.rights.explain import Explainer

@@ -7,7 +7,7 @@ import pytest
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.nodes import Node
 from rivven.cluster.metadata.roles import ERASE_RIGHT_LEVEL, DynamicRole, PutRole, Roles
-from rivven.core.actions import BUILT_IN_ROLES, Permit, grants_of
+from rivven.core.permission_actions import BUILT_IN_ROLES, Permit, grants_of
 from rivven.errors import RivvenError
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Decision

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven.core.actions import Permit, WordError
+from rivven.core.permission_actions import Permit, WordError
 from rivven.rights.authorizer import Action, Decision, Subject, Verdict
 from rivven.rights.authorizer_chain import SCOPE, SUPER_USERS
 from rivven.rights.explain import parse_question

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from rivven.core.actions import Permit, WordError
+from rivven.core.permission_actions import Permit, WordError
 from rivven.rights import rbac
 from rivven.rights.authorizer import Action, Subject, Verdict
 from rivven.rights.authorizer_chain import AuthorizerChain

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rivven.core.actions import Permit
+from rivven.core.permission_actions import Permit
 from rivven.rights.roles_file import FILE_BYTES_MAX, RolesFileProblem, parse_roles
 
 THE_DOCUMENT = b"""

@@ -2,7 +2,7 @@
 
 from itertools import product
 
-from rivven.core.actions import Permit, grants_of, parse_resource
+from rivven.core.permission_actions import Permit, grants_of, parse_resource
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Subject
 from rivven.rights.authorizer_chain import AuthorizerChain

@@ -2,8 +2,8 @@
 
 import pytest
 
-from rivven.core.actions import Permit, grants_of
-from rivven.features.tenants.delegation import HeldRights
+from rivven.core.permission_actions import Permit, grants_of
+from rivven.features.tenants.delegated_role_admin import HeldRights
 from rivven.rights.authorizer import Subject
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
 

@@ -8,7 +8,7 @@ import pytest
 from msgspec import msgpack
 
 from rivven.errors import ErrorCode, RivvenError
-from rivven.features.data_rules import jobs
+from rivven.features.data_rules import rule_engine_jobs
 from rivven.rules.patterns import Matcher
 from rivven.rules.payloads import CHECKED_JSON_BYTES_MAX
 from rivven.rules.rule import DataRule, MaskField, RulePlan, TextPattern, Validate
@@ -119,11 +119,11 @@ def run_job(monkeypatch):
         return find(matcher, text)
 
     monkeypatch.setattr(Matcher, "find", finding)
-    monkeypatch.setattr(jobs, "BATCH_SECONDS_MAX", 0.2)
-    monkeypatch.setattr(jobs, "STEP_SECONDS", 0.1)
-    monkeypatch.setattr(jobs, "_runners", {})
+    monkeypatch.setattr(rule_engine_jobs, "BATCH_SECONDS_MAX", 0.2)
+    monkeypatch.setattr(rule_engine_jobs, "STEP_SECONDS", 0.1)
+    monkeypatch.setattr(rule_engine_jobs, "_runners", {})
     rule = DataRule("mail", ("t",), MaskField(when="write", patterns=(TextPattern("email"),)))
-    return lambda work, data: jobs.apply_rules(0, msgpack.encode(RulePlan("t", (rule,))), [], work, data)[1]
+    return lambda work, data: rule_engine_jobs.apply_rules(0, msgpack.encode(RulePlan("t", (rule,))), [], work, data)[1]
 
 
 def test_batch_that_takes_too_long_to_mask_is_withheld_or_refused(run_job):

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from rivven.config.governance import PiiDetectionConfig
+from rivven.config.data_governance import PiiDetectionConfig
 from rivven.records.batch import Record, build_batch
 from rivven.rules.builtin_patterns import BUILTIN_PATTERNS
 from rivven.rules.engine import RuleEngine

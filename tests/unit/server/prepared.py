@@ -17,7 +17,7 @@ from rivven.api.memory_budget import MemoryBudget
 from rivven.api.permissions import Reach
 from rivven.api.produce import PRODUCE_RULES, ProduceHandler
 from rivven.api.produce_fast_path import prepare_produce
-from rivven.api.tail_fetch import prepare_fetch
+from rivven.api.fetch_fast_path import prepare_fetch
 from rivven.api.throttling import Throttling
 from rivven.audit.request_context import current_request_id
 from rivven.core.tasks import Tasks

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from rivven.api.context import RequestContext
+from rivven.api.request_context import RequestContext
 from rivven.api.dispatch import PIECES_WAITING, PRODUCE_PIECE, Dispatch
 from rivven.api.memory_budget import MemoryBudget
 from rivven.protocol import messages as m

@@ -11,9 +11,9 @@ import pytest
 
 from rivven.api.authorization_gate import Gate
 from rivven.api.produce_fast_path import BATCHES_MAX
-from rivven.api.tail_fetch import TailFetch
+from rivven.api.fetch_fast_path import TailFetch
 from rivven.api.throttling import RealmLimits
-from rivven.api.topic_handle import HANDLES_MAX, CheckedBatches, TopicHandle
+from rivven.api.topic_log_access import HANDLES_MAX, CheckedBatches, TopicHandle
 from rivven.core.timer_wheel import TimerWheel
 from rivven.errors import ErrorCode as E
 from rivven.errors import InvalidRecord

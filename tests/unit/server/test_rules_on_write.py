@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.errors import ErrorCode as E
 from rivven.features.data_rules.enforcer import Enforcer
-from rivven.features.data_rules.reports import Reports
+from rivven.features.data_rules.outcome_counts import Reports
 from rivven.features.data_rules.topic_rules import TopicRules
 from rivven.protocol.api import ApiKey
 from rivven.records.batch import Record, build_batch

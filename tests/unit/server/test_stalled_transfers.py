@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from rivven.api.context import RequestContext
+from rivven.api.request_context import RequestContext
 from rivven.api.memory_budget import Lease, MemoryBudget
 from rivven.clock import SystemClock
 from rivven.protocol import messages as m

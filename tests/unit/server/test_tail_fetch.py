@@ -8,10 +8,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from rivven.api import tail_fetch
+from rivven.api import fetch_fast_path
 from rivven.api.fast_paths import SKIPS_MAX
-from rivven.api.tail_fetch import TailFetch
-from rivven.api.topic_handle import TopicHandle
+from rivven.api.fetch_fast_path import TailFetch
+from rivven.api.topic_log_access import TopicHandle
 from rivven.api.tracing import RequestTracing
 from rivven.cluster.metadata.topic_names import soft_deleted_name
 from rivven.errors import ErrorCode
@@ -155,7 +155,7 @@ async def test_unexpected_error_on_the_fast_path_is_logged_and_the_handler_answe
 
 
 async def test_fetch_of_too_many_partitions_is_left_to_the_handler(node, monkeypatch):
-    monkeypatch.setattr(tail_fetch, "PARTITIONS_MAX", 1)
+    monkeypatch.setattr(fetch_fast_path, "PARTITIONS_MAX", 1)
     await fetched(node, {0: 0, 1: 0})
     await fetched(node, {0: 0})
     assert paths(node) == {"fast": 1, "general": 2}

@@ -8,7 +8,7 @@ from typing import Any
 
 from rivven.audit.events import AuditEvent
 from rivven.config.models import Config
-from rivven.core.expiries import ExpiryList
+from rivven.core.credential_expiries import ExpiryList
 from rivven.core.tasks import Tasks
 from rivven.telemetry import Metrics
 from rivven.tls.material import TlsMaterial

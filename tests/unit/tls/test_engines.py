@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519
 
 from rivven.clock import SystemClock
 from rivven.config.models import Config
-from rivven.core.expiries import ExpiryList
+from rivven.core.credential_expiries import ExpiryList
 from rivven.core.tasks import Tasks
 from rivven.telemetry import Metrics
 from rivven.tls.material import TlsMaterial

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from pydantic import BaseModel
 
 from rivven.config.models import Config
-from rivven.features.bridges.expiries import CERTIFICATE_PROPERTIES
+from rivven.features.bridges.certificate_expiries import CERTIFICATE_PROPERTIES
 from rivven.peers.credentials import LiveCredentials
 from rivven.peers.tls_config_check import verify_node
 from rivven.tls.certificate_settings import HELD, OUTGOING

@@ -25,7 +25,7 @@ from rivven.cluster.metadata.roles import RoleDeleted, RoleRevoked, Roles
 from rivven.cluster.metadata.tenants.realms import RealmDropped, RealmEvent
 from rivven.cluster.metadata.topics import TopicDeleted, Topics
 from rivven.cluster.metadata.users import ScramDeleted, deleted_users
-from rivven.core.actions import TYPE_WORDS
+from rivven.core.permission_actions import TYPE_WORDS
 from rivven.protocol.namespaces import realm_of, strip_namespace_prefix, tenant_of
 from rivven.types import AclBinding
 

@@ -12,7 +12,7 @@ from typing import ClassVar
 from msgspec import Struct, json, structs
 
 from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image, struct_codec
-from rivven.config.name_prefixes import prefixes_problem
+from rivven.config.principal_prefixes import prefixes_problem
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.machine.command import Command
 

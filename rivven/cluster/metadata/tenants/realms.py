@@ -51,7 +51,7 @@ from rivven.cluster.metadata.roles import MEMBERS_PER_COMMAND_MAX, RoleDeleted, 
 from rivven.cluster.metadata.tenants.idp_issuers import IdpIssuers
 from rivven.cluster.metadata.tenants.resource_counts import BOUNDS, CODE_BYTES, SCHEMA_BYTES, count_changes
 from rivven.cluster.metadata.tenants.rule_versions import rules_version
-from rivven.cluster.metadata.tenants.sharing import Sharing
+from rivven.cluster.metadata.tenants.topic_sharing import Sharing
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.cluster.metadata.topic_names import TRAIL_TOPIC
 from rivven.cluster.metadata.topic_state import Topic

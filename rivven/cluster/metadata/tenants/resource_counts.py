@@ -31,7 +31,7 @@ from rivven.cluster.metadata.roles import (
     RoleRevoked,
     Roles,
 )
-from rivven.cluster.metadata.tenants.sharing import (
+from rivven.cluster.metadata.tenants.topic_sharing import (
     ExportDropped,
     ImportDropped,
     Sharing,

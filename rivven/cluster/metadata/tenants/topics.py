@@ -12,7 +12,7 @@ from rivven.cluster.metadata.commands import CreatePartitions, CreateTopic, Rest
 from rivven.cluster.metadata.group_configs import GROUPS_MAX, GroupConfigs, GroupConfigsChanged
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.tenants.realms import SOFT_DELETED_PARTITIONS
-from rivven.cluster.metadata.tenants.sharing import Sharing
+from rivven.cluster.metadata.tenants.topic_sharing import Sharing
 from rivven.cluster.metadata.topics import CLUSTER_PARTITIONS_MAX, PARTITIONS_TOTAL_MAX, Topics
 from rivven.core.fair_share import allowance
 from rivven.errors import ErrorCode, RivvenError

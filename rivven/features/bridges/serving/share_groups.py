@@ -13,14 +13,14 @@ from typing import Annotated, Final
 
 from msgspec import Meta, Struct, json
 
-from rivven.api.context import RequestContext
+from rivven.api.request_context import RequestContext
 from rivven.api.share.coordinator_relay import Relay
 from rivven.cluster.metadata.group_configs import GroupConfigs
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.share.group import Describe, ShareGroup, terms_of
-from rivven.groups.share.progress import ShareProgress, progress_of
+from rivven.groups.share.partition_progress import ShareProgress, progress_of
 from rivven.protocol.namespaces import strip_namespace_prefix
 from rivven.types import Operation, ResourceType
 

@@ -8,8 +8,8 @@ from typing import Any
 from rivven.audit.event_reader import EventFilter, parse
 from rivven.audit.file_tail import timestamp_of
 from rivven.audit.tenant_verify import TenantVerifier
-from rivven.audit.time_ranges import seconds_of
-from rivven.cluster.metadata.audit_trail_heads import AuditHeads, AuditKey
+from rivven.audit.time_range_search import seconds_of
+from rivven.cluster.metadata.audit_trail_hashes import AuditHeads, AuditKey
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants.deletions import audit_topic_of
 from rivven.core.time_slices import current_time_slice

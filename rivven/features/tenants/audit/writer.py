@@ -36,7 +36,7 @@ from rivven.audit.request_context import current_request_id
 from rivven.audit.signing import Signer
 from rivven.audit.tenant_chain import STOP, TenantChain
 from rivven.audit.trail import seconds_to_next_period
-from rivven.cluster.metadata.audit_trail_heads import AuditHeads, AuditKey, KeepAuditKey
+from rivven.cluster.metadata.audit_trail_hashes import AuditHeads, AuditKey, KeepAuditKey
 from rivven.cluster.metadata.tenants.deletions import audit_topic_of
 from rivven.cluster.metadata.tenants.realms import Tenant
 from rivven.core.fair_share import allowance

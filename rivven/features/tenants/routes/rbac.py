@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, TypeVar
 from pydantic import Field
 
 from rivven.api.permissions import Filter, Reach
-from rivven.api.realms import LiveRealms
+from rivven.api.realm_security import LiveRealms
 from rivven.cluster.metadata.tenants.realms import ChangeRules
-from rivven.core.actions import WordError, check_role_name, parse_member, parse_policy, policies_of
+from rivven.core.permission_actions import WordError, check_role_name, parse_member, parse_policy, policies_of
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.problem_details import Problem

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
-from rivven.cluster.metadata.tenants.sharing import (
+from rivven.cluster.metadata.tenants.topic_sharing import (
     UNMASK_MAX,
     ExportTopic,
     ImportTopic,
@@ -26,7 +26,7 @@ from rivven.protocol.namespaces import realm_of, strip_namespace_prefix
 from rivven.types import Operation, ResourceType
 
 if TYPE_CHECKING:
-    from rivven.api.realms import Realm
+    from rivven.api.realm_security import Realm
 
 _NAMESPACE = "[a-z0-9-]{1,30}/[a-z0-9-]{1,30}"
 _TOPIC = f"[a-zA-Z0-9._-]{{1,{NAME_CHARACTERS_MAX}}}"

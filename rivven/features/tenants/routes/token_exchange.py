@@ -15,7 +15,7 @@ from pydantic import BaseModel, Field
 from rivven.api.permissions import Open, Permission, Reach, Self_
 from rivven.audit.events import Fact
 from rivven.cluster.metadata.tenants.idp_issuers import RotateSigningKey
-from rivven.core.actions import WordError
+from rivven.core.permission_actions import WordError
 from rivven.features.tenants.start import TenantsFeature
 from rivven.http.admin.authentication import unauthenticated
 from rivven.http.admin.oauth import ACCESS_TOKEN, OAuthProblem, TokenForm

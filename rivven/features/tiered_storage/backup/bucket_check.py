@@ -14,10 +14,10 @@ from contextlib import contextmanager
 from typing import Any, Final, Literal, NamedTuple, TypeVar
 
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.remote_folders import RemoteFolders
+from rivven.cluster.metadata.bucket_folders import RemoteFolders
 from rivven.cluster.metadata.topic_state import Topic
-from rivven.features.tiered_storage.backup import objects
-from rivven.features.tiered_storage.backup.objects import Contents
+from rivven.features.tiered_storage.backup import object_format
+from rivven.features.tiered_storage.backup.object_format import Contents
 from rivven.remote.bucket import Altered, Bucket, Missing
 from rivven.remote.faults import BucketFaults
 from rivven.remote.manifest import HEAD_NAME, ManifestEntry, Piece, entries_ending_after, topic_folder
@@ -47,7 +47,7 @@ class Unreported(BucketFaults):
 async def status_of(bucket: Bucket, now_ms: Callable[[], int]) -> dict[str, Any]:
     """Returns the backup's status from its plaintext labels, which needs no key. Raises BucketError."""
     owner, _ = await read_owner(bucket)
-    contents = await objects.read_contents(bucket)
+    contents = await object_format.read_contents(bucket)
     snapshot, complete_ms = contents.snapshot, contents.complete_ms
     beats = {(beat.generation, beat.node): beat for beat in contents.heartbeats.values()}
     stores = []
@@ -139,11 +139,11 @@ class BucketCheck:
         names = await self._list_folder("")
         folders = image().of(RemoteFolders)
         known = [*folders.released, *((topic_id, folders.era(topic_id)) for topic_id in image().topics_by_id)]
-        names -= {OWNER_KEY, FENCE_KEY, objects.FOLDER, "probe/", *(topic_folder(*each) for each in known)}
+        names -= {OWNER_KEY, FENCE_KEY, object_format.FOLDER, "probe/", *(topic_folder(*each) for each in known)}
         names |= {
             each.key
-            for each in await self._bucket.list(objects.FOLDER)
-            if not objects.is_backup_key(each.key)
+            for each in await self._bucket.list(object_format.FOLDER)
+            if not object_format.is_backup_key(each.key)
         }
         await self._report_unknown_names(names, "", "it belongs to no topic of this cluster")
 
@@ -152,12 +152,12 @@ class BucketCheck:
         self.findings += (
             ObjectFinding("altered", key, "", why) for key, why in self._contents.altered.items()
         )
-        snapshot = objects.snapshot_key(generation)
-        for key in (snapshot, *(objects.store_key(generation, member) for member in members)):
+        snapshot = object_format.snapshot_key(generation)
+        for key in (snapshot, *(object_format.store_key(generation, member) for member in members)):
             if key not in self._contents.altered:
                 with self._errors_as_findings(key):
-                    stored = (await self._bucket.get(key, 0, objects.OBJECT_BYTES_MAX)).data
-                    check = objects.unseal if key == snapshot else objects.check_hmac
+                    stored = (await self._bucket.get(key, 0, object_format.OBJECT_BYTES_MAX)).data
+                    check = object_format.unseal if key == snapshot else object_format.check_hmac
                     await asyncio.to_thread(check, key, stored, secret)
                     self.objects, self.bytes = self.objects + 1, self.bytes + len(stored)
 

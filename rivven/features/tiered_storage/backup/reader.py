@@ -24,8 +24,8 @@ from rivven.cluster.metadata import records
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.shared_secrets import SharedSecrets, secret_digest
 from rivven.errors import StorageFailed
-from rivven.features.tiered_storage.backup import objects
-from rivven.features.tiered_storage.backup.objects import Contents, SnapshotLabel, StoreLabel
+from rivven.features.tiered_storage.backup import object_format
+from rivven.features.tiered_storage.backup.object_format import Contents, SnapshotLabel, StoreLabel
 from rivven.keys.bootstrap import MetadataKey
 from rivven.keys.key_file import VERSION, PrivateOsFiles
 from rivven.keys.key_store import SECRET_MAGIC, STATE_MAGIC, STATE_NAME, StoredTopic
@@ -70,9 +70,9 @@ class OpenedBackup:
     async def open(self, snapshot: SnapshotLabel) -> None:
         """Decrypts every key store that a provider has the KEK for, and then the metadata snapshot."""
         if not self.contents.stores:
-            raise Missing(f"{objects.FOLDER} has no key store")
+            raise Missing(f"{object_format.FOLDER} has no key store")
         for key in self.contents.stores:
-            stored = (await self._bucket.get(key, 0, objects.OBJECT_BYTES_MAX)).data
+            stored = (await self._bucket.get(key, 0, object_format.OBJECT_BYTES_MAX)).data
             if opened := await asyncio.to_thread(self._open_store, key, stored, snapshot.cluster_id):
                 self.stores.append(opened)
         self.stores.sort(key=lambda store: (store.label.generation, store.label.taken_ms), reverse=True)
@@ -80,17 +80,17 @@ class OpenedBackup:
             raise KeksMissing(
                 f"decrypting the metadata needs {self._describe_keks(list(self.contents.stores.values()))}"
             )
-        key = objects.snapshot_key(snapshot.generation)
-        stored = (await self._bucket.get(key, 0, objects.OBJECT_BYTES_MAX)).data
+        key = object_format.snapshot_key(snapshot.generation)
+        stored = (await self._bucket.get(key, 0, object_format.OBJECT_BYTES_MAX)).data
         try:
-            for record in records_of(objects.unseal(key, stored, self.stores[0].secrets[BACKUP_SEALING])):
+            for record in records_of(object_format.unseal(key, stored, self.stores[0].secrets[BACKUP_SEALING])):
                 self.image.apply(records.decode(record))
         except ValueError as error:
             raise StorageFailed(f"{key} is from a later version: {error}") from None
 
     def _open_store(self, key: str, stored: bytes, cluster_id: str) -> OpenedStore | None:
         """Decrypts one key store. Returns None if no provider can unwrap its node's metadata key."""
-        label = objects.parse_label(key, stored, StoreLabel)
+        label = object_format.parse_label(key, stored, StoreLabel)
         try:
             file = json.decode(label.bootstrap)
             wrapped = WrappedKey(str(file["provider"]), str(file["kek"]), b64decode(file["wrapped"]))
@@ -106,9 +106,9 @@ class OpenedBackup:
                 continue
             self._refusals.pop(wrapped.key_id, None)
             metadata_key = MetadataKey(PrivateOsFiles(), "", cluster_id, wrapped, secret)
-            content = objects.unseal(key, stored[: -objects.TAG_BYTES], metadata_key.backup_key())
+            content = object_format.unseal(key, stored[: -object_format.TAG_BYTES], metadata_key.backup_key())
             shared, files = msgpack.decode(content, type=tuple[bytes, dict[str, bytes]])
-            objects.check_hmac(key, stored, shared)
+            object_format.check_hmac(key, stored, shared)
             opened = {
                 name: open_secret(metadata_key.secrets_key(), name, _payload(path, files[path]))
                 for path in files

@@ -21,10 +21,10 @@ from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.regions import location_violation
 from rivven.config.models import Config
 from rivven.config.processes import PROCESSES_NAME
-from rivven.core.extensions import UnknownExtension
+from rivven.core.plugin_lookup import UnknownExtension
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.errors import RivvenError
-from rivven.features.tiered_storage.backup import objects
+from rivven.features.tiered_storage.backup import object_format
 from rivven.features.tiered_storage.backup.bucket_check import Unreported, status_of
 from rivven.features.tiered_storage.backup.reader import KeksMissing, OpenedBackup
 from rivven.features.tiered_storage.backup.restore_preparation import Restoration, writing_nodes
@@ -95,7 +95,7 @@ async def _restore(config: Config, options: RestoreOptions) -> dict[str, Any]:
         _check_node(config)
         store = RemoteStore(bucket, Unreported(), SystemClock())
         owner, etag = await read_owner(bucket)
-        contents = await objects.read_contents(bucket)
+        contents = await object_format.read_contents(bucket)
         for why in contents.altered.values():
             raise StartFailed(f"the backup is damaged: {why}", "put the object back", ExitCode.STORAGE)
         if (snapshot := contents.snapshot) is None:
@@ -125,7 +125,7 @@ async def _restore(config: Config, options: RestoreOptions) -> dict[str, Any]:
         return facts | {"restored": not options.dry_run}
 
 
-async def _require_no_writers(store: RemoteStore, contents: objects.Contents, generation: int) -> None:
+async def _require_no_writers(store: RemoteStore, contents: object_format.Contents, generation: int) -> None:
     for beat in contents.heartbeats.values():
         if beat.turned_off and beat.generation == generation:
             reason = (

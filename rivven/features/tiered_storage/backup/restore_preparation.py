@@ -20,17 +20,17 @@ from msgspec import json
 from msgspec.structs import replace
 
 from rivven.cluster.metadata.placement import RECOVERY_LEAP
-from rivven.cluster.metadata.remote_folders import RemoteFolders
-from rivven.cluster.metadata.remote_keys import RemoteKeyState
+from rivven.cluster.metadata.bucket_folders import RemoteFolders
+from rivven.cluster.metadata.bucket_key_holders import RemoteKeyState
 from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC
 from rivven.cluster.metadata.topic_settings import running_config
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.config.topic_settings import TopicConfig
-from rivven.features.tiered_storage.backup import objects
+from rivven.features.tiered_storage.backup import object_format
 from rivven.features.tiered_storage.backup.bucket_check import BucketCheck, for_each
-from rivven.features.tiered_storage.backup.former_folders import folder_end_offset, former_folder_versions
-from rivven.features.tiered_storage.backup.logs import SplitTransactions
-from rivven.features.tiered_storage.backup.objects import Contents
+from rivven.features.tiered_storage.backup.former_bucket_folders import folder_end_offset, former_folder_versions
+from rivven.features.tiered_storage.backup.log_restore import SplitTransactions
+from rivven.features.tiered_storage.backup.object_format import Contents
 from rivven.features.tiered_storage.backup.reader import KeksMissing, OpenedBackup, RestoredKeys
 from rivven.groups.topic_renames import owner_of
 from rivven.keys.topic_keyring import TopicKey
@@ -49,7 +49,7 @@ async def writing_nodes(bucket: Bucket, contents: Contents) -> list[int]:
     watch_ms = max((2 * beat.period_ms + GRACE_MS for beat in recent.values()), default=0)
     for _ in range(0, watch_ms, 500):
         await asyncio.sleep(0.5)
-        later = (await objects.read_contents(bucket, recent)).heartbeats
+        later = (await object_format.read_contents(bucket, recent)).heartbeats
         if nodes := sorted({beat.node for key, beat in later.items() if beat != recent[key]}):
             return nodes
     return []

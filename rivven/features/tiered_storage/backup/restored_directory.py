@@ -25,14 +25,14 @@ from rivven.app.storage import RESTORING_NAME, Storage
 from rivven.audit.events import INTENT, SUCCESS, AuditEvent, Fact
 from rivven.clock import SystemClock
 from rivven.cluster.metadata import records
-from rivven.cluster.metadata.remote_keys import FormerKeks, RemoteKeys
+from rivven.cluster.metadata.bucket_key_holders import FormerKeks, RemoteKeys
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC, TRAIL_TOPIC
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.config.models import Config
 from rivven.config.processes import PROCESSES_NAME
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.errors import StorageFailed
-from rivven.features.tiered_storage.backup import logs
+from rivven.features.tiered_storage.backup import log_restore
 from rivven.features.tiered_storage.backup.bucket_check import for_each
 from rivven.features.tiered_storage.backup.reader import OpenedBackup
 from rivven.features.tiered_storage.backup.restore_preparation import Restoration
@@ -248,13 +248,13 @@ async def _restore_logs(storage: Storage, restoration: Restoration) -> None:
         markers = await restoration.markers_of(topic.topic_id, archive)
         read_locally = config.compacted or (topic.internal and topic.name != TRAIL_TOPIC)
         if read_locally or restoration.is_in_former_folder(topic, archive):
-            offsets = logs.GroupOffsets(restoration.end_of) if topic.name == GROUP_TOPIC else None
+            offsets = log_restore.GroupOffsets(restoration.end_of) if topic.name == GROUP_TOPIC else None
             start = restoration.start_of(topic.topic_id, index)
-            await logs.Download(directory, log, archive, start, offsets).run(epoch, markers)
+            await log_restore.Download(directory, log, archive, start, offsets).run(epoch, markers)
         else:
             if not markers and topic.topic_id not in restoration.image.mirrors:  # A mirror adds no offset.
-                markers = await logs.gap_filler_batch(archive)
-            await logs.start_log_at_remote_end(
+                markers = await log_restore.gap_filler_batch(archive)
+            await log_restore.start_log_at_remote_end(
                 directory, log, archive, restoration.era(topic), epoch, markers
             )
 

@@ -13,7 +13,7 @@ from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.types import Operation
 
 if TYPE_CHECKING:
-    from rivven.features.tiered_storage.backup.inspection import RemoteInspection
+    from rivven.features.tiered_storage.backup.status_and_verify import RemoteInspection
 
 
 class BackedUpStore(BaseModel):

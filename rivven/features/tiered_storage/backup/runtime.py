@@ -7,7 +7,7 @@ from contextlib import suppress
 from uuid import UUID
 
 from rivven.app.services import Services, Stage
-from rivven.features.tiered_storage.backup.inspection import RemoteInspection
+from rivven.features.tiered_storage.backup.status_and_verify import RemoteInspection
 from rivven.features.tiered_storage.backup.writer import BackupWriter, StoreCopy
 from rivven.features.tiered_storage.service import Tiering
 from rivven.keys.agreed_secret import AgreedSecret

@@ -27,12 +27,12 @@ from uuid import UUID
 from msgspec import json, msgpack
 
 from rivven.cluster.metadata import records
-from rivven.cluster.metadata.audit_trail_heads import AuditHeadKept
-from rivven.cluster.metadata.bucket_fence import FenceAdvanced
+from rivven.cluster.metadata.audit_trail_hashes import AuditHeadKept
+from rivven.cluster.metadata.bucket_fencing_token import FenceAdvanced
 from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.image import ImageReplaced
-from rivven.cluster.metadata.remote_folders import FolderReleased
-from rivven.cluster.metadata.remote_keys import RemoteKeys, rotation_round_of_key
+from rivven.cluster.metadata.bucket_folders import FolderReleased
+from rivven.cluster.metadata.bucket_key_holders import RemoteKeys, rotation_round_of_key
 from rivven.cluster.metadata.replica_history import TopicHolders
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import TopicDeleted
@@ -40,9 +40,9 @@ from rivven.cluster.peer_interfaces import Membership
 from rivven.cluster.replicas import Replicas
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import RivvenError, StorageFailed
-from rivven.features.tiered_storage.backup import objects
+from rivven.features.tiered_storage.backup import object_format
 from rivven.features.tiered_storage.backup.backlog import UploadBacklog, UploadProgress
-from rivven.features.tiered_storage.backup.objects import L, SnapshotLabel, StoreLabel, WriterHeartbeat
+from rivven.features.tiered_storage.backup.object_format import L, SnapshotLabel, StoreLabel, WriterHeartbeat
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.key_store_backup import topics_in
 from rivven.machine.journal_frames import payload_of
@@ -182,7 +182,7 @@ class BackupWriter:
         try:
             await self._claim_bucket()
             if self._earlier_ms is None:
-                self._earlier_ms = (await objects.read_contents(self._store.bucket)).complete_ms
+                self._earlier_ms = (await object_format.read_contents(self._store.bucket)).complete_ms
             if (now := self._store.clock.monotonic()) - self._renewed_at >= RENEWAL_SECONDS:
                 self._renewed_at = now
                 self._uploaded = None
@@ -259,10 +259,10 @@ class BackupWriter:
         member = nodes.require_node(self._metadata.node_id).member if nodes.by_id else 0
         content = await asyncio.to_thread(self._sealed_store, fields, member, heads, secret)
         # A conditional write keeps an abandoned request from overwriting a later one.
-        key = objects.store_key(self._generation, member)
+        key = object_format.store_key(self._generation, member)
         found, etag = await self._read_label(key, StoreLabel)
         if found is not None:
-            self._check_no_key_is_lost(found, objects.parse_label(key, content, StoreLabel))
+            self._check_no_key_is_lost(found, object_format.parse_label(key, content, StoreLabel))
         self._store.check_writable()
         await self._store.put_if(key, content, etag)
         self._uploaded = version
@@ -299,14 +299,14 @@ class BackupWriter:
             remote_keys=tuple(key_id.hex() for stored in topics for key_id in stored.remote_ids),
             uploaded={folder: tuple(indexes) for folder, indexes in heads.items()},
         )
-        sealed = objects.seal(label, copy.secret, msgpack.encode((secret, copy.files)))
-        return sealed + objects.hmac_of(sealed, secret)
+        sealed = object_format.seal(label, copy.secret, msgpack.encode((secret, copy.files)))
+        return sealed + object_format.hmac_of(sealed, secret)
 
     async def _upload_metadata(self, secret: bytes, *, even_as_follower: bool) -> None:
         """Uploads a snapshot of the metadata to the backup. A node other than the controller does so only if
         the caller asks for it, and the snapshot in the bucket is too old.
         """
-        key, changes, needed = objects.snapshot_key(self._generation), self._changes, self._changed_index
+        key, changes, needed = object_format.snapshot_key(self._generation), self._changes, self._changed_index
         found, etag = await self._read_label(key, SnapshotLabel)
         if not self._is_controller:
             # The metadata index decreases only in a recovery, and then the controller overwrites the
@@ -325,7 +325,7 @@ class BackupWriter:
                 records.encode(event)
                 async for event in iterate_with_pauses(await self._encryption_histories())
             ]
-        content = await asyncio.to_thread(lambda: objects.seal(label, secret, payload_of(encoded)))
+        content = await asyncio.to_thread(lambda: object_format.seal(label, secret, payload_of(encoded)))
         self._store.check_writable()
         try:
             await self._store.put_if(key, content, etag)
@@ -351,7 +351,7 @@ class BackupWriter:
     async def _read_label(self, key: str, kind: type[L]) -> tuple[L | None, str | None]:
         with self._store.reporting("reading the backup"):
             try:
-                return await objects.read_label(self._store.bucket, key, kind)
+                return await object_format.read_label(self._store.bucket, key, kind)
             except Missing:
                 return None, None
             except Altered:
@@ -367,7 +367,7 @@ class BackupWriter:
             awaited=tuple(sorted(image.nodes.alive.union(*(row.synced for row in rows)))),
             stopped=stopped,
         )
-        await self._store.put(objects.heartbeat_key(self._generation, beat.node), [json.encode(beat)])
+        await self._store.put(object_format.heartbeat_key(self._generation, beat.node), [json.encode(beat)])
 
     async def _delete_outdated_objects(self) -> None:
         """Deletes backup objects of earlier generations and former members, except keys still needed."""
@@ -376,17 +376,17 @@ class BackupWriter:
         if members == self._cleaned[0] and now - self._cleaned[1] < CLEANING_SECONDS:
             return
         with self._store.reporting("reading the backup"):
-            contents = await objects.read_contents(self._store.bucket)
+            contents = await object_format.read_contents(self._store.bucket)
             folders = await self._store.bucket.folders("")
-        if objects.snapshot_key(self._generation) not in contents.snapshots:
+        if object_format.snapshot_key(self._generation) not in contents.snapshots:
             return
         # The image must be no older than the listing, or a new member would be unknown.
         image = self._metadata.image
         members = {node.member for node in image.nodes.by_id.values()} or {0}
-        stores = {objects.store_key(self._generation, member) for member in members}
-        kept = {objects.heartbeat_key(self._generation, node) for node in image.nodes.by_id}
-        kept |= {*stores, objects.heartbeat_key(self._generation, self._metadata.node_id)}
-        kept.add(objects.snapshot_key(self._generation))
+        stores = {object_format.store_key(self._generation, member) for member in members}
+        kept = {object_format.heartbeat_key(self._generation, node) for node in image.nodes.by_id}
+        kept |= {*stores, object_format.heartbeat_key(self._generation, self._metadata.node_id)}
+        kept.add(object_format.snapshot_key(self._generation))
         # A former key store stays while it has a remote key that no current one has, or while it names an
         # existing folder of a topic that the metadata does not know.
         needed = {key for state in image.of(RemoteKeys).by_topic.values() for key in state.holders}

@@ -70,13 +70,13 @@ GUARDS = {
     ),
     "owning a fetch session": (Guard("api/fetch_sessions.py", "session.owner != owner", "False"), "tenants"),
     "owning a connection": (
-        Guard("http/admin/sessions.py", "call.chosen in (realm, tenant_of(realm))", "True"),
+        Guard("http/admin/client_sessions.py", "call.chosen in (realm, tenant_of(realm))", "True"),
         "tenants",
     ),
     "the check of producer ids": (Guard("transactions/service.py", "if not shared and ", "if "), "tenants"),
-    "the operator's reach": (Guard("api/realms.py", " or reach is _OPERATOR", ""), "tenants"),
+    "the operator's reach": (Guard("api/realm_security.py", " or reach is _OPERATOR", ""), "tenants"),
     "the tenant's reach": (
-        Guard("api/realms.py", "self.tenant if reach is _TENANT else self", "self"),
+        Guard("api/realm_security.py", "self.tenant if reach is _TENANT else self", "self"),
         "namespaces",
     ),
     "the operator's routes": (Guard(_ROUTING, "if not row.in_realms:", "if False:"), "tenants"),

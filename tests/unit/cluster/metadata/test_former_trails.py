@@ -3,8 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from rivven.cluster.metadata import audit_trail_heads
-from rivven.cluster.metadata.audit_trail_heads import AuditHeads, KeepAuditHead, NoteTrailCopy, TrailCopy
+from rivven.cluster.metadata import audit_trail_hashes
+from rivven.cluster.metadata.audit_trail_hashes import AuditHeads, KeepAuditHead, NoteTrailCopy, TrailCopy
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.nodes import ClusterChanged, Node, NodeChanged, NodeRemoved, member_of
 from rivven.cluster.metadata.placement import Placement, RemoveNode, ReplaceNode
@@ -89,7 +89,7 @@ def test_copy_is_not_noted_below_its_level_or_for_an_unknown_trail(level, member
 
 
 def test_oldest_former_trail_is_forgotten_beyond_the_limit(monkeypatch):
-    monkeypatch.setattr(audit_trail_heads, "FORMER_TRAILS_MAX", 1)
+    monkeypatch.setattr(audit_trail_hashes, "FORMER_TRAILS_MAX", 1)
     cluster = Cluster()
     cluster.does(RemoveNode(2))
     cluster.join(NEW)

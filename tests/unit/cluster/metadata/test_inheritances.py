@@ -22,9 +22,9 @@ from rivven.cluster.metadata.registry.subjects import Subjects
 from rivven.cluster.metadata.tenants.realms import CreateTenant, InRealm, Tenant
 from rivven.errors import RivvenError
 from rivven.features.bridges.mirror_plan import SourceTopic
-from rivven.features.bridges.serving.policy import topic_policy
+from rivven.features.bridges.serving.topic_governance import topic_policy
 from rivven.features.data_rules.enforcer import Enforcer
-from rivven.features.data_rules.plans import TopicPlan
+from rivven.features.data_rules.plan_builder import TopicPlan
 from rivven.features.transforms.rights import TransformRights
 from rivven.rules.rule import DataRule, MaskField
 from tests.unit.cluster.metadata.bridging import THEIRS, WEST, follow, run

@@ -21,7 +21,7 @@ from rivven.cluster.metadata.replica_history import Holders
 from rivven.cluster.metadata.shared_secrets import SharedSecret, SharedSecrets, ShareSecret
 from rivven.cluster.metadata.topics import Placed, TopicConfigsChanged
 from rivven.errors import RivvenError
-from rivven.keys.cluster.certificate import ClusterErasure
+from rivven.keys.cluster.erasure_certificate import ClusterErasure
 from tests.unit.cluster.metadata.key_world import ONE, TWO, World
 
 

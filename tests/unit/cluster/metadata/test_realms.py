@@ -34,7 +34,7 @@ from rivven.cluster.metadata.tenants.realms import (
     SetUpTenant,
     Tenant,
 )
-from rivven.core.actions import Permit
+from rivven.core.permission_actions import Permit
 from rivven.errors import ErrorCode
 from rivven.protocol.scram import ScramMechanism, verifier_from_salted_password
 from rivven.types import AclBinding, Operation, PatternType, Permission, ResourceType

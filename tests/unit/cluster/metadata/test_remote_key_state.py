@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from rivven.cluster.metadata.nodes import ClusterChanged, NodeChanged
-from rivven.cluster.metadata.remote_keys import (
+from rivven.cluster.metadata.bucket_key_holders import (
     AllowPlainObjects,
     HoldRemoteKey,
     ReleaseRemoteKey,

@@ -10,7 +10,7 @@ from rivven.cluster.metadata import records, roles
 from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.roles import DeleteRole, DynamicRole, GrantRole, PutRole, RevokeRole, Roles
-from rivven.core.actions import Permit
+from rivven.core.permission_actions import Permit
 from rivven.errors import ErrorCode, RivvenError
 from tests.unit.cluster.metadata.controller import do
 

@@ -5,7 +5,7 @@ from uuid import uuid4
 import pytest
 
 from rivven.cluster.metadata.commands import CreateTopic, DeleteTopic
-from rivven.cluster.metadata.tenants import resource_counts, sharing
+from rivven.cluster.metadata.tenants import resource_counts, topic_sharing
 from rivven.cluster.metadata.tenants.realms import (
     ChangeTenant,
     CreateNamespace,
@@ -14,7 +14,7 @@ from rivven.cluster.metadata.tenants.realms import (
     InRealm,
     Tenant,
 )
-from rivven.cluster.metadata.tenants.sharing import ExportTopic, ImportTopic, export_granting_read
+from rivven.cluster.metadata.tenants.topic_sharing import ExportTopic, ImportTopic, export_granting_read
 from rivven.cluster.metadata.topics import Topics
 from rivven.errors import ErrorCode
 from tests.unit.cluster.metadata.deciding import FULL, refusal, restored, run
@@ -84,8 +84,8 @@ def test_topic_cannot_be_created_with_the_name_of_an_imported_topic(machine):
 
 
 def test_exports_and_imports_are_bounded_and_a_deleted_topic_frees_its_export(machine, source, monkeypatch):
-    monkeypatch.setattr(sharing, "EXPORTS_MAX", 1)
-    monkeypatch.setattr(sharing, "IMPORTS_MAX", 1)
+    monkeypatch.setattr(topic_sharing, "EXPORTS_MAX", 1)
+    monkeypatch.setattr(topic_sharing, "IMPORTS_MAX", 1)
     second = exporting(machine, "second")
     assert "1 exports" in refusal(machine, second, FULL)
     run(machine, DeleteTopic(machine.image.topics[source].topic_id))
@@ -102,7 +102,7 @@ def test_limit_on_topic_imports_applies_to_a_tenant_across_all_its_namespaces(ma
     monkeypatch.setitem(resource_counts.BOUNDS, "exports and imports", 1)
     second = inside(machine, other.name, ImportTopic(other.name, OWNER, "orders", "orders"))
     assert "at most 1 exports and imports" in refusal(machine, second, FULL)
-    run(machine, inside(machine, READER, sharing.WithdrawImport("their.orders")))
+    run(machine, inside(machine, READER, topic_sharing.WithdrawImport("their.orders")))
     run(machine, second)
 
 

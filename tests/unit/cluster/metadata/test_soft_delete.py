@@ -10,10 +10,10 @@ from rivven.cluster.metadata.data_rules import REVISIONS_MAX, DataRules, PutData
 from rivven.cluster.metadata.forwarding import reply_for_retry
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
-from rivven.cluster.metadata.remote_folders import RemoteFolders, UseFolder
+from rivven.cluster.metadata.bucket_folders import RemoteFolders, UseFolder
 from rivven.cluster.metadata.tenants.deletions import BeginEnding, DeleteSomeTopics
 from rivven.cluster.metadata.tenants.realms import CreateNamespace, CreateTenant, InRealm, Tenant
-from rivven.cluster.metadata.tenants.sharing import ExportTopic, Sharing
+from rivven.cluster.metadata.tenants.topic_sharing import ExportTopic, Sharing
 from rivven.cluster.metadata.topics import PARTITIONS_TOTAL_MAX
 from rivven.errors import RivvenError
 from rivven.rules.rule import DataRule, MaskField

@@ -19,7 +19,7 @@ from rivven.features.bridges.promotion_warnings import (
     format_note,
     warnings_about,
 )
-from rivven.features.bridges.queues import QueuePlan
+from rivven.features.bridges.share_group_sync import QueuePlan
 
 LEFT_BEHIND = "left behind at the source"
 GROUP = f"jobs {LEFT_BEHIND}"

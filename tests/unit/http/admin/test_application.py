@@ -13,7 +13,7 @@ from pydantic import Field
 from rivven.api.authorization_gate import Gate
 from rivven.api.permissions import Filter, Open, Permission, Reach, Self_
 from rivven.audit.events import AuditEvent
-from rivven.audit.repeated_changes import RepeatedChanges
+from rivven.audit.repeated_change_counts import RepeatedChanges
 from rivven.clock import SystemClock
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.authentication import RequestAuthentication

@@ -12,7 +12,7 @@ import pytest
 from rivven.errors import ErrorCode
 from rivven.http.admin.authentication import CHALLENGES, RequestAuthentication
 from rivven.http.admin.problem_details import Problem
-from rivven.http.peer import HttpPeer
+from rivven.http.remote_endpoint import HttpPeer
 from rivven.identity.authenticator import Authenticated, Deferred, Rejected, Step
 from rivven.identity.password_check_queue import NO_ROOM_TEXT
 from rivven.types import ANONYMOUS

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from rivven.cluster import change_feed
-from rivven.cluster.change_feed import ChangeFeed
+from rivven.cluster import metadata_change_feed
+from rivven.cluster.metadata_change_feed import ChangeFeed
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.nodes import LEVELS, ClusterChanged
 from rivven.cluster.metadata.placement import DrainNode, Reassign, RecoverCluster
@@ -233,7 +233,7 @@ async def test_dry_run_of_a_node_loss_is_refused_if_no_majority_would_remain(act
 
 
 def test_metadata_change_feed_refuses_a_cursor_whose_following_changes_were_dropped(monkeypatch):
-    monkeypatch.setattr(change_feed, "KEPT_ITEMS_MAX", 2)
+    monkeypatch.setattr(metadata_change_feed, "KEPT_ITEMS_MAX", 2)
     world = World()
     feed = ChangeFeed(world, 0)
     for _ in range(3):

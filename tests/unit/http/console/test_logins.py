@@ -11,7 +11,7 @@ from rivven.clock import SystemClock
 from rivven.http.admin.problem_details import Problem
 from rivven.http.console import logins as module
 from rivven.http.console.logins import IDLE_SECONDS, LIFETIME_SECONDS, LOGINS_PER_PRINCIPAL_MAX, Logins
-from rivven.http.peer import HttpPeer
+from rivven.http.remote_endpoint import HttpPeer
 from rivven.identity.authenticator import Authenticated
 from rivven.identity.sessions import Sessions
 from rivven.types import Principal

@@ -13,13 +13,13 @@ from rivven.cluster.metadata.group_configs import DEAD_LETTER_TOPIC, GroupConfig
 from rivven.cluster.metadata.identifiers import ClusterInitialised
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.key_operations import Caveats, KeyOrder
-from rivven.cluster.metadata.remote_keys import FormerKeks, storage_before_restore
+from rivven.cluster.metadata.bucket_key_holders import FormerKeks, storage_before_restore
 from rivven.cluster.metadata.replica_history import TopicHolders
 from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
 from rivven.cluster.metadata.topics import TopicCreated
 from rivven.cluster.metadata.transforms import Deployed, Deployment, Transform
 from rivven.features.tiered_storage.backup.restored_metadata import topics_once_unencrypted
-from rivven.keys.cluster.certificate import ClusterErasure
+from rivven.keys.cluster.erasure_certificate import ClusterErasure
 from rivven.keys.operations import PlaintextHistory
 from rivven.keys.shredding.caveats import caveats_of, check_history
 from rivven.keys.shredding.certificate import certificate_of

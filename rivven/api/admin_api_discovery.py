@@ -1,0 +1,56 @@
+"""Tells a Kafka client the Admin API's address, in a DescribeConfigs answer for a reserved topic name.
+
+Like the addresses in Metadata, this needs a login and no permission. `rivven profile create` asks this
+way, so that no password is sent to a guessed port.
+
+A URL that a node derives from its port has no path, and gets the host by which the asking client knows that
+node. One from the configuration ends with a slash, and is passed on unchanged.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from rivven.api.connection_session import ListenerFacts
+from rivven.cluster.metadata.config_entries import ConfigEntry, ConfigSource
+from rivven.cluster.metadata.service import MetadataService
+from rivven.config.settings import Setting, SettingKind
+from rivven.config.value_types import Address
+
+ADMIN_RESOURCE: Final = "rivven:admin"
+_FURTHER_NODES: Final = 2
+"""How many other nodes' URLs are listed, so that a profile still works while a node is down."""
+
+
+def mark_as_configured(url: str) -> str:
+    """Marks the value of `admin.public_url` or `admin.advertised_url` as one to pass on unchanged."""
+    return url.removesuffix("/") + "/"
+
+
+def _is_configured(url: str) -> bool:
+    return url.endswith("/")
+
+
+def _url_for_client(url: str, host: str) -> str:
+    if _is_configured(url):
+        return url.removesuffix("/")
+    return f"{url.partition(':')[0]}://{Address(host, int(url.rpartition(':')[2]))}"
+
+
+def admin_entries(own_url: str, listener: ListenerFacts, metadata: MetadataService) -> list[ConfigEntry]:
+    """Returns the `admin.url` settings, with the host names by which this listener's clients know the
+    nodes."""
+    others = [
+        (node.admin, node.endpoints[listener.name][0])
+        for key, node in sorted(metadata.image.nodes.by_id.items())
+        if key != metadata.node_id and node.alive and node.admin and listener.name in node.endpoints
+    ]
+    if _is_configured(own_url):  # Clients come through a proxy, and may not reach a node's own port.
+        others = [(url, host) for url, host in others if _is_configured(url)]
+    urls = [
+        _url_for_client(url, host)
+        for url, host in [(own_url, listener.advertised_host), *others[:_FURTHER_NODES]]
+        if url
+    ]
+    setting = Setting(name="admin.url", type=SettingKind.STRING, default="", doc="", mutable=False)
+    return [ConfigEntry(setting, ",".join(urls), ConfigSource.STATIC_BROKER, True, ())]

@@ -1,0 +1,82 @@
+"""Reads the newest records of a topic, for the review and the dry run of data rules.
+
+Records are fetched as the caller, under the data rules in force, so they show only what the caller may read.
+"""
+
+from __future__ import annotations
+
+from rivven.api.fetch import READ_COMMITTED
+from rivven.api.offsets import EARLIEST, LATEST
+from rivven.errors import ErrorCode, RivvenError
+from rivven.http.admin.routes import AdminRequest
+from rivven.http.relay.in_process_client import Kafka, partitions_of, raise_on_error, stored_topic
+from rivven.protocol import messages as m
+from rivven.protocol.api import ApiKey
+from rivven.records.record import Record
+from rivven.workers.pool import WorkerPool
+
+SAMPLE_BYTES_MAX = 1 << 20
+"""The size limit of one sample, counting the keys, values and headers of all its records.
+
+Limit (Data rules): stored records sampled for a dry run, in bytes. Refusal: further records are left out.
+"""
+
+FETCHES_MAX = 32
+"""The most partitions that one sample fetches from."""
+
+
+class RecordSample:
+    """Samples a topic's newest records as the caller. `notes` collects what had to be left out."""
+
+    def __init__(self, kafka: Kafka, workers: WorkerPool, call: AdminRequest, topic: str) -> None:
+        self._kafka, self._workers, self._call, self._topic = kafka, workers, call, topic
+        self.notes: list[str] = []
+
+    async def newest(self, limit: int, *, spread: bool = False) -> list[tuple[int, Record]]:
+        """Returns the newest records of the first non-empty partitions, or with `spread` some of each."""
+        kafka, call = self._kafka, self._call
+        partitions = partitions_of(kafka.topic(call, self._topic))
+        ends = await kafka.offsets(call, partitions, LATEST, READ_COMMITTED)
+        starts = await kafka.offsets(call, ends, EARLIEST)
+        if len(starts) < len(partitions):
+            self.notes.append(f"{len(partitions) - len(starts)} partitions do not answer")
+        found: list[tuple[int, Record]] = []
+        room = SAMPLE_BYTES_MAX
+        filled = sorted(partition for partition in starts if starts[partition] < ends[partition])[
+            :FETCHES_MAX
+        ]
+        for done, partition in enumerate(filled):
+            if not (wanted := (limit - len(found)) // (len(filled) - done if spread else 1)):
+                break
+            # Go back twice as far, because transaction markers take offsets too.
+            data, aborted = await self._fetch(
+                partition[1], max(starts[partition], ends[partition] - 2 * wanted)
+            )
+            records, room, skipped = await self._workers.run("newest_records", data, aborted, wanted, room)
+            if skipped:
+                self.notes.append(f"{skipped} records of partition {partition[1]} are too large for a trial")
+            found += [(partition[1], Record(*each)) for each in reversed(records)]
+        return found
+
+    async def _fetch(self, partition: int, offset: int) -> tuple[bytes, list[tuple[int, int]]]:
+        kind = m.FetchRequest
+        asked = kind.FetchPartition(
+            partition=partition, fetch_offset=offset, partition_max_bytes=SAMPLE_BYTES_MAX
+        )
+        topics = [kind.FetchTopic(topic=self._topic, partitions=[asked])]
+        request = kind(isolation_level=READ_COMMITTED, topics=topics)
+        leader = self._kafka.leader(stored_topic(self._call, self._topic), partition)
+        response: m.FetchResponse = raise_on_error(
+            await self._kafka.send(self._call, ApiKey.FETCH, request, leader)
+        )
+        entry = response.responses[0].partitions[0]
+        if entry.error_code in (ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.OFFSET_OUT_OF_RANGE):
+            raise RivvenError(
+                "the partition's leader or offsets have changed while its records were sampled; try again",
+                ErrorCode.BROKER_NOT_AVAILABLE,
+            )
+        aborted = [
+            (each.first_offset, each.producer_id) for each in raise_on_error(entry).aborted_transactions or ()
+        ]
+        assert not isinstance(entry.records, list)  # Only a response being encoded holds a list.
+        return bytes(entry.records or b""), aborted

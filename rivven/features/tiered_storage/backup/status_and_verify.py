@@ -1,0 +1,194 @@
+"""Serves `rivven remote status` and `rivven remote verify` on a running node."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, NamedTuple
+from uuid import UUID
+
+from rivven.cluster.metadata.identifiers import Identifiers
+from rivven.cluster.metadata.bucket_folders import RemoteFolders
+from rivven.cluster.metadata.bucket_key_holders import RemoteKeyState
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.topic_state import Topic
+from rivven.errors import UnknownTopicOrPartition
+from rivven.features.tiered_storage.backup import object_format
+from rivven.features.tiered_storage.backup.bucket_check import BucketCheck, Unreported, status_of
+from rivven.features.tiered_storage.service import Tiering
+from rivven.keys.topic_keyring import TopicKey
+from rivven.remote import sealing
+from rivven.remote.bucket import Altered, BucketError
+from rivven.remote.manifest_reader import Archive
+from rivven.remote.store import RemoteStore
+
+VERIFY_SECONDS: Final = 20.0
+"""The time limit of one `verify` call. Its response then names the position at which to continue."""
+ADMISSION_SECONDS: Final = 3
+LISTED_MAX: Final = 1_000
+"""The most faults in a status, and the most findings in one `verify` response."""
+_FOUND: Final = "verifying "
+
+KeyOf = Callable[[UUID, bytes], TopicKey | None]
+
+
+class VerifiedUpTo(NamedTuple):
+    """The position at which a verification continues."""
+
+    topic_id: UUID
+    partition: int = 0
+    offset: int = 0
+
+
+class _HeldKeys(sealing.NoKeys):
+    """Verifies manifest signatures with local keys only: a node must not fetch other topics' keys."""
+
+    def __init__(self, key_of: KeyOf, topic_id: UUID, partition: int, state: RemoteKeyState | None) -> None:
+        self._key_of = key_of
+        self._topic_partition = topic_id, partition
+        self._state = state
+        self.unchecked = False
+
+    async def verify(self, stored: bytes) -> bytes:
+        if (signer := sealing.signer_of(stored)) is None:
+            if self._state is not None and not self._state.plain:
+                raise Altered("the manifest of an encrypted topic has no signature")
+        elif (key := self._key_of(self._topic_partition[0], signer)) is not None:
+            return sealing.verify_head(stored, *self._topic_partition, key.tag)
+        elif self._state is None or signer.hex() not in self._state.holders:
+            raise Altered("the manifest is signed with a key that the topic does not have")
+        self.unchecked = signer is not None
+        return sealing.strip_signature(stored)
+
+
+class RemoteInspection:
+    """Reports on and verifies the bucket. `secret` returns the backup's key, and is None without a backup."""
+
+    def __init__(
+        self,
+        store: RemoteStore,
+        metadata: MetadataService,
+        tiering: Tiering,
+        key_of: KeyOf,
+        secret: Callable[[], Awaitable[bytes]] | None,
+    ) -> None:
+        self._store = store
+        self._metadata = metadata
+        self._tiering = tiering
+        self._key_of = key_of
+        self._secret = secret
+
+    async def status(self) -> dict[str, Any]:
+        """Returns the status of remote storage. A bucket error is reported in `problem`, not raised."""
+        found: dict[str, Any] = {"backup": self._secret is not None, "node": self._metadata.node_id}
+        try:
+            found |= await status_of(self._store.bucket, self._store.clock.now_ms)
+        except BucketError as error:
+            found["problem"] = error.message
+        if found.get("complete_ms") and not await self._owns_backup(found["generation"]):
+            # The backup is another copy's, not this node's.
+            found |= {"complete_ms": None, "age_seconds": None}
+        led = list(self._tiering.led.values())
+        faults = list(self._store.faults.open.items())[:LISTED_MAX]
+        return found | {
+            "partitions": len(led),
+            "remote_bytes": sum(each.remote.size_bytes for each in led),
+            "waiting_bytes": sum(each.part.waiting_bytes for each in led),
+            "faults": [
+                {"subject": subject, "reason": why, "message": text} for subject, (why, text) in faults
+            ],
+        }
+
+    async def _owns_backup(self, generation: int | None) -> bool:
+        """Whether this node may write to the bucket, and writes the backup of the cluster generation
+        `generation`. Waits briefly after a start.
+        """
+        store = self._store
+        for _ in range(10 * ADMISSION_SECONDS):
+            if store.writable or store.faults.open:
+                break
+            await asyncio.sleep(0.1)
+        admitted = store.fence is None or store.fence.admitted
+        return admitted and store.owner is not None and store.owner.generation == generation
+
+    async def verify(
+        self, name: str | None, after: tuple[UUID, int, int] | None, *, quick: bool
+    ) -> dict[str, Any]:
+        """Verifies one topic, or everything if `name` is None, resuming at `after`. Raises RivvenError."""
+        bucket, clock, image = self._store.bucket, self._store.clock, self._metadata.image
+        if name is not None and name not in image.topics:
+            raise UnknownTopicOrPartition("there is no such topic")
+        until, contents = clock.monotonic() + VERIFY_SECONDS, await object_format.read_contents(bucket)
+        check, unchecked = BucketCheck(bucket, contents), 0
+        check.heads.update(remote.folder for remote in self._tiering.logs() if remote.end)
+        faults = self._store.faults
+        if after is None and name is None:
+            for subject in [] if quick else [each for each in faults.open if each.startswith(_FOUND)]:
+                faults.clear(subject)  # Faults that persist are found again.
+            await check.find_unknown_objects(lambda: self._metadata.image)
+            if self._secret is not None:
+                members = [image.nodes.by_id[node].member for node in image.nodes.alive] or [0]
+                await check.verify_backup(image.of(Identifiers).generation, members, await self._secret())
+        position = VerifiedUpTo(*after) if after else VerifiedUpTo(UUID(int=0))
+        topics = image.topics_by_id.values() if name is None else [image.topics[name]]
+        left = deque(sorted(topic.topic_id for topic in topics if topic.topic_id >= position.topic_id))
+
+        def may_continue() -> bool:
+            return clock.monotonic() < until and len(check.findings) < LISTED_MAX
+
+        while left:
+            position = max(position, VerifiedUpTo(left[0]))
+            topic = self._metadata.image.topics_by_id.get(left[0])
+            if (
+                topic is None
+                or position.partition >= topic.partitions
+                or topic.topic_id not in self._folder_versions
+            ):
+                left.popleft()
+                continue
+            offset, was_unchecked = await self._verify_partition(check, topic, position, quick, may_continue)
+            unchecked += was_unchecked and not position.offset
+            position = (
+                position._replace(offset=offset)
+                if offset
+                else VerifiedUpTo(topic.topic_id, position.partition + 1)
+            )
+            if not may_continue():
+                break
+        for finding in check.findings:
+            if finding.problem != "unknown":
+                faults.report(_FOUND + finding.key, f"{finding.problem}_object", finding.detail)
+        check.findings.sort(key=lambda finding: finding.problem == "unknown")  # Damage survives the cut-off.
+        counts = {"objects": check.objects, "bytes": check.bytes, "unlisted": check.unlisted}
+        return counts | {
+            "unauthenticated": unchecked,
+            "findings": [finding._asdict() for finding in check.findings[:LISTED_MAX]],
+            "next": position._asdict() if left else None,
+        }
+
+    @property
+    def _folder_versions(self) -> dict[UUID, int]:
+        return self._metadata.image.of(RemoteFolders).eras
+
+    async def _verify_partition(
+        self, check: BucketCheck, topic: Topic, position: VerifiedUpTo, quick: bool, go_on: Callable[[], bool]
+    ) -> tuple[int | None, bool]:
+        """Verifies a partition. Returns the resume offset, and whether its signature was not checked."""
+        state, era = (
+            self._metadata.image.remote_keys.get(topic.topic_id),
+            self._folder_versions[topic.topic_id],
+        )
+        keys = _HeldKeys(self._key_of, topic.topic_id, position.partition, state)
+        # A separate store has no cached manifest pages or footers, so everything is read from the bucket.
+        store = RemoteStore(self._store.bucket, Unreported(), self._store.clock)
+        archive, offset = Archive(store, topic.topic_id, position.partition, keys, era), None
+        known = len(check.findings)
+        if position == VerifiedUpTo(topic.topic_id):
+            await check.check_topic_folder(topic, era)
+        if (sizes := await check.load_manifest(archive, topic.name)) is not None:
+            read_piece = archive.footer if quick else archive.download
+            offset = await check.verify_pieces(archive, topic.name, sizes, read_piece, position.offset, go_on)
+        if self._folder_versions.get(topic.topic_id) != era:  # The folder was abandoned and is being deleted.
+            del check.findings[known:]
+        return offset, keys.unchecked

@@ -1,0 +1,70 @@
+"""Routes that show the active Cedar policies. Policies are changed only in their directory."""
+
+from __future__ import annotations
+
+import asyncio
+
+from pydantic import BaseModel, Field
+
+from rivven.api.permissions import Permission, Reach
+from rivven.http.admin.resource_name_listing import NameSource, names_for
+from rivven.http.admin.pagination import Listing, PageQuery, page
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
+from rivven.rights.authorizer_chain import AuthorizerChain
+from rivven.rights.cedar.engine import CedarAuthorizer
+from rivven.rights.cedar.unknown_names import unknown_names
+from rivven.rights.cedar.validated_policies import Policy
+from rivven.types import Operation
+
+
+class PolicyInfo(BaseModel):
+    """One active Cedar policy."""
+
+    id: str = Field(description="Its @id, as decisions name it.")
+    effect: str = Field(description="permit or forbid.")
+    file: str
+    line: int = Field(description="The line of `file` it begins on, from 1.")
+    text: str
+    warnings: list[str] = Field(description="The ids and names in it that match nothing.")
+
+
+def routes(chain: AuthorizerChain, names: NameSource) -> list[AnyRoute]:
+
+    async def listing(call: AdminRequest[object, PageQuery]) -> Listing[PolicyInfo]:
+        engines = chain.engines.values()
+        found = {
+            policy.id: policy
+            for engine in engines
+            if isinstance(engine, CedarAuthorizer)
+            for policy in engine.policies
+        }
+        shown = page(found.values(), lambda policy: policy.id, _policy_info, call.query)
+        known = names_for(call, names)
+        for item in shown.items:
+            item.warnings = unknown_names(found[item.id], known)
+            await asyncio.sleep(0)  # The search for a similar name may take milliseconds.
+        return shown
+
+    return [
+        Route(
+            "GET",
+            "/v1/policies",
+            Reach.OPERATOR,
+            Permission(Operation.DESCRIBE),
+            listing,
+            "Cedar policies in force; none where Cedar does not decide",
+            Listing[PolicyInfo],
+            query=PageQuery,
+        ),
+    ]
+
+
+def _policy_info(policy: Policy) -> PolicyInfo:
+    return PolicyInfo(
+        id=policy.id,
+        effect="permit" if policy.permits else "forbid",
+        file=policy.file,
+        line=policy.line,
+        text=policy.text,
+        warnings=[],
+    )

@@ -1,0 +1,129 @@
+"""The route that joins all nodes' lists of what ends: certificates, CRLs, tokens and keys."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Mapping
+from typing import Any, Literal
+
+from msgspec import convert
+from pydantic import BaseModel, Field
+
+from rivven.api.permissions import Permission, Reach
+from rivven.core.credential_expiries import DAY_MS, Expiries, Expiry, ExpiryKind
+from rivven.errors import RivvenError
+from rivven.http.admin.audit import sees_only_root
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
+from rivven.http.admin.services import AdminServices
+from rivven.identity.token_service import visible_tokens
+from rivven.tls.expiry_entries import CERTIFICATE_NOTICE_MS
+from rivven.types import Operation
+
+
+class ExpiryInfo(BaseModel):
+    """One thing that ends. Of a chain or a bundle it is the certificate that ends first."""
+
+    kind: ExpiryKind
+    name: str = Field(description="The setting that names it, as in the metrics.")
+    subject: str = Field(description="Empty for a tenant's, and for a token or key hidden from the caller.")
+    tenant: str | None = Field(description="Its tenant, for callers with alter on the cluster.")
+    token_id: str | None
+    ends_at_ms: int
+    due_at_ms: int | None = Field(description="When warnings begin. Null if it is short-lived by design.")
+    state: Literal["ok", "due", "ended"]
+    effect: str = Field(description="What happens at its end.")
+    node_ids: list[int] = Field(description="The nodes that list it.")
+
+
+class UnknownExpiry(BaseModel):
+    """Something whose end a node cannot tell, or a node that did not answer."""
+
+    node_id: int
+    reason: str
+
+
+class ExpiryReport(BaseModel):
+    """What ends on all nodes, the earliest first."""
+
+    now_ms: int
+    items: list[ExpiryInfo]
+    unknown: list[UnknownExpiry]
+
+
+def routes(services: AdminServices) -> list[AnyRoute]:
+
+    async def ask(node_id: int) -> Expiries:
+        from rivven.http.relay.console_node_calls import ListExpiries
+
+        try:
+            answer = await services.nodes().ask(node_id, ListExpiries(whole=True))
+        except RivvenError as error:
+            return Expiries(unknown=[f"it does not answer: {error}"])
+        return convert(answer, Expiries) if "entries" in answer else _expiries_of_older_node(answer)
+
+    async def report(call: AdminRequest) -> ExpiryReport:
+        known = services.metadata.image.nodes.by_id if services.membership else {}
+        nodes = sorted({services.broker.node_id, *(key for key, node in known.items() if node.software)})
+        listed_by: dict[Expiry, list[int]] = {}
+        unknown: list[UnknownExpiry] = []
+        for node_id, found in zip(nodes, await asyncio.gather(*map(ask, nodes)), strict=True):
+            unknown += [UnknownExpiry(node_id=node_id, reason=reason) for reason in found.unknown]
+            for entry in dict.fromkeys(found.entries):
+                listed_by.setdefault(entry, []).append(node_id)
+        tokens = (services.tokens.find(entry.token_id) for entry in listed_by if entry.token_id)
+        seen = {token.token_id for token in await visible_tokens(call.access, filter(None, tokens))}
+        has_tenants = services.metadata.image.realms.tenants or any(entry.tenant for entry in listed_by)
+        sees_tenants = not (has_tenants and sees_only_root(call))
+        now_ms = services.clock.now_ms()
+        items = [
+            _expiry_info(entry, node_ids, now_ms, seen, sees_tenants) for entry, node_ids in listed_by.items()
+        ]
+        items.sort(key=lambda item: item.ends_at_ms)
+        return ExpiryReport(now_ms=now_ms, items=items, unknown=unknown)
+
+    return [
+        Route(
+            "GET",
+            "/v1/expiries",
+            Reach.OPERATOR,
+            Permission(Operation.DESCRIBE),
+            report,
+            "When certificates, CRLs, tokens and keys end, on every node",
+            ExpiryReport,
+        )
+    ]
+
+
+def _expiry_info(
+    entry: Expiry, node_ids: list[int], now_ms: int, seen_tokens: Collection[str], sees_tenants: bool
+) -> ExpiryInfo:
+    hidden = bool(entry.token_id) and entry.token_id not in seen_tokens
+    if entry.kind == "kek":
+        hidden = not sees_tenants  # The id of a tenant's key often has the tenant's name in it.
+    state: Literal["ok", "due", "ended"] = "ok"
+    if entry.is_due(now_ms):
+        state = "due" if now_ms < entry.ends_at_ms else "ended"
+    return ExpiryInfo(
+        kind=entry.kind,
+        name=entry.name,
+        subject="" if hidden else entry.subject,
+        tenant=entry.tenant if entry.tenant and sees_tenants else None,
+        token_id=entry.token_id if entry.token_id and not hidden else None,
+        ends_at_ms=entry.ends_at_ms,
+        due_at_ms=None if entry.notice_ms is None else entry.ends_at_ms - entry.notice_ms,
+        state=state,
+        effect=entry.effect,
+        node_ids=node_ids,
+    )
+
+
+def _expiries_of_older_node(ends_ms: Mapping[str, Any]) -> Expiries:
+    """A node of 0.6.0 answers with the ends of some of its files, by their settings."""
+    entries = []
+    for name, end_ms in ends_ms.items():
+        kind: ExpiryKind = "authority" if name.endswith("ca_path") else "certificate"
+        notice_ms = CERTIFICATE_NOTICE_MS
+        if name.endswith("crl_path"):
+            kind, notice_ms = "crl", DAY_MS // 8  # It does not tell the list's lifetime.
+        entries.append(Expiry(kind, name, "", end_ms, notice_ms, "new connections that need it fail"))
+    return Expiries(entries, ["it runs an older version, which lists only some of its files"])

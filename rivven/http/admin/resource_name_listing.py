@@ -1,0 +1,88 @@
+"""Gives routes and commands the names that a rule can match, as far as the caller may list them."""
+
+from __future__ import annotations
+
+from dataclasses import fields, replace
+from itertools import islice
+from typing import Protocol
+
+from pydantic import BaseModel, Field
+
+from rivven.api.permissions import Permission, Reach
+from rivven.api.realm_security import Realm
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
+from rivven.rights.request_access import Access
+from rivven.types import CLUSTER_NAME, Operation, ResourceType
+from rivven_shared.names.principals import ROLE
+from rivven_shared.names.unknown_names import KnownNames
+
+_LISTED = 10_000
+"""The most topics, and the most granted principals, in an answer. They serve only to suggest a spelling."""
+
+
+class NameSource(Protocol):
+    def known(self, realm: Realm | None) -> KnownNames: ...
+    def file_warnings(self) -> list[str]: ...
+
+
+class KnownNamesInfo(BaseModel):
+    """The names that ACLs, policies and quotas can match. Commands use them to find misspelt ones."""
+
+    users: list[str]
+    groups: list[str] = Field(description="The local groups that have a member.")
+    roles: list[str]
+    topics: list[str] = Field(description=f"Up to {_LISTED} that the caller may describe.")
+    granted: list[str] = Field(description=f"Up to {_LISTED} principals that have a role or an Allow.")
+    user_prefixes: list[str] = Field(description="How external users begin; an empty one fits any name.")
+    group_prefixes: list[str] = Field(description="How external groups begin.")
+    subject_prefixes: list[str] = Field(description="What comes before the subject of a certificate.")
+    super_users: list[str] = Field(description="The principals whom no denial binds.")
+    complete: list[str] = Field(description="The types of principal that are listed in full.")
+    warnings: list[str] = Field(description="What matches nothing in the files of this node.")
+
+
+def names_for(call: AdminRequest, source: NameSource) -> KnownNames:
+    """Returns the names that the caller may list, so that no suggestion gives another away."""
+    if not call.access.sees(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME):
+        return KnownNames()
+    known = source.known(call.realm)
+    topics = [
+        name
+        for name in islice(known.topics, _LISTED)
+        if call.access.sees(Operation.DESCRIBE, ResourceType.TOPIC, call.stored_topic(name))
+    ]
+    if not _may_list_users(call):
+        return KnownNames(roles=known.roles, topics=topics, complete=(ROLE,))
+    return replace(known, topics=topics, granted=sorted(known.granted)[:_LISTED])
+
+
+def _may_list_users(call: AdminRequest) -> bool:
+    """Users belong to a tenant, so a right in one of its namespaces is not enough."""
+    if (realm := call.realm) is None:
+        return True
+    if realm.gate_for(Reach.TENANT, call.identity.principal, call.identity.credential) is realm.closed_gate:
+        return False
+    subject = replace(call.subject, principal=replace(call.subject.principal, realm=realm.tenant.name))
+    return Access(subject, realm.tenant.chain).sees(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME)
+
+
+def routes(source: NameSource) -> list[AnyRoute]:
+
+    async def listing(call: AdminRequest) -> KnownNamesInfo:
+        known = names_for(call, source)
+        names = {field.name: sorted(getattr(known, field.name)) for field in fields(known)}
+        return KnownNamesInfo(**names, warnings=[] if call.realm else source.file_warnings())
+
+    return [
+        Route(
+            "GET",
+            "/v1/known-names",
+            Reach.NAMESPACE,
+            Permission(Operation.DESCRIBE),
+            listing,
+            "The names that ACLs, policies and quotas can match",
+            KnownNamesInfo,
+            in_realms=True,
+            for_tenant="default",
+        )
+    ]

@@ -1,0 +1,240 @@
+"""An in-process Kafka client. It relays an HTTP caller's Kafka requests to the nodes that lead the
+partitions.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from rivven.api.name_authorization import Names
+from rivven.api.name_filters import visible_names
+from rivven.api.offsets import EARLIEST, LATEST
+from rivven.api.permissions import Self_
+from rivven.cluster.metadata.partition_state import NO_LEADER
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.topic_state import Topic
+from rivven.core.time_slices import current_time_slice
+from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
+from rivven.http.admin.routes import AdminRequest
+from rivven.http.console.logins import CLIENT_ID, logged_out
+from rivven.http.relay.console_node_calls import NOT_RELAYED, VERSIONS, KafkaCall, NodeRelay
+from rivven.protocol import codec
+from rivven.protocol import messages as m
+from rivven.protocol.api import ApiKey
+from rivven.rights.authorizer import Subject
+from rivven.rights.quotas import WAIT_MAX_S
+from rivven.types import CLUSTER_NAME, Operation, PartitionByName, Principal, ResourceType
+
+RELAYED = Self_("the gate decides about the Kafka requests that the route makes")
+
+PARTITIONS_PER_REQUEST = 500
+"""A request for this many partitions is encoded in a millisecond."""
+
+
+class OnBehalf(NamedTuple):
+    """The sender of requests that the broker makes with a user's rights, outside any HTTP request."""
+
+    subject: Subject
+    request_id: str
+    session: None = None
+
+
+class Kafka:
+    """Sends Kafka requests on behalf of HTTP callers, and applies their throttle times. Only the event loop
+    uses it.
+    """
+
+    def __init__(self, nodes: NodeRelay, metadata: MetadataService) -> None:
+        self.nodes = nodes
+        self.metadata = metadata
+        self._muted_until: dict[Principal, float] = {}
+
+    async def send(
+        self,
+        call: AdminRequest | OnBehalf,
+        key: ApiKey,
+        request: Any,
+        node: int | None = None,
+        client_id: str = "",
+    ) -> Any:
+        """Send a request to a node, by default this node, and return the response. Raises RivvenError if the
+        node cannot be reached.
+        """
+        loop, who, turn = asyncio.get_running_loop(), call.subject.principal, current_time_slice()
+        await asyncio.sleep(self._muted_until.get(who, 0) - loop.time())
+        if call.session is not None and call.session.ended:
+            raise logged_out()
+        version = VERSIONS[key]
+        client_id = client_id or (call.subject.client_id if call.session is None else CLIENT_ID)
+        header = codec.request_header_bytes(codec.RequestHeader(key, version, 0, client_id))
+        asked = KafkaCall(call.subject, call.request_id, header + codec.write_request(key, version, request))
+        try:
+            frame, throttle_ms = await self.nodes.ask(self.nodes.node_id if node is None else node, asked)
+        except RivvenError as error:
+            if error.message != NOT_RELAYED:
+                raise
+            reason = f"node {node} must be upgraded before the console can ask this of it"
+            raise RivvenError(reason, ErrorCode.UNSUPPORTED_VERSION) from None
+        if throttle_ms:
+            now = loop.time()
+            self._muted_until = {other: end for other, end in self._muted_until.items() if end > now}
+            # A producer's throttle can be longer, but would lock its user out of the whole console.
+            wait_s = min(throttle_ms / 1000, WAIT_MAX_S)
+            self._muted_until[who] = max(self._muted_until.get(who, 0), now + wait_s)
+        body = memoryview(frame)[4:]
+        _, position = codec.parse_response_header(key, version, body)
+        turn.again()
+        return await turn.through(codec.parse_response_in_pieces(key, version, body, position))
+
+    def topic(self, call: AdminRequest, name: str) -> Topic:
+        """Returns the topic, named as in the caller's namespace. Call this only if the caller may know
+        whether the topic exists.
+        """
+        if (topic := self.metadata.image.topics.get(stored_topic(call, name))) is None:
+            raise UnknownTopicOrPartition("there is no such topic")
+        return replace(topic, name=name)
+
+    async def visible_topics(self, call: AdminRequest) -> list[Topic]:
+        """Returns the topics that the caller may describe, named as in the caller's namespace."""
+        names = Names(call.access, lambda: self.metadata.image, 0, call.translation)
+        topics = names.topics()
+        visible = await visible_names(call.access, Operation.DESCRIBE, ResourceType.TOPIC, topics)
+        return [
+            replace(topics[name], name=names.topic_name(name))
+            async for some in current_time_slice().slices(visible)
+            for name in some
+        ]
+
+    def leader(self, stored: str, index: int) -> int:
+        topic = self.metadata.image.topics.get(stored)
+        if topic is None or not 0 <= index < topic.partitions:
+            return NO_LEADER
+        return topic.rows[index].leader if topic.rows else self.nodes.node_id
+
+    async def offsets(
+        self, call: AdminRequest, partitions: Iterable[PartitionByName], timestamp: int, isolation: int = 0
+    ) -> dict[PartitionByName, int]:
+        """Returns the result of ListOffsets for each partition. Partitions whose leader fails or is
+        unreachable are omitted.
+        """
+        found: dict[PartitionByName, int] = {}
+        kind = m.ListOffsetsRequest
+
+        async def ask(node: int, topics: dict[str, list[int]]) -> None:
+            request = kind(replica_id=-1, isolation_level=isolation)
+            for name, indexes in topics.items():
+                asked = [kind.ListOffsetsPartition(partition_index=i, timestamp=timestamp) for i in indexes]
+                request.topics.append(kind.ListOffsetsTopic(name=name, partitions=asked))
+            for topic in (await self.send(call, ApiKey.LIST_OFFSETS, request, node)).topics:
+                for entry in topic.partitions:
+                    if not entry.error_code:
+                        found[topic.name, entry.partition_index] = entry.offset
+
+        await self._ask_leaders(call, partitions, ask)
+        return found
+
+    async def targets(
+        self,
+        call: AdminRequest,
+        partitions: list[PartitionByName],
+        to: str,
+        value: int,
+        since: dict[PartitionByName, int] | None = None,
+    ) -> tuple[dict[PartitionByName, int], dict[PartitionByName, int]]:
+        """Returns the log start offset and the target offset of each partition.
+
+        `to` chooses the target: `earliest`, `latest`, an `offset`, a `time`, or a `shift` from `since`. The
+        target is clamped to the log's range. Raises RivvenError if a leader does not answer.
+        """
+        starts = await self.offsets(call, partitions, EARLIEST)
+        found = ends = await self.offsets(call, starts, LATEST)
+        if to == "time":
+            found = await self.offsets(call, ends, max(value, 0))
+        if len(found) < len(partitions):
+            raise RivvenError("the leader of a partition does not answer", ErrorCode.BROKER_NOT_AVAILABLE)
+
+        def target(topic_partition: PartitionByName) -> int:
+            wanted = {
+                "earliest": 0,
+                "latest": ends[topic_partition],
+                "offset": value,
+                "time": found[topic_partition] if found[topic_partition] >= 0 else ends[topic_partition],
+                "shift": (since or {}).get(topic_partition, 0) + value,
+            }[to]
+            return min(max(wanted, starts[topic_partition]), ends[topic_partition])
+
+        return starts, {
+            topic_partition: target(topic_partition)
+            async for some in current_time_slice().slices(partitions)
+            for topic_partition in some
+        }
+
+    async def sizes(
+        self, call: AdminRequest, partitions: Iterable[PartitionByName]
+    ) -> dict[PartitionByName, int]:
+        """Returns the size in bytes of each partition's leader replica. Empty unless the caller may describe
+        the cluster.
+        """
+        found: dict[PartitionByName, int] = {}
+        kind = m.DescribeLogDirsRequest
+
+        async def ask(node: int, topics: dict[str, list[int]]) -> None:
+            asked = [kind.DescribableLogDirTopic(topic=name, partitions=topics[name]) for name in topics]
+            answer = await self.send(call, ApiKey.DESCRIBE_LOG_DIRS, kind(topics=asked), node)
+            for topic in (topic for directory in answer.results for topic in directory.topics):
+                for entry in topic.partitions:
+                    found[topic.name, entry.partition_index] = entry.partition_size
+
+        if call.access.filter(Operation.DESCRIBE, ResourceType.CLUSTER, [CLUSTER_NAME]):
+            await self._ask_leaders(call, partitions, ask)
+        return found
+
+    async def by_leader(
+        self, call: AdminRequest, partitions: Iterable[PartitionByName]
+    ) -> dict[int, list[PartitionByName]]:
+        led: dict[int, list[PartitionByName]] = {}
+        async for some in current_time_slice().slices(partitions):
+            for topic_partition in some:
+                led.setdefault(
+                    self.leader(stored_topic(call, topic_partition[0]), topic_partition[1]), []
+                ).append(topic_partition)
+        return led
+
+    async def _ask_leaders(
+        self,
+        call: AdminRequest,
+        partitions: Iterable[PartitionByName],
+        ask: Callable[[int, dict[str, list[int]]], Awaitable[None]],
+    ) -> None:
+        led = await self.by_leader(call, partitions)
+
+        async def ask_node(node: int) -> None:
+            with suppress(RivvenError):  # The caller still gets the results of the other nodes.
+                async for some in current_time_slice().slices(led[node], PARTITIONS_PER_REQUEST):
+                    topics: dict[str, list[int]] = {}
+                    for name, index in some:
+                        topics.setdefault(name, []).append(index)
+                    await ask(node, topics)
+
+        await asyncio.gather(*map(ask_node, led))
+
+
+def stored_topic(call: AdminRequest, name: str) -> str:
+    """Returns the topic's stored name, with the namespace prefix that the metadata and authorization use."""
+    return call.stored_topic(name)
+
+
+def raise_on_error(entry: Any) -> Any:
+    """Return a response or a part of one, or raise its error."""
+    if entry.error_code:
+        raise RivvenError(getattr(entry, "error_message", None) or "", ErrorCode(entry.error_code))
+    return entry
+
+
+def partitions_of(topic: Topic) -> list[PartitionByName]:
+    return [(topic.name, index) for index in range(topic.partitions)]
