@@ -74,7 +74,7 @@ class GatedRequest(ABC, Generic[_Answer]):
         A denied `Permission` refuses the whole request.
         """
 
-    def coverable(self, name: str) -> bool:
+    def cluster_right_suffices(self, name: str) -> bool:
         """Whether a permission on the cluster can replace the permission on the resource `name`."""
         return False
 
@@ -86,7 +86,7 @@ class GatedRequest(ABC, Generic[_Answer]):
     async def failure(self, error: Exception | None) -> _Answer:
         """The answer for a failed handler. Only a RivvenError may be shown to the caller."""
 
-    async def unrecorded(self, error: RivvenError) -> _Answer:
+    async def audit_failure_response(self, error: RivvenError) -> _Answer:
         """Returns the response for a change that was not made, because the audit trail could not record it
         beforehand.
         """
@@ -157,7 +157,7 @@ class Gate:
             by_id = rule.resource_type is _TOPIC and rule.operation is not _CREATE
             for name, item in request.resources(rule):
                 form = SentAction if item is None or not by_id else Action
-                if shortcut is not None and request.coverable(name):
+                if shortcut is not None and request.cluster_right_suffices(name):
                     granted = access.allowed_with(shortcut, name, form)
                 else:
                     granted = access.decide(rule.operation, rule.resource_type, name, form).allowed
@@ -188,10 +188,10 @@ class Gate:
         try:
             await recorded.announce(intents)
         except ShareUsedUp as error:
-            return await request.unrecorded(error)  # A line for each would let the flood into the log.
+            return await request.audit_failure_response(error)  # A line for each would let the flood into the log.
         except RivvenError as error:
             request.log.error("%s is refused: %s", request, error)
-            return await request.unrecorded(error)
+            return await request.audit_failure_response(error)
         try:
             answer = await _handle(request)
             results = await request.results(answer)

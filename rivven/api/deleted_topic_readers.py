@@ -154,7 +154,7 @@ class ReaderSurvey:
         own_rules = tuple(rule.name for rule in self._image.own_rules_covering(stored))
         return ReadersNote(rights, masks, own_rules, permits, forbids)
 
-    def gains(self, before: ReadersNote, stored: str) -> Generator[None, None, dict[str, str]]:
+    def gained_access(self, before: ReadersNote, stored: str) -> Generator[None, None, dict[str, str]]:
         """Returns, by principal, the access to the topic `stored` that it has now and lacked in `before`.
         What cannot be compared is reported under UNKNOWN."""
         after = yield from self.note(stored, before)

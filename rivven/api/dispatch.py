@@ -188,8 +188,8 @@ class KafkaRequest(GatedRequest[Answer]):
             assert isinstance(rule, Require)
             self.refused = rule
 
-    def coverable(self, name: str) -> bool:
-        return self.context.names.coverable(name)
+    def cluster_right_suffices(self, name: str) -> bool:
+        return self.context.names.cluster_right_suffices(name)
 
     def handle(self) -> Awaitable[Answer]:
         assert self.row.handler is not None

@@ -41,7 +41,7 @@ def masking_of(context: RequestContext, stored: str, rules: TopicDataRules | Non
     if context.names.owns(stored):
         masks = rules.masks_for(context.access, audited=False)
     else:  # An importer's permissions never lift a mask.
-        masks = rules.masks_through(context.names.export_of(stored))
+        masks = rules.masks_for_export(context.names.export_of(stored))
     return MaskingTime.ON_READ if masks else MaskingTime.NEVER
 
 

@@ -74,7 +74,7 @@ class MemoryBudget:
     def waiting(self) -> int:
         return sum(map(len, self._waiting.values()))
 
-    def waiting_for(self, holder: Hashable) -> int:
+    def count_waiters_helped_by(self, holder: Hashable) -> int:
         """How many of the waiting lease requests the memory of `holder` could help.
 
         A principal that has used up its fair share waits only for itself and for the others of its tenant.
@@ -90,7 +90,7 @@ class MemoryBudget:
     def _exceeds_fair_share(self, who: Hashable, size: int) -> bool:
         """Whether `size` more bytes would not fit even if everybody else gave back all memory."""
         shares = self._fair_shares
-        return shares.held_with_tenant(who) > 0 and size > shares.room_alone(who, self.total_bytes)
+        return shares.held_with_tenant(who) > 0 and size > shares.room_ignoring_others(who, self.total_bytes)
 
     def lease_fair_share(self, wanted: int, floor: int, who: Hashable = None) -> Lease:
         """Lease at most `wanted` bytes. `floor` is granted even over budget, so that no client starves.

@@ -87,7 +87,7 @@ class Names:
         # The first tenant may have come since the request began.
         return not (prefix_of(stored) and self._image().realms.last_number)
 
-    def coverable(self, name: str) -> bool:
+    def cluster_right_suffices(self, name: str) -> bool:
         """Whether a permission on the cluster can replace the permission on the resource `name`.
 
         That holds if the name is in the caller's namespace, or is empty, which the handler rejects itself.

@@ -176,7 +176,7 @@ class OffsetHandlers:
         if timestamp == LATEST:
             entry.offset, entry.leader_epoch = bound, partition.leader_epoch
         elif timestamp in (EARLIEST, EARLIEST_LOCAL):
-            if context.bridged and self._handles.replicas.begins_later(partition):
+            if context.bridged and self._handles.replicas.is_below_source_start(partition):
                 # The next bridge of a chain would mistake the jump for records deleted before it read them.
                 raise RivvenError(
                     "the mirror has not begun to copy this partition yet", ErrorCode.LEADER_NOT_AVAILABLE

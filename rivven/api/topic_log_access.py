@@ -558,7 +558,7 @@ class TopicHandle:
         if self.rules is None:
             return ()
         if self._foreign:
-            return self.rules.masks_through(self.export, self.subject if audited else None)
+            return self.rules.masks_for_export(self.export, self.subject if audited else None)
         return self.rules.masks_for(context.access, audited=audited)
 
     def read_tail(

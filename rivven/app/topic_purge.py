@@ -151,7 +151,7 @@ class GracePeriods:
             _log.warning(
                 "this node purges %d of its replicas of the deleted topic %s (%s): %s. The topic can still be"
                 " restored from other nodes",
-                *(len(indexes), topic.known_as, topic.topic_id, reason),
+                *(len(indexes), topic.original_name, topic.topic_id, reason),
             )
             self._audit(topic, "purge_replicas", reason)
             await self._wait_until_removed([paths[index] for index in indexes if index in paths])
@@ -177,11 +177,11 @@ class GracePeriods:
     async def _purge(self, topic: Topic, reason: str, level: int) -> None:
         assert topic.kept is not None
         await self._s.metadata.submit(PurgeTopic(topic.topic_id, topic.kept.deleted_ms))
-        _log.log(level, "the deleted topic %s (%s) is purged: %s", topic.known_as, topic.topic_id, reason)
+        _log.log(level, "the deleted topic %s (%s) is purged: %s", topic.original_name, topic.topic_id, reason)
         self._audit(topic, "purge", reason)
 
     def _audit(self, topic: Topic, action: str, reason: str) -> None:
-        name, details = topic.known_as, {"topic_id": str(topic.topic_id)}
+        name, details = topic.original_name, {"topic_id": str(topic.topic_id)}
         event = AuditEvent(
             "topic_delete", action, f"topic:{strip_namespace_prefix(name)}", reason=reason, details=details
         )

@@ -187,12 +187,12 @@ class Partition:
 
     def elected(self, node_id: int) -> bool:
         """Whether this replica is the leader, or is elected but must first compare its log with the bucket
-        (`waits_for_head`).
+        (`awaits_bucket_comparison`).
         """
         return True
 
     @property
-    def waits_for_head(self) -> bool:
+    def awaits_bucket_comparison(self) -> bool:
         """Whether an uncleanly elected replica must compare its log with the bucket before it serves."""
         return False
 

@@ -246,7 +246,7 @@ class Replicas:
         """Whether an erasure may have removed records of the partition's topic."""
         return self._image is not None and self._image.erasures.has_erased(partition.topic_id)
 
-    def begins_later(self, partition: Partition) -> bool:
+    def is_below_source_start(self, partition: Partition) -> bool:
         """Whether the partition is a new mirror whose log start offset is still below its source's."""
         mirror = None if self._image is None else self._image.mirrors.get(partition.topic_id)
         return mirror is not None and partition.log_start_offset < mirror.start_of(partition.index)

@@ -236,7 +236,7 @@ class AgreedClock:
         """The time on which a majority of machines agrees, from their direct reports. 0 without one."""
         return 0 if self._majority is None else round(self._majority + self._elapsed() * 1000)
 
-    def other_times(self) -> tuple[int, ...]:
+    def alternative_times_ms(self) -> tuple[int, ...]:
         """The dates that may be right if `now_ms` is wrong: this machine's own, and the latest that has
         certainly been reached."""
         reached = () if self._stopped_ms is not None else (round(self._limit + self._elapsed() * 1000),)

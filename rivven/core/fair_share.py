@@ -83,7 +83,7 @@ class Ledger:
         parties = len(self.tenants) + (tenant not in self.tenants) + (used > self.of_tenants)
         return tenant_allowance(held, self.tenants.get(tenant, 0), parties, used, bound)
 
-    def room_alone(self, who: Hashable, bound: int) -> int:
+    def room_ignoring_others(self, who: Hashable, bound: int) -> int:
         """How much more this principal could take if nobody but itself and its tenant held anything."""
         held, with_tenant = self.held(who), self.held_with_tenant(who)
         if not tenant_of_holder(who):

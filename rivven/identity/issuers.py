@@ -74,7 +74,7 @@ class Issuers:
     def all(self) -> list[TrustedIssuer]:
         return [issuer for issuer, _ in self._trusted.values()]
 
-    def spellings(self, credential: Credential) -> Iterator[Credential]:
+    def credential_aliases(self, credential: Credential) -> Iterator[Credential]:
         """Yields a credential under each issuer and subject by which a revocation may name it.
 
         ACLs, sessions and the audit trail show a user's name, and not the ``sub`` of its JWT.
@@ -106,8 +106,8 @@ class Issuers:
         found = self._trusted.get(credential.issuer)
         if found is not None and found[1] != credential.version:
             return f"the settings of the issuer {credential.issuer} have changed"
-        return self.distrusted(credential.issuer)
+        return self.distrust_reason(credential.issuer)
 
-    def distrusted(self, issuer: str) -> str | None:
+    def distrust_reason(self, issuer: str) -> str | None:
         """Why the issuer is no longer trusted, or None if it is. Changed settings are ignored."""
         return None if issuer in self._trusted else f"the issuer {issuer} is no longer trusted"

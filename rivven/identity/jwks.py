@@ -74,7 +74,7 @@ class IssuerKeys:
     def find(self, kid: str | None, algorithm: str) -> VerificationKey | None:
         return self._keys.choose(kid, algorithm)
 
-    async def keep_fresh(self) -> None:
+    async def refresh_periodically(self) -> None:
         """Fetch the keys periodically until cancelled."""
         while True:
             await asyncio.shield(self._next_fetch())
@@ -195,7 +195,7 @@ class Jwks:
         for issuer, source in wanted.items():
             if issuer not in self._issuers:
                 keys = IssuerKeys(source, self._fetch, self._clock, self._tasks, self._observer)
-                task = self._tasks.spawn(keys.keep_fresh(), f"refresh the keys of {issuer}")
+                task = self._tasks.spawn(keys.refresh_periodically(), f"refresh the keys of {issuer}")
                 self._issuers[issuer] = (keys, task)
 
     def failing(self) -> list[str]:

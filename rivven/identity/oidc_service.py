@@ -128,7 +128,7 @@ class Oidc:
 
     def origin_problem(self, credential: Credential) -> str | None:
         """Why an API token made with this JWT is invalid: the issuer was removed or the JWT revoked."""
-        return self.issuers.distrusted(credential.issuer) or self._revocation_reason(credential)
+        return self.issuers.distrust_reason(credential.issuer) or self._revocation_reason(credential)
 
     def key_fetch_problems(self) -> list[str]:
         """Returns a line for each of the operator's issuers whose keys cannot be fetched."""
@@ -153,7 +153,7 @@ class Oidc:
         sessions.recheck_soon("other issuers are trusted now")
 
     def _revocation_reason(self, credential: Credential) -> str | None:
-        return next(filter(None, map(self._revocation_of, self.issuers.spellings(credential))), None)
+        return next(filter(None, map(self._revocation_of, self.issuers.credential_aliases(credential))), None)
 
     def _watchers(self) -> list[WatchedFiles]:
         """Each file has its own watcher, so that a fault in one holds up no change of the other."""
@@ -197,7 +197,7 @@ class Oidc:
             _log.error("%s", problem)
         else:
             self._own_token_problems = []
-            self._cluster.change_to(issuer)
+            self._cluster.set_current_issuer(issuer)
 
     def _replace_listed_issuers(self, listed: list[OidcIssuerConfig], content: bytes) -> None:
         """Replace the listed issuers. `content` is the file that some of them come from."""

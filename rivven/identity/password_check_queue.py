@@ -202,9 +202,9 @@ class PasswordVerifications:
         """
         if password.startswith(TOKEN_PREFIX) and self.tokens is not None:
             return self.tokens.verify(password, host=host, now_ms=self._clock.now_ms())
-        return await self.verify_among(self._users, user, password, host)
+        return await self.verify_user_password(self._users, user, password, host)
 
-    async def verify_among(
+    async def verify_user_password(
         self, users: Users, user: str, password: str, host: str, tenant: tuple[str, int] | None = None
     ) -> Authenticated | Rejected:
         """Check a user's password against the directory `users`. Unlike `verify`, this accepts no API

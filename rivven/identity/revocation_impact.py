@@ -89,12 +89,12 @@ class RevocationReview:
 
     # -- what it hits and leaves -----------------------------------------------------------------------------
 
-    def hits(self, entry: Revocation, use: CredentialUse) -> bool:
-        return any(entry.covers(each) for own in use.credentials for each in self._issuers.spellings(own))
+    def matches_credential(self, entry: Revocation, use: CredentialUse) -> bool:
+        return any(entry.covers(each) for own in use.credentials for each in self._issuers.credential_aliases(own))
 
     def explain_miss(self, entry: Revocation, use: CredentialUse, users_hit: set[str]) -> str:
         """Says why the entry misses a session or token that may have been meant. Returns "" for any other."""
-        spellings = [each for own in use.credentials for each in self._issuers.spellings(own)]
+        spellings = [each for own in use.credentials for each in self._issuers.credential_aliases(own)]
         if any(map(self._image.of(Revocations).reason, spellings)):
             return ""
         otherwise = "it rests on another credential" if use.user in users_hit else ""

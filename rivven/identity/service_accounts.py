@@ -104,7 +104,7 @@ class ClusterIssuers:
     def as_issuers(self) -> list[OidcIssuerConfig]:
         return [self.settings.as_issuer(name) for name in self.names()]
 
-    def change_to(self, issuer: str) -> None:
+    def set_current_issuer(self, issuer: str) -> None:
         """Make `issuer` the current one. A renewed token with the same issuer changes nothing."""
         if issuer == self.current:
             return

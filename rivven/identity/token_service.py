@@ -221,7 +221,7 @@ class TokenService:
         if owner != terms.creator.plain:
             return newest
         own = self.owners.external_groups_of(owner, terms.made_with, terms.creator_groups)
-        return own.followed_by(newest) if own and newest else own
+        return own.after_login(newest) if own and newest else own
 
     def may_escape_denials(self, token: Token) -> bool:
         """Whether the token's owner may be in external groups that are not stored with the token."""

@@ -89,7 +89,7 @@ class FileUser:
     """For a password file, whose verifiers get new salts at each start: a few bits of a hash that stays."""
 
     @property
-    def lasting_secrets(self) -> list[bytes]:
+    def identifying_secrets(self) -> list[bytes]:
         """The values by which the user is told from a namesake, also after a restart."""
         if self.password_check:
             return [self.password_check]
@@ -159,7 +159,7 @@ class Users:
         """Every user's name, sorted."""
         return sorted({*self._file, *self._store.names()})
 
-    def of_file(self) -> list[FileUser]:
+    def file_users(self) -> list[FileUser]:
         return list(self._file.values())
 
     def in_file(self, name: str) -> bool:

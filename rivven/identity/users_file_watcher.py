@@ -108,8 +108,8 @@ def conflict_failure(path: Path | None, conflict: UserConflict) -> StartFailed:
 
 
 def _are_secrets_partly_replaced(old: FileUser, new: FileUser) -> bool:
-    before = set(old.lasting_secrets)
-    after = set(new.lasting_secrets)
+    before = set(old.identifying_secrets)
+    after = set(new.identifying_secrets)
     return bool(before & after and before - after and after - before)
 
 
@@ -163,7 +163,7 @@ class UsersFile:
         self.changed()
 
     def _apply_users(self, content: bytes, users: dict[str, FileUser], warning: str | None) -> None:
-        before = self._users.of_file()
+        before = self._users.file_users()
         self._users.replace_file_users(users)
         for old in before:
             if old.name in users and _are_secrets_partly_replaced(old, users[old.name]):

@@ -173,7 +173,7 @@ class Keks:
         if isinstance(self.provider, ObservedProvider) and (keyring := self.provider.keyring) is not None:
             await asyncio.to_thread(keyring.check_changeable if changes else keyring.check_passphrase)
 
-    async def to_destroy(self, names: Sequence[str], used: Iterable[OldKek]) -> tuple[OldKek, ...]:
+    async def keks_to_destroy(self, names: Sequence[str], used: Iterable[OldKek]) -> tuple[OldKek, ...]:
         """Returns the KEKs in `used`, and every KEK of these key names that is not destroyed yet.
 
         It leaves out those that are beyond the provider's reach. Raises KeyProviderError.
@@ -202,7 +202,7 @@ class Keks:
         """The records of KEKs that the provider may be unable to destroy. Raises KeyProviderError."""
         return await asyncio.to_thread(self._files.former.read)
 
-    async def not_covered(self, names: Sequence[str], topic_id: UUID | None) -> list[dict[str, Any]]:
+    async def uncovered_former_keks(self, names: Sequence[str], topic_id: UUID | None) -> list[dict[str, Any]]:
         """The `former_keks` of a certificate. Raises KeyProviderError.
 
         A provider that the node has returned to is left out only if it still lists those KEKs: another

@@ -115,7 +115,7 @@ class KeyOperations:
             lambda: self.shredding.running is not None,
             lambda: bool(self.shredding.problem),
             lambda: self.completion.pending,
-            lambda: self.completion.called_off,
+            lambda: self.completion.count_called_off,
         )
         self.shredding = TopicShredding(
             keks=keks,

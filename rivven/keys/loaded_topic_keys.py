@@ -414,7 +414,7 @@ class HeldTopics:
             self._retrying = True
             self._tasks.spawn(self._retry(), "topic keys")
 
-    async def concurrently(
+    async def process_concurrently(
         self, topics: Sequence[HeldTopic], action: Callable[[HeldTopic], Awaitable[None]]
     ) -> ProviderUnavailable | None:
         """Process topics CALLS_MAX at a time. Stop when the provider is unreachable, because thousands of
@@ -435,7 +435,7 @@ class HeldTopics:
 
     async def _try_load_or_create(self, topics: Sequence[HeldTopic]) -> None:
         # Clear `only_sealed` for all plain topics first: a provider outage stops the next step early.
-        await self.concurrently(
+        await self.process_concurrently(
             [topic for topic in topics if topic.writes_plain and topic.only_sealed], self._allow_plain
         )
         try:
@@ -443,7 +443,7 @@ class HeldTopics:
             with ExitStack() as until_settled:
                 for topic in unwritten:
                     until_settled.enter_context(topic.block_plain_segments())
-                outage = await self.concurrently(
+                outage = await self.process_concurrently(
                     topics, lambda topic: self._load_or_record_failure(topic, unwritten=topic in unwritten)
                 )
         except ProviderUnavailable as error:  # The data directory could not be read.

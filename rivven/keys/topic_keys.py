@@ -490,7 +490,7 @@ class TopicKeys:
                 failed.append(f"topic {topic.topic_id}: {error}")
             on_progress(moved + unchanged + len(failed), len(topics) + 1)
 
-        outage = await self._held.concurrently(topics, each)
+        outage = await self._held.process_concurrently(topics, each)
         # First bar the old KEKs from new wraps, then wait for the wraps under way. Only after both is it
         # certain that a KEK which wraps nothing stays unused.
         self._held.abandoned_keks |= before - staying - set(newest.values()) - {self._metadata_key.kek_id}

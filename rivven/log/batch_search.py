@@ -90,7 +90,7 @@ class ReadRequest(NamedTuple):
     at_least_one: bool
 
     @property
-    def nothing(self) -> ReadResult:
+    def empty_result(self) -> ReadResult:
         return ReadResult([], 0, self.offset, self.offset)
 
 
@@ -198,7 +198,7 @@ def _collect_batches(
     position = chunk_position + at
     _, max_bytes, upper_bound, at_least_one = request
     if base + delta >= upper_bound or (size > max_bytes and not at_least_one):
-        return SegmentRead(request.nothing, position)
+        return SegmentRead(request.empty_result, position)
     # The chunk ends inside the first batch, so that batch is read alone.
     if at + size > len(chunk):
         whole = read(size, position) if size <= limit else None

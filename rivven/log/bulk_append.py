@@ -268,7 +268,7 @@ class AppendPass:
                     log.progress_listener(log)
             else:
                 log.writer.schedule_sync(loaded, segment, file, stored, position, end)
-                log.writer.wrote(loaded, end, end - base)
+                log.writer.note_written(loaded, end, end - base)
 
     def _schedule_sync(self, written: Iterator[_Written]) -> None:
         """For a strict topic, has the next round make the batches durable, and fills `_ends`."""

@@ -325,7 +325,7 @@ class LogContext:
             self._error_logged_at = now
             _log.error("%s", message)
 
-    def seal_of(self, header: SegmentHeader) -> Seal:
+    def segment_cipher(self, header: SegmentHeader) -> Seal:
         """Returns the header and cipher of a segment. Thread-safe. Raises KeyUnavailable, FrameRefused."""
         if self.keys is None:
             raise KeyUnavailable("the records are encrypted, and this broker has no keys to decrypt them")

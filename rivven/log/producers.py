@@ -275,7 +275,7 @@ class Producers:
         if entry.in_transaction:
             self.with_transactions().open[producer_id] = entry.transaction.first_offset
 
-    def dates(self) -> list[int]:
+    def last_append_times(self) -> list[int]:
         """The time of each producer's last append (`active_ms`)."""
         return [entry.active_ms for entry in self._entries.values()]
 

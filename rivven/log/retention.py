@@ -89,7 +89,7 @@ def forget_producers(log: PartitionLog, expiry_ms: int, idle_ms: int) -> None:
     """Forget the producers of an open log that have certainly been idle for longer than `idle_ms`."""
     if (loaded := log.loaded) is None or not loaded.producers:
         return
-    ages = _producer_ages(log, loaded).of(loaded.producers.dates(), expiry_ms)
+    ages = _producer_ages(log, loaded).of(loaded.producers.last_append_times(), expiry_ms)
     if max(ages.values()) <= idle_ms:
         return
     idle = [

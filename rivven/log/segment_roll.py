@@ -102,7 +102,7 @@ def append_limits(
         # The segment was written before a restart, so its size gives an upper bound on the nonces used.
         segment.seals = max(segment.seals, segment.end_position // FRAME_CLEAR_BYTES)
         try:
-            segment.seal = store.context.seal_of(header)
+            segment.seal = store.context.segment_cipher(header)
         except StorageFailed as error:
             store.context.log_error(f"{store!r}: cannot seal: {error}")
             raise

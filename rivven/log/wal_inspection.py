@@ -145,7 +145,7 @@ class WalSurvey:
         lost = (WalProblem.LOST_FRAMES, *_NEWEST_MAY_BE_LOST)
         return any(each.problem in lost for each in self.damage)
 
-    def after_damage(self) -> list[WalFrame]:
+    def frames_after_damage(self) -> list[WalFrame]:
         """Returns the write-ahead log's frames that are newer than every lost frame."""
         if any(each.problem in _NEWEST_MAY_BE_LOST for each in self.damage):
             return []

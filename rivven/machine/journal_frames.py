@@ -68,7 +68,7 @@ class Form(Protocol):
         ...
 
     @property
-    def worn(self) -> bool:
+    def needs_new_key(self) -> bool:
         """Whether the file's key has encrypted so many frames that the file must soon be rewritten with a new
         key.
         """

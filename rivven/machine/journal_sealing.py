@@ -118,7 +118,7 @@ class SealedForm:
         self._seals = 0
 
     @property
-    def worn(self) -> bool:
+    def needs_new_key(self) -> bool:
         return self._seals > SEALS_MAX // 2
 
     @property

@@ -384,7 +384,7 @@ class LocalJournal(Journal):
         """Whether the file has doubled since the last rewrite and is large enough to be worth rewriting."""
         if self._failure is not None:
             return False
-        return self._form.worn or self._end > max(COMPACTION_BYTES_MIN, 2 * self._base)
+        return self._form.needs_new_key or self._end > max(COMPACTION_BYTES_MIN, 2 * self._base)
 
     async def compact(self, records: Iterable[JournalRecord], index: int) -> None:
         """Rewrites the file from a snapshot, as `Journal.compact` describes. A full disk leaves the old file

@@ -51,7 +51,7 @@ class LoginHello(Struct, array_like=True):
     incompatible: str | None = None
     refusal: str | None = None
     other_times: tuple[int, ...] = ()
-    """Other times that the sender considers possible, in case `now_ms` is wrong (`AgreedClock.other_times`).
+    """Other times that the sender considers possible, in case `now_ms` is wrong (`AgreedClock.alternative_times_ms`).
 
     An older node sends none, and sends its own clock as `now_ms`.
     """
@@ -212,7 +212,7 @@ class PeerLogin:
             self._own.public_key,
             self._roster.hello(),
             self.greeting,
-            other_times=self._clock.other_times(),
+            other_times=self._clock.alternative_times_ms(),
         )
 
     def _check(

@@ -105,7 +105,7 @@ class _ParseCompiler:
         In a non-flexible version, the reads of its last fields may still be pending afterwards.
         """
         source, layout = self._source, self._layout
-        value = source.fresh("o")
+        value = source.new_local_name("o")
         cls = source.constant(struct.__name__, struct)
         source.line(f"{value} = new({cls})")
         for field in layout.absent(struct) + layout.tagged(struct):
@@ -126,7 +126,7 @@ class _ParseCompiler:
         for field in fields_of(struct, self._layout.version):
             target = f"{value}.{field.name}"
             if field.kind == "string":
-                stored = self._layout.translating(field, "stored", target, value)
+                stored = self._layout.translation_source(field, "stored", target, value)
                 if stored != target:
                     self._flush()
                     self._source.line(f"if {target}: {target} = {stored}")
@@ -140,7 +140,7 @@ class _ParseCompiler:
 
     def _emit_field(self, field: Field, target: str) -> None:
         if field.kind == "uuid":
-            raw = self._source.fresh("u")
+            raw = self._source.new_local_name("u")
             self._run.append(("16s", raw))
             self._flush()
             self._source.line(f"{target} = to_uuid({raw})")
@@ -156,7 +156,7 @@ class _ParseCompiler:
     def _emit_length(self, kind: str) -> str:
         """Emit the read of a length or count. Returns the variable that holds it, which is -1 for null."""
         source = self._source
-        length = source.fresh("n")
+        length = source.new_local_name("n")
         if self._layout.flexible:
             self._run.append(("B", length))
             self._flush()
@@ -187,7 +187,7 @@ class _ParseCompiler:
         source = self._source
         length = self._emit_length(kind)
         self._emit_null_check(name, nullable, length)
-        stop = source.fresh("e")
+        stop = source.new_local_name("e")
         read = {
             "string": f"str(buf[pos:{stop}], 'utf-8')" if self._views else f"buf[pos:{stop}].decode()",
             "blob": f"bytes(buf[pos:{stop}])" if self._views else f"buf[pos:{stop}]",
@@ -213,7 +213,7 @@ class _ParseCompiler:
         assert nested is not None
         source = self._source
         if field.nullable_in(self._layout.version):
-            present = source.fresh("n")
+            present = source.new_local_name("n")
             self._run.append(("b", present))
             self._flush()
             source.line(f"{target} = None")
@@ -251,7 +251,7 @@ class _ParseCompiler:
             size = FIXED_SIZE[element]
             source.line(f"{target} = read_ints(buf, pos, {count}, {size}); pos += {count} * {size}")
             return
-        values = source.fresh("l")
+        values = source.new_local_name("l")
         source.line(f"{target} = {values} = []")
         with source.block(f"for _ in range({count}):"):
             if self._in_pieces:
@@ -262,9 +262,9 @@ class _ParseCompiler:
                 self._flush()
                 source.line(f"{values}.append({value})")
             else:
-                value = source.fresh("v")
+                value = source.new_local_name("v")
                 self._emit_sized(element, field.name, False, value)
-                stored = self._layout.translating(field, "stored", value, target.rpartition(".")[0])
+                stored = self._layout.translation_source(field, "stored", value, target.rpartition(".")[0])
                 source.line(f"{values}.append({stored})")
 
     def _emit_tags(self, struct: type[Struct], value: str) -> None:
@@ -273,7 +273,7 @@ class _ParseCompiler:
         A known tag must fill its size exactly, and an unknown one is skipped.
         """
         source = self._source
-        count = source.fresh("t")
+        count = source.new_local_name("t")
         self._run.append(("B", count))
         self._flush()
         with source.block(f"if {count}:"):
@@ -282,7 +282,7 @@ class _ParseCompiler:
             # A tagged field takes at least two bytes.
             source.line(f"if {count} > (end - pos) // 2: raise truncated('tagged fields')")
             with source.block(f"for _ in range({count}):"):
-                stop, tag = source.fresh("e"), source.fresh("g")
+                stop, tag = source.new_local_name("e"), source.new_local_name("g")
                 source.line(f"{tag}, pos = uvarint(buf, pos); {stop}, pos = uvarint(buf, pos); {stop} += pos")
                 source.line(f"if {stop} > end: raise truncated('tagged field')")
                 for field in self._layout.tagged(struct):

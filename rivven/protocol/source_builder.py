@@ -46,7 +46,7 @@ class Source:
         self.line("todo -= 1")
         self.line(f"if not todo: todo = {PIECE_ELEMENTS}; yield")
 
-    def fresh(self, prefix: str) -> str:
+    def new_local_name(self, prefix: str) -> str:
         """A local name not used before in this function."""
         self._counter += 1
         return f"{prefix}{self._counter}"

@@ -147,7 +147,7 @@ class _WriteCompiler:
         """Returns source code that strips the namespace prefix from `name`: the field's
         `value` or an element of it.
         """
-        translated = self._layout.translating(field, "local", name, value.rpartition(".")[0])
+        translated = self._layout.translation_source(field, "local", name, value.rpartition(".")[0])
         return name if translated == name else f"({name} and ({translated}))"
 
     def _emit_length(self, kind: str, length: str) -> None:
@@ -171,7 +171,7 @@ class _WriteCompiler:
     def _emit_sized(self, kind: str, value: str, nullable: bool) -> None:
         """Emit the write of a length-prefixed string or bytes value."""
         source = self._source
-        raw, length = source.fresh("b"), source.fresh("n")
+        raw, length = source.new_local_name("b"), source.new_local_name("n")
         extra = " + 1" if self._layout.flexible else ""
         null = "0" if self._layout.flexible else "-1"
         encode = ".encode()" if kind == "string" else ""
@@ -192,7 +192,7 @@ class _WriteCompiler:
         They are copied into the output, or passed on as buffers of their own.
         """
         source = self._source
-        raw, length = source.fresh("b"), source.fresh("n")
+        raw, length = source.new_local_name("b"), source.new_local_name("n")
         extra = " + 1" if self._layout.flexible else ""
         null = "0" if self._layout.flexible else "-1"
         source.line(f"{raw} = {value}")
@@ -215,7 +215,7 @@ class _WriteCompiler:
         assert nested is not None
         source = self._source
         self._flush()
-        inner = source.fresh("o")
+        inner = source.new_local_name("o")
         source.line(f"{inner} = {value}")
         if nullable:
             null = b"\xff" if field.tag is None else b"\x00"
@@ -230,7 +230,7 @@ class _WriteCompiler:
 
     def _emit_array(self, field: Field, value: str, nullable: bool) -> None:
         source = self._source
-        values, count = source.fresh("l"), source.fresh("n")
+        values, count = source.new_local_name("l"), source.new_local_name("n")
         extra = " + 1" if self._layout.flexible else ""
         source.line(f"{values} = {value}")
         if nullable:
@@ -248,7 +248,7 @@ class _WriteCompiler:
         if element in FIXED_SIZE:
             source.line(f"{self._out} += pack_ints({values}, {FIXED_SIZE[element]})")
             return
-        item = source.fresh("o")
+        item = source.new_local_name("o")
         with source.block(f"for {item} in {values}:"):
             if self._in_pieces:
                 source.end_of_piece()
@@ -285,10 +285,10 @@ class _WriteCompiler:
 
     def _emit_tagged_values(self, tagged: Iterable[Field], value: str) -> None:
         source, outer = self._source, self._out
-        count, body = source.fresh("t"), source.fresh("x")
+        count, body = source.new_local_name("t"), source.new_local_name("x")
         source.line(f"{count} = 0; {body} = bytearray()")
         for field in tagged:
-            element = source.fresh("y")
+            element = source.new_local_name("y")
             with source.block(f"if {self._non_default_test(field, f'{value}.{field.name}')}:"):
                 source.line(f"{count} += 1; {element} = bytearray()")
                 self._out = element

@@ -276,7 +276,7 @@ class Extents:
         store = self._archive.store
         origin = footer.start_of(first)
         # The fault's subject includes the position, or a successful read of another range would clear it.
-        with store.reporting("reading pieces", f"{key} from position {origin}"):
+        with store.reporting_faults("reading pieces", f"{key} from position {origin}"):
             data = buffer[: await store.bucket.read_into(key, origin, buffer)]
             footer.check(key, data, first, stop)
         return data

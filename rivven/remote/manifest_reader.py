@@ -71,7 +71,7 @@ class Archive:
     async def load(self) -> bool:
         """Reads the manifest head and returns whether it exists. Raises if it has vanished or rolled back."""
         key = self.folder + HEAD_NAME
-        with self.store.reporting("reading manifests", key):
+        with self.store.reporting_faults("reading manifests", key):
             try:
                 got = await self.store.bucket.get(key, 0, MANIFEST_BYTES_MAX)
             except Missing:
@@ -177,7 +177,7 @@ class Archive:
         footer.
         """
         key = self.key(piece)
-        with self.store.reporting("reading pieces", key):
+        with self.store.reporting_faults("reading pieces", key):
             # One byte more is asked for, so that an object with extra bytes fails the footer's digest.
             whole = (await self.store.bucket.get(key, 0, piece.size + piece.footer_size + 1)).data
             footer = decode_footer(key, piece, whole[piece.size :])

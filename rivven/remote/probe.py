@@ -65,14 +65,14 @@ class BucketProbe:
         """Probes the bucket periodically, with backoff after failures, until the task is cancelled."""
         pause, longest = RETRY_SECONDS
         while True:
-            if await self.once():
+            if await self.probe_once():
                 pause = RETRY_SECONDS[0]
                 await asyncio.sleep(AGAIN_SECONDS)
             else:
                 await asyncio.sleep(pause)
                 pause = min(2 * pause, longest)
 
-    async def once(self) -> bool:
+    async def probe_once(self) -> bool:
         """Probes the bucket once, reports or clears its faults, and returns whether it passed."""
         key = FOLDER + self._entropy(8).hex()
         try:

@@ -150,7 +150,7 @@ class RemoteLog(HeadWriter):
 
     def _check_continues_remote(self) -> None:
         self._check_open()
-        with self.store.reporting("", self.folder):
+        with self.store.reporting_faults("", self.folder):
             if not self.fits():
                 raise LogDiverged(
                     f"the local log does not continue the log in the bucket, which ends at offset {self.end}"
@@ -171,7 +171,7 @@ class RemoteLog(HeadWriter):
                     break
                 end = piece.end_offset
             self._check_open()
-            with self.store.reporting("", self.folder):
+            with self.store.reporting_faults("", self.folder):
                 self._check(replace(self.head, end=end))
             # Either some pieces agree and stay, or the remote log begins anew, empty, at the log start
             # offset.
@@ -387,7 +387,7 @@ class RemoteLog(HeadWriter):
         if piece.max_timestamp >= 0:
             return piece.max_timestamp
         if (key := self.key(piece)) not in self._upload_times:
-            with self.store.reporting("listing"):
+            with self.store.reporting_faults("listing"):
                 found = await self.store.bucket.list(key)
             # The operator may restore a missing object, so its age counts from now.
             self._upload_times[key] = found[0].modified_ms if found else self.store.clock.now_ms()

@@ -185,7 +185,7 @@ class RemoteStore:
         """Reads which cluster owns the bucket's prefix. Raises ForeignPrefix, and stops all writes, if it is
         another one.
         """
-        with self.reporting("reading the mark of ownership", OWNER_KEY):
+        with self.reporting_faults("reading the mark of ownership", OWNER_KEY):
             try:
                 found, etag = await read_owner(self.bucket)
                 if found is not None and found.cluster_id != cluster_id:
@@ -223,7 +223,7 @@ class RemoteStore:
         self.owner = mine
 
     @contextmanager
-    def reporting(self, action: str, key: str = "") -> Iterator[None]:
+    def reporting_faults(self, action: str, key: str = "") -> Iterator[None]:
         """Reports a BucketError in the block as a fault. Outages and denials are reported once for each
         `action`, and other errors for each `key`.
         """
@@ -253,20 +253,20 @@ class RemoteStore:
 
     async def _put_if(self, key: str, content: bytes, etag: str | None) -> str:
         put = partial(self.bucket.put, key, content, if_match=etag, if_absent=etag is None)
-        with self.reporting("replacing manifests"):
+        with self.reporting_faults("replacing manifests"):
             return await self.pace.write([key], put)
 
     async def put(self, key: str, parts: Sequence[Body]) -> None:
         """Writes an object unconditionally: one whose key is used only once, or the backup's heartbeat."""
         await self._permit(BucketChange.HEARTBEAT if key.startswith(BACKUP_FOLDER) else BucketChange.PIECE)
-        with self.reporting("uploading"):
+        with self.reporting_faults("uploading"):
             await self.pace.write([key], partial(self.bucket.put, key, parts))
 
     async def delete(self, keys: Sequence[str]) -> None:
         self.check_writable()
         if keys:
             await self._permit(BucketChange.DELETION)
-            with self.reporting("deleting"):
+            with self.reporting_faults("deleting"):
                 await self.pace.write(keys, partial(self.bucket.delete, keys))
 
     async def _permit(self, change: BucketChange) -> None:
@@ -274,7 +274,7 @@ class RemoteStore:
             await self.fence.permit(change)
 
     async def list(self, prefix: str) -> Sequence[str]:
-        with self.reporting("listing"):
+        with self.reporting_faults("listing"):
             return [found.key for found in await self.bucket.list(prefix)]
 
     async def decoded(self, key: str, start: int, size: int, decode: Callable[[bytes], T]) -> T:
@@ -285,7 +285,7 @@ class RemoteStore:
             self._remembered.move_to_end(key)
             known: T = self._remembered[key][0]
             return known
-        with self.reporting("reading manifests", key):
+        with self.reporting_faults("reading manifests", key):
             content = (await self.bucket.get(key, start, min(size, MANIFEST_BYTES_MAX))).data
             value = decode(content)
         if key not in self._remembered:

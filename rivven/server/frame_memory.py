@@ -57,7 +57,7 @@ class FrameMemory:
         if not self.expecting and not self.held:
             return False
         own_waits = 1 if self.waiting else 0
-        return self._awaited_from.waiting_for(self._who) > own_waits
+        return self._awaited_from.count_waiters_helped_by(self._who) > own_waits
 
     def expect(self, size: int, *, known: bool, who: Hashable = None) -> None:
         """Reserves memory for an arriving frame of `size` bytes, from the share of the budget that

@@ -238,7 +238,7 @@ class MetadataLog:
         leader = term = -1
         while True:
             await asyncio.sleep(TICK_SECONDS)
-            busy = self.stalls.lost_since(self._clock.monotonic() - BUSY_SECONDS) > 0
+            busy = self.stalls.stalled_seconds_since(self._clock.monotonic() - BUSY_SECONDS) > 0
             # If the controller's port refuses connections, its process is gone, and waiting would not help.
             if self._links.refuses(self.leader):
                 self.member.tick(0)
@@ -330,7 +330,7 @@ class MetadataLog:
             if waiting.retries <= REPEATS_MAX:
                 return True
         if code is ErrorCode.NOT_CONTROLLER:
-            if timed or self.stalls.ran_since(max(waiting.since, self._progress)) < self.patience:
+            if timed or self.stalls.running_seconds_since(max(waiting.since, self._progress)) < self.patience:
                 return True
             waiting.fail_unanswered()
         elif waiting.retries:
@@ -351,7 +351,7 @@ class MetadataLog:
                 last_led = now
             # A former controller answers soon after a handover. If it hangs, it must not block later
             # commands.
-            ran_since = self.stalls.ran_since
+            ran_since = self.stalls.running_seconds_since
             if ran_since(began) > self.patience or ran_since(last_led) > 10 * TICK_SECONDS:
                 work.cancel()
                 return [_commit_unknown_error()] * len(commands)

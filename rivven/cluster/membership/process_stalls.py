@@ -21,7 +21,7 @@ class Stalls:
         self._checked_at: float | None = None
         self._stalls: deque[tuple[float, float]] = deque(maxlen=REMEMBERED)
 
-    def lost_since(self, moment: float) -> float:
+    def stalled_seconds_since(self, moment: float) -> float:
         """Returns the seconds that the process was stalled since the monotonic time `moment`."""
         now, lost = self._clock.monotonic(), 0.0
         if self._checked_at is not None and now - self._checked_at > STALL_SECONDS:
@@ -33,6 +33,6 @@ class Stalls:
             lost += ended - max(began, moment)
         return lost
 
-    def ran_since(self, moment: float) -> float:
+    def running_seconds_since(self, moment: float) -> float:
         """Returns the seconds since the monotonic time `moment`, without stalls."""
-        return self._clock.monotonic() - moment - self.lost_since(moment)
+        return self._clock.monotonic() - moment - self.stalled_seconds_since(moment)

@@ -227,7 +227,7 @@ class Supervisor:
         if heard:
             silent = min(age, now - heard.at)
             behind = min(age, now - heard.renewed)
-        behind -= self._log.stalls.lost_since(now - behind)
+        behind -= self._log.stalls.stalled_seconds_since(now - behind)
         if heard and heard.heartbeat.leaving and heard.heartbeat.epoch == node.epoch:
             reason = "it is stopping"
         elif silent > DEAD_SECONDS and self._links.refuses(node.node_id):

@@ -112,7 +112,7 @@ class RemoteFolders:
             raise UnknownTopicOrPartition("the topic was deleted")
         return (FolderUsed(command.topic_id, 0),), 0
 
-    def side_events(self, events: Sequence[Any], image: Image, now_ms: int) -> Iterator[Any]:
+    def with_follow_up_events(self, events: Sequence[Any], image: Image, now_ms: int) -> Iterator[Any]:
         """Yields the events that release a topic's folder when it is deleted, or tiering is turned off."""
         if not self.eras:
             return

@@ -66,7 +66,7 @@ class RemoteKeyState(Struct, frozen=True, omit_defaults=True):
     def resealing(self) -> bool:
         return self.oldest_round < self.round
 
-    def held_by(self, key_id: str, nodes: Nodes, node_id: int) -> bool:
+    def is_held_by_node(self, key_id: str, nodes: Nodes, node_id: int) -> bool:
         node = nodes.by_id.get(node_id)
         return node is not None and node.member in self.holders[key_id]
 
@@ -75,10 +75,10 @@ class RemoteKeyState(Struct, frozen=True, omit_defaults=True):
 
         The partition's uploaded data may depend on these.
         """
-        return [key for key in self.holders if all(self.held_by(key, nodes, node) for node in row.synced)]
+        return [key for key in self.holders if all(self.is_held_by_node(key, nodes, node) for node in row.synced)]
 
     def may_join(self, row: PartitionRow, nodes: Nodes, node_id: int) -> bool:
-        return all(self.held_by(key, nodes, node_id) for key in self.needed(row, nodes))
+        return all(self.is_held_by_node(key, nodes, node_id) for key in self.needed(row, nodes))
 
     def usable(self, topic: Topic, partition: int, nodes: Nodes) -> list[str]:
         """Returns the keys with which a partition may encrypt uploads, oldest first."""
@@ -89,12 +89,12 @@ class RemoteKeyState(Struct, frozen=True, omit_defaults=True):
         return [
             key
             for key in self.needed(row, nodes)
-            if 2 * sum(self.held_by(key, nodes, node) for node in replicas) > len(replicas)
+            if 2 * sum(self.is_held_by_node(key, nodes, node) for node in replicas) > len(replicas)
         ]
 
-    def is_everywhere(self, key_id: str, topic: Topic, nodes: Nodes) -> bool:
+    def is_on_all_replicas(self, key_id: str, topic: Topic, nodes: Nodes) -> bool:
         replicas = {node for row in topic.rows for node in row.replicas}
-        return all(self.held_by(key_id, nodes, node) for node in replicas)
+        return all(self.is_held_by_node(key_id, nodes, node) for node in replicas)
 
     def reachable_keys(self, nodes: Nodes) -> list[str]:
         """Returns the remote keys of the current re-encryption round that a live node holds, and so can send
@@ -214,7 +214,7 @@ class RemoteKeys:
                 # A lost key is gone in any case. Otherwise only a member without a replica may drop it, and
                 # only once every replica has it.
                 reply = key_id in old.holders and (
-                    command.lost or (member not in hosts and old.is_everywhere(key_id, topic, nodes))
+                    command.lost or (member not in hosts and old.is_on_all_replicas(key_id, topic, nodes))
                 )
                 if reply:
                     left = exclude_nodes(old.holders[key_id], (member,))

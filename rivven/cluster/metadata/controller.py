@@ -39,7 +39,7 @@ class MetadataMachine:
         if isinstance(command, Wake):
             return Outcome()
         assert ticket is not None
-        # A bridge wraps its commands in `ForMirror`. `Bridges.side_events` needs to see the wrapper.
+        # A bridge wraps its commands in `ForMirror`. `Bridges.with_follow_up_events` needs to see the wrapper.
         asked = command
         if isinstance(asked, ForMirror):
             command = asked.command
@@ -66,8 +66,8 @@ class MetadataMachine:
             return Outcome(events=events, replies=((ticket, reply),))
         check_stored_names(command, events, reply, self.image)
         # Other families add their consequences, which are committed together with the command's own events.
-        events = self.image.of(Bridges).side_events(asked, events, self.image, now_ms)
-        events = (*events, *self.image.of(RemoteFolders).side_events(events, self.image, now_ms))
+        events = self.image.of(Bridges).with_follow_up_events(asked, events, self.image, now_ms)
+        events = (*events, *self.image.of(RemoteFolders).with_follow_up_events(events, self.image, now_ms))
         events = (*events, *ended_inheritances(events, self.image, now_ms))
         return Outcome(events=(*dropped_labels(events, self.image), *events), replies=((ticket, reply),))
 

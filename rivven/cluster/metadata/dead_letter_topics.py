@@ -44,10 +44,10 @@ class DeadLetterTopics:
         self._of_transforms: dict[str, set[str]] = {}
         topics = image.of(Topics)
         for topic in (*topics.in_namespace(prefix).values(), *topics.soft_deleted_in(prefix).values()):
-            name = strip_namespace_prefix(topic.known_as)
+            name = strip_namespace_prefix(topic.original_name)
             # A topic whose setting is `false` has most likely had `true`.
             of_groups = TAKES_DEAD_LETTERS in topic.configs or name in named
-            if (of_groups or name in inputs) and sees(topic.known_as):
+            if (of_groups or name in inputs) and sees(topic.original_name):
                 if of_groups:
                     self._of_groups.add(name)
                 self._of_transforms[name] = inputs.get(name, set())

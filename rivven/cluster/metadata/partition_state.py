@@ -136,7 +136,7 @@ class PartitionRow(Struct, frozen=True, gc=False):
             if node in alive and node not in self.failed and node not in self.doubted
         )
 
-    def in_doubt(self, alive: Collection[int]) -> tuple[int, ...]:
+    def crashed_isr_candidates(self, alive: Collection[int]) -> tuple[int, ...]:
         """Returns the live replicas that would be in the ISR if their nodes had not crashed.
 
         They may have lost committed records.
@@ -144,7 +144,7 @@ class PartitionRow(Struct, frozen=True, gc=False):
         return tuple(node for node in self.doubted if node in alive and node not in self.failed)
 
     @property
-    def comparable(self) -> tuple[int, ...]:
+    def election_candidates(self) -> tuple[int, ...]:
         """The replicas whose logs are compared to elect a leader, when all live ISR members have crashed and
         may lack records.
 
@@ -277,7 +277,7 @@ def apply_due_changes(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
     if row.moving:
         row = _finish_move_if_done(row, rules)
     serving = row.in_sync(rules.alive)
-    in_doubt = row.in_doubt(rules.alive)
+    in_doubt = row.crashed_isr_candidates(rules.alive)
     if serving and len(serving) < len(row.synced):
         # Live members in doubt stay. Those that seem to serve may have crashed too, and not be fenced yet.
         row = _shrink_isr(row, exclude_nodes(row.synced, serving + in_doubt), rules)
@@ -301,12 +301,12 @@ def after_log_comparison(
     Such a replica therefore wins only if it continues the best member's log, and is in `may_join`.
     """
     by_node = {each.node_id: each for each in ends}
-    members = row.in_doubt(rules.alive)
+    members = row.crashed_isr_candidates(rules.alive)
     if row.leader != NO_LEADER or not members or exclude_nodes(members, by_node):
         return row  # A live member that was not heard could be made to cut off its records.
     candidates = [by_node[node] for node in members]
     best = by_node[nodes_with_longest_log(candidates)[0]]
-    for node in exclude_nodes(row.comparable, row.synced):
+    for node in exclude_nodes(row.election_candidates, row.synced):
         may_lead = node in by_node and node in may_join and not predecessors(row, node, rules)
         if may_lead and by_node[node].continues(best):
             candidates.append(by_node[node])
@@ -340,7 +340,7 @@ def wants_unclean_election(row: PartitionRow, rules: PartitionRules) -> bool:
 
     Live members in doubt elect one of themselves instead, which loses nothing.
     """
-    needed = row.leader == NO_LEADER and not row.in_doubt(rules.alive)
+    needed = row.leader == NO_LEADER and not row.crashed_isr_candidates(rules.alive)
     return rules.unclean and needed and bool(electable(row, rules))
 
 
@@ -419,7 +419,7 @@ def after_restart(
         and rules.durable
         and not clean
         and node in row.synced
-        and exclude_nodes(row.comparable, (node,))
+        and exclude_nodes(row.election_candidates, (node,))
     ):
         # It keeps its place in `synced`: the members that seem to run may have crashed too.
         row = next_partition_state(

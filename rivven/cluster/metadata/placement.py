@@ -329,7 +329,7 @@ class _Draft:
         if topic.sizing.replicas_by != by and self.nodes.level >= INTERNAL_REPLICAS_LEVEL:
             self._sized[topic.topic_id] = TopicSized(topic.topic_id, replace(topic.sizing, replicas_by=by))
 
-    def with_origin(self, row: PartitionRow, origin: MoveOrigin) -> PartitionRow:
+    def with_move_origin(self, row: PartitionRow, origin: MoveOrigin) -> PartitionRow:
         """Returns the partition state with this origin of its move, if it moves and the level allows it."""
         stores = row.moving and row.origin != origin and self.nodes.level >= MOVE_ORIGINS_LEVEL
         return partition_state.next_partition_state(row, origin=origin) if stores else row
@@ -338,7 +338,7 @@ class _Draft:
         """Gives a move the throttle of a drain, and notes the former one for the end of that drain."""
         new = partition_state.with_throttle(row, rate)
         return (
-            row if new is row else self.with_origin(new, drains.origin_before_drain(row, self.nodes.draining))
+            row if new is row else self.with_move_origin(new, drains.origin_before_drain(row, self.nodes.draining))
         )
 
     def change_partition(
@@ -358,7 +358,7 @@ class _Draft:
             self._rows.setdefault(topic_id, {})[index] = new
         return None
 
-    def change_all(
+    def change_all_partitions(
         self, node_id: int | None, decide: Callable[[PartitionRow, PartitionRules], PartitionRow]
     ) -> None:
         """Applies `decide` to a node's partitions, or to all. Equal partition states are decided once."""
@@ -372,7 +372,7 @@ class _Draft:
                     if new != row:
                         self._rows.setdefault(topic.topic_id, {})[index] = new
 
-    def names_where(self, condition: Callable[[PartitionRow], bool]) -> str:
+    def format_matching_partitions(self, condition: Callable[[PartitionRow], bool]) -> str:
         """Returns the names of the first partitions that meet a condition, for an error message."""
         names = [
             f"{topic.name}-{index}"
@@ -425,7 +425,7 @@ def _register(draft: _Draft, command: RegisterNode) -> int:
         row = restarted(_without_past_drains(draft, row), node.node_id, rules)
         return _revert_drains(draft, {node.node_id}, row, rules) if wanted_again else row
 
-    draft.change_all(node.node_id, registered)
+    draft.change_all_partitions(node.node_id, registered)
     return nodes.counter + 1
 
 
@@ -453,7 +453,7 @@ def _fence(draft: _Draft, command: FenceNode) -> None:
     node = draft.nodes.by_id.get(command.node_id)
     if node is not None and node.alive and node.epoch == command.epoch:
         draft.put_node(replace(node, alive=False))
-        draft.change_all(node.node_id, partition_state.apply_due_changes)
+        draft.change_all_partitions(node.node_id, partition_state.apply_due_changes)
 
 
 def _hand_over_groups(draft: _Draft, command: HandOverGroups) -> None:
@@ -493,14 +493,14 @@ def _drain(draft: _Draft, command: DrainNode) -> None:
         return partition_state.apply_due_changes(row, rules)
 
     for node_id in sorted(changing):
-        draft.change_all(node_id, drained)
+        draft.change_all_partitions(node_id, drained)
 
 
 def _without_past_drains(draft: _Draft, row: PartitionRow) -> PartitionRow:
     """Forgets what drains that no longer concern the partition have changed, before another may begin."""
     if row.origin is None or not draft.nodes.draining.isdisjoint(row.replicas):
         return row
-    return draft.with_origin(row, MoveOrigin(row.origin.replicas))
+    return draft.with_move_origin(row, MoveOrigin(row.origin.replicas))
 
 
 def _revert_drains(draft: _Draft, ended: set[int], row: PartitionRow, rules: PartitionRules) -> PartitionRow:
@@ -524,13 +524,13 @@ def _replace_node(draft: _Draft, command: ReplaceNode) -> None:
     node = draft.nodes.require_node(node_id)
     if node.alive:
         raise InvalidRequest(f"node {node_id} is running; stop it first")
-    if not command.force and (names := draft.names_where(lambda row: row.synced == (node_id,))):
+    if not command.force and (names := draft.format_matching_partitions(lambda row: row.synced == (node_id,))):
         raise InvalidRequest(
             f"node {node_id} has the only in-sync replica of {names}; use force to replace the node and"
             " accept the loss of records"
         )
     draft.put_node(replace(node, member=0, fingerprint="", epoch=0))
-    draft.change_all(node_id, lambda row, rules: partition_state.after_disk_loss(row, node_id, rules))
+    draft.change_all_partitions(node_id, lambda row, rules: partition_state.after_disk_loss(row, node_id, rules))
 
 
 def _remove_node(draft: _Draft, command: RemoveNode) -> None:
@@ -541,7 +541,7 @@ def _remove_node(draft: _Draft, command: RemoveNode) -> None:
         raise InvalidRequest(f"node {node_id} cannot be removed, because it is the last one that runs")
     if further := [other.node_id for other in draft.nodes.extra_processes(node_id)]:
         raise InvalidRequest(f"the machine of node {node_id} also has nodes {further}; remove those first")
-    if not command.force and (names := draft.names_where(lambda row: node_id in row.replicas)):
+    if not command.force and (names := draft.format_matching_partitions(lambda row: node_id in row.replicas)):
         raise InvalidRequest(f"node {node_id} has replicas of {names}; drain it first, or use force")
 
     def removed(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
@@ -565,7 +565,7 @@ def _remove_node(draft: _Draft, command: RemoveNode) -> None:
 
     draft.put_node(replace(node, alive=False))
     draft.first_events += [NodeRemoved(node_id), *draft.nodes.rejection_of(node)]
-    draft.change_all(node_id, removed)
+    draft.change_all_partitions(node_id, removed)
 
 
 def _substitute_replica(nodes: Nodes, row: PartitionRow, node_id: int) -> tuple[int, ...]:
@@ -591,12 +591,12 @@ def _recover_cluster(draft: _Draft, command: RecoverCluster) -> None:
     def raise_epoch(row: PartitionRow, _rules: PartitionRules) -> PartitionRow:
         epoch = row.leader_epoch + RECOVERY_LEAP
         # A lost entry may have taken any member out of the ISR, so the survivors compare their logs.
-        doubted = row.synced if nodes.level >= DOUBTS_LEVEL and len(row.comparable) > 1 else row.doubted
+        doubted = row.synced if nodes.level >= DOUBTS_LEVEL and len(row.election_candidates) > 1 else row.doubted
         return partition_state.next_partition_state(
             replace(row, leader_epoch=epoch), leader=NO_LEADER, unclean_epoch=epoch, doubted=doubted
         )
 
-    draft.change_all(None, raise_epoch)
+    draft.change_all_partitions(None, raise_epoch)
 
 
 def _alter_synced(draft: _Draft, command: AlterSynced) -> None:
@@ -734,7 +734,7 @@ def _reassign(draft: _Draft, command: Reassign) -> list[RivvenError | None]:
     added: Counter[int] = Counter()
     draft.nodes.check_throttle(bool(command.throttle))
     if not command.targets and command.throttle is not None:
-        draft.change_all(None, lambda row, _rules: partition_state.with_throttle(row, command.throttle))
+        draft.change_all_partitions(None, lambda row, _rules: partition_state.with_throttle(row, command.throttle))
 
     follows = cache(lambda topic_id: follows_voters(draft.topics.by_id[topic_id]))
 
@@ -787,7 +787,7 @@ def _start_move(
         origin, automatic = drains.origin_before_drain(row, rules.draining), row.automatic
     else:  # Whoever names the target owns the whole move from now on.
         origin, automatic = MoveOrigin(drains.origin_of(row, rules.draining).replicas), command.automatic
-    row = draft.with_origin(partition_state.reassigned(row, target, rules), origin)
+    row = draft.with_move_origin(partition_state.reassigned(row, target, rules), origin)
     if row.moving and row.automatic != automatic:
         row = partition_state.next_partition_state(row, automatic=automatic)
     if command.throttle is None and not row.throttle:
@@ -828,5 +828,5 @@ _DECISIONS: dict[type, Callable[[_Draft, Any], Any]] = {
     ChooseReplicas: _choose_replicas,
     FitMinimums: _fit_min_insync,
     RecoverCluster: _recover_cluster,
-    SettleRows: lambda draft, _command: draft.change_all(None, partition_state.apply_due_changes),
+    SettleRows: lambda draft, _command: draft.change_all_partitions(None, partition_state.apply_due_changes),
 }

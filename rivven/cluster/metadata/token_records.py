@@ -62,7 +62,7 @@ class OwnerGroups(Struct, frozen=True):
     latest: tuple[str, ...]
     stated_at_ms: int
 
-    def followed_by(self, other: OwnerGroups) -> OwnerGroups:
+    def after_login(self, other: OwnerGroups) -> OwnerGroups:
         """These groups after another login. One with an older credential changes nothing."""
         if other.stated_at_ms < self.stated_at_ms or other.latest == self.latest:
             return self
@@ -116,7 +116,7 @@ class Token(Struct, frozen=True):
 
     def with_groups(self, login: OwnerGroups) -> Token:
         """The token after a login of its owner. It is the same object if the login changes nothing."""
-        groups = login if self.owner_groups is None else self.owner_groups.followed_by(login)
+        groups = login if self.owner_groups is None else self.owner_groups.after_login(login)
         return self if groups is self.owner_groups else replace(self, owner_groups=groups)
 
     def state(self, now_ms: int) -> str:

@@ -71,6 +71,6 @@ class Topic(Struct, frozen=True):
     """
 
     @property
-    def known_as(self) -> str:
+    def original_name(self) -> str:
         """The topic's stored name, or its name before the deletion if it is soft-deleted."""
         return self.name if self.kept is None else self.kept.name

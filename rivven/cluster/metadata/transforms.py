@@ -186,7 +186,7 @@ class Transforms:
             raise RivvenError("there is no such transform", ErrorCode.RESOURCE_NOT_FOUND)
         return self.by_name[name]
 
-    def using(self, module: str, version: int) -> list[str]:
+    def names_using_module(self, module: str, version: int) -> list[str]:
         """The transforms whose current deployment has this module."""
         found = (each.current.deployment for each in self.by_name.values())
         return [each.name for each in found if (each.module, each.version) == (module, version)]

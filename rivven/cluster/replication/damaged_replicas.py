@@ -104,7 +104,7 @@ class Damage:
         advice = "Stop this node and use `rivven log repair`, which gives up what this replica lacks"
         # After a common power failure, a node that has merely started late is such a replica.
         if others := sorted(
-            {node for row in last.values() for node in exclude_nodes(row.comparable, (node_id,))}
+            {node for row in last.values() for node in exclude_nodes(row.election_candidates, (node_id,))}
         ):
             advice = (
                 f"The replicas on node {', '.join(map(str, others))} are outside the ISR, but may have more:"
@@ -162,6 +162,6 @@ class Damage:
 def _blocks_others(row: PartitionRow, node_id: int, alive: frozenset[int]) -> bool:
     """Whether other replicas wait for this one: to commit, or to compare their logs with it."""
     if node_id in row.synced:
-        return bool(exclude_nodes(row.in_sync(alive) + row.in_doubt(alive), (node_id,)))
+        return bool(exclude_nodes(row.in_sync(alive) + row.crashed_isr_candidates(alive), (node_id,)))
     running = alive.intersection(exclude_nodes(row.hosts, row.failed))
     return row.leader == NO_LEADER and node_id in running and len(running) > 1

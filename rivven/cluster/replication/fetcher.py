@@ -176,7 +176,7 @@ class Fetcher:
         self._changed[replica.key] = None
         self._end_storing(replica.key)
 
-    def progressed(self, replica: Replica) -> None:
+    def on_replica_progress(self, replica: Replica) -> None:
         """Reports a replica's end offset to the leader, if that report was waiting for the disk and the log
         is now stored up to its end.
         """

@@ -239,7 +239,7 @@ class FollowerCursor:
         remote, end = self.replica.remote, self.position.end
         if remote is None or (end and end >= self.replica.local_start_offset):
             return None
-        return remote.boundary()
+        return remote.bootstrap_offset()
 
     async def _prepare_skip(self, boundary: int) -> None:
         from rivven.cluster.tiering.replica_bootstrap import producer_snapshot_at

@@ -26,7 +26,7 @@ async def truncate(replicas: Replicas, replica: Replica, diverged: Diverged, met
     if offset < committed:
         lost = f"the leader, node {row.leader}, lacks the committed offsets {offset} to {committed - 1}"
         if not follower_state.may_lose_committed(log, committed, row):
-            replica.dispute(f"{lost}, and there was no unclean election")
+            replica.take_offline_as_disputed(f"{lost}, and there was no unclean election")
             return
         _log.error("%s: %d records are lost by an unclean election: %s", replica, committed - offset, lost)
         metrics.unclean_lost_records.value += committed - offset

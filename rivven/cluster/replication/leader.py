@@ -137,7 +137,7 @@ class _Session:
         if parked is not None and not parked.done():
             parked.set_result(None)
 
-    def hurry(self) -> None:
+    def request_prompt_response(self) -> None:
         self.hurried = True
         self.wake()
 
@@ -255,7 +255,7 @@ class Leader:
         for node in nodes:
             if (session := self._sessions.get(node)) is not None and session.followed_at <= since:
                 session.wanted_at = max(session.wanted_at, since)
-                session.hurry()
+                session.request_prompt_response()
         if self._fetched is None:
             self._fetched = asyncio.get_running_loop().create_future()
         return self._fetched
@@ -263,7 +263,7 @@ class Leader:
     def _has_recent_fetch(self, node: int) -> bool:
         return node in self._sessions and self._now - self._sessions[node].heard_at < SILENT_SECONDS
 
-    def progressed(self, replica: Replica) -> None:
+    def on_replica_progress(self, replica: Replica) -> None:
         """Advances the high watermark, and marks the followers that must be sent the new offsets."""
         if (leadership := replica.leadership) is None:
             return
@@ -316,7 +316,7 @@ class Leader:
                 cursor = session.cursors.get(replica.key)
                 if cursor in self._held and cursor.node in cursor.leadership.counted:
                     self._held.pop(cursor).offer(cursor)
-        self.progressed(replica)
+        self.on_replica_progress(replica)
 
     # -- fetches ---------------------------------------------------------------------------------------------
 
@@ -328,12 +328,12 @@ class Leader:
         fetch, session = decode_request(request), self._sessions.get(peer.node_id)
         if isinstance(fetch, Hurry):
             if session is not None and (session.name[1], session.sequence) == (fetch.session, fetch.sequence):
-                session.hurry()
+                session.request_prompt_response()
             return None
         name = fetch.node_epoch, fetch.session
         if fetch.sequence == 0 and (session is None or name > session.name):
             if session is not None:
-                session.hurry()
+                session.request_prompt_response()
             session = self._sessions[peer.node_id] = _Session(peer.node_id, fetch)
         if session is None or (name, fetch.sequence) != (session.name, session.sequence + 1):
             raise RivvenError(
@@ -414,7 +414,7 @@ class Leader:
         if self.full or follower.lagging or not leadership.row.is_trusted(node):
             self._update_isr(replica)
         else:  # A healthy member's position changes no ISR.
-            self.progressed(replica)
+            self.on_replica_progress(replica)
 
     def _add_again(self, replica: Replica) -> None:
         if replica.leadership is not None:
@@ -553,7 +553,7 @@ class Leader:
                     if session.stale:
                         session.news_due = True
                     if session.stale or self._now - session.heard_at >= PARK_SECONDS:
-                        session.hurry()
+                        session.request_prompt_response()
                     if self._now - session.heard_at >= SESSION_SECONDS:
                         del self._sessions[session.node]
             while self._failed:

@@ -116,7 +116,7 @@ class Doubts:
         if row is None or replica not in self._since or not replica.online:
             return None
         patient = self._clock.monotonic() - self._since[replica] < ABSENT_SECONDS
-        if patient and exclude_nodes(row.comparable, self._metadata.image.nodes.alive):
+        if patient and exclude_nodes(row.election_candidates, self._metadata.image.nodes.alive):
             return None
         return _Leaderless(replica, row, patient)
 
@@ -127,18 +127,18 @@ class Doubts:
         `silent` has the nodes that have failed to answer in this round, and are not asked again in it.
         """
         alive = self._metadata.image.nodes.alive
-        questions = [(each.question, alive.intersection(each.row.comparable)) for each in partitions]
+        questions = [(each.question, alive.intersection(each.row.election_candidates)) for each in partitions]
         answers = await self._log_ends.collect(questions, silent)
         complete: list[ComparedLogs] = []
         without_all: list[Replica] = []
         for (replica, row, patient), ends in zip(partitions, answers, strict=True):
             heard = [each.node_id for each in ends]
             # At first every replica must have answered. Later, the live members of the ISR are enough.
-            if exclude_nodes(row.comparable if patient else row.in_doubt(alive), heard):
+            if exclude_nodes(row.election_candidates if patient else row.crashed_isr_candidates(alive), heard):
                 continue
             complete.append(ComparedLogs(replica.log.key, row.leader_epoch, tuple(ends)))
             # A log that was compared with no other may lack records, which the operator should know.
-            if len(heard) == 1 and exclude_nodes(row.comparable, heard):
+            if len(heard) == 1 and exclude_nodes(row.election_candidates, heard):
                 without_all.append(replica)
         if complete:
             await self._metadata.submit(ElectLongestLogs(tuple(complete)))

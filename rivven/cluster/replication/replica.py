@@ -56,7 +56,7 @@ class ReplicaManager(Protocol):
 
     def review(self, replica: Partition) -> None: ...
 
-    def progressed(self, replica: Replica) -> None:
+    def on_replica_progress(self, replica: Replica) -> None:
         """Called when the replica's stored end offset, log start offset or online state has changed."""
         ...
 
@@ -116,7 +116,7 @@ class Replica(Partition):
 
     # -- roles -----------------------------------------------------------------------------------------------
 
-    def take_row(self, row: PartitionRow | None) -> None:
+    def adopt_partition_state(self, row: PartitionRow | None) -> None:
         """Adopts a new partition state from the metadata.
 
         That state decides whether a follower may serve consumers.
@@ -155,10 +155,10 @@ class Replica(Partition):
 
     def elected(self, node_id: int) -> bool:
         named = self.row is not None and self.row.leader == node_id
-        return self.leadership is not None or (named and not self.busy and self.waits_for_head)
+        return self.leadership is not None or (named and not self.busy and self.awaits_bucket_comparison)
 
     @property
-    def waits_for_head(self) -> bool:
+    def awaits_bucket_comparison(self) -> bool:
         if self.leadership is not None or self.row is None or self.remote is None:
             return False
         return self.remote.must_check(self.row.unclean_epoch)
@@ -177,7 +177,7 @@ class Replica(Partition):
         self.resign()
         super().retire()
 
-    def dispute(self, reason: str) -> None:
+    def take_offline_as_disputed(self, reason: str) -> None:
         self.disputed = True
         self.log.take_offline(
             f"{reason}. This replica is kept. To give it up, stop the node and move {self.log.path} away"
@@ -306,7 +306,7 @@ class Replica(Partition):
         if self._store_waiters and log.online:
             self._store_waiters.committed(log.acknowledgeable_end)
         if self.manager is not None:
-            self.manager.progressed(self)
+            self.manager.on_replica_progress(self)
 
     def _rolled_back(self, log: LogStore, from_offset: int, error: RivvenError) -> None:
         self.unwritten.clear()  # Other batches will get these offsets.
@@ -316,4 +316,4 @@ class Replica(Partition):
         if self.leadership is not None:
             self.epoch_start = self.leadership.epoch_start = min(self.epoch_start, from_offset)
         if self.manager is not None:
-            self.manager.progressed(self)
+            self.manager.on_replica_progress(self)

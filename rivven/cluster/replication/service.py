@@ -190,13 +190,13 @@ class Replication:
             )
         raise NotLeaderOrFollower
 
-    def progressed(self, replica: Replica) -> None:
+    def on_replica_progress(self, replica: Replica) -> None:
         if not replica.log.online:
             self._reviews.add(replica)
         elif replica.leadership is not None:
-            self._leader.progressed(replica)
+            self._leader.on_replica_progress(replica)
         elif (fetcher := self._following.get(replica)) is not None:
-            fetcher.progressed(replica)
+            fetcher.on_replica_progress(replica)
 
     # -- roles -----------------------------------------------------------------------------------------------
 
@@ -232,10 +232,10 @@ class Replication:
         node_epoch = 0 if row is None else self._membership.epoch
         same_start = replica.node_epoch == node_epoch
         replica.manager, replica.node_epoch = self, node_epoch
-        replica.take_row(row)
+        replica.adopt_partition_state(row)
         # A log with an epoch that the cluster never reached means that the metadata has gone back in time.
         if row is not None and replica.log.leader_epoch > row.leader_epoch and replica.online:
-            replica.dispute(
+            replica.take_offline_as_disputed(
                 f"it has leader epoch {replica.log.leader_epoch}, the cluster only {row.leader_epoch}"
             )
         leader = row.leader if row is not None and replica.online else NO_LEADER
@@ -251,7 +251,7 @@ class Replication:
             elif replica not in self._following:
                 self._follow(replica, leader)
             else:  # Relaxed flush settings may let a waiting position be reported now.
-                self.progressed(replica)
+                self.on_replica_progress(replica)
                 if replica.remote is not None and not replica.remote.end:
                     self._following[replica].resend_end_offset(replica)
         if row is not None and old is not None and row is not old and row.leader == node_id:
@@ -294,7 +294,7 @@ class Replication:
     def _lead(self, replica: Replica, row: PartitionRow) -> bool:
         """Takes or updates the leader role. Returns whether a leadership began or ended."""
         log, leadership = replica.log, replica.leadership
-        if replica.waits_for_head:  # `Tiering` reads the head, then asks for another review.
+        if replica.awaits_bucket_comparison:  # `Tiering` reads the head, then asks for another review.
             led = replica.leads
             replica.resign()
             self._queue_log_line(

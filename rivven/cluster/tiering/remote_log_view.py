@@ -182,7 +182,7 @@ class RemotePart:
         unchecked = unclean_epoch > max(self.checked_epoch, log.leader_epoch)
         return unchecked and (self.is_tiered or not log.config.compacted)
 
-    def boundary(self) -> int | None:
+    def bootstrap_offset(self) -> int | None:
         """Returns the last segment boundary at or below the remote end offset, where a new replica begins.
         Returns None if that would skip nothing. Raises KAFKA_STORAGE_ERROR."""
         log = self._partition.log

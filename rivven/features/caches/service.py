@@ -96,7 +96,7 @@ class CacheEntry:
             masks = rules.masks_for(call.access, audited=False)
         else:
             image = self._kafka.metadata.image
-            masks = rules.masks_through(export_granting_read(image, realm_of(call.prefix), self._stored))
+            masks = rules.masks_for_export(export_granting_read(image, realm_of(call.prefix), self._stored))
         for rule in masks:
             if isinstance(rule.config, MaskField) and rule.config.key != "clear":
                 reason = f"the rule {rule.name} hides this cache's keys from you"

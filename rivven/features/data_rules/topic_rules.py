@@ -114,7 +114,7 @@ class TopicRules:
                 self._enforcer.reports.record_unmasked_read(access.subject, self._topic, rule.name)
         return tuple(kept)
 
-    def masks_through(
+    def masks_for_export(
         self, export: TopicExport | None, reader: Subject | None = None
     ) -> tuple[DataRule, ...]:
         """Returns the masks that apply to a namespace which reads the topic through an export: those that the

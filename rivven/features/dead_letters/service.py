@@ -126,7 +126,7 @@ class DeadLetterService:
         ):
             terms = terms_of(s.metadata.image, group.group_id, "", s.groups.steady_ms())
             for partition in [partition for partition, window in group.windows.items() if window.runs]:
-                if runs := group.archiving(s.metadata.image, partition, terms).runs:
+                if runs := group.dead_letter_backlog(s.metadata.image, partition, terms).runs:
                     found.setdefault(group.group_id, {})[partition] = in_flight_count(runs)
                 if turn.over():
                     await turn.next()

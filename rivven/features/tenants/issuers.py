@@ -92,7 +92,7 @@ class TenantIssuers:
 
     def revoked(self, credential: Credential) -> str | None:
         revocations = self._metadata.image.of(Revocations)
-        return next(filter(None, map(revocations.reason, self.issuers.spellings(credential))), None)
+        return next(filter(None, map(revocations.reason, self.issuers.credential_aliases(credential))), None)
 
     def session_problem(self, subject: Subject, credential: Credential) -> str | None:
         """Returns why a session that logged in with a provider's JWT must end, or None."""
@@ -105,4 +105,4 @@ class TenantIssuers:
 
     def origin_problem(self, credential: Credential) -> str | None:
         """Returns why a token that was obtained with this JWT is no longer valid, or None."""
-        return self.issuers.distrusted(credential.issuer) or self.revoked(credential)
+        return self.issuers.distrust_reason(credential.issuer) or self.revoked(credential)

@@ -254,7 +254,7 @@ class _Passwords:
         problem = logins.problem(realm, host)
         among = users if problem is None else logins.known.users("")
         owner = tenant_of(realm), logins.known.number(realm)
-        step = await root.passwords.verify_among(among, name, password, host, owner)
+        step = await root.passwords.verify_user_password(among, name, password, host, owner)
         if isinstance(step, Authenticated):
             return assign_to_realm(step, realm)
         if problem is not None and not owner[1]:  # What looks like a tenant may be the end of a password.

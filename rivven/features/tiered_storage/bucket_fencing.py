@@ -287,7 +287,7 @@ class Fence:
 
     async def _fetch(self) -> tuple[FenceMark | None, str | None]:
         store = self._store
-        with store.reporting("reading the fence"):
+        with store.reporting_faults("reading the fence"):
             try:
                 got = await store.bucket.get(FENCE_KEY, 0, OWNER_BYTES_MAX)
             except Missing:
@@ -324,7 +324,7 @@ class Fence:
                 "the bucket has not passed its probe of reads and writes yet;"
                 " if this lasts, check storage.remote and the bucket's permissions"
             )
-        with self._store.reporting("replacing the fence"):
+        with self._store.reporting_faults("replacing the fence"):
             await self._store.pace.write([FENCE_KEY], partial(self._put, mark, etag))
 
     async def _put(self, mark: FenceMark, etag: str | None) -> None:

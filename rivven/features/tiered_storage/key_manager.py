@@ -201,7 +201,7 @@ class RemoteKeyManager:
                 await self._metadata.submit(ReleaseRemoteKey(topic_id, key_id, self.member, lost=True))
             if hosts and await self._fetch(topic, key_id):
                 await self._metadata.submit(HoldRemoteKey(topic_id, key_id, self.member))
-        elif not hosts and key_id in state.holders and state.is_everywhere(key_id, topic, image.nodes):
+        elif not hosts and key_id in state.holders and state.is_on_all_replicas(key_id, topic, image.nodes):
             # The topic has moved away. Another holder's backup must have the key before ours loses it.
             if self._copies.backs_up:
                 await self._ask_key_holders(RemoteKeyRequest(topic_id, key_id, back_up=True))
@@ -234,7 +234,7 @@ class RemoteKeyManager:
     def _peers_with_key(self, topic_id: UUID, key_id: str) -> list[int]:
         nodes, state = self._metadata.image.nodes, self.state(topic_id)
         others = sorted(nodes.alive - {self._metadata.node_id})
-        return [node for node in others if key_id in state.holders and state.held_by(key_id, nodes, node)]
+        return [node for node in others if key_id in state.holders and state.is_held_by_node(key_id, nodes, node)]
 
     async def _fetch(self, topic: Topic, key_id: str) -> bool:
         """Fetches a remote key from a peer. Returns False if no live node has the key; the fetch is then

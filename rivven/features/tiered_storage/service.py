@@ -283,7 +283,7 @@ class Tiering:
                 part.log = remote  # Uploaded records stay readable.
             raise
         self._check_current(led)
-        if not remote.fits() and partition.waits_for_head:
+        if not remote.fits() and partition.awaits_bucket_comparison:
             await self._reset_local_log(led)
             return
         # There was an unclean election after the last uploaded record was written.

@@ -92,13 +92,13 @@ class Sweeper:
         store = self._store
         if store.clock.monotonic() < self._survey_at:
             return
-        with store.reporting("listing"):
+        with store.reporting_faults("listing"):
             names = await store.bucket.folders("")
         folders, topics = self._folders, self._metadata.image.topics_by_id
         known = [*folders.released, *((topic_id, folders.era(topic_id)) for topic_id in topics)]
         found = {f"{name}/" for name in names if _TOPIC_FOLDER.fullmatch(name)}
         found.difference_update(topic_folder(*key) for key in known)
-        with store.reporting("listing"):
+        with store.reporting_faults("listing"):
             unknown = {folder for folder in sorted(found) if await store.bucket.holds(folder)}
         self._report_unknown(unknown)
         self._survey_at = store.clock.monotonic() + (RECHECK_SECONDS if unknown else SURVEY_SECONDS)

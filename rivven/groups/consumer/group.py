@@ -45,7 +45,7 @@ class ConsumerMember(Struct, frozen=True):
     assignor: str | None = None
     classic: Classic | None = None
 
-    def succeeds(self, other: ConsumerMember | None) -> bool:
+    def may_take_over_from(self, other: ConsumerMember | None) -> bool:
         """Whether this member may take over the assignment of `other`, a former holder of its instance id."""
         return other is not None
 

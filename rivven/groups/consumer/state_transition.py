@@ -124,7 +124,7 @@ class ConsumerTransition:
         self.store(Key.MEMBER, member, member_id)
         if member_id not in group.members:
             # A returning static member takes over the partitions of its former member id.
-            inherited = group.assignments[former_id] if member.succeeds(former) else Assignment()
+            inherited = group.assignments[former_id] if member.may_take_over_from(former) else Assignment()
             self.store(Key.TARGET, group.targets.get(former_id), member_id)
             self.store(Key.ASSIGNMENT, replace(inherited, epoch=0, previous_epoch=0), member_id)
         if not member.needs_same_target(former):

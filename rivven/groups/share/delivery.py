@@ -193,7 +193,7 @@ class Terms(NamedTuple):
     """Whether the member belongs to a worker that asks for insured locks."""
 
     @property
-    def taken_ms(self) -> int:
+    def worker_lock_ms(self) -> int:
         return TAKEN_LOCKS * self.lock_ms
 
 

@@ -67,7 +67,7 @@ class ShareGroup(Struct):
         began_ms = terms.steady_ms if self.resumed_ms is None else self.resumed_ms
         return self.timed.get(partition) or delivery.retime_locks(
             stored,
-            lambda run: began_ms + (terms.taken_ms if delivery.is_held_by_worker(run) else terms.lock_ms),
+            lambda run: began_ms + (terms.worker_lock_ms if delivery.is_held_by_worker(run) else terms.lock_ms),
         )
 
     def current(self, partition: PartitionById, terms: Terms) -> Window:
@@ -137,7 +137,7 @@ class ShareGroup(Struct):
                 not_deleted = (at for at in partitions if at in self.windows or at not in stored)
                 yield topic.name, {at[1]: self.unfinished(at, terms) for at in not_deleted}
 
-    def archiving(self, image: MetadataImage, partition: PartitionById, terms: Terms) -> Window:
+    def dead_letter_backlog(self, image: MetadataImage, partition: PartitionById, terms: Terms) -> Window:
         """Returns a partition's delivery state with only the failed records that wait for the dead-letter
         topic. A deleted topic has none.
         """
@@ -156,7 +156,7 @@ class ShareGroup(Struct):
         if not (terms.dead_letters or terms.jobs):
             return ""
         for partition in partitions:
-            if terms.dead_letters and self.archiving(image, partition, terms).runs:
+            if terms.dead_letters and self.dead_letter_backlog(image, partition, terms).runs:
                 return "unwritten dead letters"
             if terms.jobs and any(map(delivery.is_held_by_worker, self.current(partition, terms).runs)):
                 return "jobs that a worker holds"

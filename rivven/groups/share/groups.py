@@ -300,7 +300,7 @@ class ShareGroups:
                 return self._copy_progress(group, command, changes)
             case FindArchiving(partition):
                 terms = terms_of(self._image(), group.group_id, "", steady_ms)
-                found = group.archiving(self._image(), partition, terms)
+                found = group.dead_letter_backlog(self._image(), partition, terms)
                 # The end of a lock is stored before its letter, or the next coordinator would revive it.
                 if found.runs and (window := group.current(partition, terms)) != group.window(
                     partition, terms

@@ -39,7 +39,7 @@ def count_jobs(
     group: ShareGroup, partition: PartitionById, terms: Terms, problem: str, log_start: int
 ) -> PartitionJobs:
     window, waiting = group.unfinished(partition, terms)
-    kept = WaitingCounts(0, 0, None) if waiting is None else waiting.counts_from(log_start)
+    kept = WaitingCounts(0, 0, None) if waiting is None else waiting.count_retained_jobs(log_start)
     unlocked = [run for run in window.runs if is_available(run)]
     free = [run._replace(first=max(run.first, log_start)) for run in unlocked if run.end > log_start]
     lost = count_offsets(unlocked) - count_offsets(free)

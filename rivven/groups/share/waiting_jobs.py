@@ -156,7 +156,7 @@ class WaitingJobs:
             if len(offsets) < PAGE_JOBS:
                 self.with_room[number] = None
 
-    def counts_from(self, log_start: int) -> WaitingCounts:
+    def count_retained_jobs(self, log_start: int) -> WaitingCounts:
         """Counts the jobs whose records the log still has. The others stay stored until a member fetches."""
         if self.oldest >= log_start:
             return WaitingCounts(self.count, self.retrying, self.due_ms)
@@ -260,5 +260,5 @@ class OpenRecords(NamedTuple):
         return self.window.start if self.waiting is None else min(self.window.start, self.waiting.oldest)
 
     def lag(self, log_start: int, log_end: int) -> int:
-        waiting = 0 if self.waiting is None else self.waiting.counts_from(log_start).jobs
+        waiting = 0 if self.waiting is None else self.waiting.count_retained_jobs(log_start).jobs
         return self.window.lag(log_start, log_end) + waiting

@@ -109,7 +109,7 @@ def apply(
             holder = sent.holder
             if ack.text == INSURE:
                 holder = delivery.insured_holder(holder, run.deliveries, terms)
-            runs.append(run._replace(holder=holder, until_ms=terms.steady_ms + terms.taken_ms))
+            runs.append(run._replace(holder=holder, until_ms=terms.steady_ms + terms.worker_lock_ms))
         elif ack.verdict == "release" and ack.pause_ms and run.deliveries < terms.deliveries_max:
             waiting.append(WaitingJob(ack.offset, date_ms + ack.pause_ms, run.deliveries))
         elif ack.verdict == "release" and ack.error == STOPPED:

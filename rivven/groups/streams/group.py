@@ -31,7 +31,7 @@ class StreamsMember(ConsumerMember, frozen=True, omit_defaults=True):
     endpoint: tuple[str, int] | None = None
     tags: tuple[tuple[str, str], ...] = ()
 
-    def succeeds(self, other: ConsumerMember | None) -> bool:
+    def may_take_over_from(self, other: ConsumerMember | None) -> bool:
         """Whether this member may take over the tasks of `other`: both have the same process and topology
         epoch.
         """
@@ -43,7 +43,7 @@ class StreamsMember(ConsumerMember, frozen=True, omit_defaults=True):
 
     def needs_same_target(self, other: ConsumerMember | None) -> bool:
         """Whether replacing `other` by this member needs no new target assignment."""
-        return isinstance(other, StreamsMember) and self.succeeds(other) and self.endpoint == other.endpoint
+        return isinstance(other, StreamsMember) and self.may_take_over_from(other) and self.endpoint == other.endpoint
 
 
 class ApplicationRun(NamedTuple):

@@ -110,7 +110,7 @@ def _updated_member(group: StreamsGroup, command: StreamsHeartbeat, instance_id:
         endpoint=command.endpoint or member.endpoint,
         tags=member.tags if command.tags is None else command.tags,
     )
-    if known and not member.succeeds(known):
+    if known and not member.may_take_over_from(known):
         raise InvalidRequest("a streams group's member cannot change its process id or its topology epoch")
     return member
 

@@ -218,7 +218,7 @@ class _Changes:
         image = self._metadata.image
         planning = plan_rebalance(image.nodes, list(image.topics_by_id.values()), disks)
         await require_on_topics(
-            call, [each.known_as for each in image.topics_by_id.values()], Operation.DESCRIBE
+            call, [each.original_name for each in image.topics_by_id.values()], Operation.DESCRIBE
         )
         moves = await current_time_slice().through(planning)
         # Sizes and reasons stay outside the items, because a client may send an item to an older node.
@@ -292,7 +292,7 @@ class _Changes:
         await self._catch_up()
         topics = list(self._metadata.image.topics_by_id.values()) if name is None else [self._topic(name)]
         if unclean and name is None:  # The answer names them.
-            await require_on_topics(call, [each.known_as for each in topics], Operation.DESCRIBE)
+            await require_on_topics(call, [each.original_name for each in topics], Operation.DESCRIBE)
         due, errors = [], []
         async for (topic,) in turn.slices(topics, 1):
             due += [

@@ -102,7 +102,7 @@ class DeletedTopicRoutes:
         await self._catch_up()
         own = list(self._metadata.image.of(Topics).soft_deleted_in(call.prefix).values())
         visible = filter_with_pauses(
-            call.access, Operation.DESCRIBE, _TOPIC, own, lambda topic: topic.known_as
+            call.access, Operation.DESCRIBE, _TOPIC, own, lambda topic: topic.original_name
         )
 
         def shown(topic: Topic) -> DeletedTopic:
@@ -116,7 +116,7 @@ class DeletedTopicRoutes:
             )
 
         def key(topic: Topic) -> str:
-            return f"{call.local(topic.known_as)} {_soft_deletion_of(topic).deleted_ms:015}"
+            return f"{call.local(topic.original_name)} {_soft_deletion_of(topic).deleted_ms:015}"
 
         return page(await current_time_slice().through(visible), key, shown, call.query)
 
@@ -175,12 +175,12 @@ class DeletedTopicRoutes:
         rules = {rule.name for rule in image.own_rules_covering(deletion.name)}
         if new != deletion.name:
             gains |= yield from self._lifted_denials(call, call.local(deletion.name), call.local(new))
-            gains |= yield from survey.gains((yield from survey.note(deletion.name)), new)
+            gains |= yield from survey.gained_access((yield from survey.note(deletion.name)), new)
             if explainer_for(call, self._explainer).unlisted():
                 gains[UNKNOWN] = "an authorizer cannot list its rules, so anybody might read a new name"
         if deletion.readers:
             then = unpack_readers_note(deletion.readers)
-            gains |= yield from survey.gains(then, new)
+            gains |= yield from survey.gained_access(then, new)
             rules.update(then.rules)
         return gains, sorted(rules - {rule.name for rule in image.own_rules_covering(new)})
 

@@ -164,7 +164,7 @@ class RevocationRoutes:
         hit = {
             (use.kind, use.id): use
             async for use in _iterate_with_pauses(review.uses)
-            if review.hits(entry, use)
+            if review.matches_credential(entry, use)
         }
         users = {use.user for use in hit.values()}
         found = [RevocationMatch(kind=use.kind, id=use.id, user=use.user) for use in hit.values()]

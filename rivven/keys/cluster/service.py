@@ -288,7 +288,7 @@ class ClusterKeys:
         for found in self._local.shredding.topics_to_erase(topic):
             if not accept_plaintext:
                 check_history(self._metadata.image, found)
-            order = KeyOrder(self._new_id(), "shred", found.known_as, found.topic_id, "", accept_plaintext)
+            order = KeyOrder(self._new_id(), "shred", found.original_name, found.topic_id, "", accept_plaintext)
             await self._metadata.submit(GiveOrder(order, validate_only=True))
 
     async def shred(self, topic: str, principal: str, *, accept_plaintext: bool, sees: Sees) -> bytes:
@@ -302,7 +302,7 @@ class ClusterKeys:
             order = KeyOrder(
                 self._new_id(),
                 "shred",
-                found.known_as,
+                found.original_name,
                 found.topic_id,
                 principal,
                 accept_plaintext,

@@ -29,9 +29,9 @@ def check_history(image: MetadataImage, topic: Topic) -> None:
 
 
 def caveats_of(image: MetadataImage, topic: Topic, sees: Sees, shredded_with: Sequence[str]) -> Caveats:
-    names = {strip_namespace_prefix(name) for name in (topic.known_as, *(each.name for each in topic.former))}
+    names = {strip_namespace_prefix(name) for name in (topic.original_name, *(each.name for each in topic.former))}
     found = DeadLetterTopics(image, prefix_of(topic.name), sees).of(names.__contains__)
-    others = [name for name in found if name != strip_namespace_prefix(topic.known_as)]
+    others = [name for name in found if name != strip_namespace_prefix(topic.original_name)]
     return Caveats(
         storage_before_restore(image, topic.topic_id),
         tuple(others[:DEAD_LETTER_TOPICS_NAMED]),

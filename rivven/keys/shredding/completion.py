@@ -66,7 +66,7 @@ class ErasureCompletion:
         """The number of pending certificates at the last poll."""
 
     @property
-    def called_off(self) -> int:
+    def count_called_off(self) -> int:
         """The number of pending certificates that will not complete without intervention."""
         return len(self._problems)
 

@@ -156,7 +156,7 @@ class TopicShredding:
         in their grace period, and then the live topic.
         """
         former = {
-            each.name: each for _, each in self._metadata.image.deleted_under(topic) if each.known_as == topic
+            each.name: each for _, each in self._metadata.image.deleted_under(topic) if each.original_name == topic
         }
         kept = [self.erasable(name) for name, each in former.items() if each.kept]
         return kept if kept and topic not in self._metadata.image.topics else [*kept, self.erasable(topic)]
@@ -202,7 +202,7 @@ class TopicShredding:
     async def _shred(self, found: Topic, principal: str, accept_plaintext: bool, caveats: Caveats) -> bytes:
         if self.running is not None:
             raise self.busy()
-        topic = found.known_as
+        topic = found.original_name
         with self._exclusive(f"the shredding of {topic}"):
             # Freeze before planning. Otherwise the keys could be wrapped by a KEK that the plan does not
             # list.
@@ -240,7 +240,7 @@ class TopicShredding:
         with self._exclusive(f"the shredding of {plan.erasure.topic}"):
             await self._topic_keys.forget(plan.erasure.topic_id)
             self._check_keys_available(plan.names)
-            old_keks = await self._keks.to_destroy(plan.names, plan.erasure.old_keks)
+            old_keks = await self._keks.keks_to_destroy(plan.names, plan.erasure.old_keks)
             erasure = replace(plan.erasure, old_keks=old_keks, provider=self._keks.provider.name)
             await claim(erasure.old_ids)
             await self._begin(erasure, plan.names)
@@ -269,7 +269,7 @@ class TopicShredding:
             await asyncio.to_thread(self._files.remember_keks, used)
             await self._shredder.clear(erasure)
             self._check_keys_available(names)
-            erasure = replace(erasure, old_keks=await self._keks.to_destroy(names, ()))
+            erasure = replace(erasure, old_keks=await self._keks.keks_to_destroy(names, ()))
             if claim is not None:
                 await claim(erasure.old_ids)
             await self._begin(erasure, names)
@@ -280,7 +280,7 @@ class TopicShredding:
         creates the new KEKs, and stores the plan. `names` are the key names that the topic has had.
         """
         topic_id = erasure.topic_id if erasure.tenant is None else None
-        if former_keks := await self._keks.not_covered(names, topic_id):
+        if former_keks := await self._keks.uncovered_former_keks(names, topic_id):
             erasure = replace(erasure, caveats=(erasure.caveats or {}) | {"former_keks": former_keks})
         if (bucket := self._bucket) is not None or erasure.remote is not None:
             former, meant = self._metadata.image.of(RemoteKeys).former_keks, {None, *names, *erasure.names}
@@ -371,13 +371,13 @@ class TopicShredding:
             id=uuid.uuid4().hex,
             cluster_id=self._metadata.image.cluster_id,
             topic_id=topic.topic_id,
-            topic=topic.known_as,
+            topic=topic.original_name,
             principal=principal,
             requested_ms=self._clock.now_ms(),
             provider=self._keks.provider.name,
             partitions=limit_segment_lists(partitions),
             topic_key_ids=tuple(sorted(key_ids)),
-            old_keks=await self._keks.to_destroy(names, [OldKek(stored.key_name, stored.wrapped.key_id)]),
+            old_keks=await self._keks.keks_to_destroy(names, [OldKek(stored.key_name, stored.wrapped.key_id)]),
             accepted_plaintext=accept_plaintext,
             remote=remote_facts(bucket.holders, bucket.was_plain),
         )
@@ -449,7 +449,7 @@ def _plain_segments_text(partitions: Sequence[ErasedPartition]) -> str:
 
 def no_keys_error(topic: Topic) -> KeyOperationRefused:
     """The error for an attempt to shred a topic that has no keys."""
-    command = "delete" if topic.kept is None else f"purge {strip_namespace_prefix(topic.known_as)}"
+    command = "delete" if topic.kept is None else f"purge {strip_namespace_prefix(topic.original_name)}"
     return KeyOperationRefused(
         f"{topic.name} has no keys, so nothing can be destroyed: delete it with rivven topic {command}"
     )

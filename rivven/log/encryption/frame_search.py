@@ -89,7 +89,7 @@ def read_frames(
             _, last, size = _frame_at(chunk, at, position)
             wanted = last >= request.offset
             if wanted and size - FRAME_OVERHEAD_BYTES > request.max_bytes and not request.at_least_one:
-                return SegmentRead(request.nothing, position + at)
+                return SegmentRead(request.empty_result, position + at)
             # The chunk ends inside this frame, so read the whole frame as the new chunk.
             if at + size > len(chunk):
                 whole = read(size, position + at) if size <= limit else None
@@ -133,7 +133,7 @@ def _collect_frames(
     frames: _Frames = []
     base, last, size = _frame_at(chunk, at, chunk_position)
     if last >= request.upper_bound:
-        return SegmentRead(request.nothing, chunk_position + at)
+        return SegmentRead(request.empty_result, chunk_position + at)
     first_offset = base
     total = next_offset = 0
     while True:

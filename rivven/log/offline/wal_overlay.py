@@ -67,7 +67,7 @@ class ReplayedFiles(WrappedFiles):
                 if file.read(len(entry.stored), entry.position) != entry.stored:
                     self._lacking[normpath(path)] += file.write((entry.stored,), entry.position)
         if wal.frames_lost:
-            self.exact = {entry.name for entry in entries_in(self._files, wal.after_damage())}
+            self.exact = {entry.name for entry in entries_in(self._files, wal.frames_after_damage())}
         if self.exists(path := f"{self.root}/{ENDS_NAME}"):
             with suppress(FramedFileDamaged, FormatTooNew):  # The tools report these when they read it.
                 # A replay also records the new ends. This opens the file through the view, so only in memory.

@@ -93,7 +93,7 @@ async def test_fake_and_real_bucket_give_the_same_results_for_put_get_list_and_d
     await bucket.delete([])
     await bucket.delete(["absent", "a/0/head", "a/1/piece"])
     probe, faults = probe_of(bucket)
-    assert await probe.once() and probe.passed and not faults.open
+    assert await probe.probe_once() and probe.passed and not faults.open
     assert [each.key for each in await bucket.list("")] == ["ab"]
 
 
@@ -117,15 +117,15 @@ async def test_bucket_timeout_raises_an_alert_but_only_an_access_denial_disables
     bucket = FakeBucket()
     probe, faults = probe_of(bucket)
     bucket.down = True
-    assert not await probe.once() and not probe.passed
+    assert not await probe.probe_once() and not probe.passed
     bucket.down = False
     faults.report("reading pieces", "unreachable", "nobody asks again")
     faults.report("a/0/piece", "missing_object", "it stays missing")
-    assert await probe.once() and list(faults.open) == ["a/0/piece"]
+    assert await probe.probe_once() and list(faults.open) == ["a/0/piece"]
     bucket.down = True
-    assert not await probe.once() and probe.passed and faults.open["the bucket"][0] == "unreachable"
+    assert not await probe.probe_once() and probe.passed and faults.open["the bucket"][0] == "unreachable"
     bucket.refusal = Denied("403")
-    assert not await probe.once() and not probe.passed and faults.open["the bucket"][0] == "denied"
+    assert not await probe.probe_once() and not probe.passed and faults.open["the bucket"][0] == "denied"
 
 
 @pytest.mark.slow
@@ -143,7 +143,7 @@ async def test_bucket_timeout_raises_an_alert_but_only_an_access_denial_disables
 async def test_failed_bucket_probe_reports_the_cause(opened, caplog, monkeypatch, user, more, reason, words):
     monkeypatch.setenv("A_SECRET", "not-the-secret")
     probe, faults = probe_of(opened(user, **more))
-    assert not await probe.once()
+    assert not await probe.probe_once()
     assert faults.open["the bucket"][0] == reason
     assert words in caplog.text and "not-the-secret" not in caplog.text
 

@@ -146,7 +146,7 @@ async def test_s3_client_sends_etags_quoted_or_unquoted_as_the_server_expects(s3
         s3.writes.clear()
         await bucket.put("head", b"third", if_match=second)
         assert (len(s3.writes), s3.objects["head"]) == (1, b"third")
-        assert await probe_of(bucket, BucketFaults()).once()
+        assert await probe_of(bucket, BucketFaults()).probe_once()
 
 
 async def test_s3_redirects_are_followed_for_reads_but_not_for_writes(s3, bucket):
@@ -161,15 +161,15 @@ async def test_s3_redirects_are_followed_for_reads_but_not_for_writes(s3, bucket
         with pytest.raises(WrongRegion, match=FAR):
             await bucket.delete(["old"])
         assert (await bucket.get("old")).data == b"kept"
-    assert not await probe.once() and faults.open["logs"][0] == "wrong_region" and audited == [FAR]
+    assert not await probe.probe_once() and faults.open["logs"][0] == "wrong_region" and audited == [FAR]
     assert set(s3.writes) == {HOME}
     s3.region = HOME
-    assert await probe.once() and not faults.open
+    assert await probe.probe_once() and not faults.open
 
 
 @pytest.mark.parametrize("bucket", [None], indirect=True)
 async def test_without_a_configured_region_boto3_finds_the_bucket(s3, bucket):
-    assert await probe_of(bucket, BucketFaults()).once()
+    assert await probe_of(bucket, BucketFaults()).probe_once()
 
 
 async def test_bucket_client_picks_up_renewed_credentials(s3, bucket, tmp_path, monkeypatch):

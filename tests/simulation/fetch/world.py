@@ -180,7 +180,7 @@ class World(Site):
 
     def assign(self, replica, row):
         old, topics = replica.row, self.plane.image.topics
-        replica.take_row(row)
+        replica.adopt_partition_state(row)
         view, at = topics[replica.topic_name], replica.index
         topics[view.name] = replace(view, rows=(*view.rows[:at], row, *view.rows[at + 1 :]))
         if old is None or old.leader_epoch != row.leader_epoch:

@@ -303,7 +303,7 @@ class World(logging.Handler):
         [row] = image.topics_by_id[RECORDS].rows
         hosts = {node: self.hosts[node] for node in row.replicas if node in self.hosts}
         hosts = {node: host for node, host in hosts.items() if host.ready and host.membership.leased}
-        if row.leader == NO_LEADER and (doubted := row.in_doubt(hosts)):
+        if row.leader == NO_LEADER and (doubted := row.crashed_isr_candidates(hosts)):
             await self.compare_logs(row, [hosts[node] for node in doubted])
             [row] = image.topics_by_id[RECORDS].rows
         if row.leader not in hosts or set(row.synced) - hosts.keys():

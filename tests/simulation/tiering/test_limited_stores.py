@@ -22,7 +22,7 @@ def test_bucket_probe_paces_its_writes_only_after_the_store_has_throttled_it():
     async def scenario(world):
         async def seconds():
             began = world.monotonic()
-            assert await probe.once() and not [key for key in world.objects if key.startswith("probe/")]
+            assert await probe.probe_once() and not [key for key in world.objects if key.startswith("probe/")]
             return world.monotonic() - began
 
         probe = probe_of(world)
@@ -40,11 +40,11 @@ def test_bucket_probe_paces_its_writes_only_after_the_store_has_throttled_it():
 def test_bucket_probe_does_not_mistake_rate_limiting_for_support_of_conditional_writes():
     async def scenario(world):
         world.bucket.gap_s, world.bucket.ignores_conditions = 1, True
-        assert not await probe_of(world).once()
+        assert not await probe_of(world).probe_once()
         world.bucket.gap_s, world.bucket.ignores_conditions = 100, False
-        assert not await probe_of(world).once()
+        assert not await probe_of(world).probe_once()
         world.bucket.refusal = Throttled("slow down")
-        assert not await probe_of(world).once()
+        assert not await probe_of(world).probe_once()
 
     TieredWorld(size=1).run(scenario)
 

@@ -209,7 +209,7 @@ def test_nothing_is_written_or_deleted_under_another_clusters_bucket_prefix(t, m
         t.run(store.delete(["owner"]))
     probe = BucketProbe(t.bucket, "bucket", store.faults, t.clock, bytes)
     probe.check_owner = lambda: store.check_owner("ours", 0)
-    assert not t.run(probe.once())
+    assert not t.run(probe.probe_once())
     assert t.reasons() == {"foreign_prefix"} and set(t.bucket.calls) == {"get", "list"}
 
 

@@ -155,7 +155,7 @@ def test_tenant_that_exceeds_its_share_waits_only_for_its_own_users(holder: str,
     budget = MemoryBudget(BUDGET_BYTES)
     budget.lease_exactly(len(REQUEST), lambda _lease: None, "@shop/User:b")
     budget.lease_exactly(len(REQUEST), lambda _lease: None, "@shop/User:a")
-    assert budget.waiting_for(holder) == waiting
+    assert budget.count_waiters_helped_by(holder) == waiting
 
 
 async def test_waiters_are_told_apart_where_a_sandbox_forbids_counting_unread_bytes(

@@ -68,7 +68,7 @@ def _soft_deleted_topic_using(subject: str, image: Any) -> str:
         if realms.images.get(realm_of(prefix), root) is image:
             for topic in topics.values():
                 if any(in_context("", each) == subject for each in topic.kept.subjects):
-                    return strip_namespace_prefix(topic.known_as)
+                    return strip_namespace_prefix(topic.original_name)
     return ""
 
 

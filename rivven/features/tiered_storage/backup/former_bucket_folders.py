@@ -34,7 +34,7 @@ async def folder_end_offset(store: RemoteStore, topic_id: UUID, era: int, index:
     The manifest's signature is not checked, because only the nodes with a replica have the key.
     """
     folder = f"{topic_folder(topic_id, era)}{index}/"
-    with store.reporting("reading manifests"):
+    with store.reporting_faults("reading manifests"):
         try:
             stored = (await store.bucket.get(folder + HEAD_NAME, 0, MANIFEST_BYTES_MAX)).data
             return decode_head(folder, sealing.strip_signature(stored)).end
@@ -68,6 +68,6 @@ class FormerFolders:
             ):
                 self._waiting[topic_id, era] = present, index
                 # A log that has diverged from its former folder may never reach that folder's end.
-                with store.reporting("reading the backup"):
+                with store.reporting_faults("reading the backup"):
                     return (await object_format.read_contents(store.bucket)).complete_ms < present + MARGIN_MS
         return False

@@ -349,7 +349,7 @@ class BackupWriter:
         return [TopicHolders(topic_id, plain=(0,) if had else ()) for topic_id, had in plain.items()]
 
     async def _read_label(self, key: str, kind: type[L]) -> tuple[L | None, str | None]:
-        with self._store.reporting("reading the backup"):
+        with self._store.reporting_faults("reading the backup"):
             try:
                 return await object_format.read_label(self._store.bucket, key, kind)
             except Missing:
@@ -375,7 +375,7 @@ class BackupWriter:
         members = {node.member for node in image.nodes.by_id.values()} or {0}
         if members == self._cleaned[0] and now - self._cleaned[1] < CLEANING_SECONDS:
             return
-        with self._store.reporting("reading the backup"):
+        with self._store.reporting_faults("reading the backup"):
             contents = await object_format.read_contents(self._store.bucket)
             folders = await self._store.bucket.folders("")
         if object_format.snapshot_key(self._generation) not in contents.snapshots:
@@ -396,7 +396,7 @@ class BackupWriter:
         topics = set(map(str, image.topics_by_id))
         unknown = {f"{name}/" for name in folders if name.partition(".")[0] not in topics}
         unknown &= {folder for label in contents.stores.values() for folder in label.uploaded}
-        with self._store.reporting("reading the backup"):
+        with self._store.reporting_faults("reading the backup"):
             unknown = {folder for folder in sorted(unknown) if await self._store.bucket.holds(folder)}
         for key, label in contents.stores.items():
             if needed.intersection(label.remote_keys) or unknown.intersection(label.uploaded):

@@ -140,7 +140,7 @@ class _WasmHandlers:
 
     async def remove(self, call: AdminRequest) -> None:
         name, version = call.path["name"], _version(call)
-        if using := self._metadata(call).image.of(Transforms).using(name, version):
+        if using := self._metadata(call).image.of(Transforms).names_using_module(name, version):
             raise Problem(
                 409,
                 f"the transform {using[0]} uses this module; delete the transform first,"

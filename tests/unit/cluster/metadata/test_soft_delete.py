@@ -30,7 +30,7 @@ def deleted(machine, name, partitions=1, now_ms=0):
 
 
 def restore(machine, topic, name=None):
-    return do(machine, RestoreTopic(topic.topic_id, topic.kept.deleted_ms, name or topic.known_as))
+    return do(machine, RestoreTopic(topic.topic_id, topic.kept.deleted_ms, name or topic.original_name))
 
 
 def mask(machine, *topics, fields=("card",), name="cards"):
