@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from rivven.config.broker_settings import BROKER_SETTINGS
-from rivven.config.setting_paths import fields_at
+from rivven.config.setting_paths import fields_below_key
 from rivven.config.models import Config
 from rivven.config.settings import INT_MAX, Setting, SettingKind
 
@@ -35,7 +35,7 @@ _SYNONYMS: dict[object, tuple[object, ...]] = {
 def with_config(values_schema: str) -> str:
     """Replaces the last property of values.schema.json, which is `config`."""
     model = Config.model_json_schema()
-    model["properties"] = {key: model["properties"][key] for key in fields_at(())}
+    model["properties"] = {key: model["properties"][key] for key in fields_below_key(())}
     schema = _lenient(model, model["$defs"])
     settings = {name: _setting(each) for name, each in BROKER_SETTINGS.items() if not each.file_key}
     schema["properties"]["broker"] = _section(settings)

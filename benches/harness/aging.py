@@ -13,7 +13,7 @@ from typing import Any
 
 from rivven.audit.chain import Chain, Head, line_hash
 from rivven.audit.events import ALLOWED, AUTHORIZATION, AuditEvent
-from rivven.audit.signing import signer_of
+from rivven.audit.signing import load_signer
 from rivven.audit.trail import CHECKPOINT_LINES
 from rivven.protocol import messages as m
 from tests.conformance.answers import Names, error_codes
@@ -225,7 +225,7 @@ def extend_audit_trail(folder: Path, count: int) -> None:
     lines = current.read_bytes().splitlines()
     first_sequence = json.loads(lines[0])["sequence"]
     chain = Chain(Head(json.loads(lines[-1])["sequence"] + 1, line_hash(lines[-1])))
-    signer = signer_of((folder / "signing.key").read_bytes())
+    signer = load_signer((folder / "signing.key").read_bytes())
     for written in range(0, count, AUDIT_LINES_OF_A_FILE):
         current.rename(folder / f"audit.log.{first_sequence:020d}")
         first_sequence = chain.head.next_sequence

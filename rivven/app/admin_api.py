@@ -157,7 +157,7 @@ class Administration:
             issuer_networks=self._config.tenants.issuer_networks,
             insecure=self._config.insecure,
         )
-        build, early = partial(self._build_api, services), partial(_early_answers, view)
+        build, early = partial(self._build_api, services), partial(_responses_during_startup, view)
         self._open_server(self._server, build, _allowed_networks(self._config), early)
 
     def _broker_view(self) -> BrokerView:
@@ -329,7 +329,7 @@ async def _diagnose(s: Services, levels_only: bool) -> object:
     return await diagnose(s, levels_only)
 
 
-def _early_answers(view: BrokerView) -> dict[bytes, AsgiApplication]:
+def _responses_during_startup(view: BrokerView) -> dict[bytes, AsgiApplication]:
     from rivven.http.admin.probes import (
         probe_applications,  # Only a broker that is asked over HTTP needs h11.
     )

@@ -13,7 +13,7 @@ from msgspec import Struct, msgpack
 
 from rivven.audit.file_tail import parse_line_header
 from rivven.audit.sinks import SinkFailed
-from rivven.audit.topic_sink import Sent, batches_of
+from rivven.audit.topic_sink import Sent, lines_to_batches
 from rivven.clock import Clock
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import COORDINATOR_TOPICS
@@ -115,7 +115,7 @@ class AuditRelay:
             raise InvalidRequest("the request has no audit lines, or its topic is not an audit topic")
         partition.check_replicas()
         before, now_ms = partition.log_end_offset, self._clock.now_ms()
-        ends = [partition.append_internal(batch, now_ms) for batch in batches_of(request.lines, now_ms, key)]
+        ends = [partition.append_internal(batch, now_ms) for batch in lines_to_batches(request.lines, now_ms, key)]
         try:
             async with asyncio.timeout(PATIENCE_SECONDS):
                 await partition.wait_committed(ends[-1])

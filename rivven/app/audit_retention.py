@@ -18,7 +18,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from rivven.audit.disk_space import DAY_MS, TrailSpace, Volume, budget_of, default_size_limit, space_of
+from rivven.audit.disk_space import DAY_MS, TrailSpace, Volume, trail_budget, default_size_limit, measure_trail_space
 from rivven.audit.user_bytes_file import FairSharesFile
 from rivven.audit.file_sink import FileRules, FileSink
 from rivven.audit.rotated_files import closed_files, resolve_log_link
@@ -122,7 +122,7 @@ class AuditUpkeep:
 
     async def _maintain_files(self, trail: AuditTrail, delivery: ThreadDelivery, nodes: Nodes) -> None:
         self.sink.rules = self._file_rules(await delivery.between_writes(self._measure_volume), nodes)
-        await self._measure(trail, delivery)  # Compressing an upgraded trail may take an hour.
+        await self._measure_disk_space(trail, delivery)  # Compressing an upgraded trail may take an hour.
         try:
             await delivery.between_writes(partial(self.shares.store, trail.charges()))
         except OSError as error:
@@ -134,7 +134,7 @@ class AuditUpkeep:
             self._log_failure("an audit file cannot be compressed", error)
         for event in await delivery.between_writes(self.sink.apply_retention):
             trail.event(event)
-        self._warn(await self._measure(trail, delivery))
+        self._warn(await self._measure_disk_space(trail, delivery))
 
     def _measure_volume(self) -> Volume:
         files = self._files
@@ -156,11 +156,11 @@ class AuditUpkeep:
         own = nodes.by_id.get(self._config.node.id)
         return 1 if own is None else sum(node.machine == own.machine for node in nodes.by_id.values())
 
-    async def _measure(self, trail: AuditTrail, delivery: ThreadDelivery) -> TrailSpace:
+    async def _measure_disk_space(self, trail: AuditTrail, delivery: ThreadDelivery) -> TrailSpace:
         volume = await delivery.between_writes(self._measure_volume)
         stored = await delivery.between_writes(self.sink.stored)
-        space = self.space = space_of(stored, self.sink.rules, volume, self._clock.now_ms())
-        trail.guard.measured(budget_of(self.sink.rules, volume, space.stored_bytes))
+        space = self.space = measure_trail_space(stored, self.sink.rules, volume, self._clock.now_ms())
+        trail.guard.measured(trail_budget(self.sink.rules, volume, space.stored_bytes))
         return space
 
     def _warn(self, space: TrailSpace) -> None:

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Sequence
 
 from rivven.app.auditing import Auditing
-from rivven.audit.signing import new_secret, signer_of
+from rivven.audit.signing import new_secret, load_signer
 from rivven.audit.sinks import SinkFailed
 from rivven.errors import StorageFailed
 from rivven.keys.public_keys import PublicKey
@@ -37,7 +37,7 @@ class AuditSigning:
                 raise StorageFailed(str(error)) from None
 
     def _public_keys(self) -> list[PublicKey]:
-        current = signer_of(self._secrets.load_or_create(AUDIT_SIGNING, new_secret))
+        current = load_signer(self._secrets.load_or_create(AUDIT_SIGNING, new_secret))
         old = sorted(self._secrets.public.all(AUDIT_SIGNING).items())
         return [
             PublicKey(current.key_id, current.public_pem.decode("ascii"), True),

@@ -29,7 +29,7 @@ from rivven.audit.events import (
     Fact,
 )
 from rivven.audit.file_tail import parse_line_header
-from rivven.audit.signing import PUBLIC_NAME, Signer, new_secret, publish, signer_of
+from rivven.audit.signing import PUBLIC_NAME, Signer, new_secret, publish_public_key, load_signer
 from rivven.audit.sinks import (
     RETRY_SECONDS,
     AuditSink,
@@ -407,8 +407,8 @@ class Auditing:
         """Returns the signer for a secret key, and saves its public key beside the audit
         log and with the secrets.
         """
-        signer = signer_of(secret)
-        publish(self._files, posixpath.join(str(self._config.data_dir), KEY_DIRECTORY), signer)
+        signer = load_signer(secret)
+        publish_public_key(self._files, posixpath.join(str(self._config.data_dir), KEY_DIRECTORY), signer)
         if signer.key_id not in secrets.public.all(AUDIT_SIGNING):
             secrets.public.keep(AUDIT_SIGNING, signer.key_id, signer.public_pem)
         return signer

@@ -8,7 +8,7 @@ import os
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
-from rivven.app.processes.per_process_config import addresses_of, wanted_configs
+from rivven.app.processes.per_process_config import listen_addresses, wanted_configs
 from rivven.config.models import Config
 from rivven.core.start_failures import address_failure
 from rivven.server.listener import bind_sockets, resolve_bind_addresses
@@ -17,7 +17,7 @@ from rivven.server.listener import bind_sockets, resolve_bind_addresses
 def require_free_addresses(machine: Config, held: Iterable[str]) -> None:
     """Raises StartFailed for an address that is not free once the broker has given up `held`. Blocks."""
     configs = wanted_configs(machine) if (machine.processes.count or 1) > 1 else [machine]
-    wanted = [each for config in configs for each in addresses_of(config)]
+    wanted = [each for config in configs for each in listen_addresses(config)]
     if machine.metrics.enabled:
         wanted.append(("metrics", machine.metrics.bind))
     ours: list[tuple[str, int]] = []

@@ -140,10 +140,10 @@ class Broker:
 
     def _bound_addresses(self) -> list[str]:
         """The addresses on which this process listens: as configured, and with their real ports."""
-        from rivven.app.processes.per_process_config import addresses_of
+        from rivven.app.processes.per_process_config import listen_addresses
 
         s = self.services
-        found = [bind for _, bind in addresses_of(s.config)]
+        found = [bind for _, bind in listen_addresses(s.config)]
         found += [*s.network.addresses().values(), self._administration.address, self._metrics_address]
         if s.config.metrics.enabled:
             found.append(s.config.metrics.bind)

@@ -120,7 +120,7 @@ def request_rates(config: Config) -> RequestRates:
     if not limited.enabled:
         return RequestRates(per_address=address)
     return RequestRates(
-        _rate(limited.everybody), _rate(limited.per_client), _rate(limited.per_topic), address
+        _to_request_rate(limited.everybody), _to_request_rate(limited.per_client), _to_request_rate(limited.per_topic), address
     )
 
 
@@ -146,5 +146,5 @@ def topic_name_rule(config: Config) -> TopicNameRule:
     )
 
 
-def _rate(rate: RateConfig | None) -> RequestRate | None:
+def _to_request_rate(rate: RateConfig | None) -> RequestRate | None:
     return None if rate is None else RequestRate(rate.requests_per_second, rate.burst)

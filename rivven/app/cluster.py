@@ -19,7 +19,7 @@ from rivven.api.admin_api_discovery import mark_as_configured
 from rivven.app.audit_relay import AuditRelay
 from rivven.app.cluster_setup import bootstrap_cluster
 from rivven.app.first_start import require_bootstrap_user
-from rivven.app.metadata import location_of, make_metadata, new_state_machine
+from rivven.app.metadata import configured_location, make_metadata, new_state_machine
 from rivven.app.processes.process_role import ProcessRole
 from rivven.app.storage import METADATA_JOURNAL, QUORUM_JOURNAL, Storage, single_joining_failure
 from rivven.audit.events import FAILURE, SUCCESS, AuditEvent, Fact
@@ -283,7 +283,7 @@ class Cluster:
         self._roster.use(file.state)
         self._roster.committed = committed_nodes
         self._clock.others = self._other_machines
-        self.links.serve(Call.GREET, partial(self.handshaker.answer, self._enrol))
+        self.links.serve(Call.GREET, partial(self.handshaker.answer, self._submit_join_request))
         self._listen()
         return log
 
@@ -350,7 +350,7 @@ class Cluster:
         self.unclean_elections = replication.unclean_elections
         membership, log, now = self.membership, self._log, self._clock.monotonic
         assert log is not None
-        _watch(membership, metadata, metrics)
+        _watch_membership_metrics(membership, metadata, metrics)
         metrics.watch_quorum(lambda: log.leader_changes, lambda: now() - membership.informed_at)
         full = self._settings.balance_full_percent
         self.membership.survey = DiskSurvey(metadata, replicas, self.links, self._storage.usage, full)
@@ -387,7 +387,7 @@ class Cluster:
             default_factor=factor if isinstance(factor, int) else None,
             beside=self._role.beside,
             surplus=self._role.surplus,
-            bucket=bucket_of(config),
+            bucket=bucket_location(config),
         )
         if self._settings.isolated == "stop":
             reason = "this node is cut off from the cluster"
@@ -439,7 +439,7 @@ class Cluster:
             )
         return self._synced
 
-    async def _enrol(self, command: EnrolNode | ReplaceNode) -> None:
+    async def _submit_join_request(self, command: EnrolNode | ReplaceNode) -> None:
         """Submit a node's request to join the cluster or to replace a member, and audit it."""
         assert self._log is not None
         before, name = self._log.committed.image.nodes.by_id.get(command.node_id), f"node:{command.node_id}"
@@ -486,15 +486,15 @@ class Cluster:
 
 def registered_defaults(config: Config) -> dict[str, str]:
     """The settings that a node tells its cluster, because all nodes must agree on them."""
-    return dict(config.topic_defaults.items() - TOPIC_DEFAULTS.items()) | location_of(config).as_defaults()
+    return dict(config.topic_defaults.items() - TOPIC_DEFAULTS.items()) | configured_location(config).as_defaults()
 
 
-def bucket_of(config: Config) -> str:
+def bucket_location(config: Config) -> str:
     remote = config.storage.remote
     return "" if remote is None else f"{remote.bucket}/{remote.prefix}"
 
 
-def _watch(membership: NodeMembership, metadata: MetadataService, metrics: Metrics) -> None:
+def _watch_membership_metrics(membership: NodeMembership, metadata: MetadataService, metrics: Metrics) -> None:
     metrics.watch_membership(
         has_leader=lambda: int(membership.controller >= 0),
         is_leader=lambda: int(membership.controller == membership.node_id),

@@ -164,13 +164,13 @@ async def _recover(config: Config, dry_run: bool) -> Recovery:
             if not (storage.is_member and file.state.member and storage.has_quorum_journal):
                 raise StorageFailed(f"{config.data_dir} is not the data directory of a member of a cluster")
             # A dry run comes first, so that a node which cannot be recovered stays unchanged.
-            recovery = await _run_alone(config, storage, file.state.member, tasks, dry_run=True)
+            recovery = await _run_as_only_voter(config, storage, file.state.member, tasks, dry_run=True)
             if not dry_run:
                 file.state.outdated = True  # A node that is only half recovered must not start.
                 file.state.clean &= storage.directory.was_clean
                 await file.save()
                 await raft_member.recover(storage.quorum_journal(), file.state.member)
-                recovery = await _run_alone(config, storage, file.state.member, tasks, dry_run=False)
+                recovery = await _run_as_only_voter(config, storage, file.state.member, tasks, dry_run=False)
                 file.state.outdated, file.state.nodes = False, None
                 file.state.applied = 0  # The operator has accepted this log as it is.
                 file.state.counter += 1 << 32  # Nodes that return may know a later state of this directory.
@@ -180,7 +180,7 @@ async def _recover(config: Config, dry_run: bool) -> Recovery:
             file.close()
 
 
-async def _run_alone(
+async def _run_as_only_voter(
     config: Config, storage: Storage, member_id: int, tasks: Tasks, dry_run: bool
 ) -> Recovery:
     node_id, failures = config.node.id, list[str]()

@@ -48,7 +48,7 @@ from rivven_shared.gitignore import make_ignored_directory
 _HOST_FOLDER = "host"
 
 
-def prepare(profile: ContainerProfile, volume: Path) -> list[str]:
+def prepare_volume(profile: ContainerProfile, volume: Path) -> list[str]:
     """Makes what is missing or outdated, and returns the lines to show. Raises StartFailed.
 
     `volume` is the working directory, where a configured broker may have kept its data.
@@ -113,7 +113,7 @@ def _make_private_files(profile: ContainerProfile) -> None:
     if not (private / ADMIN_FILE).exists():
         init_dev_admin(config, private, servers)
     dev_profile.update_address(private, servers)
-    hosts = _hosts(profile, profile.command_listener)
+    hosts = _node_hosts(profile, profile.command_listener)
     write_private(private / ADMIN_FILE, _admin_file(profile, hosts))
 
 
@@ -131,7 +131,7 @@ def _make_clients_folder(profile: ContainerProfile) -> None:
         _write_public_file(folder / ".gitignore", b"*\n")
     _write_public_file(folder / AUTHORITY_FILE, (profile.private / AUTHORITY_FILE).read_bytes())
     _write_client_files(
-        profile, folder, profile.container_listener, _hosts(profile, profile.container_listener), folder
+        profile, folder, profile.container_listener, _node_hosts(profile, profile.container_listener), folder
     )
     # Where the host keeps its copy is unknown, so its files name the authority by a relative path.
     host = profile.host_listener.advertised_address.host
@@ -171,14 +171,14 @@ def _write_public_file(path: Path, content: bytes) -> None:
     write_for_service(path, content, public=True)
 
 
-def _hosts(profile: ContainerProfile, listener: ListenerConfig) -> list[str]:
+def _node_hosts(profile: ContainerProfile, listener: ListenerConfig) -> list[str]:
     """The hosts of all nodes on a listener for containers. This is called on the first node."""
     return [listener.advertised_address.host, *profile.nodes[1:]]
 
 
 def _bootstrap_servers(profile: ContainerProfile, listener: ListenerConfig) -> str:
     port = listener.advertised_address.port
-    return ",".join(str(Address(host, port)) for host in _hosts(profile, listener))
+    return ",".join(str(Address(host, port)) for host in _node_hosts(profile, listener))
 
 
 def _admin_urls(profile: ContainerProfile, hosts: list[str]) -> list[str]:

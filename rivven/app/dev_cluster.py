@@ -50,7 +50,7 @@ def dev_cluster(directory: Path, size: int | None, port: int) -> Iterator[tuple[
         try:
             make_private_directory(directory)
             fcntl.flock(held.enter_context((directory / "lock").open("a")), fcntl.LOCK_EX | fcntl.LOCK_NB)
-            lines = _prepare(directory, ports, first=not existing)
+            lines = _prepare_cluster_directory(directory, ports, first=not existing)
         except BlockingIOError:
             hint = "end that one, or give --data-dir and --port"
             raise StartFailed(
@@ -62,7 +62,7 @@ def dev_cluster(directory: Path, size: int | None, port: int) -> Iterator[tuple[
         yield [directory / f"node-{node}" for node in ports], lines
 
 
-def _prepare(directory: Path, ports: dict[int, int], *, first: bool) -> list[str]:
+def _prepare_cluster_directory(directory: Path, ports: dict[int, int], *, first: bool) -> list[str]:
     shared = directory / dev_profile.DEV_DIRECTORY
     make_ignored_directory(shared)
     make_private_directory(shared)
@@ -71,7 +71,7 @@ def _prepare(directory: Path, ports: dict[int, int], *, first: bool) -> list[str
         write_private(shared / _SECRET, new_secret().encode())
     for node in ports:
         write_private(
-            directory / f"node-{node}.yaml", yaml.safe_dump(_settings(directory, node, ports)).encode()
+            directory / f"node-{node}.yaml", yaml.safe_dump(_node_settings(directory, node, ports)).encode()
         )
     servers = ",".join(f"127.0.0.1:{port}" for port in ports.values())
     dev_profile.write_admin_file(shared, ",".join(f"https://127.0.0.1:{port + 2}" for port in ports.values()))
@@ -79,7 +79,7 @@ def _prepare(directory: Path, ports: dict[int, int], *, first: bool) -> list[str
         # The founder's directory appears last, so that an interrupted first run is repeated.
         draft = directory / "founder"
         shutil.rmtree(draft, ignore_errors=True)
-        admin = init(validate(_settings(directory, 1, ports) | {"data_dir": str(draft)}, "node 1"), DEV_ADMIN)
+        admin = init(validate(_node_settings(directory, 1, ports) | {"data_dir": str(draft)}, "node 1"), DEV_ADMIN)
         dev_profile.write_client_files(shared, admin, servers, authority)
         draft.rename(directory / "node-1")
     dev_profile.update_address(shared, servers)
@@ -87,7 +87,7 @@ def _prepare(directory: Path, ports: dict[int, int], *, first: bool) -> list[str
     return dev_profile.cluster_start_lines(shared, servers, rivven_command()) + console
 
 
-def _settings(directory: Path, node: int, ports: dict[int, int]) -> dict[str, Any]:
+def _node_settings(directory: Path, node: int, ports: dict[int, int]) -> dict[str, Any]:
     port = ports[node]
     return development_settings(directory, port=port, ipv6=False) | {
         "data_dir": str(directory / f"node-{node}"),

@@ -144,7 +144,7 @@ async def offline_metadata(config: Config) -> AsyncIterator[MetadataService]:
             await metadata.close()
 
 
-def location_of(config: Config) -> Location:
+def configured_location(config: Config) -> Location:
     regions, remote = config.region_settings, config.storage.remote
     if regions.region is None and regions.former_region is None:
         return NOWHERE

@@ -37,7 +37,7 @@ def require_data(config: Config, exit_code: ExitCode = ExitCode.KEYS) -> None:
 
 def _require_identity(data_dir: Path) -> None:
     try:
-        names = set(_names_in(data_dir))
+        names = set(_list_directory(data_dir))
         if RESTORING_NAME in names or not names & {METADATA_JOURNAL, QUORUM_JOURNAL}:
             return
         identity = stored_identity(data_dir)
@@ -91,17 +91,17 @@ def _is_empty(data_dir: Path) -> bool:
     Leftovers of a refused start, such as an identity, do not count.
     """
     try:
-        names = set(_names_in(data_dir))
+        names = set(_list_directory(data_dir))
         return not (
             names & {METADATA_JOURNAL, QUORUM_JOURNAL, RESTORING_NAME}
             or names >= {IDENTITY_NAME, BOOTSTRAP_NAME}  # A replaced member has no journal for a moment.
-            or _names_in(data_dir / PARTITIONS_NAME)
+            or _list_directory(data_dir / PARTITIONS_NAME)
         )
     except OSError:
         return False  # Opening the directory says why it cannot be read.
 
 
-def _names_in(directory: Path) -> list[str]:
+def _list_directory(directory: Path) -> list[str]:
     try:
         return os.listdir(directory)
     except FileNotFoundError:

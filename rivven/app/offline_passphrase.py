@@ -33,7 +33,7 @@ def seal_keyrings(config: Config, old_passphrase: Callable[[], str], *, remove: 
             keyrings = {}
             for process in processes:
                 if path_exists(process.data_dir):
-                    stack.callback(_lock(process.data_dir).release)
+                    stack.callback(_lock_data_directory(process.data_dir).release)
                 # A further process makes its keyring at its first start with encryption.
                 if process.node_id == config.node.id or path_exists(process.keyring):
                     keyrings[process.node_id] = _open_keyring(process.keyring, settings, old_passphrase)
@@ -43,7 +43,7 @@ def seal_keyrings(config: Config, old_passphrase: Callable[[], str], *, remove: 
         return [_seal_keyring(keyring, settings, node, remove) for node, keyring in keyrings.items()]
 
 
-def _lock(data_dir: Path) -> Lock:
+def _lock_data_directory(data_dir: Path) -> Lock:
     """Keeps the broker away, which could not open the keyring if it read another configuration."""
     try:
         return lock_directory(OsFiles(), str(data_dir))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from rivven.app.metadata import location_of
+from rivven.app.metadata import configured_location
 from rivven.app.services import Services
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.regions import BucketMisplaced, KeptLocation, check_location, region_violation
@@ -22,7 +22,7 @@ class RegionRefusal(NamedTuple):
 
 async def claim_region(s: Services) -> None:
     """Check the node's and bucket's regions, before any topic data is stored. Raises StartFailed."""
-    location, image = location_of(s.config), s.metadata.image
+    location, image = configured_location(s.config), s.metadata.image
     if refusal := region_refusal(s.config, image):
         s.regions.refuse("", refusal.resource, refusal.failure.reason)
         raise refusal.failure
@@ -35,7 +35,7 @@ async def claim_region(s: Services) -> None:
 
 
 def region_refusal(config: Config, image: MetadataImage) -> RegionRefusal | None:
-    location, node_id = location_of(config), config.node.id
+    location, node_id = configured_location(config), config.node.id
     try:
         check_location(image, node_id, location)
     except BucketMisplaced as error:

@@ -10,7 +10,7 @@ from functools import partial
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from msgspec import structs
 
-from rivven.app.cluster import bucket_of, registered_defaults
+from rivven.app.cluster import bucket_location, registered_defaults
 from rivven.app.services import Services
 from rivven.cluster.membership.handshake import raise_if_final
 from rivven.cluster.metadata.placement import check_settings
@@ -85,7 +85,7 @@ def _check_settings(s: Services, config: Config) -> None:
     image, node_id = s.metadata.image, s.config.node.id
     try:
         registered = image.nodes.require_node(node_id)
-        node = structs.replace(registered, defaults=registered_defaults(config), bucket=bucket_of(config))
+        node = structs.replace(registered, defaults=registered_defaults(config), bucket=bucket_location(config))
         image.nodes.check_encryption(node_id, config.storage.encryption.enabled)
         check_settings(image, image.nodes, node)
     except RivvenError as error:

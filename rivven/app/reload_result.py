@@ -42,7 +42,7 @@ def send_reload_result(
     for pid in (os.getpid(), os.getppid()):  # The command may have signalled a supervisor.
         with suppress(OSError, AttributeError), socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as link:
             link.setblocking(False)
-            link.connect(_address(pid))
+            link.connect(_reload_socket_address(pid))
             if _is_trusted(link, os.geteuid()):
                 link.send(json.encode(ReloadAnswer(lines, further, keys)))
 
@@ -63,7 +63,7 @@ def request_reload(pid: int, seconds: float) -> ReloadAnswer:
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listener:
         listener.settimeout(seconds)
         try:
-            listener.bind(_address(pid))
+            listener.bind(_reload_socket_address(pid))
             listener.listen(128)
         finally:
             os.kill(pid, signal.SIGHUP)  # Whoever holds the address must not delay a revocation.
@@ -80,7 +80,7 @@ def request_reload(pid: int, seconds: float) -> ReloadAnswer:
     return ReloadAnswer(list(dict.fromkeys(refused)), restart=restart)
 
 
-def _address(pid: int) -> str:
+def _reload_socket_address(pid: int) -> str:
     return f"\0rivven-reload-{pid}"
 
 

@@ -67,7 +67,7 @@ class Restarts:
         # The start vouches for no file that has changed while it ran.
         if not any(each and each.changed_ns // 1_000_000 >= self._began_ms for each in files.values()):
             self._passed = _Passed(config, files, self._began)
-        await self._s.restart_check.run(self._problems, config.restart_check_interval_secs)
+        await self._s.restart_check.run(self._find_start_problems, config.restart_check_interval_secs)
 
     async def check_at_reload(self) -> list[str]:
         """Returns why a start would fail, without asking a key provider.
@@ -79,9 +79,9 @@ class Restarts:
 
             # A broker that still starts has no data to compare the configuration with.
             return await failures_in_files(await self._s.read_config())
-        return [problem.reason for problem in await self._problems(await self._s.read_config(), True)]
+        return [problem.reason for problem in await self._find_start_problems(await self._s.read_config(), True)]
 
-    async def _problems(self, config: Config, anew: bool) -> list[RestartProblem]:
+    async def _find_start_problems(self, config: Config, anew: bool) -> list[RestartProblem]:
         """Raises NotChecked and ConfigError."""
         from rivven.app.start_dry_run import NextStart  # Most brokers of tests end before their first check.
 
@@ -141,18 +141,18 @@ def _truncate_text(text: str) -> str:
 def _config_file_signatures(config: Config) -> dict[Path, Signature | None]:
     """Returns the state of the files that the configuration names, and of those that they name. Blocks."""
     written = {config.data_dir, config.audit.file_path(config.data_dir)}
-    paths = {*_paths_in(config), *watched_paths()} - written
+    paths = {*_referenced_paths(config), *watched_paths()} - written
     return {path: signature_of(path) for path in paths if not os.path.isdir(path)}
 
 
-def _paths_in(value: object) -> Iterator[Path]:
+def _referenced_paths(value: object) -> Iterator[Path]:
     if isinstance(value, Path):
         yield value
     elif isinstance(value, SecretReference) and value.path is not None:
         yield value.path
     elif isinstance(value, BaseModel):
         for name in type(value).model_fields:
-            yield from _paths_in(getattr(value, name))
+            yield from _referenced_paths(getattr(value, name))
     elif isinstance(value, list | tuple):
         for each in value:
-            yield from _paths_in(each)
+            yield from _referenced_paths(each)

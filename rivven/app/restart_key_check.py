@@ -208,7 +208,7 @@ def open_stored_keys(config: Config, argument: Any) -> Any:
         return to_builtins(KeyCheckResult(refusal=f"storage.encryption.key_source: {error}"))
     provider.node_id = None if config.cluster is None else config.node.id
     try:
-        _open(config, provider, order, result)
+        _open_and_check_keys(config, provider, order, result)
     except ProviderUnavailable as error:
         result.unreachable = str(error)
     except KeyProviderError as error:
@@ -221,7 +221,7 @@ def open_stored_keys(config: Config, argument: Any) -> Any:
     return to_builtins(result)
 
 
-def _open(config: Config, provider: ObservedProvider, order: KeyCheckOrder, result: KeyCheckResult) -> None:
+def _open_and_check_keys(config: Config, provider: ObservedProvider, order: KeyCheckOrder, result: KeyCheckResult) -> None:
     settings, data_dir = config.storage.encryption, str(config.data_dir)
     settings = settings.model_copy(update={"key_directory": settings.key_directory_of(config.data_dir)})
     files = _Unlocked(DryRun().view(PrivateOsFiles()))

@@ -52,7 +52,7 @@ def _follow_files(s: Services, grants: GrantFinder) -> None:
                 *grants.tokens_and_roles_held_by(principals, now_ms, ("metadata",)),
                 *grants.acls_of(principals),
             ]
-        _warn("is new or changed in its file", found)
+        _warn_of_existing_grants("is new or changed in its file", found)
 
     links = s.cluster.links if s.cluster else None
     service = DepartureService(
@@ -86,12 +86,12 @@ def _follow_stored_users(s: Services, grants: GrantFinder) -> None:
                     known.clear()
                     known.update(s.metadata.image.of(ScramCredentials).users())
         if new:
-            _warn("was created", [*grants.tokens_of(new, s.clock.now_ms()), *grants.rules_naming(new)])
+            _warn_of_existing_grants("was created", [*grants.tokens_of(new, s.clock.now_ms()), *grants.rules_naming(new)])
 
     s.metadata.on_commit(on_commit)
 
 
-def _warn(what: str, grants: Iterable[tuple[str, str]]) -> None:
+def _warn_of_existing_grants(what: str, grants: Iterable[tuple[str, str]]) -> None:
     by_name: dict[str, list[str]] = {}
     for principal, grant in grants:
         by_name.setdefault(principal, []).append(grant)

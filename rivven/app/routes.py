@@ -76,7 +76,7 @@ from rivven.rights.grants import GrantFinder
 
 def all_routes(services: AdminServices, features: Features, document: OpenApiDocument) -> list[AnyRoute]:
     """Returns the Admin API's route table. Raises ValueError if two routes share method and path."""
-    explainer = _explainer(services)
+    explainer = _build_access_explainer(services)
     rows = [
         *broker.routes(services.broker),
         *cluster_status.routes(services.broker, services.metadata, services.membership),
@@ -149,11 +149,11 @@ def all_console_routes(
     from rivven.http.console.route_table import console_routes
 
     schemas = RegistryPages(services.metadata, features.registry.backend)
-    rules = RulePages(services, features.data_rules.of, _explainer(services))
+    rules = RulePages(services, features.data_rules.of, _build_access_explainer(services))
     return console_routes(admin_rows, services, schemas, rules, features.tenants.trails, key_rotation_days)
 
 
-def _explainer(services: AdminServices) -> Explainer:
+def _build_access_explainer(services: AdminServices) -> Explainer:
     users_known = services.authentication.users
     return Explainer(services.chain, services.roles, users_known, lambda: services.metadata.image.acls)
 

@@ -46,13 +46,13 @@ class _Known:
 
 def start_problems(config: Config) -> list[StartFailed]:
     """Every reason for which a broker with this configuration would not start."""
-    return asyncio.run(_problems(config, _Known({})))
+    return asyncio.run(_config_failures(config, _Known({})))
 
 
 def findings(config: Config, facts: Mapping[str, Any]) -> dict[str, Any]:
     """The check for a running broker, which `start_dry_run` calls off its event loop with its `facts`."""
     known = _Known(facts)
-    failures = asyncio.run(_problems(config, known))
+    failures = asyncio.run(_config_failures(config, known))
     return {
         "failures": [(failure.reason, failure.hint) for failure in failures],
         "users": known.file_users,
@@ -73,7 +73,7 @@ def _journal_damage(written: JournalExtent) -> tuple[str, str] | None:
     )
 
 
-async def _problems(config: Config, known: _Known) -> list[StartFailed]:
+async def _config_failures(config: Config, known: _Known) -> list[StartFailed]:
     return failures_of(_config_checks(config, known, Metrics(), AgreedClock()))
 
 

@@ -319,7 +319,7 @@ class Storage:
         known = list(known_ids)
         removed = await self._open_directory().retain_only(known)
         if self.encryption is not None:
-            topics = {topic for name in removed if (topic := _topic_of(name)) is not None}
+            topics = {topic for name in removed if (topic := _topic_id_of_directory(name)) is not None}
             topics |= set(former_ids).difference(known).intersection(self.encryption.topic_keys.stored())
             await self.encryption.destroy_removed_keys(topics, known)
 
@@ -442,7 +442,7 @@ def is_new(config: Config) -> bool:
     return not file_exists(config.data_dir / IDENTITY_NAME)
 
 
-def _topic_of(name: str) -> UUID | None:
+def _topic_id_of_directory(name: str) -> UUID | None:
     """The topic id in the name of a partition's directory."""
     try:
         return UUID(name.rpartition("-")[0])

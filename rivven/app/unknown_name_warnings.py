@@ -171,7 +171,7 @@ class NameLog:
                 continue
             known, warnings = self._names.known(realm), set[str]()
             for each in new:
-                warnings.update(_warnings(each, known))
+                warnings.update(_unmatched_name_warnings(each, known))
                 await asyncio.sleep(0)  # The search for a similar name may take milliseconds.
             if realm is None:
                 for warning in sorted(warnings)[:_TOLD_AT_ONCE]:
@@ -186,7 +186,7 @@ def _denials_and_quotas(event: object) -> list[AclBinding | QuotasChanged]:
     return [event] if isinstance(event, QuotasChanged) and event.values else []
 
 
-def _warnings(new: AclBinding | QuotasChanged, known: KnownNames) -> list[str]:
+def _unmatched_name_warnings(new: AclBinding | QuotasChanged, known: KnownNames) -> list[str]:
     if isinstance(new, QuotasChanged):
         return [f"a quota matches nothing: {why}" for why in known.quota_warnings(dict(new.entity))]
     if why_never_matches(new):  # The request's handler has logged that.

@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from rivven.audit.change_classification import may_give_access, takes_access_away
 from rivven.audit.events import FAILURE, INTENT, AuditEvent
-from rivven.audit.repeated_change_counts import ResourceChange, group_by_resource, resource_key, with_intents
+from rivven.audit.repeated_change_counts import ResourceChange, group_by_resource, resource_key, merge_intent_details
 from rivven.audit.trail import AuditTrail
 from rivven.core.time_slices import iterate_with_pauses
 
@@ -55,7 +55,7 @@ class RecordedRequest:
         for change in self._changes:
             own = left.pop(resource_key(change.intents[0]), [])
             if self._spared:  # Their intents may have been counted without names.
-                own = with_intents(change.intents, own)
+                own = merge_intent_details(change.intents, own)
             if self._spared and not change.held_back:
                 change.key = None  # The counts of new series would be a way around the share.
             due += trail.repeats.end(change, own, metadata_changed=changed)

@@ -98,7 +98,7 @@ class CompressedFile:
 
     @cached_property
     def _file_index(self) -> GzipMember:
-        whole = self._index_at(0, 0)
+        whole = self._read_member_index(0, 0)
         expected = first_member(whole.end, whole.latest)
         if self._file.read(len(expected), 0) != expected:
             raise DamagedFile(self._path, 0)
@@ -115,7 +115,7 @@ class CompressedFile:
         position, start = self._file_index.stored_bytes, 0
         stored = self._file.size()
         while position < stored:
-            block = self._index_at(position, start)
+            block = self._read_member_index(position, start)
             if not 0 < block.end - block.start <= BLOCK_BYTES or block.latest > self.latest:
                 raise DamagedFile(self._path, position)
             blocks.append(block)
@@ -145,10 +145,10 @@ class CompressedFile:
 
     def _block_containing(self, position: int) -> GzipMember:
         if position == 0:  # Many readers want only the first line, and need not walk all headers.
-            return self._index_at(self._file_index.stored_bytes, 0)
+            return self._read_member_index(self._file_index.stored_bytes, 0)
         return self.blocks[bisect_right(self.blocks, position, key=lambda block: block.start) - 1]
 
-    def _index_at(self, position: int, start: int) -> GzipMember:
+    def _read_member_index(self, position: int, start: int) -> GzipMember:
         header = self._file.read(_HEADER_BYTES, position)
         if len(header) < _HEADER_BYTES or not header.startswith(_BEFORE_INDEX):
             raise DamagedFile(self._path, position)

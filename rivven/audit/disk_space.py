@@ -48,7 +48,7 @@ def default_size_limit(volume: Volume, trails: int) -> int:
     return max(TRAIL_BYTES_MIN, share // trails)
 
 
-def budget_of(rules: FileRules, volume: Volume, stored_bytes: int) -> TrailBudget:
+def trail_budget(rules: FileRules, volume: Volume, stored_bytes: int) -> TrailBudget:
     """Returns the space and retention time that `FloodGuard` divides among users. If the audit trail has no
     size limit, the space is half of the volume.
     """
@@ -64,7 +64,7 @@ def budget_of(rules: FileRules, volume: Volume, stored_bytes: int) -> TrailBudge
     return TrailBudget(bound, stored_bytes, max(1, keep_ms), rules.compress, removes)
 
 
-def space_of(files: Sequence[StoredFile], rules: FileRules, volume: Volume, now_ms: int) -> TrailSpace:
+def measure_trail_space(files: Sequence[StoredFile], rules: FileRules, volume: Volume, now_ms: int) -> TrailSpace:
     stored = sum(file.size for file in files)
     daily = _daily_bytes(files, rules, now_ms)
     warning = _space_warning(stored, daily, rules, volume)
@@ -95,11 +95,11 @@ def _space_warning(stored: int, daily: int, rules: FileRules, volume: Volume) ->
         reached.append(daily * (rules.keep_ms_max + DAY_MS) // DAY_MS)
     if daily and min(reached) - stored > volume.free:
         days = volume.free // daily
-        return f"the audit trail grows by {_mib(daily)} a day, and would fill its volume in {days} days"
+        return f"the audit trail grows by {_format_mib(daily)} a day, and would fill its volume in {days} days"
     if rules.keep_bytes_max is None and volume.shared and stored > volume.size // 4:
-        return f"the audit trail takes {_mib(stored)}, over a quarter of the data volume, and has no bound"
+        return f"the audit trail takes {_format_mib(stored)}, over a quarter of the data volume, and has no bound"
     return ""
 
 
-def _mib(size: int) -> str:
+def _format_mib(size: int) -> str:
     return f"{size / (1 << 20):,.1f} MiB"

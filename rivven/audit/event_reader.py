@@ -18,7 +18,7 @@ from rivven.audit.decision_counts import COUNTED_SINCE
 from rivven.audit.events import AUTHENTICATION, CHANGES, DENIED, FAILURE, INTENT, VIEW_AS
 from rivven.audit.file_tail import Readable, read_first, timestamp_of
 from rivven.audit.rotated_files import closed_files, first_sequence, open_lines
-from rivven.audit.time_range_search import LineSpan, lines_backwards, lines_of, spans_since
+from rivven.audit.time_range_search import LineSpan, lines_backwards, read_lines, byte_ranges_since
 from rivven.log.files import Files
 from rivven.protocol.namespaces import realm_of
 
@@ -144,7 +144,7 @@ class _Sieve:
         return not (self._since and "" < timestamp_of(line) < self._since)
 
 
-def events_of(
+def read_matching_events(
     files: Files, paths: Sequence[str], wanted: EventFilter | None = None
 ) -> Iterator[dict[str, Any]]:
     """The wanted events of the files, in order. Invalid lines are skipped. Raises OSError."""
@@ -154,8 +154,8 @@ def events_of(
     last = open_lines(files, paths[-1]) if paths else None
     for path in paths:
         file = last if last is not None and path == paths[-1] else open_lines(files, path)
-        for span in spans_since(file, wanted.since):
-            for data, whole in lines_of(file, span):
+        for span in byte_ranges_since(file, wanted.since):
+            for data, whole in read_lines(file, span):
                 event = parse(data) if whole and sieve.may_match(data) else None
                 if event is not None and wanted.matches(event):
                     yield event
@@ -166,7 +166,7 @@ def events_backwards(files: Files, paths: Sequence[str], wanted: EventFilter) ->
     sieve = _Sieve(wanted)
     for path in reversed(paths):
         file = open_lines(files, path)
-        for span in reversed(spans_since(file, wanted.since)):
+        for span in reversed(byte_ranges_since(file, wanted.since)):
             for _, data in lines_backwards(file, span):
                 event = parse(data) if data.endswith(b"\n") and sieve.may_match(data) else None
                 if event is not None and wanted.matches(event):
@@ -181,7 +181,7 @@ def lines_before(files: Files, log: str, cursor: str, since: str = "") -> Iterat
     """
     newest, end = map(int, cursor.split("-")) if cursor else (1 << 63, 0)
     for first, file in _files_backwards(files, log, newest):
-        for span in reversed(spans_since(file, since)):
+        for span in reversed(byte_ranges_since(file, since)):
             before_cursor = LineSpan(span.start, min(span.end, end)) if first == newest else span
             for position, data in lines_backwards(file, before_cursor):
                 yield PositionedLine(first, position, data)
@@ -219,7 +219,7 @@ def search_page(
     sieve, needle = _Sieve(wanted), text.encode().lower()
     items: list[dict[str, Any]] = []
     for line in lines_before(files, log, cursor, wanted.since):
-        if wanted.after >= 0 and 0 <= _sequence_of(line.data) <= wanted.after:
+        if wanted.after >= 0 and 0 <= _line_sequence_number(line.data) <= wanted.after:
             break
         if sieve.may_match(line.data) and (not needle or needle in line.data.lower()):
             work -= len(line.data)
@@ -232,7 +232,7 @@ def search_page(
     return SearchPage(items)
 
 
-def _sequence_of(line: bytes) -> int:
+def _line_sequence_number(line: bytes) -> int:
     """Returns an audit line's sequence number without parsing the JSON, or -1 if it has none. A string in the
     line cannot imitate that field, because its quotes are escaped.
     """

@@ -56,10 +56,10 @@ def csv_header() -> str:
 
 def to_csv(event: Event) -> str:
     """One event as a row of CSV."""
-    return audit_csv_line(_cell(event.get(name)) for name in COLUMNS)
+    return audit_csv_line(_csv_cell(event.get(name)) for name in COLUMNS)
 
 
-def _cell(value: object) -> str:
+def _csv_cell(value: object) -> str:
     if isinstance(value, dict):
         return json_line(value).decode()
     return "" if value is None else str(value)
@@ -138,10 +138,10 @@ def to_ocsf(event: Event) -> dict[str, Any]:
         "class_uid": class_uid,
         "class_name": _CLASSES[class_uid],
         "type_uid": class_uid * 100 + activity,
-        "time": _milliseconds(str(event.get("timestamp") or "")),
+        "time": _parse_timestamp_ms(str(event.get("timestamp") or "")),
         "severity_id": 3 if refused else 1,
         "severity": "Medium" if refused else "Informational",
-        **_status(event),
+        **_ocsf_status(event),
         "metadata": _without_none(
             {
                 "version": OCSF_VERSION,
@@ -167,15 +167,15 @@ def to_ocsf(event: Event) -> dict[str, Any]:
 
 def _role_members(event: Event) -> list[str]:
     """Returns the principals that gain or lose a role in an audit event."""
-    details = _details(event)
+    details = _event_details(event)
     members = details.get("given_to") or details.get("taken_from") or []
     return [members] if isinstance(members, str) else list(members)
 
 
 def _class_fields(class_uid: int, event: Event, action: str) -> dict[str, Any]:
     """The fields that only some OCSF classes have."""
-    details = _details(event)
-    user = _user(event.get("principal"))
+    details = _event_details(event)
+    user = _ocsf_user(event.get("principal"))
     actor = {"user": user} if user else {"app_name": "rivven"}
     kind, _, name = str(event.get("resource") or "cluster").partition(":")
     resources = [{"type": kind, "name": name or kind}]
@@ -194,13 +194,13 @@ def _class_fields(class_uid: int, event: Event, action: str) -> dict[str, Any]:
             "src_endpoint": source,
         }
     if class_uid == _ACCOUNT:
-        return {"user": _user(event.get("resource")) or _NOBODY, "actor": actor, "src_endpoint": source}
+        return {"user": _ocsf_user(event.get("resource")) or _NOBODY, "actor": actor, "src_endpoint": source}
     if class_uid == _ACCESS:
         members = _role_members(event)
         given = members or [str(details.get("rule_principal") or "")]
         several = {"name": ", ".join(given), "type_id": _OTHER, "type": "Several"}
         return {
-            "user": several if len(given) > 1 else _user(given[0]) or _NOBODY,
+            "user": several if len(given) > 1 else _ocsf_user(given[0]) or _NOBODY,
             "actor": actor,
             "privileges": [name if members else str(details.get("operation") or "unknown")],
             "resources": resources,
@@ -216,7 +216,7 @@ def _class_fields(class_uid: int, event: Event, action: str) -> dict[str, Any]:
     }
 
 
-def _status(event: Event) -> dict[str, Any]:
+def _ocsf_status(event: Event) -> dict[str, Any]:
     result = event.get("result")
     if result in (SUCCESS, ALLOWED):
         return {"status_id": 1, "status": "Success"}
@@ -225,7 +225,7 @@ def _status(event: Event) -> dict[str, Any]:
     return {"status_id": _OTHER, "status": str(result)}
 
 
-def _user(text: object) -> dict[str, Any] | None:
+def _ocsf_user(text: object) -> dict[str, Any] | None:
     if not isinstance(text, str) or not text:
         return None
     kind, _, name = text.partition(":")
@@ -233,7 +233,7 @@ def _user(text: object) -> dict[str, Any] | None:
     return {"name": name or text, "uid": text, **person}
 
 
-def _details(event: Event) -> Mapping[str, Any]:
+def _event_details(event: Event) -> Mapping[str, Any]:
     details = event.get("details")
     return details if isinstance(details, Mapping) else {}
 
@@ -242,7 +242,7 @@ def _without_none(fields: Mapping[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value is not None}
 
 
-def _milliseconds(text: str) -> int:
+def _parse_timestamp_ms(text: str) -> int:
     try:
         return int(datetime.fromisoformat(text.replace("Z", "+00:00")).timestamp() * 1000)
     except ValueError:

@@ -187,7 +187,7 @@ class FileSink:
         self._ahead.keep(file, size)
         first = read_first(file) if size else None
         self._first_sequence = first.sequence if first else None
-        self._began_ms = _milliseconds(first) if first else self._clock.now_ms()
+        self._began_ms = _line_timestamp_ms(first) if first else self._clock.now_ms()
 
     def _truncate_partial_line(self, file: File, tail: Tail) -> AuditEvent:
         """Move a partial line that a crash left into a separate file."""
@@ -425,8 +425,8 @@ class FileSink:
             for index, first in enumerate(firsts):
                 if first is None and index > count:
                     break
-                if first is not None and latest <= _milliseconds(first) <= now_ms:
-                    if (latest := _milliseconds(first)) >= limit:
+                if first is not None and latest <= _line_timestamp_ms(first) <= now_ms:
+                    if (latest := _line_timestamp_ms(first)) >= limit:
                         break
                     count = max(count, index)
         return count
@@ -509,11 +509,11 @@ class FileSink:
         for path in closed_files(self._files, self._configured):
             if path not in self._doomed:
                 first = self._first_line_of(path)
-                began_ms = _milliseconds(first) if first else 0
+                began_ms = _line_timestamp_ms(first) if first else 0
                 found.append(StoredFile(self._files.size(path), began_ms, path.endswith(COMPRESSED)))
         return [*found, StoredFile(self._size, self._began_ms, compressed=False)]
 
 
-def _milliseconds(line: Numbered) -> int:
+def _line_timestamp_ms(line: Numbered) -> int:
     moment = line.moment
     return 0 if moment is None else int(moment.timestamp() * 1000)

@@ -280,7 +280,7 @@ class FloodGuard:
     def restore(self, charges: Iterable[AccountCharge]) -> None:
         """Restore the bytes charged to each account, which `charges` returned before a restart."""
         for charge in charges:
-            self._group(charge.tenant, charge.sort).add(charge.account, charge.held_bytes)
+            self._get_or_create_group(charge.tenant, charge.sort).add(charge.account, charge.held_bytes)
             self._charged += charge.held_bytes  # Until the trail is measured, nothing else shows its size.
 
     def measured(self, budget: TrailBudget) -> None:
@@ -300,7 +300,7 @@ class FloodGuard:
             return event  # The broker itself has caused it.
         group, account = self._account_of(event)
         held = group.held.get(account, 0) + self._size_of(event)
-        limit = self._limit(group)
+        limit = self._account_limit_bytes(group)
         if held < limit // 2 or (event.event_type in CHANGES and not event.spared):
             if event.for_report:
                 self._charge_reports(event)
@@ -361,7 +361,7 @@ class FloodGuard:
         if change.may_grant:
             group, account = self._account_of(change)
             floor = self._budget.bound_bytes // 32 // (1 + sum(_GRANTS in each[2:] for each in group.held))
-            return group.held.get(account, 0) / max(1, floor, self._limit(group))
+            return group.held.get(account, 0) / max(1, floor, self._account_limit_bytes(group))
         sorts = [_account_category(change)]
         if sorts == [_Sort.CHANGES] and (change.tenant, _Sort.FAILED_CHANGES) in self._groups:
             sorts.append(_Sort.FAILED_CHANGES)
@@ -390,7 +390,7 @@ class FloodGuard:
         floor = max(1, budget.bound_bytes // 128 // (len(group.held) + 1))
         if sort is _Sort.FAILED_CHANGES:
             # Even in a full trail, and beside others' floods, a few mistakes must not stop an administrator.
-            return max(floor, self._limit(group), budget.bound_bytes // 32 - group.total)
+            return max(floor, self._account_limit_bytes(group), budget.bound_bytes // 32 - group.total)
         # An administrator's changes may all come through one node, so the room of all writers counts.
         return max(floor, self._free_bytes() * budget.writers, budget.bound_bytes // 4 - group.total)
 
@@ -401,8 +401,8 @@ class FloodGuard:
         """
         if self._budget is None:
             return True
-        group = self._group("", _Sort.REPORTS)
-        return group.total < self._limit(group)
+        group = self._get_or_create_group("", _Sort.REPORTS)
+        return group.total < self._account_limit_bytes(group)
 
     def early_counts(self) -> Iterator[AuditEvent]:
         """Returns summary events for what has been counted so far in this hour, for an access report."""
@@ -429,7 +429,7 @@ class FloodGuard:
 
     # -- accounts --------------------------------------------------------------------------------------------
 
-    def _group(self, tenant: str, sort: _Sort) -> _Group:
+    def _get_or_create_group(self, tenant: str, sort: _Sort) -> _Group:
         group = self._groups.get((tenant, sort))
         if group is None:
             group = self._groups[tenant, sort] = _Group()
@@ -438,23 +438,23 @@ class FloodGuard:
     def _account_of(self, event: AuditEvent, sort: _Sort | None = None) -> tuple[_Group, Account]:
         sort = sort or _account_category(event)
         # An unauthenticated client chooses the tenant that it tries, so all of them are one group.
-        group = self._group("" if sort is _Sort.UNAUTHENTICATED else event.tenant, sort)
+        group = self._get_or_create_group("" if sort is _Sort.UNAUTHENTICATED else event.tenant, sort)
         kind: Account = ()
         if event.may_grant:
             kind = event.event_type, _GRANTS, True
         elif sort not in (_Sort.CHANGES, _Sort.FAILED_CHANGES):
             kind = event.event_type, event.result, event.action in _DATA_ACTIONS or event.spared
-        account = (_user_of(event), *kind)
+        account = (_principal_or_address(event), *kind)
         if account not in group.held and len(group.held) >= ACCOUNTS_MAX:
             # The hash of a text differs in each process, so nobody can choose whom it shares with.
-            return group, (hash(_user_of(event)) % SHARED_ACCOUNTS, *kind)
+            return group, (hash(_principal_or_address(event)) % SHARED_ACCOUNTS, *kind)
         return group, account
 
     def _free_bytes(self) -> int:
         assert self._budget is not None
         return self._budget.bound_bytes * 3 // 4 - self._budget.used_bytes - self._charged
 
-    def _limit(self, group: _Group) -> int:
+    def _account_limit_bytes(self, group: _Group) -> int:
         assert self._budget is not None
         bound = self._budget.bound_bytes
         # The floor shrinks with the number of accounts, so that all floors together fit the last quarter.
@@ -467,7 +467,7 @@ class FloodGuard:
         self._charged += size
 
     def _charge_reports(self, event: AuditEvent) -> None:
-        self._charge(self._group("", _Sort.REPORTS), _NOBODY, event)
+        self._charge(self._get_or_create_group("", _Sort.REPORTS), _NOBODY, event)
 
     def _size_of(self, event: AuditEvent) -> int:
         return self._line_bytes() + _client_chosen_bytes(event)
@@ -499,7 +499,7 @@ class FloodGuard:
             event = replace(event, tenant="", namespace="")  # These are names that it has chosen too.
         resource_type = event.resource.partition(":")[0]
         kind = event.tenant, event.namespace, event.event_type, event.result
-        key: Hashable = (*kind, _user_of(event), event.action, resource_type, repr(_report_details(event)))
+        key: Hashable = (*kind, _principal_or_address(event), event.action, resource_type, repr(_report_details(event)))
         # These lines are written whatever the account holds, so their number must fit what is repaid.
         counts_max = min(COUNTS_MAX, max(16, self._budget.hourly_bytes // self._line_bytes() // 2))
         crowded = key not in group.unnamed and len(group.unnamed) >= counts_max
@@ -509,7 +509,7 @@ class FloodGuard:
         if count is not None:
             count.add(event, self._now_ms())
             return None
-        count = group.unnamed[key] = _CoarseCount(_without_user(event) if crowded else _without_names(event))
+        count = group.unnamed[key] = _CoarseCount(_strip_user(event) if crowded else _strip_resource_names(event))
         count.add(event, self._now_ms())
         self._charge(group, account, count.event)
         return None if key in group.announced else count.take()
@@ -519,7 +519,7 @@ def refusal_event(change: AuditEvent, number: int) -> AuditEvent:
     """Returns one audit event that records `number` changes of a request as denied, because their user has
     used up its fair share of the audit trail.
     """
-    counted = _without_names(replace(change, event_type=AUTHORIZATION, result=DENIED))
+    counted = _strip_resource_names(replace(change, event_type=AUTHORIZATION, result=DENIED))
     # A report takes a decision without `token_id` for one of 0.4.0.
     details = {**counted.details, "count": number, "token_id": None}
     return replace(counted, request_id=change.request_id, details=details)
@@ -547,7 +547,7 @@ def _account_category(event: AuditEvent) -> _Sort:
     return _Sort.USERS if event.principal else _Sort.UNAUTHENTICATED
 
 
-def _user_of(event: AuditEvent) -> str:
+def _principal_or_address(event: AuditEvent) -> str:
     return event.client_ip if event.principal in ("", _ANONYMOUS) else event.principal
 
 
@@ -592,7 +592,7 @@ def _with_resource_only(event: AuditEvent) -> AuditEvent:
     return replace(event, resource=resource, details=details, request_id="", at_ms=None)
 
 
-def _without_names(event: AuditEvent) -> AuditEvent:
+def _strip_resource_names(event: AuditEvent) -> AuditEvent:
     resource_type, colon, _ = event.resource.partition(":")
     return AuditEvent(
         event.event_type,
@@ -601,15 +601,15 @@ def _without_names(event: AuditEvent) -> AuditEvent:
         event.result,
         event.principal,
         TOGETHER,
-        client_ip=event.client_ip if _user_of(event) == event.client_ip else "",
+        client_ip=event.client_ip if _principal_or_address(event) == event.client_ip else "",
         tenant=event.tenant,
         namespace=event.namespace,
         details={**_report_details(event), COUNTED_TOGETHER: True},
     )
 
 
-def _without_user(event: AuditEvent) -> AuditEvent:
-    unnamed = _without_names(event)
+def _strip_user(event: AuditEvent) -> AuditEvent:
+    unnamed = _strip_resource_names(event)
     marks = {name: fact for name, fact in unnamed.details.items() if name != "groups"}
     return replace(
         unnamed, action=WILDCARD, resource="", principal="", client_ip="", namespace="", details=marks

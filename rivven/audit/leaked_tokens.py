@@ -17,6 +17,6 @@ _KINDS = (
 )
 
 
-def tokens_in(line: str) -> set[str]:
+def find_token_candidates(line: str) -> set[str]:
     """The texts in a line that look like a token, or like its beginning."""
     return {found[0] for mark, pattern in _KINDS if mark in line for found in pattern.finditer(line)}

@@ -97,12 +97,12 @@ class _RepeatCount:
             COUNTED_UNTIL: timestamp(self.until_ms),
             "addresses": addresses,
         }
-        lines = [replace(_with_details(result, facts), client_ip=address) for result in self.results]
+        lines = [replace(_add_event_details(result, facts), client_ip=address) for result in self.results]
         starts = [f"{partition}:{offset}" for partition, offset in sorted(self.log_starts.items())]
         if starts:
-            lines[0] = _with_details(lines[0], {LOG_STARTS: starts[:LIST_ITEMS_MAX]})
+            lines[0] = _add_event_details(lines[0], {LOG_STARTS: starts[:LIST_ITEMS_MAX]})
         for at in range(LIST_ITEMS_MAX, len(starts), LIST_ITEMS_MAX):  # A line would truncate a longer list.
-            lines.append(_with_details(lines[0], {"count": 0, LOG_STARTS: starts[at : at + LIST_ITEMS_MAX]}))
+            lines.append(_add_event_details(lines[0], {"count": 0, LOG_STARTS: starts[at : at + LIST_ITEMS_MAX]}))
         self.number = 0
         self.addresses = set()
         self.log_starts = {}
@@ -174,7 +174,7 @@ class RepeatedChanges:
         ):
             series.written += 1
             if series.written == WRITTEN_FIRST:
-                results = [_with_details(result, {"repeats_counted": True}) for result in results]
+                results = [_add_event_details(result, {"repeats_counted": True}) for result in results]
         return lines + results
 
     def _record_routine_outcome(
@@ -188,7 +188,7 @@ class RepeatedChanges:
             _without_varying_details(first)
         )
         if (outcome := _digest(results)) not in series.counts:
-            lasting = [_without_varying_details(result) for result in with_intents(change.intents, results)]
+            lasting = [_without_varying_details(result) for result in merge_intent_details(change.intents, results)]
             size = _OVERHEAD_BYTES + len(repr(lasting))
             if not self._memory.fits(_tenant_or_principal(first), size, SERIES_BYTES_MAX):
                 return None
@@ -249,7 +249,7 @@ def group_by_resource(events: Iterable[AuditEvent]) -> dict[_ResourceKey, list[A
     return found
 
 
-def with_intents(intents: list[AuditEvent], results: list[AuditEvent]) -> list[AuditEvent]:
+def merge_intent_details(intents: list[AuditEvent], results: list[AuditEvent]) -> list[AuditEvent]:
     """Adds the details of intents to their results, for lines that must be understood without them."""
     if len(intents) == 1:
         intents = intents * len(results)
@@ -261,7 +261,7 @@ def with_intents(intents: list[AuditEvent], results: list[AuditEvent]) -> list[A
     ]
 
 
-def _with_details(event: AuditEvent, facts: dict[str, Fact]) -> AuditEvent:
+def _add_event_details(event: AuditEvent, facts: dict[str, Fact]) -> AuditEvent:
     return replace(event, details={**event.details, **facts})
 
 

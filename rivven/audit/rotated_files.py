@@ -149,7 +149,7 @@ class Compression:
         """
         lines = self._source.read(BLOCK_BYTES, self._read)
         if not lines:
-            self._replace()
+            self._replace_plain_file()
             return True
         if b"\n" in lines:  # Otherwise the file is damaged, and is kept as it is.
             lines = lines[: lines.rindex(b"\n") + 1]
@@ -161,7 +161,7 @@ class Compression:
         self._latest = max(self._latest, latest)
         return False
 
-    def _replace(self) -> None:
+    def _replace_plain_file(self) -> None:
         directory = posixpath.dirname(self.path)
         write_all(self._target, first_member(self._read, self._latest), 0)
         self._target.sync()

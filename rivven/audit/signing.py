@@ -51,7 +51,7 @@ def new_secret() -> bytes:
     return made.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
 
 
-def signer_of(secret: bytes) -> Signer:
+def load_signer(secret: bytes) -> Signer:
     """Returns the signer of a stored key. An unreadable key raises SinkFailed and is never replaced, because
     a replacement would allow history to be forged."""
     try:
@@ -80,7 +80,7 @@ def public_keys(content: bytes) -> list[bytes]:
     return list(found)
 
 
-def publish(files: Files, directory: str, signer: Signer) -> None:
+def publish_public_key(files: Files, directory: str, signer: Signer) -> None:
     """Appends the signer's public key to the file of public keys beside the audit log, unless it is the last
     one there already.
 

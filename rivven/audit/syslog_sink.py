@@ -77,7 +77,7 @@ class SyslogSink:
         if self._socket is None or self._closed_by_peer():
             self.close()
             self._connect()
-        messages = [message for line in lines for message in self._messages(line.data)]
+        messages = [message for line in lines for message in self._format_messages(line.data)]
         sock = self._socket
         assert sock is not None
         try:
@@ -136,7 +136,7 @@ class SyslogSink:
     def _server_description(self) -> str:
         return f"syslog {self._server.transport} {self._server.host}:{self._server.port}"
 
-    def _messages(self, data: bytes) -> list[bytes]:
+    def _format_messages(self, data: bytes) -> list[bytes]:
         """Formats an audit line as syslog messages (RFC 5424 section 6): version 1, the event's own time, its
         type as the message id, and no structured data.
         """

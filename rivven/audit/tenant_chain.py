@@ -92,16 +92,16 @@ class TenantChain:
             notes.append(AuditEvent(AUDIT, "gap", result=FAILURE, details=details))
             self.lost = 0
         began_ms = self.waiting[0][1] if self.waiting else now_ms
-        lines = [self._line(note, began_ms, signer, signed=True) for note in notes]
+        lines = [self._chain_event(note, began_ms, signer, signed=True) for note in notes]
         size, last = 0, False
         while self.waiting and not last:
             event, at_ms = self.waiting.popleft()
             last = not self.waiting or len(lines) >= BATCH_LINES_MAX or size >= BATCH_BYTES_MAX
             late = at_ms - began_ms >= UNSIGNED_MS_MAX
-            lines.append(self._line(event, at_ms, signer, signed=last or late))
+            lines.append(self._chain_event(event, at_ms, signer, signed=last or late))
             size += len(lines[-1])
         return lines
 
-    def _line(self, event: AuditEvent, at_ms: int, signer: Signer, *, signed: bool) -> bytes:
+    def _chain_event(self, event: AuditEvent, at_ms: int, signer: Signer, *, signed: bool) -> bytes:
         assert self._chain is not None
         return self._chain.append(replace(event, tenant=self.tenant, signed=signed), at_ms, signer.sign).data

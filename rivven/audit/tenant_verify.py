@@ -31,7 +31,7 @@ class Repeats:
         return False
 
 
-def pem_of(keys: Iterable[tuple[int, str]], node: int) -> bytes:
+def node_public_keys_pem(keys: Iterable[tuple[int, str]], node: int) -> bytes:
     """A node's public keys, in the order of `keys`."""
     return "".join(pem for owner, pem in keys if owner == node).encode()
 
@@ -50,7 +50,7 @@ class TenantVerifier:
 
     def check(self, node: int, offset: int, data: bytes) -> None:
         if node not in self._chains:
-            self._chains[node] = Verifier(OsFiles(), pem_of(self._keys, node) or None)
+            self._chains[node] = Verifier(OsFiles(), node_public_keys_pem(self._keys, node) or None)
         if not self._repeats.is_repeat(node, data):
             self._chains[node].check_line(f"node {node}", offset, data)
             self.head = line_hash(data)
@@ -61,6 +61,6 @@ class TenantVerifier:
         """
         reports = {node: chain.verify([], whole=from_beginning) for node, chain in self._chains.items()}
         for node, report in reports.items():
-            if not pem_of(self._keys, node):
+            if not node_public_keys_pem(self._keys, node):
                 report.findings.append(AuditFinding(f"node {node}", 0, "there is no public key of this node"))
         return reports

@@ -50,7 +50,7 @@ class _Probe(NamedTuple):
     seconds: float
 
 
-def spans_since(file: Readable, since: str) -> list[LineSpan]:
+def byte_ranges_since(file: Readable, since: str) -> list[LineSpan]:
     """Returns the ranges of an audit file that may hold lines with a timestamp from `since` on, in order.
 
     Raises OSError.
@@ -68,8 +68,8 @@ def spans_since(file: Readable, since: str) -> list[LineSpan]:
 
 def _probed_spans(file: Readable, since: str) -> list[LineSpan]:
     size = file.size()
-    wanted = seconds_of(since)
-    first = _probe(file, 0)
+    wanted = timestamp_to_seconds(since)
+    first = _probe_line_at(file, 0)
     last = _last_probe(file, size)
     if wanted is None or first is None or last is None:
         return [LineSpan(0, size)]
@@ -77,7 +77,7 @@ def _probed_spans(file: Readable, since: str) -> list[LineSpan]:
         return []
     probes = [first]
     for position in range(PROBE_STEP_BYTES, size - WHOLE_BYTES, PROBE_STEP_BYTES):
-        if (probe := _probe(file, position)) is not None:
+        if (probe := _probe_line_at(file, position)) is not None:
             probes.append(probe)
     spans = [
         LineSpan(before.position, after.position)
@@ -93,7 +93,7 @@ def _latest_between(before: _Probe, after: _Probe) -> float:
     return after.seconds + DISORDER_SECONDS + MARGIN_FACTOR * (after.seconds - before.seconds)
 
 
-def _probe(file: Readable, position: int) -> _Probe | None:
+def _probe_line_at(file: Readable, position: int) -> _Probe | None:
     """The first line that begins at or after a position, or None if there is no valid one."""
     if position == 0:
         return _probe_from_line(0, file.read(_USUAL_LINE_BYTES, 0))
@@ -114,11 +114,11 @@ def _last_probe(file: Readable, end: int) -> _Probe | None:
 
 
 def _probe_from_line(position: int, line: bytes) -> _Probe | None:
-    seconds = seconds_of(timestamp_of(line))
+    seconds = timestamp_to_seconds(timestamp_of(line))
     return None if seconds is None else _Probe(position, seconds)
 
 
-def seconds_of(timestamp: str) -> float | None:
+def timestamp_to_seconds(timestamp: str) -> float | None:
     """Converts a timestamp, or a year or month such as `2026-01`, to the time in seconds at which it begins.
 
     Returns None for an invalid text.
@@ -140,7 +140,7 @@ def _merge_adjacent(spans: list[LineSpan]) -> list[LineSpan]:
     return joined
 
 
-def lines_of(file: Readable, span: LineSpan | None = None) -> Iterator[tuple[bytes, bool]]:
+def read_lines(file: Readable, span: LineSpan | None = None) -> Iterator[tuple[bytes, bool]]:
     """Yields each line of an audit file, or of a range of it, as (line without its newline, whether it had
     one).
 

@@ -83,7 +83,7 @@ class TopicDelivery:
     def _append(self, store: Store, lines: Sequence[bytes], done: Sent) -> None:
         last_offset = -1
         try:
-            for batch in batches_of(lines, self._clock.now_ms()):
+            for batch in lines_to_batches(lines, self._clock.now_ms()):
                 last_offset = store.append_internal(batch, self._clock.now_ms())
         except RivvenError as error:
             done(SinkFailed(f"the audit topic cannot be written: {error}"))
@@ -115,7 +115,7 @@ class TopicDelivery:
         return (AuditEvent(AUDIT, "sink_gap", "sink:topic", FAILURE, details=details),)
 
 
-def batches_of(lines: Sequence[bytes], now_ms: int, key: bytes | None = None) -> list[bytearray]:
+def lines_to_batches(lines: Sequence[bytes], now_ms: int, key: bytes | None = None) -> list[bytearray]:
     batches: list[bytearray] = []
     records: list[Record] = []
     size = 0

@@ -538,9 +538,9 @@ class AuditTrail:
         self._shares.add(who)
         self._pending.append((event, at_ms))
         if self._chain is not None:
-            self._schedule()
+            self._schedule_drain()
 
-    def _schedule(self) -> None:
+    def _schedule_drain(self) -> None:
         if not self._scheduled:
             self._scheduled = True
             self._threads.soon(self._drain_scheduled)
@@ -610,7 +610,7 @@ class AuditTrail:
             self._passed += 1
         self._send_to_sinks(lines, durable=durable)
         if (lines or takes_counts) and (pending or self._counted):
-            self._schedule()
+            self._schedule_drain()
         if self._unsigned >= CHECKPOINT_LINES:
             self._checkpoint()
 
@@ -652,12 +652,12 @@ class AuditTrail:
         # The guard comes second, because it may have to count the counts of decisions.
         self._counted += (self._decisions.end_hour(), self.guard.end_hour())
         self._complete_ms = self._clock.now_ms()
-        self._schedule()
+        self._schedule_drain()
 
     def _end_period(self) -> None:
         self._counted.append(self._decisions.counts())
         if self._chain is not None:
-            self._schedule()
+            self._schedule_drain()
 
     def _on_sink_progress(self) -> None:
         if (self._gap or self._counted) and self.backlog < self._settings.backlog_max:

@@ -10,7 +10,7 @@ from rivven.audit.rotated_files import CLOSED_SUFFIX, open_lines
 from rivven.log.files import Files
 
 
-def trails_of(files: Files, paths: Sequence[str]) -> dict[str, list[str]]:
+def group_files_by_trail(files: Files, paths: Sequence[str]) -> dict[str, list[str]]:
     """The files of each trail, oldest first, by the name of its log. Raises OSError.
 
     Files belong together if they were rotated out of one log, or if one continues the chain of the other.

@@ -15,7 +15,7 @@ from rivven.audit.compressed_format import DamagedFile
 from rivven.audit.event_reader import EventFilter, lines_before, parse, search_page
 from rivven.audit.events import json_line
 from rivven.audit.file_tail import read_first
-from rivven.audit.leaked_tokens import tokens_in
+from rivven.audit.leaked_tokens import find_token_candidates
 from rivven.audit.rotated_files import chain_files, first_sequence, open_lines
 from rivven.audit.verify import UNFINISHED, Verifier
 from rivven.log.files import Files, OsFiles
@@ -41,7 +41,7 @@ def find_tokens(path: str, cursor: str) -> dict[str, Any]:
     found: set[str] = set()
     searched = 0
     for line in lines_before(OsFiles(), path, cursor):
-        found |= tokens_in(line.data.decode("ascii", "replace"))
+        found |= find_token_candidates(line.data.decode("ascii", "replace"))
         searched += len(line.data)
         if len(found) >= TOKENS_MAX or searched >= SEARCH_BYTES_MAX:
             return {"items": list(found), "next": line.cursor}
@@ -59,7 +59,7 @@ def read_trail(path: str, since: str, cursor: str, root_only: bool) -> dict[str,
         with suppress(FileNotFoundError):
             lines, following = _read_page(files, paths, since, cursor)
             if paths == chain_files(files, path):  # A rotation would make it skip lines.
-                shown = _without_tenants(lines) if root_only else lines
+                shown = _hide_tenant_lines(lines) if root_only else lines
                 return {"lines": b"\n".join(shown).decode("ascii", "replace"), "next": following}
         if paths == chain_files(files, path):
             return {"lines": "", "next": None}
@@ -89,7 +89,7 @@ def _first_file(files: Files, paths: list[str], since: str) -> int:
     return max((first.sequence for first in older), default=0)
 
 
-def _without_tenants(lines: list[bytes]) -> Iterator[bytes]:
+def _hide_tenant_lines(lines: list[bytes]) -> Iterator[bytes]:
     """Replaces each unbroken run of tenants' audit lines by one placeholder line, which says how the hash
     chain continues after the run.
     """

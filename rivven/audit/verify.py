@@ -25,7 +25,7 @@ from rivven.audit.file_tail import Numbered, parse_line_header, read_first
 from rivven.audit.rotated_files import chain_files as chain_files
 from rivven.audit.rotated_files import first_sequence, open_lines
 from rivven.audit.signing import public_keys
-from rivven.audit.time_range_search import lines_of
+from rivven.audit.time_range_search import read_lines
 from rivven.audit.trail import CHECKPOINT_LINES, PERIOD_SECONDS
 from rivven.log.files import Files
 
@@ -170,7 +170,7 @@ class Verifier:
         number = 0
         file = open_lines(self._files, path)
         try:
-            for number, (data, whole) in enumerate(lines_of(file), 1):
+            for number, (data, whole) in enumerate(read_lines(file), 1):
                 if not whole:
                     self._add_finding(path, number, UNFINISHED)
                     return
@@ -254,13 +254,13 @@ class Verifier:
             self._add_finding(path, number, "the record of a removal is not signed")
         elif action == RETENTION:
             last_hash, rule = str(details.get("last_hash", "")), str(details.get("rule", "retention"))
-            self._removed.append(_Removal(_number(details, "removed_below"), last_hash, rule, line.timestamp))
+            self._removed.append(_Removal(_number_or_zero(details, "removed_below"), last_hash, rule, line.timestamp))
         elif action == "recovered":
             self._report.recovered += 1
         elif action == "gap":
-            self._report.dropped_events += _number(details, "count")
+            self._report.dropped_events += _number_or_zero(details, "count")
         elif action == "truncated":
-            found, known = _number(details, "found_next_sequence"), _number(details, "known_sequence")
+            found, known = _number_or_zero(details, "found_next_sequence"), _number_or_zero(details, "known_sequence")
             lost = f"it had {found} lines, and not the line {known} that had been written"
             self._add_finding(path, number, f"{LOST_LINES} at {line.timestamp}: {lost}")
         elif action == "file_changed":
@@ -321,7 +321,7 @@ class Verifier:
             self._report.findings.append(AuditFinding(path, line, reason))
 
 
-def _number(details: dict[str, Any], name: str) -> int:
+def _number_or_zero(details: dict[str, Any], name: str) -> int:
     """A number from an untrusted line, or 0 if the value is not a number."""
     found = details.get(name)
     return found if type(found) is int else 0

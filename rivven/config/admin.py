@@ -122,7 +122,7 @@ class AdminConfig(Strict):
     @property
     def own_names(self) -> frozenset[str]:
         """The host names that `bind` and `names` give, lower case."""
-        return _names_of(self.address, self.names)
+        return _accepted_host_names(self.address, self.names)
 
     def url_of_node(self, node_id: int) -> str | None:
         """Returns `advertised_url` with the node's id filled in."""
@@ -176,7 +176,7 @@ class SchemaRegistryConfig(Strict):
 
     @property
     def own_names(self) -> frozenset[str]:
-        return frozenset() if self.bind is None else _names_of(parse_bind(self.bind), self.names)
+        return frozenset() if self.bind is None else _accepted_host_names(parse_bind(self.bind), self.names)
 
     @field_validator("names")
     @classmethod
@@ -195,7 +195,7 @@ def _check_base_url(url: str) -> None:
             raise ValueError(f"the path must not hold /{segment}, which is served below this URL")
 
 
-def _names_of(address: Address, names: list[str]) -> frozenset[str]:
+def _accepted_host_names(address: Address, names: list[str]) -> frozenset[str]:
     found = set(names) | ({address.host.lower()} - WILDCARD_HOSTS)
     return frozenset(found | set(_LOOPBACK_NAMES) if address.loopback else found)
 

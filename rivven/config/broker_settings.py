@@ -11,7 +11,7 @@ from __future__ import annotations
 import difflib
 from collections.abc import Mapping
 
-from rivven.config.settings import INT_MAX, Setting, SettingError, SettingKind, SettingValue, table
+from rivven.config.settings import INT_MAX, Setting, SettingError, SettingKind, SettingValue, settings_by_name
 from rivven.config.topic_settings import TOPIC_SETTINGS
 
 MS_PER_HOUR = 3_600_000
@@ -637,7 +637,7 @@ _COARSE = (
     ),
 )
 
-BROKER_SETTINGS: dict[str, Setting] = table(
+BROKER_SETTINGS: dict[str, Setting] = settings_by_name(
     *sorted(
         (
             *_GROUPS,

@@ -24,7 +24,7 @@ from typing import Any
 from pydantic import TypeAdapter, ValidationError
 
 from rivven.config.development import DEV_ADMIN_PORT, DEV_MECHANISMS, DEV_PORT, development_settings
-from rivven.config.environment import ENVIRONMENT_PREFIX, overrides_from
+from rivven.config.environment import ENVIRONMENT_PREFIX, apply_environment_overrides
 from rivven.config.errors import ConfigError, ConfigProblem
 from rivven.config.listeners import ListenerConfig
 from rivven.config.load import validate
@@ -106,7 +106,7 @@ def container_profile(env: Mapping[str, str], data_dir: Path | None = None) -> C
             "secret": f"file:{private / SECRET_FILE}",
             "join": [str(Address(node, NODES_PORT)) for node in nodes],
         }
-    origins = overrides_from(env, settings)
+    origins = apply_environment_overrides(env, settings)
     settings["data_dir"] = str(root / f"node-{node_id}" if clustered else root)
     config = validate(settings, "environment", origins)
     return ContainerProfile(

@@ -50,12 +50,12 @@ _COMMENT_WIDTH = 100
 def default_file() -> str:
     """A commented configuration file with every key, its meaning and its default; it can be started once
     the files it names exist."""
-    lines = [*_comment(_HEAD, ""), ""]
+    lines = [*_comment_lines(_HEAD, ""), ""]
     for name, info in Config.model_fields.items():
         if info.exclude:
             continue
         key = info.alias or name
-        lines += _comment(f"{info.description}", "")
+        lines += _comment_lines(f"{info.description}", "")
         lines += _section_lines(key, info)
         lines.append("")
     return "\n".join(lines)
@@ -80,7 +80,7 @@ def _section_lines(key: str, info: FieldInfo) -> list[str]:
         return ["listeners:", *_field_lines(ListenerConfig, "listeners", 4, first="  - ")]
     if key == "broker":
         return ["broker:", *_broker_lines()]
-    model = model_of(info.annotation)
+    model = model_in_annotation(info.annotation)
     if model is None:
         return [f"{key}: {as_yaml(info.get_default())}"]
     lines = [f"{key}:", *_field_lines(model, key, 2)]
@@ -94,12 +94,12 @@ def _field_lines(model: type[BaseModel], path: str, indent: int, first: str = ""
     for field_name, info in model.model_fields.items():
         name = info.alias or field_name
         where = f"{path}.{name}"
-        inner = model_of(info.annotation)
+        inner = model_in_annotation(info.annotation)
         if inner is not None and _is_commented_out(inner, info, where):
             example = _EXAMPLES.get(where) or _required_keys_yaml(inner)
-            lines += [*_comment(str(info.description), margin), f"{margin}# {name}: {example}"]
+            lines += [*_comment_lines(str(info.description), margin), f"{margin}# {name}: {example}"]
             continue
-        lines += _comment(description_with_choices(info), margin)
+        lines += _comment_lines(description_with_choices(info), margin)
         if inner is not None:
             lines += [f"{margin}{name}:", *_field_lines(inner, where, indent + 2)]
             continue
@@ -132,7 +132,7 @@ def _broker_lines() -> Iterator[str]:
         if setting.file_key:
             continue
         bounds = f" Accepts: {setting.bounds}." if setting.bounds else ""
-        yield from _comment(setting.doc + bounds, "  ")
+        yield from _comment_lines(setting.doc + bounds, "  ")
         value = setting.format(setting.default)
         yield f"  # {setting.name}: {value if value is not None else ''}".rstrip()
 
@@ -142,7 +142,7 @@ def description_with_choices(info: FieldInfo) -> str:
     return f"{info.description} One of: {', '.join(choices)}." if len(choices) > 1 else str(info.description)
 
 
-def model_of(annotation: Any) -> type[BaseModel] | None:
+def model_in_annotation(annotation: Any) -> type[BaseModel] | None:
     if get_origin(annotation) in (list, dict):  # written in one line, as a value
         return None
     for candidate in (annotation, *get_args(annotation)):
@@ -183,7 +183,7 @@ def as_yaml(value: Any) -> str:
     return '""' if value == "" else str(value)
 
 
-def _comment(text: str, margin: str) -> list[str]:
+def _comment_lines(text: str, margin: str) -> list[str]:
     lines, line = [], ""
     for word in text.split():
         if line and len(line) + len(word) + 1 > _COMMENT_WIDTH:

@@ -15,14 +15,14 @@ from collections.abc import Mapping
 from typing import Any
 
 from rivven.config.errors import ConfigError, ConfigProblem
-from rivven.config.setting_paths import fields_at, key_path, model_at
+from rivven.config.setting_paths import fields_below_key, key_path, model_for_key_path
 
 ENVIRONMENT_PREFIX = "RIVVEN_"
 OVERRIDES_MAX = 500  # variables; every key of the file several times over
 """Limit (Configuration): `RIVVEN_` variables. Refusal: exit code 3; the error names file and key."""
 
 
-def overrides_from(env: Mapping[str, str], data: dict[str, Any]) -> dict[str, str]:
+def apply_environment_overrides(env: Mapping[str, str], data: dict[str, Any]) -> dict[str, str]:
     """Write the variables into `data` (nested, in place); returns key path -> variable name for error
     messages.
 
@@ -44,7 +44,7 @@ def overrides_from(env: Mapping[str, str], data: dict[str, Any]) -> dict[str, st
                 ]
             )
         try:
-            origins[_insert(data, parts, env[variable])] = variable
+            origins[_set_key_from_variable(data, parts, env[variable])] = variable
         except ValueError as error:
             raise ConfigError([ConfigProblem(f"environment variable {variable}", "", str(error))]) from None
     return origins
@@ -53,11 +53,11 @@ def overrides_from(env: Mapping[str, str], data: dict[str, Any]) -> dict[str, st
 def _concerns_configuration(parts: list[str]) -> bool:
     # An operator may have unrelated variables with these three names, and a string cannot set a section.
     return len(parts) > 1 or (
-        parts[0] in fields_at(()) and parts[0] not in ("broker", "cluster", "processes")
+        parts[0] in fields_below_key(()) and parts[0] not in ("broker", "cluster", "processes")
     )
 
 
-def _insert(data: dict[str, Any], parts: list[str], text: str) -> str:
+def _set_key_from_variable(data: dict[str, Any], parts: list[str], text: str) -> str:
     """Sets one configuration key from an environment variable, and returns the key's path.
 
     A list may be extended by one entry at a time.
@@ -79,7 +79,7 @@ def _insert(data: dict[str, Any], parts: list[str], text: str) -> str:
                     " entry's keys"
                 )
             continue
-        kind = _kind_of(location, part)
+        kind = _key_type_text(location, part)
         location.append(part)
         if last:
             section[part] = _parse_value(kind, text)
@@ -116,10 +116,10 @@ def _child_section(section: Any, part: str, empty: Any) -> Any:
     return section[part]
 
 
-def _kind_of(location: list[int | str], part: str) -> str:
+def _key_type_text(location: list[int | str], part: str) -> str:
     """Returns a key's type annotation as text. Raises ValueError, with the nearest key, if it is unknown."""
-    model = model_at(location)
-    known = fields_at(location)
+    model = model_for_key_path(location)
+    known = fields_below_key(location)
     if model is None or part not in known:
         near = difflib.get_close_matches(part, known, n=1)
         hint = (

@@ -17,7 +17,7 @@ def is_given(config: BaseModel, setting: Setting) -> bool:
     return True
 
 
-def value_of(config: BaseModel, setting: Setting) -> bool | int:
+def setting_value_in_config(config: BaseModel, setting: Setting) -> bool | int:
     """The value of the setting's key, in Kafka's unit. A section counts as true if it is there."""
     value: object = config
     path = setting.file_key or ""

@@ -27,15 +27,15 @@ class _IssuersFile(Strict):
 
 def read_issuers(path: Path) -> list[OidcIssuerConfig]:
     """The issuers of the file. Raises ConfigError with every problem."""
-    return _issuers(read_yaml(path), str(path))
+    return _validate_issuers(read_yaml(path), str(path))
 
 
 def parse_issuers(text: bytes, source: str) -> list[OidcIssuerConfig]:
     """The issuers in the text of a file; see `read_issuers`."""
-    return _issuers(parse_yaml(text, source), source)
+    return _validate_issuers(parse_yaml(text, source), source)
 
 
-def _issuers(content: dict[str, Any], source: str) -> list[OidcIssuerConfig]:
+def _validate_issuers(content: dict[str, Any], source: str) -> list[OidcIssuerConfig]:
     if content.get("issuers", []) is None:  # the key with every line below it commented out
         content = {}
     try:
@@ -43,11 +43,11 @@ def _issuers(content: dict[str, Any], source: str) -> list[OidcIssuerConfig]:
     except ValidationError as error:
         details = error.errors(include_url=False, include_input=False)
     raise ConfigError(
-        [ConfigProblem(source, key_path(detail["loc"]), _reason(detail)) for detail in details[:PROBLEMS_MAX]]
+        [ConfigProblem(source, key_path(detail["loc"]), _validation_error_reason(detail)) for detail in details[:PROBLEMS_MAX]]
     )
 
 
-def _reason(detail: Mapping[str, Any]) -> str:
+def _validation_error_reason(detail: Mapping[str, Any]) -> str:
     if detail["type"] == "extra_forbidden":
         return f"unknown key; known here: {', '.join(OidcIssuerConfig.model_fields)}"
     return from_pydantic(detail)

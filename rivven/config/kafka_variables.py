@@ -46,12 +46,12 @@ def kafka_variable_warnings(env: Mapping[str, str]) -> list[str]:
         # Kubernetes sets KAFKA_PORT=tcp://... for a service called kafka.
         if named is None or env[variable].startswith("tcp://"):
             continue
-        if advice := _advice(named[1].lower().replace("_", ".")):
+        if advice := _advice_for_variable(named[1].lower().replace("_", ".")):
             warnings.append(f"the variable {variable} does not configure Rivven: {advice}")
     return warnings
 
 
-def _advice(name: str) -> str | None:
+def _advice_for_variable(name: str) -> str | None:
     for names, advice in _INSTEAD.items():
         if re.fullmatch(names, name):
             return advice

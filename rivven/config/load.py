@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any
 from pydantic import ValidationError
 
 from rivven.config.broker_settings import BROKER_SETTINGS
-from rivven.config.environment import ENVIRONMENT_PREFIX, overrides_from
+from rivven.config.environment import ENVIRONMENT_PREFIX, apply_environment_overrides
 from rivven.config.errors import ConfigError, ConfigProblem
-from rivven.config.setting_paths import fields_at, key_path
+from rivven.config.setting_paths import fields_below_key, key_path
 from rivven.config.models import Config
 from rivven.config.validation_messages import from_pydantic
 from rivven_shared.file_owners import why_failed
@@ -66,7 +66,7 @@ def load(
     # A section with only comments is read as null, and treated as absent.
     content = {key: value for key, value in (read_yaml(path) if path else {}).items() if value is not None}
     data = {**_development_defaults(content, env, overrides or {}, dev_port), **content} if dev else content
-    origins = overrides_from(env, data)
+    origins = apply_environment_overrides(env, data)
     data.update(overrides or {})
     return validate(data, source, origins, dev=dev)
 
@@ -177,7 +177,7 @@ def _error_reason(detail: ErrorDetails, key: str) -> str:
 def _unknown_key_reason(location: tuple[int | str, ...], key: str) -> str:
     if key in _ELSEWHERE:
         return f"unknown key: {_ELSEWHERE[key]}"
-    known = fields_at(location[:-1])
+    known = fields_below_key(location[:-1])
     near = difflib.get_close_matches(str(location[-1]), known, n=1)
     if near:
         return f"unknown key; did you mean {near[0]}?"

@@ -26,7 +26,7 @@ from rivven.config.broker_settings import (
     topic_defaults,
 )
 from rivven.config.cluster import CLUSTER_DEFAULTS, ClusterConfig
-from rivven.config.file_backed_settings import is_given, value_of
+from rivven.config.file_backed_settings import is_given, setting_value_in_config
 from rivven.config.data_governance import DataGovernanceConfig
 from rivven.config.limits import LimitsConfig
 from rivven.config.listeners import ListenerConfig
@@ -303,7 +303,7 @@ class Config(Strict):
 
     def _values_from_file_keys(self) -> dict[str, SettingValue]:
         return {
-            name: value_of(self, setting) for name, setting in BROKER_SETTINGS.items() if setting.file_key
+            name: setting_value_in_config(self, setting) for name, setting in BROKER_SETTINGS.items() if setting.file_key
         }
 
     @field_validator("broker_overrides", mode="before")
@@ -471,14 +471,14 @@ def _setting_text(name: str, value: object) -> str:
     setting = BROKER_SETTINGS.get(name)
     if setting is not None and setting.type is SettingKind.BOOLEAN:
         value = parse_boolean_word(value)
-    text = _text(value)
+    text = _yaml_value_text(value)
     if setting is not None and setting.type in (SettingKind.INT, SettingKind.LONG):
         with contextlib.suppress(ValueError):
             return str(int(text, 0))  # 1_000 and 0x10
     return to_plain_number(name, text, any_case=True)
 
 
-def _text(value: object) -> str:
+def _yaml_value_text(value: object) -> str:
     """A YAML value as the text the settings tables parse."""
     if isinstance(value, bool):
         return "true" if value else "false"

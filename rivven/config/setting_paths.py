@@ -18,33 +18,33 @@ def key_path(location: Sequence[int | str]) -> str:
     return path
 
 
-def fields_at(location: Sequence[int | str]) -> list[str]:
+def fields_below_key(location: Sequence[int | str]) -> list[str]:
     """The keys known below a key path (list indexes are skipped)."""
-    model = model_at(location)
+    model = model_for_key_path(location)
     fields = model.model_fields.items() if model else ()
     return [info.alias or name for name, info in fields if not info.exclude]
 
 
-def model_at(location: Sequence[int | str]) -> type[BaseModel] | None:
+def model_for_key_path(location: Sequence[int | str]) -> type[BaseModel] | None:
     """The model that describes the mapping at a key path; None where there is none."""
     model: type[BaseModel] = Config
     for part in location:
         if isinstance(part, int):
             continue
         info = model.model_fields.get(part)
-        inner = _model_in(info.annotation) if info else None
+        inner = _unwrap_model_type(info.annotation) if info else None
         if inner is None:
             return None
         model = inner
     return model
 
 
-def _model_in(annotation: object) -> type[BaseModel] | None:
+def _unwrap_model_type(annotation: object) -> type[BaseModel] | None:
     """The model inside ``Model``, ``Model | None`` or ``list[Model]``."""
     if isinstance(annotation, type) and issubclass(annotation, BaseModel):
         return annotation
     for argument in get_args(annotation):
-        model = _model_in(argument)
+        model = _unwrap_model_type(argument)
         if model is not None:
             return model
     return None

@@ -157,6 +157,6 @@ class Setting:
             raise ValueError(f"{value} is more than the maximum, {self.maximum}")
 
 
-def table(*settings: Setting) -> dict[str, Setting]:
+def settings_by_name(*settings: Setting) -> dict[str, Setting]:
     """Builds a table of settings by name, in the order given."""
     return {setting.name: setting for setting in settings}

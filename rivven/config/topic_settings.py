@@ -12,12 +12,12 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import cast
 
-from rivven.config.settings import LONG_MAX, Setting, SettingError, SettingKind, SettingValue, table
+from rivven.config.settings import LONG_MAX, Setting, SettingError, SettingKind, SettingValue, settings_by_name
 
 AS_TOTAL = -2
 """The value of `local.retention.*` that means the same as `retention.*`."""
 
-TOPIC_SETTINGS: dict[str, Setting] = table(
+TOPIC_SETTINGS: dict[str, Setting] = settings_by_name(
     Setting(
         name="cleanup.policy",
         type=SettingKind.LIST,
@@ -341,7 +341,7 @@ def topic_config(overrides: Mapping[str, str], defaults: Mapping[str, str] = TOP
     for name in merged:
         if name not in TOPIC_SETTINGS:
             raise SettingError(name, "no such topic setting")
-    return _build(tuple(sorted(merged.items())))
+    return _build_topic_config(tuple(sorted(merged.items())))
 
 
 _CACHED_CONFIGS = (
@@ -350,7 +350,7 @@ _CACHED_CONFIGS = (
 
 
 @lru_cache(maxsize=_CACHED_CONFIGS)
-def _build(items: tuple[tuple[str, str], ...]) -> TopicConfig:
+def _build_topic_config(items: tuple[tuple[str, str], ...]) -> TopicConfig:
     fields: dict[str, SettingValue | frozenset[str]] = {}
     for name, text in items:
         try:

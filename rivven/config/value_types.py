@@ -120,7 +120,7 @@ def _choices_by_field(section: type[BaseModel]) -> dict[str, dict[str, str]]:
     """
     found = {}
     for name, info in section.model_fields.items():
-        words = _literals_in(info.annotation)
+        words = _literal_choices(info.annotation)
         if words:
             found[info.alias or name] = {word.lower(): word for word in words}
     return found
@@ -136,10 +136,10 @@ def _numeric_fields(section: type[BaseModel]) -> frozenset[str]:
     )
 
 
-def _literals_in(annotation: object) -> tuple[str, ...]:
+def _literal_choices(annotation: object) -> tuple[str, ...]:
     if get_origin(annotation) is Literal:
         return tuple(word for word in get_args(annotation) if isinstance(word, str))
-    return tuple(word for inner in get_args(annotation) for word in _literals_in(inner))
+    return tuple(word for inner in get_args(annotation) for word in _literal_choices(inner))
 
 
 def _normalize_value(key: str, value: object, words: dict[str, str] | None) -> object:

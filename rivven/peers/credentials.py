@@ -22,7 +22,7 @@ from rivven.audit.events import FAILURE, LIFECYCLE, AuditEvent
 from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
 from rivven.config.cluster import SECRET_VARIABLE, ClusterConfig
-from rivven.config.environment import overrides_from
+from rivven.config.environment import apply_environment_overrides
 from rivven.config.load import ConfigError, read_yaml
 from rivven.core.credential_expiries import Expiries, ExpiryList
 from rivven.core.start_failures import ExitCode, StartFailed
@@ -73,7 +73,7 @@ def read_section(config_path: Path) -> ClusterConfig:
     ConfigError.
     """
     data = {"cluster": read_yaml(config_path).get("cluster")}
-    overrides_from({k: v for k, v in os.environ.items() if k.startswith("RIVVEN_CLUSTER__")}, data)
+    apply_environment_overrides({k: v for k, v in os.environ.items() if k.startswith("RIVVEN_CLUSTER__")}, data)
     try:
         return ClusterConfig.model_validate(data["cluster"])
     except ValidationError:

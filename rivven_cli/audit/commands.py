@@ -403,12 +403,12 @@ def report(
 def _complete_lines(paths: list[str]) -> Iterator[bytes]:
     from rivven.audit.compressed_format import DamagedFile
     from rivven.audit.rotated_files import open_lines
-    from rivven.audit.time_range_search import lines_of
+    from rivven.audit.time_range_search import read_lines
     from rivven.log.files import OsFiles
 
     for path in paths:
         with suppress(DamagedFile):  # The verification reports it.
-            yield from (line for line, whole in lines_of(open_lines(OsFiles(), path)) if whole)
+            yield from (line for line, whole in read_lines(open_lines(OsFiles(), path)) if whole)
 
 
 @audit.command("save")
@@ -559,11 +559,11 @@ def _report_missing_trails(
 
 
 def _read_events(paths: list[str], wanted: EventFilter) -> Iterator[dict[str, Any]]:
-    from rivven.audit.event_reader import events_of
+    from rivven.audit.event_reader import read_matching_events
     from rivven.log.files import OsFiles
 
     try:
-        yield from events_of(OsFiles(), paths, wanted)
+        yield from read_matching_events(OsFiles(), paths, wanted)
     except OSError as error:
         raise CommandFailed(str(error), "", Exit.STORAGE) from None
 
@@ -581,11 +581,11 @@ def _trails(given: tuple[Path, ...]) -> dict[str, list[str]]:
 
     Warns if the same broker has further processes whose logs were not given.
     """
-    from rivven.audit.trail_files import trails_of
+    from rivven.audit.trail_files import group_files_by_trail
     from rivven.log.files import OsFiles
 
     try:
-        trails = trails_of(OsFiles(), log_paths(given))
+        trails = group_files_by_trail(OsFiles(), log_paths(given))
     except OSError as error:
         raise CommandFailed(str(error), "", Exit.STORAGE) from None
     logs = [Path(name).resolve() for name in trails]

@@ -44,7 +44,7 @@ def download(
     Returns those directories, and whether the logs still have their first lines. With `since`, most older
     lines are left out. Raises ClientFailed and OSError.
     """
-    from rivven.audit.tenant_verify import Repeats, pem_of
+    from rivven.audit.tenant_verify import Repeats, node_public_keys_pem
 
     page = _first_page(admin, since)
     end, whole, repeats = page["end"], page["start"] == 0, Repeats()
@@ -64,7 +64,7 @@ def download(
             page = rest.audit_lines(admin, query={"offset": offset})
     keys = [(key["node"], key["pem"]) for key in rest.audit_keys(admin)["items"]]
     for node in logs:
-        (directory / f"node-{node}" / "signing.pub").write_bytes(pem_of(keys, node))
+        (directory / f"node-{node}" / "signing.pub").write_bytes(node_public_keys_pem(keys, node))
     return [directory / f"node-{node}" for node in sorted(logs)], whole
 
 

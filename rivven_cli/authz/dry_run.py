@@ -125,7 +125,7 @@ def replay(
 
     The files given are the whole candidate. Ends with code 1 unless every decision would be the same.
     """
-    from rivven.audit.event_reader import EventFilter, events_of
+    from rivven.audit.event_reader import EventFilter, read_matching_events
     from rivven.audit.events import AUTHORIZATION
     from rivven.log.files import OsFiles
     from rivven.rights.audit_replay import CANNOT_TELL, CHANGES, SAME, Replay
@@ -134,7 +134,7 @@ def replay(
     wanted = EventFilter(event_type=AUTHORIZATION, since=since, root_only=True)
     unreadable = 0
     try:
-        for event in events_of(OsFiles(), log_paths(logs), wanted):
+        for event in read_matching_events(OsFiles(), log_paths(logs), wanted):
             if event.get("result") not in ("allowed", "denied"):
                 continue
             try:

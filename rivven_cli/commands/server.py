@@ -112,7 +112,7 @@ def _serve_in_container(
     config_path: Path | None, data_dir: Path | None, ready_file: Path | None, processes: int | None
 ) -> int:
     """Run a broker with the container profile. The image's command names a file, which must not exist."""
-    from rivven.app.container import prepare
+    from rivven.app.container import prepare_volume
     from rivven.config.container import container_profile
 
     if config_path is not None and os.path.lexists(config_path):
@@ -127,7 +127,7 @@ def _serve_in_container(
 
     def make_files() -> None:
         with start_failures():
-            click.echo("\n".join(prepare(profile, Path.cwd())))
+            click.echo("\n".join(prepare_volume(profile, Path.cwd())))
 
     return serve(profile.config, None, ready_file, processes, before_start=make_files)
 

@@ -20,7 +20,7 @@ from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
 from aiokafka.admin import AIOKafkaAdminClient, NewTopic
 from aiokafka.errors import KafkaError
 
-from rivven.app.container import prepare
+from rivven.app.container import prepare_volume
 from rivven.config.container import container_profile
 from rivven_cli.container_health import check_health
 from rivven_cli.exit_codes import CommandFailed, Exit
@@ -327,7 +327,7 @@ def test_further_node_keeps_the_authority_of_a_first_node_that_has_more_names(tm
     def prepare_node(host: str, **more: str) -> None:
         variables = {"RIVVEN_DEV_HOST": host, "RIVVEN_DEV_NODES": "one,two"}
         variables["RIVVEN_DEV_CLIENTS"] = str(tmp_path / "clients")
-        prepare(container_profile(variables | more, tmp_path / "data"), tmp_path)
+        prepare_volume(container_profile(variables | more, tmp_path / "data"), tmp_path)
 
     prepare_node("two")  # It may start first, and needs a certificate then.
     assert (tmp_path / "data/dev/server.crt").exists()
@@ -345,7 +345,7 @@ def test_each_node_of_the_compose_cluster_has_an_admin_url_for_the_host_and_for_
     ]
     ports = [profile.config.admin.address.port for profile in profiles]
     assert len(set(ports)) == 3
-    prepare(profiles[0], tmp_path)
+    prepare_volume(profiles[0], tmp_path)
     for recipe, port in zip(recipes, ports, strict=True):
         assert recipe.published[port] == port
         assert f"https://{recipe.name}:{port}" in (clients / "admin.properties").read_text()

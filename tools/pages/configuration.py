@@ -12,7 +12,7 @@ from rivven.cluster.metadata.config_changes import REFUSED, TOPIC_SYNONYMS
 from rivven.cluster.metadata.group_configs import GROUP_SETTINGS
 from rivven.cluster.metadata.topic_settings import KNOWN
 from rivven.config.broker_settings import BROKER_SETTINGS, synonyms_of
-from rivven.config.documentation import as_yaml, description_with_choices, model_of
+from rivven.config.documentation import as_yaml, description_with_choices, model_in_annotation
 from rivven.config.listeners import ListenerConfig
 from rivven.config.models import Config
 from rivven.config.settings import Setting
@@ -144,7 +144,7 @@ def _key_rows() -> Iterator[str]:
         if info.exclude:
             continue
         key = info.alias or name
-        model = ListenerConfig if key == "listeners" else model_of(info.annotation)
+        model = ListenerConfig if key == "listeners" else model_in_annotation(info.annotation)
         if model is None:
             yield _key_row(key, info)
         else:
@@ -153,7 +153,7 @@ def _key_rows() -> Iterator[str]:
 
 def _rows_below(model: type[BaseModel], path: str) -> Iterator[str]:
     for name, info in model.model_fields.items():
-        inner, where = model_of(info.annotation), f"{path}.{info.alias or name}"
+        inner, where = model_in_annotation(info.annotation), f"{path}.{info.alias or name}"
         if inner is None or path == "listeners[]":
             yield _key_row(where, info)
         else:
@@ -181,8 +181,8 @@ def _setting_row(setting: Setting, place: str) -> str:
 def _entry_of(annotation: Any) -> type[BaseModel] | None:
     """The model of the entries of a list, or of a mapping by names; None for what has no such entries."""
     if _by_name(annotation):
-        return model_of(get_args(annotation)[1])
-    return model_of(get_args(annotation)[0]) if get_origin(annotation) is list else None
+        return model_in_annotation(get_args(annotation)[1])
+    return model_in_annotation(get_args(annotation)[0]) if get_origin(annotation) is list else None
 
 
 def _by_name(annotation: Any) -> bool:

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from rivven.app.config_source import ConfigOrigin
-from rivven.app.processes.per_process_config import settings_of
+from rivven.app.processes.per_process_config import config_as_plain_data
 from rivven.app.processes.process_role import ProcessRole
 from rivven.config.models import Config
 
@@ -48,7 +48,7 @@ class Process:
         """An event that is set to retry a child process that is not restarted automatically, or to end it."""
         self._changed = changed
         self._order = {
-            "settings": settings_of(config),
+            "settings": config_as_plain_data(config),
             "dev": config.dev,
             "path": path and str(path),
             "source": source,

@@ -26,7 +26,7 @@ PEER_PORT = 9393
 DEV_PORT_STEP = 10
 
 
-def settings_of(config: Config) -> dict[str, Any]:
+def config_as_plain_data(config: Config) -> dict[str, Any]:
     """Returns a configuration as the plain data that its file would hold.
 
     Secrets remain references (`file:` or `env:`).
@@ -44,7 +44,7 @@ def as_only_process(config: Config) -> Config:
     had_several = all(file_exists(config.data_dir / name) for name in (PROCESSES_NAME, QUORUM_JOURNAL))
     if config.cluster is not None or not had_several:
         return config
-    settings = settings_of(config) | {"cluster": {"listener": {"bind": "127.0.0.1:0"}}}
+    settings = config_as_plain_data(config) | {"cluster": {"listener": {"bind": "127.0.0.1:0"}}}
     return validate(settings, "processes", dev=config.dev)
 
 
@@ -68,7 +68,7 @@ def config_at_index(config: Config, index: int) -> Config:
     return config_of_node(config, node_ids(config.node.id, index + 1)[index])
 
 
-def addresses_of(config: Config) -> Iterator[tuple[str, str]]:
+def listen_addresses(config: Config) -> Iterator[tuple[str, str]]:
     """The name and the address of everything that a broker listens on."""
     yield from ((listener.name, listener.bind) for listener in config.listeners)
     if config.admin is not None and config.admin.enabled:
@@ -145,7 +145,7 @@ def wanted_configs(config: Config) -> list[Config]:
     configs = [config_of_node(config, each) for each in node_ids(config.node.id, config.processes.count or 1)]
     users = {parse_bind(config.metrics.bind): "metrics"} if config.metrics.enabled else {}
     for own in configs:
-        for name, bind in addresses_of(own):
+        for name, bind in listen_addresses(own):
             address, user = parse_bind(bind), f"{name} of node {own.node.id}"
             if address.port and users.setdefault(address, user) != user:
                 raise _config_failure(f"processes.port_step: {users[address]} and {user} would share {bind}")
@@ -155,7 +155,7 @@ def wanted_configs(config: Config) -> list[Config]:
 def config_of_node(config: Config, node_id: int) -> Config:
     """The configuration of one process. Raises StartFailed."""
     first = node_id == config.node.id
-    settings = settings_of(config) | {"metrics": {"enabled": False}}
+    settings = config_as_plain_data(config) | {"metrics": {"enabled": False}}
     if config.cluster is None:
         clients = config.listeners[0].address.port
         port = config.processes.peer_port or ((clients and clients + 1) if config.dev else PEER_PORT)

@@ -149,7 +149,7 @@ class ProcessSupervisor:
                     self._metrics_address = str(self._metrics.bind())
                     self._binds += [bind, self._metrics_address]
                 for config in configs:
-                    for listener, bind in per_process_config.addresses_of(config):
+                    for listener, bind in per_process_config.listen_addresses(config):
                         name = f"{listener} of node {config.node.id}"
                         self._binds.append(bind)
                         for sock in bind_sockets(bind):

@@ -13,7 +13,7 @@ from rivven.cluster.metadata.commands import ConfigChange
 from rivven.cluster.metadata.config_changes import changed_configs
 from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.nodes import CLIENT_METRICS_LEVEL, Nodes
-from rivven.config.settings import Setting, SettingKind, table
+from rivven.config.settings import Setting, SettingKind, settings_by_name
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
 from rivven.machine.command import Command
 
@@ -37,7 +37,7 @@ SELECTORS = (
     "client_source_port",
 )
 
-SUBSCRIPTION_SETTINGS = table(
+SUBSCRIPTION_SETTINGS = settings_by_name(
     Setting(
         name=METRICS, type=SettingKind.LIST, default=(), doc="Prefixes of the names of metrics, or * for all."
     ),

@@ -19,7 +19,7 @@ from rivven.cluster.metadata.nodes import (
     Nodes,
 )
 from rivven.config.broker_settings import ASSIGNMENT_INTERVALS, BROKER_SETTINGS
-from rivven.config.settings import Setting, SettingKind, table
+from rivven.config.settings import Setting, SettingKind, settings_by_name
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
 from rivven.machine.command import Command
 from rivven.protocol.namespaces import strip_namespace_prefix
@@ -68,7 +68,7 @@ _BOUNDED = *_SESSIONS, *_SESSIONS.values(), *ASSIGNMENT_INTERVALS, STANDBYS, "sh
 
 _DURATION = r"by_duration:(?i:P(?=.)(?:(\d+)D)?(?:T(?=.)(?:(\d+)H)?(?:(\d+)M)?(?:(\d+(?:\.\d+)?)S)?)?)"
 
-_SINCE_DEAD_LETTERS = table(
+_SINCE_DEAD_LETTERS = settings_by_name(
     Setting(
         name=RENEW,
         type=SettingKind.BOOLEAN,

@@ -12,7 +12,7 @@ from dataclasses import replace
 from functools import lru_cache
 from typing import Final
 
-from rivven.config.settings import Setting, SettingKind, SettingValue, table
+from rivven.config.settings import Setting, SettingKind, SettingValue, settings_by_name
 from rivven.config.topic_settings import TOPIC_SETTINGS, TopicConfig, topic_config
 
 CLEANUP_POLICY: Final = "cleanup.policy"
@@ -33,7 +33,7 @@ _NO_RECOMPRESSION: Final = "The level at which the broker recompresses: that of 
 
 _NO_COPY_LAG: Final = "Uploads to the bucket are not held back."
 
-_FIXED_OF_KAFKA_4_4: Final = table(
+_FIXED_OF_KAFKA_4_4: Final = settings_by_name(
     _fixed_setting(
         "max.decompressed.message.bytes",
         SettingKind.INT,
@@ -44,7 +44,7 @@ _FIXED_OF_KAFKA_4_4: Final = table(
     _fixed_setting("remote.copy.lag.ms", SettingKind.LONG, 0, _NO_COPY_LAG),
 )
 
-FIXED: Final[dict[str, Setting]] = table(
+FIXED: Final[dict[str, Setting]] = settings_by_name(
     _fixed_setting("compression.gzip.level", SettingKind.INT, -1, _NO_RECOMPRESSION),
     _fixed_setting("compression.lz4.level", SettingKind.INT, 9, _NO_RECOMPRESSION),
     _fixed_setting("compression.zstd.level", SettingKind.INT, 3, _NO_RECOMPRESSION),
@@ -56,7 +56,7 @@ FIXED: Final[dict[str, Setting]] = table(
 )
 """Kafka's topic settings that this broker accepts only with their default value."""
 
-THROTTLED_REPLICAS: Final[dict[str, Setting]] = table(
+THROTTLED_REPLICAS: Final[dict[str, Setting]] = settings_by_name(
     *(
         Setting(
             name=f"{side}.replication.throttled.replicas",
@@ -68,7 +68,7 @@ THROTTLED_REPLICAS: Final[dict[str, Setting]] = table(
     )
 )
 
-THROTTLE_RATES: Final[dict[str, Setting]] = table(
+THROTTLE_RATES: Final[dict[str, Setting]] = settings_by_name(
     *(
         Setting(
             name=f"{side}.replication.throttled.rate",
@@ -93,7 +93,7 @@ UNPROTECTED, WHILE_READ, ALWAYS = "none", "while_read", "always"
 PROTECTION_LEVEL: Final = 7
 """From this cluster level on, every node knows `deletion.protection`, and reports its groups' topics."""
 
-PROTECTING: Final[dict[str, Setting]] = table(
+PROTECTING: Final[dict[str, Setting]] = settings_by_name(
     Setting(
         name=PROTECTION,
         type=SettingKind.STRING,
@@ -105,7 +105,7 @@ PROTECTING: Final[dict[str, Setting]] = table(
 
 TAKES_DEAD_LETTERS: Final = "errors.deadletterqueue.group.enable"
 
-DEAD_LETTERS: Final[dict[str, Setting]] = table(
+DEAD_LETTERS: Final[dict[str, Setting]] = settings_by_name(
     Setting(
         name=TAKES_DEAD_LETTERS,
         type=SettingKind.BOOLEAN,
@@ -121,7 +121,7 @@ ERASABLE: Final = "erasure.enable"
 ERASURE_LEVEL: Final = 9
 """From this cluster level on, every node knows `erasure.enable`, and carries out erasure orders."""
 
-ERASING: Final[dict[str, Setting]] = table(
+ERASING: Final[dict[str, Setting]] = settings_by_name(
     Setting(
         name=ERASABLE,
         type=SettingKind.BOOLEAN,

@@ -58,7 +58,7 @@ from rivven.features.bridges.promotion_warnings import (
     WarningKind,
     format_note,
     join_notes,
-    warnings_about,
+    build_warnings,
 )
 from rivven.features.bridges.share_group_sync import QueueMover, QueuePlan
 from rivven.features.bridges.data_rule_check import RULE_WAIT
@@ -412,7 +412,7 @@ class BridgeFollower:
         """Returns a promotion's warnings about the groups and topics that were not copied."""
         taken = {name for name, text in self._found.topics.items() if text == NAME_TAKEN}
         members = [name for name, text in self._found.groups.items() if text == HAS_MEMBERS]
-        warnings = warnings_about(
+        warnings = build_warnings(
             {
                 WarningKind.GROUPS_ACTIVE_AT_SOURCE: seen.groups.active,
                 WarningKind.GROUPS_ACTIVE_HERE: members,
@@ -427,7 +427,7 @@ class BridgeFollower:
                 seen.groups.left | seen.queues.left | self._found.groups.keys() - {*members}
             ),
         }
-        return [*warnings, *seen.queues.warnings, *warnings_about(left)]
+        return [*warnings, *seen.queues.warnings, *build_warnings(left)]
 
     async def _close(self) -> None:
         """The last step of promoting a bridge's mirrors to ordinary topics: waits until all partition leaders
@@ -480,7 +480,7 @@ class BridgeFollower:
         ids = await self._transactional_ids([*aborted_in]) if aborted_in and not self.bridge.deleted else {}
         stopped = self._stop_reasons() | self._stop_reasons(ended=True)
         stopped |= {at: each.problem for at, each in reports.items() if each.problem.startswith(RULE_WAIT)}
-        return warnings_about(
+        return build_warnings(
             {
                 WarningKind.ABORTED_TRANSACTIONS: [
                     f"{ids.get(key, f'producer {key}')} (in {abbreviate_list(own, 3)})"

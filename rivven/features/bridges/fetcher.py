@@ -355,8 +355,8 @@ class BridgeFetching:
         led = self._led[node]
         epochs = {copy.source_partition: led[copy] for copy in copies}
         positions = [copy.position() for copy in copies]
-        earliest = await self._source.offsets_at(node, epochs, EARLIEST)
-        latest = await self._source.offsets_at(node, epochs, LATEST)
+        earliest = await self._source.list_broker_offsets(node, epochs, EARLIEST)
+        latest = await self._source.list_broker_offsets(node, epochs, LATEST)
         described = await self._source.metadata({name: None for name, _ in epochs})
         deleted = [
             c.source_partition

@@ -20,7 +20,7 @@ async def log_in(
 ) -> int:
     """Logs in with SASL. Returns the session lifetime in ms, or 0 if unlimited. Raises SourceFailed."""
     mechanism = settings.mechanism
-    token = await _token(settings) if mechanism == "OAUTHBEARER" else ""
+    token = await _fetch_oauth_token(settings) if mechanism == "OAUTHBEARER" else ""
     offer = await connection.send(SaslHandshakeRequest(mechanism=mechanism))
     if offer.error_code:
         raise SourceFailed("login", f"{connection.address} does not offer {mechanism} on this listener")
@@ -56,7 +56,7 @@ async def log_in(
     return last.session_lifetime_ms
 
 
-async def _token(settings: SourceSettings) -> str:
+async def _fetch_oauth_token(settings: SourceSettings) -> str:
     if settings.fixed_token:
         return settings.fixed_token
     url = settings.oauth("token.endpoint.url")

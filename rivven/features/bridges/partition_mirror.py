@@ -67,7 +67,7 @@ from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.bridges import batches
 from rivven.features.bridges.batches import GAP_MAX, CannotMirror
-from rivven.features.bridges.record_comparison import KeyComparison, batch_at, diverged_error
+from rivven.features.bridges.record_comparison import KeyComparison, read_batch_at_offset, diverged_error
 from rivven.features.bridges.data_rule_check import RuleCheck, Rules, RuleVerdict
 from rivven.protocol.messages import FetchResponse
 from rivven.protocol.namespaces import strip_namespace_prefix
@@ -476,7 +476,7 @@ class PartitionCopy:
     async def _last_batch(self) -> BatchHeader | None:
         """Returns the header of the mirror's last batch, or None. Its timestamp also advances `_level_ms`."""
         await self.partition.log.writer.flush()
-        if not (batch := await batch_at(self.partition, self.partition.log_end_offset - 1)):
+        if not (batch := await read_batch_at_offset(self.partition, self.partition.log_end_offset - 1)):
             return None
         header = parse_header(batch)
         if header.max_timestamp <= self._context.clock.now_ms():  # A future timestamp proves nothing.
@@ -750,7 +750,7 @@ class PartitionCopy:
         found: list[int] = []
         end = self.partition.log_end_offset
         with suppress(RivvenError):  # A damaged batch must not hold up the promotion.
-            while len(found) < ABORTS_NAMED and (batch := await batch_at(self.partition, end - 1)):
+            while len(found) < ABORTS_NAMED and (batch := await read_batch_at_offset(self.partition, end - 1)):
                 header = parse_header(batch)
                 if not header.is_control or header.base_offset != end - 1 or header.max_timestamp < since_ms:
                     break

@@ -34,7 +34,7 @@ from rivven.features.bridges.serving.topic_governance import (
     TERMS_KEY,
     TopicTerms,
 )
-from rivven.features.data_rules.plan_builder import subjects_of
+from rivven.features.data_rules.plan_builder import topic_schema_registry
 from rivven.protocol import messages as m
 from rivven.rights.data_residency import RegionGuard
 from rivven.rules.rule_parser import RuleFault, document_of, parse_rules
@@ -207,7 +207,7 @@ async def _apply_policy(
         ids = terms.other_ids
         commands = [CopySchemas(versions=(each,)) for each in terms.versions]
         commands += [CopySchemas(ids=ids[at : at + _IDS_AT_ONCE]) for at in range(0, len(ids), _IDS_AT_ONCE)]
-        registry = subjects_of(metadata.image, topic.name)
+        registry = topic_schema_registry(metadata.image, topic.name)
         for command in [each for each in commands if registry.copied(each)]:
             await owner.submit(command)
         lifted = [(rule, each) for rule in before.rules for each in lifted_masks([rule], terms.rules)]

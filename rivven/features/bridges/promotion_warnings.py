@@ -98,7 +98,7 @@ class BridgeNote(NamedTuple):
     for_tenant: str
 
 
-def warnings_about(names: Mapping[WarningKind, Collection[str]]) -> list[BridgeWarning]:
+def build_warnings(names: Mapping[WarningKind, Collection[str]]) -> list[BridgeWarning]:
     """Returns a warning for each kind that has names. Those that only the operator reads come last."""
     warnings = [BridgeWarning(kind, each) for kind, each in names.items() if each]
     return sorted(warnings, key=lambda warning: warning.audience is Audience.OPERATOR)
@@ -107,15 +107,15 @@ def warnings_about(names: Mapping[WarningKind, Collection[str]]) -> list[BridgeW
 def format_note(warnings: Collection[BridgeWarning]) -> BridgeNote:
     shared = [each for each in warnings if each.audience is Audience.OPERATOR_AND_TENANT]
     return BridgeNote(
-        for_operator=_join(each.text for each in warnings),
-        for_tenant=_join(each.text for each in shared),
+        for_operator=_join_with_semicolons(each.text for each in warnings),
+        for_tenant=_join_with_semicolons(each.text for each in shared),
     )
 
 
 def join_notes(first: BridgeNote, second: BridgeNote) -> BridgeNote:
     return BridgeNote(
-        for_operator=_join([first.for_operator, second.for_operator]),
-        for_tenant=_join([first.for_tenant, second.for_tenant]),
+        for_operator=_join_with_semicolons([first.for_operator, second.for_operator]),
+        for_tenant=_join_with_semicolons([first.for_tenant, second.for_tenant]),
     )
 
 
@@ -124,7 +124,7 @@ def format_names(names: Iterable[str]) -> str:
     return abbreviate_list((name[:_NAME_CHARACTERS] for name in names), _NAMES_LISTED)
 
 
-def _join(texts: Iterable[str]) -> str:
+def _join_with_semicolons(texts: Iterable[str]) -> str:
     return "; ".join(filter(None, texts))
 
 

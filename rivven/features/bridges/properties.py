@@ -51,7 +51,7 @@ def source_settings(properties: Mapping[str, str]) -> SourceSettings:
         raise ValueError(f"security.protocol must be one of {', '.join(_PROTOCOLS)}")
     mechanism = properties.get("sasl.mechanism") or properties.get("sasl.mechanisms", "")
     settings = SourceSettings(
-        _servers(properties.get("bootstrap.servers", "")),
+        _parse_bootstrap_servers(properties.get("bootstrap.servers", "")),
         protocol.endswith("SSL"),
         (mechanism.upper() or "GSSAPI") if protocol.startswith("SASL") else "",
         properties,
@@ -63,7 +63,7 @@ def source_settings(properties: Mapping[str, str]) -> SourceSettings:
     return settings
 
 
-def _servers(text: str) -> tuple[Address, ...]:
+def _parse_bootstrap_servers(text: str) -> tuple[Address, ...]:
     addresses = [each.rpartition("://")[2] for each in text.replace(",", " ").split()]
     if not 0 < len(addresses) <= BOOTSTRAP_SERVERS_MAX:
         raise ValueError(f"bootstrap.servers must name 1 to {BOOTSTRAP_SERVERS_MAX} nodes of the source")

@@ -27,7 +27,7 @@ COMPARED_OFFSETS = 4096
 _READ_BYTES = 1 << 20
 
 
-async def batch_at(partition: Partition, offset: int) -> bytes:
+async def read_batch_at_offset(partition: Partition, offset: int) -> bytes:
     """Returns the first stored batch that ends at or after `offset`, or b"". Raises RivvenError."""
     log = partition.log
     if offset < log.log_start_offset:
@@ -103,7 +103,7 @@ class KeyComparison:
 
     async def _compare_newest(self) -> None:
         theirs = self._newest
-        if theirs and (batch := await batch_at(self._partition, max(theirs.base_offset, self._floor))):
+        if theirs and (batch := await read_batch_at_offset(self._partition, max(theirs.base_offset, self._floor))):
             own = parse_header(batch)
             overlaps = own.record_count and own.base_offset <= theirs.last_offset
             if overlaps and not batches.is_same_batch(own, theirs):

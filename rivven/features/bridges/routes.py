@@ -148,7 +148,7 @@ def _audit_details(call: AdminRequest) -> dict[str, Fact]:
     return {**given, **({"new_credentials": True} if replaces else {}), **call.outcome}
 
 
-def _author(call: AdminRequest) -> BridgeAuthor:
+def _caller_as_author(call: AdminRequest) -> BridgeAuthor:
     who = call.subject
     groups = tuple(sorted(set(who.groups).union(*who.owner_groups)))
     return BridgeAuthor(str(who.principal), groups, who.host, who.listener, who.mechanism, who.tls)
@@ -192,13 +192,13 @@ class _BridgeHandlers:
         return BridgeStatusInfo(**self._bridge_info(bridge).model_dump(), **to_builtins(found))
 
     async def create(self, call: AdminRequest[BridgeRequest]) -> BridgeInfo:
-        made = await self._service().create(**call.body.model_dump(), author=_author(call))
+        made = await self._service().create(**call.body.model_dump(), author=_caller_as_author(call))
         call.outcome = {"address": made.address, "source_cluster": made.source_cluster}
         return self._bridge_info(made)
 
     async def update(self, call: AdminRequest[BridgeUpdate]) -> BridgeInfo:
         changed = await self._service().update(
-            self._bridge_in_path(call), **call.body.model_dump(), author=_author(call)
+            self._bridge_in_path(call), **call.body.model_dump(), author=_caller_as_author(call)
         )
         call.outcome = {"address": changed.address}
         return self._bridge_info(changed)

@@ -29,7 +29,7 @@ from rivven.features.bridges.data_rule_check import RuleCheck
 from rivven.features.bridges.service import BridgeService
 from rivven.features.bridges.source import SourceCluster
 from rivven.features.data_rules.start import DataRulesFeature
-from rivven.features.dead_letters.rights import unusable_topic_reason, writer_of
+from rivven.features.dead_letters.rights import unusable_topic_reason, writer_from_login
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.protocol.namespaces import realm_of
 from rivven.rights.tenant_meters import Meter
@@ -75,7 +75,7 @@ class LiveBridges:
             self._check_regions,
             ports,
             data_rules.own_rules,
-            partial(writer_of, s),
+            partial(writer_from_login, s),
         )
         self._changed = asyncio.Event()
         s.metadata.on_commit(self._on_commit)

@@ -51,7 +51,7 @@ from rivven.features.bridges.promotion_warnings import (
     BridgeWarning,
     WarningKind,
     format_names,
-    warnings_about,
+    build_warnings,
 )
 from rivven.features.bridges.serving.share_groups import (
     COPIED_WAITING_MAX,
@@ -100,7 +100,7 @@ class QueuePlan:
 
     @property
     def warnings(self) -> list[BridgeWarning]:
-        return warnings_about(self.warned)
+        return build_warnings(self.warned)
 
 
 class QueueMover:
@@ -165,7 +165,7 @@ class QueueMover:
             plan.warn(WarningKind.QUEUES_NOT_DESCRIBED, name)
             if not _should_copy_group(bridge, name):
                 continue
-            own = self._settings_here(bridge, name)
+            own = self._local_group_settings(bridge, name)
             undecided = {key: text for key, text in safe.items() if key not in own}
             if undecided and not await self._nodes.check_progress(bridge, name):
                 await self._plan_settings(bridge, name, undecided, plan)
@@ -250,7 +250,7 @@ class QueueMover:
             plan.warn(WarningKind.LETTERS_NOT_COPIED, f"{name} ({letters})")
         if (
             self._has_writer(bridge, name)
-            and self._settings_here(bridge, name).get(DEAD_LETTER_TOPIC) != letters
+            and self._local_group_settings(bridge, name).get(DEAD_LETTER_TOPIC) != letters
         ):
             return  # Its writer has chosen another topic.
         stored = bridge.prefix + letters
@@ -261,7 +261,7 @@ class QueueMover:
 
     def _warn_of_skipping(self, bridge: Bridge, name: str, plan: QueuePlan) -> None:
         """Names a group that gets no progress, unless it will begin at the oldest job."""
-        settings = {**self._settings_here(bridge, name), **plan.settings.get(name, {})}
+        settings = {**self._local_group_settings(bridge, name), **plan.settings.get(name, {})}
         if settings.get(OFFSET_RESET) != _EARLIEST:
             plan.warn(WarningKind.QUEUES_SKIPPING_JOBS, name)
 
@@ -298,7 +298,7 @@ class QueueMover:
     async def _plan_settings(
         self, bridge: Bridge, name: str, theirs: Mapping[str, str], plan: QueuePlan
     ) -> None:
-        own = self._settings_here(bridge, name)
+        own = self._local_group_settings(bridge, name)
         # Whoever writes a group's dead letters has chosen where they go, and what they contain.
         chosen = (DEAD_LETTER_TOPIC, DEAD_LETTER_COPY) if self._has_writer(bridge, name) else ()
         due = {
@@ -416,7 +416,7 @@ class QueueMover:
         nodes = self._metadata.image.nodes
         return bool(nodes.by_id) and nodes.level < QUEUES_LEVEL
 
-    def _settings_here(self, bridge: Bridge, name: str) -> Mapping[str, str]:
+    def _local_group_settings(self, bridge: Bridge, name: str) -> Mapping[str, str]:
         return self._metadata.image.of(GroupConfigs).by_group.get(self._nodes.stored_group(bridge, name), {})
 
     # -- the writer of dead letters --------------------------------------------------------------------------
@@ -439,7 +439,7 @@ class QueueMover:
     def writer_warnings(self, bridge: Bridge) -> list[BridgeWarning]:
         """Returns the warning about the groups that have no writer, if there are any."""
         names = [group.removeprefix(bridge.prefix) for group in self.groups_without_writer(bridge)]
-        return warnings_about({WarningKind.LETTERS_WITHOUT_WRITER: names})
+        return build_warnings({WarningKind.LETTERS_WITHOUT_WRITER: names})
 
     async def adopt_dead_letters(self, bridge: Bridge, plan: QueuePlan, promoter: Promoter) -> dict[str, str]:
         """Makes the promoter the writer of the copied groups' dead letters, and of those in `plan`.

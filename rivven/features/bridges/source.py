@@ -100,14 +100,14 @@ class SourceCluster:
         if (connection := self._idle.pop(node, None)) is not None:
             if self.usable(connection) and (node is None or self.nodes.get(node) == connection.address):
                 try:
-                    return await self._send_on(connection, request, node, newest)
+                    return await self._send_on_connection(connection, request, node, newest)
                 except SourceFailed as error:  # The source may have closed the idle connection.
                     if error.kind != "address":
                         raise
             connection.close()
-        return await self._send_on(await self.connect(node), request, node, newest)
+        return await self._send_on_connection(await self.connect(node), request, node, newest)
 
-    async def _send_on(
+    async def _send_on_connection(
         self, connection: SourceConnection, request: Request, node: int | None, newest: int | None
     ) -> Any:
         try:
@@ -140,7 +140,7 @@ class SourceCluster:
                 if topic.name and each.leader_id in self.nodes:
                     led.setdefault(each.leader_id, {})[topic.name, each.partition_index] = each.leader_epoch
         found: dict[PartitionByName, int] = {}
-        asked = (self.offsets_at(node, epochs, timestamp) for node, epochs in led.items())
+        asked = (self.list_broker_offsets(node, epochs, timestamp) for node, epochs in led.items())
         for answer in await asyncio.gather(*asked, return_exceptions=True):
             if not isinstance(answer, BaseException):
                 found |= answer
@@ -148,7 +148,7 @@ class SourceCluster:
                 raise answer
         return found
 
-    async def offsets_at(
+    async def list_broker_offsets(
         self, node: int, epochs: Mapping[PartitionByName, int], timestamp: int
     ) -> dict[PartitionByName, int]:
         """Sends ListOffsets for `timestamp` to one source broker, and returns the offsets. `epochs` has the
@@ -170,7 +170,7 @@ class SourceCluster:
             if not each.error_code and each.offset >= 0 and (topic.name, each.partition_index) in epochs
         }
 
-    async def groups_at(self, node: int) -> list[ListGroupsResponse.ListedGroup]:
+    async def list_broker_groups(self, node: int) -> list[ListGroupsResponse.ListedGroup]:
         """Returns the groups that a source broker coordinates."""
         listed: ListGroupsResponse = await self.send(ListGroupsRequest(), node)
         if listed.error_code:
@@ -202,7 +202,7 @@ class SourceCluster:
         if not wanted:
             return found
         for node in list(self.nodes):
-            async for group in iterate_with_pauses(await self.groups_at(node), 256):
+            async for group in iterate_with_pauses(await self.list_broker_groups(node), 256):
                 # An application's id is its group id, and begins the names of its repartition topics.
                 if own := {name for name in names if name.startswith(f"{group.group_id}-")}:
                     offsets, codes = await self.committed_offsets(node, group.group_id)

@@ -113,16 +113,16 @@ class Survey:
 
     async def end_offsets(self, names: Collection[str]) -> dict[PartitionByName, int]:
         """Returns the source's high watermarks. A partition whose leader does not answer is left out."""
-        return await self._source.offsets(self._metadata_for(names), LATEST)
+        return await self._source.offsets(self._metadata_for_topics(names), LATEST)
 
     async def start_offsets(self, names: Collection[str]) -> dict[PartitionByName, int]:
-        return await self._source.offsets(self._metadata_for(names), EARLIEST)
+        return await self._source.offsets(self._metadata_for_topics(names), EARLIEST)
 
     def partitions(self, names: Iterable[str]) -> list[PartitionByName]:
         known = (name for name in names if name in self.topics)
         return [(name, index) for name in known for index in range(self.topics[name].partitions)]
 
-    def _metadata_for(self, names: Collection[str]) -> MetadataResponse:
+    def _metadata_for_topics(self, names: Collection[str]) -> MetadataResponse:
         topics = [each for each in self._answer.topics if each.name in names]
         return MetadataResponse(brokers=self._answer.brokers, topics=topics)
 
@@ -132,7 +132,7 @@ class Survey:
 
         async def read_broker_groups(node: int) -> None:
             try:
-                await self._groups_at(node, topics, found)
+                await self._read_broker_group_offsets(node, topics, found)
             except RivvenError as error:
                 if copies:
                     found.failure = f"node {node} of the source does not tell its groups: {error.message}"
@@ -142,8 +142,8 @@ class Survey:
             await asyncio.gather(*(read_broker_groups(broker.node_id) for broker in self._answer.brokers))
         return found
 
-    async def _groups_at(self, node: int, topics: Mapping[str, object], found: SourceGroups) -> None:
-        for group in await self._source.groups_at(node):
+    async def _read_broker_group_offsets(self, node: int, topics: Mapping[str, object], found: SourceGroups) -> None:
+        for group in await self._source.list_broker_groups(node):
             name = group.group_id
             if group.protocol_type == "share":
                 continue  # `queues` copies these, or says why it cannot.

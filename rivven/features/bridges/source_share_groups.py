@@ -48,13 +48,13 @@ async def read_queues(source: SourceCluster) -> SourceQueues:
     async def list_at_node(node: int) -> None:
         try:
             # The cluster's region is a key that every Rivven answers, and that Kafka does not know.
-            if _config_values(await _describe(source, node, REGION_KEY), REGION_KEY):
+            if _config_values(await _describe_config(source, node, REGION_KEY), REGION_KEY):
                 found.is_rivven = True
-                answer = await _describe(source, node, SHARE_GROUPS_KEY)
+                answer = await _describe_config(source, node, SHARE_GROUPS_KEY)
                 if answer.error_code or _config_values(answer, SHARE_GROUPS_KEY):
                     found.listings[node] = _parse_response(answer, ShareListing)
                     return
-            listed = await source.groups_at(node)
+            listed = await source.list_broker_groups(node)
             found.untold.update(each.group_id for each in listed if each.protocol_type == "share")
         except RivvenError as error:
             found.failure = f"node {node} of the source does not tell its groups: {error.message}"
@@ -66,7 +66,7 @@ async def read_queues(source: SourceCluster) -> SourceQueues:
 async def read_progress(source: SourceCluster, node: int, group: str) -> GroupProgress:
     """Returns a share group's progress, as its coordinator `node` tells it. Raises SourceFailed."""
     found: GroupProgress = _parse_response(
-        await _describe(source, node, f"{SHARE_GROUPS_KEY}={group}"), GroupProgress
+        await _describe_config(source, node, f"{SHARE_GROUPS_KEY}={group}"), GroupProgress
     )
     every = [progress for partitions in found.values() for progress in partitions.values()]
     if sum(progress.waiting_count for progress in every) > COPIED_WAITING_MAX:
@@ -80,7 +80,7 @@ async def read_progress(source: SourceCluster, node: int, group: str) -> GroupPr
 _Answer = DescribeConfigsResponse.DescribeConfigsResult
 
 
-async def _describe(source: SourceCluster, node: int, key: str) -> _Answer:
+async def _describe_config(source: SourceCluster, node: int, key: str) -> _Answer:
     resource = DescribeConfigsRequest.DescribeConfigsResource(
         resource_type=ConfigResource.TOPIC, resource_name=BRIDGE_RESOURCE, configuration_keys=[key]
     )

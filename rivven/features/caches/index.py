@@ -39,7 +39,7 @@ that seemed expired.
 """
 
 
-def ttl_of(config: TopicConfig) -> int | None:
+def max_ttl_ms(config: TopicConfig) -> int | None:
     """Returns a cache topic's maximum TTL in ms, which is its retention, or None if unlimited."""
     return config.retention_ms if "delete" in config.cleanup_policy and config.retention_ms >= 0 else None
 
@@ -145,7 +145,7 @@ class CacheIndexes:
         return offset if expiry_ms > now_ms and offset >= partition.log_start_offset else -1
 
     async def _catch_up_index(self, slot: _Slot, handle: TopicHandle, partition: Partition) -> _Index:
-        ttl_ms, end = ttl_of(partition.log.config), partition.last_stable_offset
+        ttl_ms, end = max_ttl_ms(partition.log.config), partition.last_stable_offset
         made_for = partition.leader_epoch, ttl_ms
         # Start anew after a change of leader or time to live, or a leap of the clock.
         if (index := slot.index) is None or index.made_for != made_for or index.has_clock_jumped(self._clock):

@@ -32,12 +32,12 @@ class PutQuery(Input):
     @field_validator("ttl")
     @classmethod
     def _validate_ttl(cls, ttl: str | None) -> str | None:
-        if ttl is not None and not _milliseconds(ttl):
+        if ttl is not None and not _parse_ttl_ms(ttl):
             raise ValueError("the ttl must be a number of seconds, or a time such as 30m")
         return ttl
 
 
-def _milliseconds(ttl: str) -> int:
+def _parse_ttl_ms(ttl: str) -> int:
     return round(parse_duration("ms", f"{ttl}s" if ttl.isdigit() else ttl) or 0)
 
 
@@ -54,7 +54,7 @@ def routes(entry_of: Callable[[AdminRequest, bytes], CacheEntry]) -> list[AnyRou
 
     async def put(call: AdminRequest[bytes, PutQuery]) -> None:
         ttl = call.query.ttl
-        await entry(call).put(call.body, None if ttl is None else _milliseconds(ttl))
+        await entry(call).put(call.body, None if ttl is None else _parse_ttl_ms(ttl))
 
     async def delete(call: AdminRequest) -> None:
         found = entry(call)

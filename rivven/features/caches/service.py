@@ -12,7 +12,7 @@ from rivven.cluster.metadata.tenants.topic_sharing import export_granting_read
 from rivven.cluster.metadata.topic_names import CACHE_PREFIX
 from rivven.cluster.metadata.topic_settings import running_config
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError, UnknownTopicOrPartition
-from rivven.features.caches.index import ttl_of
+from rivven.features.caches.index import max_ttl_ms
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.in_process_client import Kafka, raise_on_error
@@ -75,7 +75,7 @@ class CacheEntry:
     async def put(self, value: bytes, ttl_ms: int | None) -> None:
         """Writes the value, and returns once the in-sync replicas have it."""
         # The cache's TTL applies without a header too, so it is harmless if this node misses a default.
-        longest_ms = ttl_of(running_config(self._settings, {})) if "retention.ms" in self._settings else None
+        longest_ms = max_ttl_ms(running_config(self._settings, {})) if "retention.ms" in self._settings else None
         if ttl_ms is not None and longest_ms is not None and ttl_ms > longest_ms:
             raise InvalidRequest(f"a cache entry's ttl must be at most the cache's own ttl, {longest_ms} ms")
         await self._require_unchanged_key(ttl_ms or longest_ms)
@@ -140,12 +140,12 @@ class CacheEntry:
         missed = -1
         # Between lookup and fetch, compaction may remove the record in favour of a newer one.
         while (offset := await self._nodes.ask(leader, question)) not in (-1, missed):
-            if (value := await self._value_at(leader, offset)) is not None:
+            if (value := await self._fetch_value_at_offset(leader, offset)) is not None:
                 return value
             missed = offset
         return None
 
-    async def _value_at(self, leader: int, offset: int) -> bytes | None:
+    async def _fetch_value_at_offset(self, leader: int, offset: int) -> bytes | None:
         kind = m.FetchRequest
         asked = kind.FetchPartition(partition=self._partition, fetch_offset=offset, partition_max_bytes=1)
         topics = [kind.FetchTopic(topic=self._name, partitions=[asked])]

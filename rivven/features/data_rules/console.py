@@ -14,7 +14,7 @@ from rivven.features.data_rules.rule_validation import is_imported
 from rivven.features.data_rules.routes.masks import topic_masks
 from rivven.features.data_rules.start import CONFIGURED_RULE
 from rivven.features.data_rules.topic_rules import TopicRules
-from rivven.http.admin.authz import explainer_for, is_disabled
+from rivven.http.admin.authz import explainer_for_realm, is_disabled
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, Route
@@ -52,7 +52,7 @@ class RulePages:
         The leader then applies all other masks in one pass. A second pass here would mask tokens again.
         """
         call.require(Operation.ALTER, ResourceType.CLUSTER)
-        topic, explainer = call.path["topic"], explainer_for(call, self._explainer)
+        topic, explainer = call.path["topic"], explainer_for_realm(call, self._explainer)
 
         def reader_may(operation: Operation, kind: ResourceType, name: str) -> bool:
             try:

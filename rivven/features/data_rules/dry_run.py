@@ -172,8 +172,8 @@ async def _simulate_write(rules: TopicRules, record: Record) -> tuple[WriteShown
     """Returns the outcome of writing the record under the on-write rules, and the record as stored."""
     if not rules.on_write:
         return None, record
-    written = await rules.dry_run_write(_batch_of(record))
-    stored = None if written.refusals else record if written.batch is None else _record_in(written.batch)
+    written = await rules.dry_run_write(_single_record_batch(record))
+    stored = None if written.refusals else record if written.batch is None else _first_record(written.batch)
     warnings = [each.message for each in written.warnings]
     warnings += [
         f"rule {each.rule}: {each.pattern} in {each.field} ({each.action})" for each in written.findings
@@ -186,15 +186,15 @@ async def _simulate_write(rules: TopicRules, record: Record) -> tuple[WriteShown
 async def _simulate_read(rules: TopicRules, masks: tuple[DataRule, ...], record: Record) -> TrialRecord:
     if not masks:
         return TrialRecord(seen=_record_info(record))
-    masked, withheld = await rules.mask(masks, _batch_of(record))
-    return TrialRecord(seen=_record_info(_record_in(masked)), withheld_by=next(iter(withheld), None))
+    masked, withheld = await rules.mask(masks, _single_record_batch(record))
+    return TrialRecord(seen=_record_info(_first_record(masked)), withheld_by=next(iter(withheld), None))
 
 
-def _batch_of(record: Record) -> bytes:
+def _single_record_batch(record: Record) -> bytes:
     return bytes(build_batch([record._replace(offset=0)]))
 
 
-def _record_in(batch: bytes) -> Record | None:
+def _first_record(batch: bytes) -> Record | None:
     return next(iter(read_records(batch, 0, parse_header(batch))), None)
 
 

@@ -44,7 +44,7 @@ from rivven.features.data_rules.plan_builder import (
     needs_header_hmac,
     needs_tokens,
     owning_namespace,
-    subjects_of,
+    topic_schema_registry,
 )
 from rivven.features.data_rules.outcome_counts import Reports
 from rivven.keys.agreed_secret import AgreedSecret
@@ -196,7 +196,7 @@ class Enforcer:
         # A plan holds references to its rules, so their `id()` cannot be reused.
         image, key = self._metadata.image, (topic, *map(id, rules))
         found = self._plans.pop(key, None)
-        if found is None or found.plan.stamp != (subjects_of(image, topic).version, secret):
+        if found is None or found.plan.stamp != (topic_schema_registry(image, topic).version, secret):
             found = _Prepared(TopicPlan(next(self._numbers), image, topic, rules, secret))
             if len(self._plans) >= PLANS_MAX:
                 del self._plans[next(iter(self._plans))]
@@ -276,7 +276,7 @@ class Enforcer:
         supplies: list[Supply] = []
         size, turn = 0, current_time_slice()
         for asked in lacking:
-            registry = subjects_of(self._metadata.image, topic)
+            registry = topic_schema_registry(self._metadata.image, topic)
             if (schema := plan.schema(registry, asked)) is None:
                 unknown.append((asked, -1, None, ()))
             elif size < SUPPLY_BYTES_MAX:

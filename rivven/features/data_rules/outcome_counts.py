@@ -65,14 +65,14 @@ class Reports:
         """Reports withheld records by data rule, with the first record's reason; a corrupt batch has none."""
         for rule, count in counts.items():
             why = next((f"{each.field}: {each.problem}" for each in first if each.rule == rule), "")
-            event = _event(subject, topic, "withhold", DENIED, rule=rule)
+            event = _rule_audit_event(subject, topic, "withhold", DENIED, rule=rule)
             self._metrics.rule_applied("withheld", count)
             self.count(replace(event, reason=why), count)
 
     def record_refusals(self, subject: Subject, topic: str, counts: Mapping[str, int]) -> None:
         for rule, count in counts.items():
             self._metrics.rule_applied("refused", count)
-            self.count(_event(subject, topic, "refuse", DENIED, rule=rule), count)
+            self.count(_rule_audit_event(subject, topic, "refuse", DENIED, rule=rule), count)
 
     def record_warnings(
         self, subject: Subject, topic: str, counts: Mapping[str, int], first: Sequence[RecordRefusal]
@@ -82,7 +82,7 @@ class Reports:
             field, problem = next((each[2:] for each in first if each.rule == rule), ("", ""))
             self._metrics.rule_applied("warned", count)
             self.count(
-                _event(subject, topic, "warn", SUCCESS, rule=rule, field=field, problem=problem), count
+                _rule_audit_event(subject, topic, "warn", SUCCESS, rule=rule, field=field, problem=problem), count
             )
 
     def record_findings(self, subject: Subject, topic: str, findings: Mapping[Finding, int]) -> None:
@@ -98,7 +98,7 @@ class Reports:
                 "severity": severity,
                 "taken": action,
             }
-            self.count(_event(subject, topic, "detect", SUCCESS, **details), count)
+            self.count(_rule_audit_event(subject, topic, "detect", SUCCESS, **details), count)
 
     def record_unmasked_read(self, subject: Subject, topic: str, rule: str) -> None:
         """Audits that a reader has read a topic with a mask lifted. A separate event is needed, because an
@@ -109,7 +109,7 @@ class Reports:
         if (counter := self._unmasked.get(read)) is not None:
             counter[0] += 1
             return
-        counter = self.count(_event(subject, topic, "unmask", ALLOWED, rule=rule), 1)
+        counter = self.count(_rule_audit_event(subject, topic, "unmask", ALLOWED, rule=rule), 1)
         if len(self._unmasked) < KINDS_MAX:
             self._unmasked[read] = counter
 
@@ -150,7 +150,7 @@ class Reports:
         self._trail.event(replace(event, details={**event.details, "count": count}))
 
 
-def _event(subject: Subject, topic: str, action: str, result: str, **details: Fact) -> AuditEvent:
+def _rule_audit_event(subject: Subject, topic: str, action: str, result: str, **details: Fact) -> AuditEvent:
     """Builds an audit event about a data rule, for the audit trail of the topic's owner. For a reader that
     has imported the topic, the owner sees only the reader's namespace.
     """

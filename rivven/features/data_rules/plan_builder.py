@@ -30,7 +30,7 @@ def owning_namespace(image: MetadataImage, topic: str) -> str:
     return realm_of(topic) if image.realms.last_number else ""
 
 
-def subjects_of(image: MetadataImage, topic: str) -> Subjects:
+def topic_schema_registry(image: MetadataImage, topic: str) -> Subjects:
     """Returns the schema registry of a topic's namespace. Raises RivvenError if that was deleted."""
     if not (owner := owning_namespace(image, topic)):
         return image.of(Subjects)
@@ -65,7 +65,7 @@ class TopicPlan:
     ) -> None:
         self.number = number
         self.rules = rules
-        registry, owner = subjects_of(image, topic), owning_namespace(image, topic)
+        registry, owner = topic_schema_registry(image, topic), owning_namespace(image, topic)
         self.stamp = registry.version, secret
         name = strip_namespace_prefix(topic) if owner else topic
         named = [f"{name}-value", f"{name}-key"]
@@ -103,12 +103,12 @@ class TopicPlan:
         if own:  # Another topic that happens to have the same schema evolves on its own.
             users = {subject for subject in users if not subject.endswith(("-value", "-key"))}
         needed = {version.subject for _, version in registry.needs(schema.context, schema.references)}
-        siblings = self._versions(registry, users - self._ids.keys())
+        siblings = self._subject_schema_ids(registry, users - self._ids.keys())
         if own and len(siblings) > RELATIVES_MAX:  # An unrelated subject must not block consumers.
             siblings = ()
-        return Relatives(siblings, self._versions(registry, needed))
+        return Relatives(siblings, self._subject_schema_ids(registry, needed))
 
-    def _versions(self, registry: Subjects, subjects: set[str]) -> tuple[int, ...]:
+    def _subject_schema_ids(self, registry: Subjects, subjects: set[str]) -> tuple[int, ...]:
         """Returns the subjects' schema ids, at most RELATIVES_MAX + 1, except those of another context."""
         ids: set[int] = set()
         for version in (each for subject in sorted(subjects) for each in registry.versions(subject)):

@@ -93,13 +93,13 @@ class TopicRules:
             list(map(RecordRefusal._make, refusals)),
             list(map(RecordRefusal._make, warnings)),
         )
-        return Written(batch, refusals, warnings, _findings(findings), warned, RuleCounts(*counts))
+        return Written(batch, refusals, warnings, _findings_from_tuples(findings), warned, RuleCounts(*counts))
 
     async def scan(self, buffers: Sequence[Buffer]) -> Scanned:
         """Runs PII detection over stored batches, without metrics or audit events."""
         data = b"".join(buffers)
         records, findings, unread = await self._enforcer.apply(self._topic, self.on_write, "scan", data)
-        return Scanned(records, _findings(findings), unread)
+        return Scanned(records, _findings_from_tuples(findings), unread)
 
     # -- reading ---------------------------------------------------------------------------------------------
 
@@ -185,7 +185,7 @@ async def _first_batches(data: bytes, records: int) -> bytes:
     return data
 
 
-def _findings(plain: Sequence[tuple[tuple[str, ...], int]]) -> dict[Finding, int]:
+def _findings_from_tuples(plain: Sequence[tuple[tuple[str, ...], int]]) -> dict[Finding, int]:
     return {Finding(*each): count for each, count in plain}
 
 

@@ -360,13 +360,13 @@ class _MaskFindings:
             if len(missed) == len(self.results):
                 unproven = True
                 if certain:
-                    yield _warning(*max(certain, key=lambda each: each[1].likeness), len(certain) - 1)
+                    yield _unmatched_field_warning(*max(certain, key=lambda each: each[1].likeness), len(certain) - 1)
                 continue
             for result, miss in certain:
                 # The entry matches in another topic. Warn only of a likely typo, or of a named topic in which
                 # the mask selects nothing at all.
                 if miss.close or (result.topic in self.rule.topics and not result.verdict.selects):
-                    yield _warning(result, miss, 0)
+                    yield _unmatched_field_warning(result, miss, 0)
         for result in self.results:
             if result.failure:
                 yield result.failure
@@ -382,7 +382,7 @@ class _MaskFindings:
             yield _OVERRULED
 
 
-def _warning(result: _Result, miss: Miss, more: int) -> str:
+def _unmatched_field_warning(result: _Result, miss: Miss, more: int) -> str:
     said = _SAID[miss.kind].format(miss.entry[:200])
     where = f"{result.basis} of {result.topic}" if result.basis else result.topic
     text = f"{said} in {where}" + (f", nor in {more} other topic{'s' * (more > 1)}" if more else "")

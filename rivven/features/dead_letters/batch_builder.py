@@ -76,7 +76,7 @@ def dead_letters(
     body = bytearray()
     not_copied, intact = set(listed), set(withheld)
     offsets = [each[0] for each in failed]
-    originals = _records(data, offsets) if data else (None for _ in failed)
+    originals = _records_at_offsets(data, offsets) if data else (None for _ in failed)
     # `originals` may end before `failed`. The remaining records get their letters in a later batch.
     for (offset, deliveries, rejected, error, cause, end), original in zip(failed, originals, strict=False):
         record, why = (None, "erasure") if offset in not_copied else (original, omitted or "gone")
@@ -162,7 +162,7 @@ def split_missing_ranges(failed: list[Failed], existing: list[int], searched_to:
     return entries
 
 
-def _records(data: bytes, offsets: list[int]) -> Iterator[Record | None]:
+def _records_at_offsets(data: bytes, offsets: list[int]) -> Iterator[Record | None]:
     """Yields the record at each of `offsets`, or None for one that is gone or unreadable. It stops at the end
     of `data`, or once STEP_BYTES are decoded.
     """

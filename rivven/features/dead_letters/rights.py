@@ -55,10 +55,10 @@ def attach_writer(s: Services, context: RequestContext, command: AlterGroupConfi
         ):  # Kafka accepts this, so scripts may create the topic later.
             _log.warning("dead letters of the group %r will wait: %s", command.group_id, problem)
     assert context.subject is not None
-    return replace(command, writer=writer_of(s, context.subject, context.session.credential.kind))
+    return replace(command, writer=writer_from_login(s, context.subject, context.session.credential.kind))
 
 
-def writer_of(s: Services, who: Subject, credential_kind: str) -> DeadLetterWriter:
+def writer_from_login(s: Services, who: Subject, credential_kind: str) -> DeadLetterWriter:
     """Returns what is stored of a login in whose name dead letters are written."""
     user = _local_user(s, who.principal)
     groups = None if user and user.enabled and set(who.groups) <= set(user.groups) else who.groups
@@ -69,7 +69,7 @@ def writer_of(s: Services, who: Subject, credential_kind: str) -> DeadLetterWrit
     return DeadLetterWriter(str(who.principal), *login, groups, owner_groups)
 
 
-def access_of(s: Services, group_id: str, writer: DeadLetterWriter) -> Access:
+def writer_access(s: Services, group_id: str, writer: DeadLetterWriter) -> Access:
     """Returns the present rights, in the group's namespace, of the login that writes a group's dead letters.
     Raises RivvenError if that login has none at all.
     """
@@ -108,7 +108,7 @@ def unusable_topic_reason(s: Services, stored: str) -> str | None:
     return None
 
 
-def config_of(s: Services, topic: Topic) -> TopicConfig:
+def effective_topic_config(s: Services, topic: Topic) -> TopicConfig:
     return running_config(topic.configs, s.metadata.topic_defaults)
 
 
@@ -120,6 +120,6 @@ def required_protection(s: Services, source: Topic, target: Topic) -> str:
     """
     if (rules := s.handles.rules_of(source.name)) is not None and rules.masks:
         return "masked"
-    if config_of(s, source).encryption_enabled and not config_of(s, target).encryption_enabled:
+    if effective_topic_config(s, source).encryption_enabled and not effective_topic_config(s, target).encryption_enabled:
         return "encrypted"
     return ""

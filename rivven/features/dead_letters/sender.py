@@ -53,7 +53,7 @@ class LetterSender:
         self._s, self._kafka, self._source, self._index = s, s.kafka_relay, source, index
         self._copies = configs.text(group_id, DEAD_LETTER_COPY) == "true"
         self._target = prefix + configs.text(group_id, DEAD_LETTER_TOPIC)
-        access = rights.access_of(s, group_id, configs.writers[group_id])
+        access = rights.writer_access(s, group_id, configs.writers[group_id])
         assert access.subject is not None
         self._writer = OnBehalf(access.subject, "dead-letters")
         CURRENT.set(self._writer)
@@ -191,7 +191,7 @@ class LetterSender:
 
     async def _produce(self, target: Topic, failed: list[Failed], data: bytes, omitted: str) -> int:
         s, kind, index = self._s, m.ProduceRequest, self._index % target.partitions
-        bytes_max = min(BATCH_BYTES, rights.config_of(s, target).max_message_bytes)
+        bytes_max = min(BATCH_BYTES, rights.effective_topic_config(s, target).max_message_bytes)
         seal_key = b"" if (rules := s.handles.rules_of(target.name)) is None else await rules.seal_key()
         if rules is not None:  # A mask lets sealed headers pass, and other rules would refuse or report them.
             failed = [(*each[:4], "", each[5]) for each in failed]

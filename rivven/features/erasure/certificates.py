@@ -169,7 +169,7 @@ class CertificateStore:
     async def has(self, key: str) -> bool:
         """Whether this node has stored the order's certificate, and so need not erase for it again."""
         if key not in self._stored and await self._run_in_thread(
-            partial(self._files.exists, self._file(key))
+            partial(self._files.exists, self._certificate_path(key))
         ):
             self._stored.add(key)
         return key in self._stored
@@ -182,17 +182,17 @@ class CertificateStore:
             if not files.exists(self._path):
                 files.make_directory(self._path)
             files.sync_directory(self._data_dir)
-            framed_file.replace(files, self._file(order.key), content)
+            framed_file.replace(files, self._certificate_path(order.key), content)
 
         await self._run_in_thread(write)
 
     async def read(self, key: str) -> bytes | None:
-        files, path = self._files, self._file(key)
+        files, path = self._files, self._certificate_path(key)
         return await self._run_in_thread(
             lambda: bytes(files.open(path, "read").read(files.size(path), 0)) if files.exists(path) else None
         )
 
-    def _file(self, key: str) -> str:
+    def _certificate_path(self, key: str) -> str:
         return f"{self._path}/{key}.json"
 
     async def _signing_key(self) -> Ed25519PrivateKey:

@@ -46,7 +46,7 @@ from rivven.features.erasure.models import (
 from rivven.features.erasure.schedule import WAIT_SETTING
 from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.problem_details import not_found
-from rivven.http.admin.routes import AdminRequest, Raw, denied, missing_right_problem
+from rivven.http.admin.routes import AdminRequest, Raw, forbidden_problem, missing_right_problem
 from rivven.log.erasure import record_list
 from rivven.protocol.namespaces import strip_namespace_prefix
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
@@ -156,7 +156,7 @@ class ErasureService:
         rights = Operation.ERASE, Operation.ALTER_CONFIGS
         if not any(call.access.probe(right, _TOPIC, name) for name in names for right in rights):
             call.require(Operation.ALTER_CONFIGS, _TOPIC, names[0])
-            raise denied()
+            raise forbidden_problem()
         command = CancelErasure(order.key, principal_text(call.subject.principal), call.body.abandon)
         await call.submit(self._metadata, command)
         return None if call.dry_run else self._info(call, order)

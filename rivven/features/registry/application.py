@@ -80,7 +80,7 @@ class RegistryApplication:
         except Problem as problem:
             await _send_error(problem, send)
         else:
-            await _send(
+            await _send_response(
                 send, 200 if answer.body else 204, answer.body, media_type, [("x-request-id", request_id)]
             )
 
@@ -184,11 +184,11 @@ async def handle(row: RegistryRoute, call: AdminRequest[RegistryRequest]) -> Raw
     try:
         answer = await _run_after_catch_up(row, call.body)
     except RegistryRefusal as refusal:
-        raise problem_of(refusal) from None
-    return answer if isinstance(answer, Raw) else Raw(_json(answer))
+        raise refusal_to_problem(refusal) from None
+    return answer if isinstance(answer, Raw) else Raw(_encode_json(answer))
 
 
-def problem_of(refusal: RegistryRefusal) -> Problem:
+def refusal_to_problem(refusal: RegistryRefusal) -> Problem:
     return Problem(int(str(refusal.code)[:3]), refusal.message, error=str(refusal.code))
 
 
@@ -247,18 +247,18 @@ def _as_utf8(body: bytes, types: Sequence[str]) -> bytes:
         raise Problem(400, "The body is not in the character set that it names") from None
 
 
-def _json(value: Any) -> bytes:
+def _encode_json(value: Any) -> bytes:
     return json.dumps(value, separators=(",", ":")).encode()
 
 
 async def _send_error(problem: Problem, send: Send) -> None:
     code = _CODES.get(problem.error) or _CODES.get(problem.status, problem.status)
     code = int(problem.error) if problem.error and problem.error.isdigit() else code
-    body = _json({"error_code": code, "message": problem.detail[:_MESSAGE_SHOWN]})
-    await _send(send, int(str(code)[:3]), body, MEDIA_TYPES[0], problem.headers)
+    body = _encode_json({"error_code": code, "message": problem.detail[:_MESSAGE_SHOWN]})
+    await _send_response(send, int(str(code)[:3]), body, MEDIA_TYPES[0], problem.headers)
 
 
-async def _send(
+async def _send_response(
     send: Send, status: int, body: bytes, media_type: str, more: Sequence[tuple[str, str]]
 ) -> None:
     content = [("content-type", media_type), ("content-length", str(len(body)))]

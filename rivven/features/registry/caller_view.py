@@ -17,7 +17,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants.topic_sharing import export_granting_read
 from rivven.core.time_slices import current_time_slice
 from rivven.features.registry.imported_schemas import IMPORTED, PARTS, imported_index
-from rivven.http.admin.routes import AdminRequest, denied
+from rivven.http.admin.routes import AdminRequest, forbidden_problem
 from rivven.protocol.namespaces import realm_of, strip_namespace_prefix
 from rivven.types import Operation, ResourceType
 
@@ -51,11 +51,11 @@ class RegistryView:
         self.require(Operation.DESCRIBE, subject)
         return self._imported_registry(alias), subject.removeprefix(f":{IMPORTED}{alias}:")
 
-    def imports_with(self, schema_id: int = -1, guid: bytes = b"") -> Iterator[SubjectIndex]:
+    def imports_containing_schema(self, schema_id: int = -1, guid: bytes = b"") -> Iterator[SubjectIndex]:
         """Yields the registry of each readable imported topic whose subjects have this id or GUID."""
         if self.call.translation:
             for stored, alias in self.call.translation.aliases.items():
-                if (exporter := self._exporter(stored)) is None:
+                if (exporter := self._exporter_registry(stored)) is None:
                     continue
                 schemas = [*exporter.with_guid(guid), exporter.by_id(schema_id)]
                 ids = {schema.id for schema in schemas if schema and not schema.context}
@@ -65,7 +65,7 @@ class RegistryView:
                 if used and self.sees(f"{alias}-value"):
                     yield self._imported_registry(alias)
 
-    def _exporter(self, stored: str) -> Subjects | None:
+    def _exporter_registry(self, stored: str) -> Subjects | None:
         image = self._root.image
         if export_granting_read(image, self.call.chosen, stored) is None:
             return None
@@ -73,8 +73,8 @@ class RegistryView:
 
     def _imported_registry(self, alias: str) -> SubjectIndex:
         stored = self._stored_topic_name(alias)
-        if (exporter := self._exporter(stored)) is None or self.call.realm is None:
-            raise denied()
+        if (exporter := self._exporter_registry(stored)) is None or self.call.realm is None:
+            raise forbidden_problem()
         # Weakly keyed by the exporter's registry, so that erasing or replacing that drops the cached copies.
         kept = self.call.realm.parts.setdefault("imported schemas", weakref.WeakKeyDictionary())
         by_topic = kept.setdefault(exporter, {})

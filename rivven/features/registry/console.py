@@ -16,7 +16,7 @@ from rivven.cluster.metadata.registry.index import SubjectIndex
 from rivven.cluster.metadata.registry.records import RegistryRefusal, StoredSchema, SubjectVersion, in_context
 from rivven.cluster.metadata.service import MetadataService
 from rivven.features.registry import console_forms
-from rivven.features.registry.application import problem_of
+from rivven.features.registry.application import refusal_to_problem
 from rivven.features.registry.backend import RegistryBackend
 from rivven.features.registry.caller_view import RegistryView
 from rivven.http.admin.large_responses import JSON
@@ -172,7 +172,7 @@ class RegistryPages:
     def __init__(self, root: MetadataService, backend: Callable[[], RegistryBackend]) -> None:
         self._root, self._backend = root, backend
 
-    def for_search(self, call: AdminRequest, topic: str) -> MessageSchemas:
+    def schemas_for_search(self, call: AdminRequest, topic: str) -> MessageSchemas:
         return MessageSchemas(self._root, call, topic)
 
     def find(self, call: AdminRequest, subject: str, version: int) -> tuple[int, tuple[Any, ...]] | None:
@@ -192,7 +192,7 @@ class RegistryPages:
         try:
             return answer(text=await self._backend().work("sample_value", found[1]))
         except RegistryRefusal as refusal:
-            raise problem_of(refusal) from None
+            raise refusal_to_problem(refusal) from None
 
     def routes(self) -> list[AnyRoute]:
         rights = Filter("the rights of the subject's topic")

@@ -55,7 +55,7 @@ def merge_contracts(*layers: Metadata | RuleSet | dict[str, Any] | None) -> str:
     return json.dumps(whole, sort_keys=True, separators=(",", ":"), ensure_ascii=False) if whole else ""
 
 
-def property_of(metadata: str, name: str) -> str | None:
+def metadata_property(metadata: str, name: str) -> str | None:
     found: str | None = json.loads(metadata or "{}").get("properties", {}).get(name)
     return found
 
@@ -68,4 +68,4 @@ def with_version_property(metadata: str, number: int | None) -> str:
 
 
 def reserved_fields(metadata: str) -> set[str]:
-    return {name.strip() for name in (property_of(metadata, "confluent:reserved") or "").split(",")} - {""}
+    return {name.strip() for name in (metadata_property(metadata, "confluent:reserved") or "").split(",")} - {""}

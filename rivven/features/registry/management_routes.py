@@ -50,7 +50,7 @@ class OfferedMode(Struct):
     mode: str | None
 
 
-async def delete(request: RegistryRequest) -> Any:
+async def delete_subject_or_version(request: RegistryRequest) -> Any:
     number = request.version if "version" in request.call.path else None
     permanent = request.flag("permanent")
     request.call.outcome = {"permanent": permanent}

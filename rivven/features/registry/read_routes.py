@@ -20,7 +20,7 @@ from rivven.cluster.metadata.registry.records import (
 from rivven.core.time_slices import current_time_slice
 from rivven.features.registry.imported_schemas import IMPORTED
 from rivven.features.registry.request import RegistryRequest, parse_number
-from rivven.http.admin.routes import Raw, denied
+from rivven.http.admin.routes import Raw, forbidden_problem
 from rivven.schemas.schema import AVRO, SCHEMA_TYPES
 from rivven.types import Operation
 
@@ -58,7 +58,7 @@ async def format_schema_text(request: RegistryRequest, index: SubjectIndex, sche
     return str(await request.backend.work("format_schema", tuple(index.source(schema)), name.lower()))
 
 
-async def describe(request: RegistryRequest, index: SubjectIndex, version: SubjectVersion) -> dict[str, Any]:
+async def describe_version(request: RegistryRequest, index: SubjectIndex, version: SubjectVersion) -> dict[str, Any]:
     schema = index.schema_of(version)
     return version_json(version, schema) | {"schema": await format_schema_text(request, index, schema)}
 
@@ -173,7 +173,7 @@ async def _find_version(request: RegistryRequest) -> tuple[SubjectIndex, Subject
 
 
 async def get_version(request: RegistryRequest) -> Any:
-    return await describe(request, *await _find_version(request))
+    return await describe_version(request, *await _find_version(request))
 
 
 async def get_version_text(request: RegistryRequest) -> Any:
@@ -194,7 +194,7 @@ async def latest_with_metadata(request: RegistryRequest) -> Any:
     for version in reversed(_requested_versions(request, index, subject)):
         properties = json.loads(index.schema_of(version).metadata or "{}").get("properties", {})
         if wanted.items() <= properties.items():
-            return await describe(request, index, version)
+            return await describe_version(request, index, version)
     raise RegistryRefusal(40403, "Schema not found")
 
 
@@ -227,7 +227,7 @@ async def _first_readable(
         raise RegistryRefusal(40403, f"Schema {name} differs between imported topics: {advice}")
     for use in [use for schema in schemas for use in own.uses(schema)][:1]:
         request.require(Operation.DESCRIBE, use.subject)  # Audits the denial.
-        raise denied()
+        raise forbidden_problem()
     raise RegistryRefusal(40403, f"Schema {name} not found")
 
 
@@ -251,7 +251,7 @@ async def _find_by_id(request: RegistryRequest) -> tuple[SubjectIndex, StoredSch
     schemas = [found for each in others or [context] if (found := index.by_id(number, each))]
     elsewhere = not context and request.context is None and subject not in index.subjects
     return await _first_readable(
-        request, schemas, [*request.imports_with(number)] if elsewhere else [], number
+        request, schemas, [*request.imports_containing_schema(number)] if elsewhere else [], number
     )
 
 
@@ -260,7 +260,7 @@ async def _find_by_guid(request: RegistryRequest) -> tuple[SubjectIndex, StoredS
         guid = UUID(request.call.path["guid"])
     except ValueError:
         raise RegistryRefusal(40403, "Schema not found") from None
-    imports = [*request.imports_with(guid=guid.bytes)]
+    imports = [*request.imports_containing_schema(guid=guid.bytes)]
     return await _first_readable(request, request.own.with_guid(guid.bytes), imports, guid)
 
 
@@ -287,7 +287,7 @@ async def ids_of_guid(request: RegistryRequest) -> Any:
         for each in own.with_guid(guid)
         if await request.may_read_any(own.uses(each))
     }
-    for index in request.imports_with(guid=guid):
+    for index in request.imports_containing_schema(guid=guid):
         for each in index.with_guid(guid):
             alias = request.import_of(index.uses(each)[0].subject)
             found.add((each.context or f"{IMPORTED}{alias}", each.id))

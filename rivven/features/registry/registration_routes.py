@@ -29,11 +29,11 @@ from rivven.features.registry.data_contracts import (
     Metadata,
     RuleSet,
     merge_contracts,
-    property_of,
+    metadata_property,
     reserved_fields,
     with_version_property,
 )
-from rivven.features.registry.read_routes import describe, schema_json
+from rivven.features.registry.read_routes import describe_version, schema_json
 from rivven.features.registry.request import SUBJECT_BYTES_MAX, RegistryRequest
 from rivven.schemas.schema import AVRO, PROTOBUF, REFERENCES_MAX, SCHEMA_BYTES_MAX, SCHEMA_TYPES, SchemaSource
 from rivven.text import hide_secrets, truncate_text
@@ -124,13 +124,13 @@ class CandidateSchema:
         metadata, rules = merge_contracts(offered.metadata), merge_contracts(offered.rule_set)
         given = full = replace(given, text=text, metadata=metadata, rule_set=rules)
         if index.mode(subject) != IMPORT:
-            full = _with_contract(given, offered, latest, config)
+            full = _apply_data_contract(given, offered, latest, config)
         _check_size(full)
         named = sorted((each.name, each.subject, each.version) for each in references)
         self._hashed = sha256(json.dumps([kind, identity, named, needed]).encode())
-        return self._with_digest(given), self._with_digest(full)
+        return self._add_digest_and_guid(given), self._add_digest_and_guid(full)
 
-    def _with_digest(self, schema: StoredSchema) -> StoredSchema:
+    def _add_digest_and_guid(self, schema: StoredSchema) -> StoredSchema:
         digest = self._hashed.copy()
         digest.update(json.dumps([schema.metadata, schema.rule_set]).encode())
         return replace(schema, digest=digest.hexdigest(), guid=UUID(bytes=digest.digest()[:16]))
@@ -139,7 +139,7 @@ class CandidateSchema:
         """Returns the schema `form` with the version number in its metadata set to `number`, or removed if
         that is None.
         """
-        return self._with_digest(replace(form, metadata=with_version_property(form.metadata, number)))
+        return self._add_digest_and_guid(replace(form, metadata=with_version_property(form.metadata, number)))
 
     def matching_versions(
         self, index: SubjectIndex, versions: Sequence[SubjectVersion], form: StoredSchema
@@ -150,7 +150,7 @@ class CandidateSchema:
         stored = [(version, index.schema_of(version)) for version in reversed(versions)]
         if same := [version for version, schema in stored if schema.digest == form.digest]:
             return same
-        if (named := property_of(form.metadata, VERSION_PROPERTY)) is not None:
+        if (named := metadata_property(form.metadata, VERSION_PROPERTY)) is not None:
             plain = self.with_version_number(form, None).digest
             return [each for each, schema in stored if str(each.version) == named and schema.digest == plain]
         for version, schema in stored:
@@ -217,8 +217,8 @@ class CandidateSchema:
         earlier = [(version, index.schema_of(version)) for version in versions if level != "NONE"]
         # Only versions with the same value of this metadata property must be compatible.
         if group := config.get("compatibilityGroup"):
-            own = property_of(schema.metadata, group)
-            earlier = [each for each in earlier if property_of(each[1].metadata, group) == own]
+            own = metadata_property(schema.metadata, group)
+            earlier = [each for each in earlier if metadata_property(each[1].metadata, group) == own]
         if config.get("validateFields") and (
             reasons := await self._reserved_field_violations(index, schema, versions)
         ):
@@ -289,7 +289,7 @@ def _reference_digests(index: SubjectIndex, schema: StoredSchema) -> tuple[str, 
     return tuple(sorted(digests.values()))
 
 
-def _with_contract(
+def _apply_data_contract(
     given: StoredSchema, offered: OfferedSchema, latest: StoredSchema | None, config: dict[str, Any]
 ) -> StoredSchema:
     """Returns the schema with its effective metadata and rule set; omitted ones come from `latest`."""
@@ -317,7 +317,7 @@ async def _find_registered(
         return []
     if offered.version == -1:  # The sender wants the schema to be the latest version.
         inherited = candidate.matching_versions(own, live[-1:], full)
-        numbered = [v for v in inherited if property_of(own.schema_of(v).metadata, VERSION_PROPERTY)]
+        numbered = [v for v in inherited if metadata_property(own.schema_of(v).metadata, VERSION_PROPERTY)]
         return numbered or candidate.matching_versions(own, live[-1:], given)
     if _CONTRACT_SETTINGS.isdisjoint(own.config(subject)):
         found = candidate.matching_versions(own, live, given) or candidate.matching_versions(own, live, full)
@@ -374,13 +374,13 @@ async def _register(
     elif reasons := await candidate.incompatibilities(own, subject, schema, own.live(subject)):
         refusal = f'Schema being registered is incompatible with an earlier schema for subject "{subject}"'
         raise RegistryRefusal(409, f"{refusal}, details: [{'; '.join(reasons)}]")
-    elif offered.version or property_of(schema.metadata, VERSION_PROPERTY) is not None:
+    elif offered.version or metadata_property(schema.metadata, VERSION_PROPERTY) is not None:
         schema = candidate.with_version_number(schema, max(own.subjects.get(subject, (0,))) + 1)
     made: SubjectVersion = await request.submit(RegisterSchema(subject, revision, schema, number))
     return made, request.own.by_id(made.id, schema.context) or schema
 
 
-async def look_up(request: RegistryRequest) -> Any:
+async def look_up_schema(request: RegistryRequest) -> Any:
     (index, subject), deleted = request.locate_anywhere(), request.flag("deleted")
     index.find(subject, -1, deleted=deleted)
     candidate = CandidateSchema(request)
@@ -394,7 +394,7 @@ async def look_up(request: RegistryRequest) -> Any:
     )
     for version in found or await candidate.find_resolved_match(index, versions, given, full):
         if index.subjects.get(subject, {}).get(version.version) == version:  # Unless deleted meanwhile.
-            return await describe(request, index, version)
+            return await describe_version(request, index, version)
     raise RegistryRefusal(40403, "Schema not found")
 
 

@@ -41,12 +41,12 @@ _OF_NAMESPACE = frozenset(
 )
 
 
-def _operations(bits: int) -> list[Operation]:
+def _operations_from_bits(bits: int) -> list[Operation]:
     return [each for each in Operation if bits >> each & 1]
 
 
-_GRANTED = {each: {each, *_operations(bits)} for each, bits in ALLOWED_BITS.items()}
-_DENIED = {each: _operations(bits) for each, bits in DENIED_BITS.items()}
+_GRANTED = {each: {each, *_operations_from_bits(bits)} for each, bits in ALLOWED_BITS.items()}
+_DENIED = {each: _operations_from_bits(bits) for each, bits in DENIED_BITS.items()}
 
 
 class _Names:
@@ -131,7 +131,7 @@ class HeldRights:
             for rule in own
             if rule.permission is Permission.ALLOW and rule.host == WILDCARD
         ]
-        self._held = _Grants([*held, *self.grants(each for role in roles for each in self._permits(role))])
+        self._held = _Grants([*held, *self.grants(each for role in roles for each in self._role_permits(role))])
         # The groups of a token's owner, and their roles, only take away.
         limiting = [f"Group:{group}" for groups in subject.owner_groups for group in groups]
         limiting += [f"Role:{role}" for role in owner_roles]
@@ -140,7 +140,7 @@ class HeldRights:
             (_grant_from_rule(rule) for rule in (*own, *of_owner) if rule.permission is Permission.DENY),
             denied=True,
         )
-        self._ceiling = None if subject.scope is None else _Grants(self.grants(self._scope(subject.scope)))
+        self._ceiling = None if subject.scope is None else _Grants(self.grants(self._scope_permits(subject.scope)))
         self.administers = self.holds(_ADMINISTER)
         """Whether the subject has Alter on the tenant or namespace, and so manages all its roles and ACLs."""
 
@@ -156,9 +156,9 @@ class HeldRights:
         from ACLs that name the role.
         """
         allowed = (rule for rule in self._acls.get(f"Role:{role}", ()) if rule.permission is Permission.ALLOW)
-        return [*self.grants(self._permits(role)), *map(_grant_from_rule, allowed)]
+        return [*self.grants(self._role_permits(role)), *map(_grant_from_rule, allowed)]
 
-    def denies_through(self, role: str) -> bool:
+    def has_deny_acl_for_role(self, role: str) -> bool:
         """Whether an ACL denies something to the members of a role."""
         return any(rule.permission is Permission.DENY for rule in self._acls.get(f"Role:{role}", ()))
 
@@ -180,19 +180,19 @@ class HeldRights:
         """
         return self.administers or all(self.holds(Grant(right, each.pattern)) for each in grants)
 
-    def _permits(self, role: str) -> Iterator[Permit]:
+    def _role_permits(self, role: str) -> Iterator[Permit]:
         yield from BUILT_IN_ROLES.get(role, ())
         for store in self._stores:
             if role in store.roles:
                 yield from store.roles[role].permits
 
-    def _scope(self, entries: Iterable[str]) -> list[Permit]:
+    def _scope_permits(self, entries: Iterable[str]) -> list[Permit]:
         try:
             parsed = list(map(parse_entry, entries))
         except WordError:
             return []
         return [
-            each for entry in parsed for each in (self._permits(entry) if isinstance(entry, str) else [entry])
+            each for entry in parsed for each in (self._role_permits(entry) if isinstance(entry, str) else [entry])
         ]
 
 
@@ -209,7 +209,7 @@ def refusal_reason(
         concerned = concerned or bool(grants)
         if rights.administers:
             continue
-        if rights.denies_through(role):
+        if rights.has_deny_acl_for_role(role):
             return f"an ACL denies something to the role {role}"
         for grant in grants:
             if not rights.covers(right, [grant]):

@@ -1,7 +1,7 @@
 """Deletes tenants and namespaces: every node does its part of each deletion that the metadata lists.
 
 A deletion is an `Ending` in the metadata. An *erasure* is a deletion that also destroys the tenant's keys. On
-each node, one task for each deletion repeats `_advance` until the `Ending` is gone:
+each node, one task for each deletion repeats `_run_deletion_steps` until the `Ending` is gone:
 
 1. Delete the realm's topics and group settings, in batches.
 2. Clear the realm's transactions and groups from the coordinator partitions (*shards*) that this node leads,
@@ -102,7 +102,7 @@ class RealmDeleter:
         delay, logged = POLL_SECONDS, ""
         while ending.number in self._deletions.by_number:
             try:
-                problem = await self._advance(ending)
+                problem = await self._run_deletion_steps(ending)
             except (RivvenError, OSError) as error:
                 problem = str(error)
             self._problems[ending.number] = problem
@@ -118,7 +118,7 @@ class RealmDeleter:
         event = AuditEvent("cluster_change", "ended", f"{kind}:{ending.realm}", details=details)
         self._s.trail.record(by_operator(event, ending.realm))
 
-    async def _advance(self, ending: Ending) -> str:
+    async def _run_deletion_steps(self, ending: Ending) -> str:
         """Does this node's pending deletion steps. Returns what is still awaited. Raises RivvenError."""
         metadata = self._s.metadata
         while ending.number in self._deletions.by_number and (

@@ -25,7 +25,7 @@ class TenantKeys:
     def _has_keyring(self) -> bool:
         return self._encryption.provider.name == "file"
 
-    async def name_for(self, tenant: str, asked: str | None) -> str:
+    async def choose_kek_name(self, tenant: str, asked: str | None) -> str:
         """Returns the validated KEK name for a new tenant. Raises RivvenError."""
         encryption = self._encryption
         if self._has_keyring:

@@ -28,7 +28,7 @@ from rivven_shared.extras import how_to_install
 _log = logging.getLogger("rivven.oidc")
 
 
-def settings_of(issuer: IdpIssuer) -> OidcIssuerConfig:
+def issuer_settings(issuer: IdpIssuer) -> OidcIssuerConfig:
     """Converts a stored issuer to its settings, without validating again. It never has a `ca_path`."""
     return OidcIssuerConfig.model_construct(**structs.asdict(issuer))
 
@@ -40,7 +40,7 @@ def check_issuer(issuer: IdpIssuer, networks: Sequence[str], insecure: bool) -> 
     if missing_modules():
         reason = f"identity providers need the extra oidc; the operator installs it: {how_to_install('oidc')}"
         raise RivvenError(reason, ErrorCode.SECURITY_DISABLED)
-    url = settings_of(issuer).document_url
+    url = issuer_settings(issuer).document_url
     if problem := url_problem(url, insecure):
         raise InvalidRequest(f"{url} {problem}")
     with suppress(ValueError):
@@ -67,7 +67,7 @@ class TenantIssuers:
     def read(self) -> None:
         """Reloads the issuers and their role bindings from the metadata."""
         stored = self._metadata.image.of(IdpIssuers).by_name.values()
-        settings = [(settings_of(issuer), issuer.ca_pem) for issuer in stored]
+        settings = [(issuer_settings(issuer), issuer.ca_pem) for issuer in stored]
         if settings and missing_modules():
             _log.warning("a tenant's identity providers need the extra oidc: %s", how_to_install("oidc"))
         self._sources = [key_source(each, self._insecure, ca_pem) for each, ca_pem in settings]

@@ -111,7 +111,7 @@ class TenantRules:
         self._check(realm, Operation.RBAC_POLICY_MANAGE, role, permit)
         old = self._roles(realm).roles.get(role, DynamicRole(role, ()))
         permits = old.permits if _has_permission(old.permits, permit) else (*old.permits, permit)
-        return self._change(realm, {realm: PutRole(DynamicRole(role, permits, old.description), True)})
+        return self._build_change_command(realm, {realm: PutRole(DynamicRole(role, permits, old.description), True)})
 
     def remove_policy(self, realm: str, role: str, permit: Permit) -> ChangeRules:
         """Returns the command that removes a permission. An emptied role stays, with its members."""
@@ -120,13 +120,13 @@ class TenantRules:
         if old is None or not _has_permission(old.permits, permit):
             raise RivvenError("there is no such policy", ErrorCode.RESOURCE_NOT_FOUND)
         permits = tuple(left for each in old.permits if (left := _without_actions(each, permit)).actions)
-        return self._change(realm, {realm: PutRole(DynamicRole(role, permits, old.description), True)})
+        return self._build_change_command(realm, {realm: PutRole(DynamicRole(role, permits, old.description), True)})
 
     def assign(self, realm: str, role: str, member: str) -> ChangeRules:
         """Returns the command that grants a role. A delegate's grant is stored only where the role is defined
         now: tenant-wide, it would also bring whatever another namespace later defines under that name.
         """
-        self._require_within(realm)
+        self._require_realm_in_tenant(realm)
         defined = [each for each in self._realms_with_rules(realm) if self._defines_role(each, role)]
         everywhere = role in BUILT_IN_ROLES or self._defines_role(self._tenant, role)
         chosen = [realm] if everywhere or not defined or self._administers(realm) else defined
@@ -134,13 +134,13 @@ class TenantRules:
             self._check(each, Operation.RBAC_ASSIGNMENT_MANAGE, role)
         if not (everywhere or defined):
             raise RivvenError("there is no such role; give it a policy first", ErrorCode.RESOURCE_NOT_FOUND)
-        return self._change(realm, dict.fromkeys(chosen, GrantRole(role, (member,))))
+        return self._build_change_command(realm, dict.fromkeys(chosen, GrantRole(role, (member,))))
 
     def unassign(self, realm: str, role: str, member: str) -> ChangeRules:
         """Returns the command that revokes a role from `member` (``User:bob``) in a namespace, or in a tenant
         and its namespaces.
         """
-        self._require_within(realm)
+        self._require_realm_in_tenant(realm)
         bound = [
             each for each in self._realms_with_rules(realm) if member in self._roles(each).members_of(role)
         ]
@@ -151,10 +151,10 @@ class TenantRules:
                 f"there is no such grouping (assignment of a role to a member) in {realm}",
                 ErrorCode.RESOURCE_NOT_FOUND,
             )
-        return self._change(realm, dict.fromkeys(bound, RevokeRole(role, (member,))))
+        return self._build_change_command(realm, dict.fromkeys(bound, RevokeRole(role, (member,))))
 
     def _check(self, realm: str, right: Operation, role: str, *added: Permit) -> None:
-        self._require_within(realm)
+        self._require_realm_in_tenant(realm)
         if self._administers(realm):
             return
         if self._in_policy(role):
@@ -164,13 +164,13 @@ class TenantRules:
         if reason := refusal_reason(map(self._held_rights, self._realms_of_roles(realm)), right, role, added):
             raise NotDelegated(reason)
 
-    def _require_within(self, realm: str) -> None:
+    def _require_realm_in_tenant(self, realm: str) -> None:
         if self._within not in (realm, tenant_of(realm)):
             raise NotDelegated(f"the policy's object is outside of {self._within}")
         if realm != self._tenant:
             self._realms.namespace(realm)
 
-    def _change(self, checked: str, commands: dict[str, Any]) -> ChangeRules:
+    def _build_change_command(self, checked: str, commands: dict[str, Any]) -> ChangeRules:
         changes = tuple(
             InRealm(realm, self._realm_number(realm), command) for realm, command in commands.items()
         )

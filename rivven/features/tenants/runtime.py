@@ -27,10 +27,10 @@ class TenantRuntime:
 
             self._keys = TenantKeys(s.storage.encryption, s.metadata)
 
-    async def key_for(self, tenant: str, asked: str | None) -> str | None:
+    async def new_tenant_key_name(self, tenant: str, asked: str | None) -> str | None:
         """Returns the name of a new tenant's key, or None without encryption. Raises RivvenError."""
         if self._keys is not None and self._encrypts:
-            return await self._keys.name_for(tenant, asked)
+            return await self._keys.choose_kek_name(tenant, asked)
         if asked is not None:
             raise InvalidRequest(
                 "a tenant can have an encryption key only where storage.encryption is enabled"

@@ -132,12 +132,12 @@ def oauth_scope(realm: str, scope: Sequence[str], wishes: Sequence[Wish], reques
     """
     permits = [permit for permit in map(parse_entry, scope) if isinstance(permit, Permit)]
     granted = rights_of((grant for permit in permits for grant in grants_of(permit)), implied=True)
-    if not requested or not all(_fulfils(granted, realm, wish) for wish in wishes):
+    if not requested or not all(_grants_requested_permission(granted, realm, wish) for wish in wishes):
         requested = sorted({word for permit in permits for word in _to_oauth_scopes(realm, permit)})
     return " ".join(quote(word, _IN_OAUTH_SCOPE) for word in requested)
 
 
-def _fulfils(granted: Rights, realm: str, wish: Wish) -> bool:
+def _grants_requested_permission(granted: Rights, realm: str, wish: Wish) -> bool:
     """Whether the permissions `granted` satisfy one (action, object) pair that a token exchange has
     requested. If the pair names no action, any permission on the object satisfies it.
     """
@@ -147,10 +147,10 @@ def _fulfils(granted: Rights, realm: str, wish: Wish) -> bool:
         wanted = {each: field for each, field in wanted.items() if each.resource_type not in _OF_TENANT}
     if name != realm or (wish[0] in _MANAGING and not wanted):
         return False
-    return bool(intersect_rights(wanted, granted)) if wish[0] is None else _covers(granted, wanted)
+    return bool(intersect_rights(wanted, granted)) if wish[0] is None else _covers_permissions(granted, wanted)
 
 
-def _covers(granted: Rights, wanted: Rights) -> bool:
+def _covers_permissions(granted: Rights, wanted: Rights) -> bool:
     both = intersect_rights(wanted, granted)
     return all(both.get(pattern, 0) == field for pattern, field in wanted.items())
 
@@ -161,7 +161,7 @@ def _to_oauth_scopes(realm: str, permit: Permit) -> list[str]:
     for word in {word for word, _ in POLICY_ACTIONS.values()} - {WILDCARD}:
         [pair] = policies_of(realm, part := Permit(permit.resource, (word,)))
         fits = pair[0] in POLICY_ACTIONS and pair[1].partition(":")[0] in POLICY_ACTIONS[pair[0]][1]
-        if fits and _covers(granted, rights_of(grants_of(part), implied=False)):
+        if fits and _covers_permissions(granted, rights_of(grants_of(part), implied=False)):
             pairs.append(pair)
     if permit.resource == CLUSTER and WILDCARD in permit.actions:
         pairs += policies_of(realm, Permit(WILDCARD, (WILDCARD,)))

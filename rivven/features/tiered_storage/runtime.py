@@ -102,12 +102,12 @@ def _set_up_keys(s: Services, store: RemoteStore, tiering: Tiering) -> None:
     s.tasks.spawn(resealer.run(), "re-encryption of pieces")
 
 
-def _identity(s: Services) -> tuple[str, int]:
+def _cluster_identity(s: Services) -> tuple[str, int]:
     return s.metadata.image.cluster_id, s.metadata.image.of(Identifiers).generation
 
 
 async def _check_owner(s: Services, store: RemoteStore) -> None:
-    await store.check_owner(*_identity(s))
+    await store.check_owner(*_cluster_identity(s))
     if store.superseded:
         raise ForeignPrefix("another copy of this cluster uses the prefix in the bucket")
 
@@ -128,7 +128,7 @@ async def _mark_backup_off(s: Services, store: RemoteStore) -> None:
     """Marks this node's last backup heartbeat as `turned_off`. Otherwise a restore would conclude from the
     missing heartbeats that this cluster is gone.
     """
-    key = object_format.heartbeat_key(_identity(s)[1], s.metadata.node_id)
+    key = object_format.heartbeat_key(_cluster_identity(s)[1], s.metadata.node_id)
     with suppress(Missing, Altered):
         beat, _ = await object_format.read_label(store.bucket, key, object_format.WriterHeartbeat)
         store.check_writable()
@@ -140,7 +140,7 @@ async def _keep_bucket_claimed(s: Services, opened: OpenedBucket, store: RemoteS
     noted = s.replicas.backs_up
     while True:
         try:
-            await store.claim(*_identity(s))
+            await store.claim(*_cluster_identity(s))
             if not noted:
                 await _mark_backup_off(s, store)
                 noted = True

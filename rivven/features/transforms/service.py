@@ -56,7 +56,7 @@ from rivven.features.transforms.routes.models import (
 from rivven.features.transforms.start import TransformsFeature
 from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.problem_details import Problem, not_found
-from rivven.http.admin.routes import AdminRequest, denied
+from rivven.http.admin.routes import AdminRequest, forbidden_problem
 from rivven.http.admin.services import AdminServices
 from rivven.http.console.consumers import Consumers
 from rivven.http.relay.in_process_client import partitions_of
@@ -254,7 +254,7 @@ class TransformService:
         token, _ = await rights.tokens.issue(terms)
         if not anonymous and (users.no_longer_valid(credential, None) or not token.local_owner):
             await rights.tokens.revoke(token.token_id)  # The user was deleted or recreated meanwhile.
-            raise denied()
+            raise forbidden_problem()
         return token.token_id
 
     async def delete(self, call: AdminRequest) -> None:
@@ -303,7 +303,7 @@ class TransformService:
             with suppress(RivvenError):  # Without a controller, running transforms continue.
                 await self._reconcile(call, rights, rights.transforms.get(name))
             if not isinstance(rights.origin(name, ""), str):
-                claims = _claims(rights.transforms.get(name), rights) | realm_claims
+                claims = _deployment_statement_fields(rights.transforms.get(name), rights) | realm_claims
                 statement = await self._feature.modules.sign("deployment", claims)
                 items.append(AssignedDeployment(name=name, serial=claims["serial"], statement=statement))
         return RunnerAssignments(items=items)
@@ -410,7 +410,7 @@ class TransformService:
             del kept[next(iter(kept))]
 
 
-def _claims(transform: Transform, rights: TransformRights) -> dict[str, Any]:
+def _deployment_statement_fields(transform: Transform, rights: TransformRights) -> dict[str, Any]:
     """Returns the claims of the signed statement that describes the current deployment to a runner."""
     current, back, group = transform.current, transform.fallback, group_of(transform.name)
     deployment = current.deployment

@@ -23,7 +23,7 @@ from rivven.errors import RivvenError
 from rivven.http.admin.authz import (
     NAME_LENGTH_MAX,
     OperationInfo,
-    explainer_for,
+    explainer_for_realm,
     explanation_for_caller,
     is_disabled,
 )
@@ -169,7 +169,7 @@ class DenialRoutes:
         return found, [node for node, answer in answers.items() if answer is None]
 
     def _denial_info(self, there: AdminRequest, denial: Denial, *, by_address: bool) -> DenialInfo:
-        subject, explainer = denial.subject, explainer_for(there, self._root)
+        subject, explainer = denial.subject, explainer_for_realm(there, self._root)
         account = _explain_denial(explainer, denial, anywhere=not by_address)
         allowed = account.explanation.decision.allowed
         return DenialInfo(

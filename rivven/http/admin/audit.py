@@ -289,7 +289,7 @@ def _event_filter(call: AdminRequest[object, SearchQuery]) -> EventFilter:
     )
 
 
-async def _search(
+async def _search_trail(
     services: AuditServices, trails: Callable[[], TenantTrailAccess], call: AdminRequest[object, SearchQuery]
 ) -> Events:
     query, wanted = call.query, _event_filter(call)
@@ -444,7 +444,7 @@ def routes(services: AuditServices, trails: Callable[[], TenantTrailAccess]) -> 
         ),
         _trail_route(
             "/v1/audit/events",
-            partial(_search, services, trails),
+            partial(_search_trail, services, trails),
             "The newest audit events of this node or of a tenant, page by page; a tenant needs Alter",
             Events,
             query=SearchQuery,

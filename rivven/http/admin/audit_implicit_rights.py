@@ -79,14 +79,14 @@ class _SurveyedRealm(NamedTuple):
         return self.realm.partition("/")[2]
 
 
-def _grants_on(kind: ResourceType, name: str, *operations: Operation) -> list[Grant]:
+def _grants_on_resource(kind: ResourceType, name: str, *operations: Operation) -> list[Grant]:
     return [Grant(each, Pattern(kind, name, PatternType.LITERAL)) for each in operations]
 
 
 def _grants_to_create(topic: str) -> list[Grant]:
     """Returns the two rights of which either lets a user create the topic."""
-    on_cluster = _grants_on(ResourceType.CLUSTER, CLUSTER_NAME, Operation.CREATE)
-    return [*_grants_on(ResourceType.TOPIC, topic, Operation.CREATE), *on_cluster]
+    on_cluster = _grants_on_resource(ResourceType.CLUSTER, CLUSTER_NAME, Operation.CREATE)
+    return [*_grants_on_resource(ResourceType.TOPIC, topic, Operation.CREATE), *on_cluster]
 
 
 def _roles_in_scopes(scopes: Iterable[tuple[str, ...] | None]) -> tuple[str, ...]:
@@ -200,7 +200,7 @@ class NeedSurvey:
         operations = (Operation.READ, Operation.DESCRIBE) if surveyed.realm else (Operation.READ,)
         for name, topic in list(self._image.topics.items()):
             if topic.internal and prefix_of(name) == surveyed.prefix:
-                rights = _grants_on(ResourceType.TOPIC, strip_namespace_prefix(name), *operations)
+                rights = _grants_on_resource(ResourceType.TOPIC, strip_namespace_prefix(name), *operations)
                 yield FoundNeed("internal", surveyed.namespace, rights=tuple(rights))
 
     def _needs_of_masks(self, surveyed: _SurveyedRealm) -> Iterator[FoundNeed]:
@@ -210,8 +210,8 @@ class NeedSurvey:
                 continue
             for rule in self._image.rules_covering(name):
                 if isinstance(rule.config, MaskField) and rule.config.when == "read":
-                    lift = _grants_on(ResourceType.RULE, rule.name, Operation.UNMASK)
-                    read = _grants_on(ResourceType.TOPIC, strip_namespace_prefix(name), Operation.READ)
+                    lift = _grants_on_resource(ResourceType.RULE, rule.name, Operation.UNMASK)
+                    read = _grants_on_resource(ResourceType.TOPIC, strip_namespace_prefix(name), Operation.READ)
                     yield FoundNeed("mask", surveyed.namespace, rights=(*lift, *read))
 
     def _needs_of_token_owners(self) -> Iterator[FoundNeed]:
@@ -240,11 +240,11 @@ class NeedSurvey:
         for group, writer in list(configs.writers.items()):
             if prefix_of(group) != surveyed.prefix or not (topic := configs.text(group, DEAD_LETTER_TOPIC)):
                 continue
-            to_write = _grants_on(ResourceType.TOPIC, topic, Operation.WRITE)
+            to_write = _grants_on_resource(ResourceType.TOPIC, topic, Operation.WRITE)
             if surveyed.prefix + topic not in self._image.topics:
                 to_write += _grants_to_create(topic)
             copies = configs.text(group, DEAD_LETTER_COPY) == "true"
-            to_read = _grants_on(
+            to_read = _grants_on_resource(
                 ResourceType.TOPIC, WILDCARD, Operation.READ if copies else Operation.DESCRIBE
             )
             reason = f"the dead letters of the group {strip_namespace_prefix(group)} need it"
@@ -264,7 +264,7 @@ class NeedSurvey:
                 # Without the right to lift a mask, the transform would go on with other input.
                 for rule in self._image.rules_covering(surveyed.prefix + deployed.deployment.input):
                     if isinstance(rule.config, MaskField):
-                        rights += _grants_on(ResourceType.RULE, rule.name, Operation.UNMASK)
+                        rights += _grants_on_resource(ResourceType.RULE, rule.name, Operation.UNMASK)
                 reason = f"the transform {transform.name} needs it"
                 if deployed is not transform.current:
                     reason += " to roll back"
@@ -290,8 +290,8 @@ class NeedSurvey:
             # Only the runner's own file says which topics a source writes.
             operations = Operation.WRITE, Operation.READ, Operation.DESCRIBE_CONFIGS
             rights = (
-                *_grants_on(ResourceType.TRANSACTIONAL_ID, f"connect.{name}", Operation.WRITE),
-                *_grants_on(ResourceType.TOPIC, WILDCARD, *operations),
+                *_grants_on_resource(ResourceType.TRANSACTIONAL_ID, f"connect.{name}", Operation.WRITE),
+                *_grants_on_resource(ResourceType.TOPIC, WILDCARD, *operations),
                 *_grants_to_create(WILDCARD),
             )
             runner = reports[name][0].principal if name in reports else ""

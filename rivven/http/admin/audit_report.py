@@ -205,7 +205,7 @@ def _all_grants(services: AdminServices, call: AdminRequest) -> Iterator[_Given]
     image, roles = services.metadata.image, (call.realm or services).roles
     namespaces = image.realms.namespaces_of(managed_tenant(call)) if call.realm else []
     for role in roles.roles():
-        yield from _permissions("", role.name, role.permits, role.source)
+        yield from _role_permission_entries("", role.name, role.permits, role.source)
     for each in roles.bindings():
         yield _Given("role", "", member_text(each.member), f"role:{each.role}", each.source)
     if call.realm is None:
@@ -219,13 +219,13 @@ def _all_grants(services: AdminServices, call: AdminRequest) -> Iterator[_Given]
         if (inner := image.realms.images.get(namespace.name)) is not None:
             short, store = namespace.name.partition("/")[2], inner.of(Roles)
             for name, stored in list(store.roles.items()):
-                yield from _permissions(short, name, stored.permits, "metadata")
+                yield from _role_permission_entries(short, name, stored.permits, "metadata")
             for name, member in list(store.bindings()):
                 yield _Given("role", short, member_text(member), f"role:{name}")
             yield from _acls_and_transforms(short, inner)
 
 
-def _permissions(namespace: str, role: str, permits: Iterable[Permit], source: str) -> Iterator[_Given]:
+def _role_permission_entries(namespace: str, role: str, permits: Iterable[Permit], source: str) -> Iterator[_Given]:
     for permit in permits:
         name = f"{','.join(permit.actions)} on {permit.resource}"
         yield _Given("permission", namespace, f"role:{role}", name, source, permit)

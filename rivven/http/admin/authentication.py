@@ -116,7 +116,7 @@ class RequestAuthentication:
         if not peer.tls:
             return self._authenticate_without_tls(authorization)
         if not authorization and peer.certificate is None:
-            raise unauthenticated()
+            raise unauthenticated_problem()
         login = None if self._logins is None else self._logins()
         by = (
             self._verifiers
@@ -164,7 +164,7 @@ class RequestAuthentication:
                 self._admission.failure_answered(peer.host)
         if isinstance(step, Rejected) and step.code is ErrorCode.REQUEST_TIMED_OUT:
             raise Problem(503, step.text, error=step.code.name, headers=[("Retry-After", "1")])
-        raise unauthenticated()
+        raise unauthenticated_problem()
 
     def _audit_login(
         self, mechanism: str, peer: HttpPeer, realm: str, who: Authenticated | None = None, reason: str = ""
@@ -192,7 +192,7 @@ class RequestAuthentication:
                 " so change it",
             )
         if not self._anonymous:
-            raise unauthenticated()
+            raise unauthenticated_problem()
         return Authenticated(ANONYMOUS), NONE
 
     def _has_expired(self, identity: Authenticated) -> bool:
@@ -244,7 +244,7 @@ class RequestAuthentication:
         return certificates.verify(peer.certificate, self._clock.now_ms())
 
 
-def unauthenticated() -> Problem:
+def unauthenticated_problem() -> Problem:
     """Returns the 401 problem, which is the same for all missing or wrong credentials."""
     return Problem(
         401, "log in with a user and password, a token or a client certificate", headers=CHALLENGES

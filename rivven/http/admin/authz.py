@@ -30,7 +30,7 @@ from rivven.core.permission_actions import (
     parse_policy,
 )
 from rivven.http.admin.problem_details import Problem, not_found
-from rivven.http.admin.routes import AdminRequest, AnyRoute, Query, Route, denied, tenant_only_field
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Query, Route, forbidden_problem, tenant_only_field
 from rivven.identity.authenticator import Credential
 from rivven.identity.tokens import in_ranges
 from rivven.protocol.namespaces import tenant_of
@@ -209,7 +209,7 @@ class AuthzRoutes:
         self._realms = realms
 
     def _explainer(self, call: AdminRequest) -> Explainer:
-        return explainer_for(call, self._root)
+        return explainer_for_realm(call, self._root)
 
     def _parse_action_and_resource(
         self, call: AdminRequest[object, Query], action: str, resource: str
@@ -236,7 +236,7 @@ class AuthzRoutes:
             return call, actions
         bound = call.identity.credential.kind in BOUND_KINDS and "/" in call.identity.principal.realm
         if bound or tenant_of(name) != tenant_of(call.chosen):
-            raise denied()
+            raise forbidden_problem()
         if (realm := self._realms.of(name)) is None:
             raise not_found("there is no such namespace")
         call.access.mark_self_service()  # From here on, the other realm is asked.
@@ -347,7 +347,7 @@ class AuthzRoutes:
                 Operation.DESCRIBE, ResourceType.DELEGATION_TOKEN, [token.token_id]
             )
             if hidden:
-                raise denied()
+                raise forbidden_problem()
         if query.principal or query.groups:
             raise Problem(422, "a token acts as its owner: give no principal or groups with it")
         credential = Credential("token", token.token_id, token.version)
@@ -388,7 +388,7 @@ def is_disabled(call: AdminRequest, realms: LiveRealms, subject: Subject) -> boo
     return user is not None and not user.enabled
 
 
-def explainer_for(call: AdminRequest, of_root: Explainer) -> Explainer:
+def explainer_for_realm(call: AdminRequest, of_root: Explainer) -> Explainer:
     if (realm := call.realm) is None:
         return of_root
     walled = partial(_tenant_isolation_denial, realm)
@@ -482,8 +482,8 @@ def _decision_fields(account: Account, with_roles: bool) -> dict[str, Any]:
         decided_by=decision.engine if decision.verdict is not Verdict.NO_OPINION else "",
         rule=decision.rule,
         reason=decision.reason,
-        verdicts=[_verdict(name, verdict) for name, verdict in found.verdicts],
-        denials=[_verdict(denial.engine, denial) for denial in account.denials],
+        verdicts=[_verdict_info(name, verdict) for name, verdict in found.verdicts],
+        denials=[_verdict_info(denial.engine, denial) for denial in account.denials],
         remedies=[
             RemedyInfo(kind=remedy.kind, text=remedy.text, command=remedy.command, host=remedy.host)
             for remedy in account.remedies
@@ -494,7 +494,7 @@ def _decision_fields(account: Account, with_roles: bool) -> dict[str, Any]:
     )
 
 
-def _verdict(engine: str, decision: Decision) -> VerdictInfo:
+def _verdict_info(engine: str, decision: Decision) -> VerdictInfo:
     return VerdictInfo(
         engine=engine, verdict=decision.verdict.value, rule=decision.rule, reason=decision.reason
     )

@@ -7,7 +7,7 @@ import asyncio
 from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
-from rivven.http.admin.resource_name_listing import NameSource, names_for
+from rivven.http.admin.resource_name_listing import NameSource, names_visible_to_caller
 from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.rights.authorizer_chain import AuthorizerChain
@@ -39,7 +39,7 @@ def routes(chain: AuthorizerChain, names: NameSource) -> list[AnyRoute]:
             for policy in engine.policies
         }
         shown = page(found.values(), lambda policy: policy.id, _policy_info, call.query)
-        known = names_for(call, names)
+        known = names_visible_to_caller(call, names)
         for item in shown.items:
             item.warnings = unknown_names(found[item.id], known)
             await asyncio.sleep(0)  # The search for a similar name may take milliseconds.

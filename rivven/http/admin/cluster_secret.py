@@ -77,14 +77,14 @@ async def reports_of_members(services: AdminServices) -> Reports:
     reports: Reports = {}
     unasked = [services.broker.node_id]
     while unasked:
-        answers = await asyncio.gather(*(_report_of(services, node_id) for node_id in unasked))
+        answers = await asyncio.gather(*(_fetch_secret_report(services, node_id) for node_id in unasked))
         reports.update(zip(unasked, answers, strict=True))
         named = {key for each in answers if isinstance(each, SecretReport) for key in each.members}
         unasked = list(named - reports.keys())
     return dict(sorted(reports.items()))
 
 
-async def _report_of(services: AdminServices, node_id: int) -> SecretReport | str:
+async def _fetch_secret_report(services: AdminServices, node_id: int) -> SecretReport | str:
     from rivven.http.relay.console_node_calls import ListSecrets
 
     node = services.metadata.image.nodes.by_id.get(node_id)
@@ -97,14 +97,14 @@ async def _report_of(services: AdminServices, node_id: int) -> SecretReport | st
         return "it is down or does not answer; start it, or replace or remove it if it is lost"
 
 
-def verdicts_of(reports: Reports, expected: Sequence[str]) -> list[NodeSecrets]:
+def judge_member_secrets(reports: Reports, expected: Sequence[str]) -> list[NodeSecrets]:
     """Judges each member by the ids that it should have, the one in use first."""
     verdicts = []
     for node_id, report in reports.items():
         if isinstance(report, str):
             verdicts.append(NodeSecrets(id=node_id, verdict="not_proven", secret_ids=None, problems=[report]))
             continue
-        problems = list(_differences(report, list(expected)))
+        problems = list(_secret_id_differences(report, list(expected)))
         verdict: Literal["differs", "proven"] = "differs" if problems else "proven"
         verdicts.append(
             NodeSecrets(id=node_id, verdict=verdict, secret_ids=report.running, problems=problems)
@@ -112,7 +112,7 @@ def verdicts_of(reports: Reports, expected: Sequence[str]) -> list[NodeSecrets]:
     return verdicts
 
 
-def _differences(report: SecretReport, expected: list[str]) -> Iterator[str]:
+def _secret_id_differences(report: SecretReport, expected: list[str]) -> Iterator[str]:
     if report.running != expected:
         yield f"it has {_format_ids(report.running)}, but should have {_format_ids(expected)}"
     if report.unreadable:
@@ -133,7 +133,7 @@ def routes(services: AdminServices) -> list[AnyRoute]:
         if services.membership is None:
             raise InvalidRequest("this broker is in no cluster, so it has no cluster secret")
         expected = list(dict.fromkeys(filter(None, (call.query.uses, call.query.accepts))))
-        nodes = verdicts_of(await reports_of_members(services), expected)
+        nodes = judge_member_secrets(await reports_of_members(services), expected)
         return SecretVerdicts(proven=all(node.verdict == "proven" for node in nodes), nodes=nodes)
 
     return [

@@ -19,10 +19,10 @@ from rivven.cluster.metadata.topics import Topics
 from rivven.core.permission_actions import WordError
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
-from rivven.http.admin.authz import explainer_for
+from rivven.http.admin.authz import explainer_for_realm
 from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.problem_details import not_found
-from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route, denied
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route, forbidden_problem
 from rivven.http.admin.services import AdminServices
 from rivven.rights import cluster_right_shortcuts
 from rivven.rights.authorizer import Action, Verdict
@@ -176,7 +176,7 @@ class DeletedTopicRoutes:
         if new != deletion.name:
             gains |= yield from self._lifted_denials(call, call.local(deletion.name), call.local(new))
             gains |= yield from survey.gained_access((yield from survey.note(deletion.name)), new)
-            if explainer_for(call, self._explainer).unlisted():
+            if explainer_for_realm(call, self._explainer).unlisted():
                 gains[UNKNOWN] = "an authorizer cannot list its rules, so anybody might read a new name"
         if deletion.readers:
             then = unpack_readers_note(deletion.readers)
@@ -218,7 +218,7 @@ class DeletedTopicRoutes:
         self, call: AdminRequest, old: str, new: str
     ) -> Generator[None, None, dict[str, str]]:
         """The principals that are denied reading or changing the old name, but not the new one."""
-        explainer, found = explainer_for(call, self._explainer), {}
+        explainer, found = explainer_for_realm(call, self._explainer), {}
         image = self._metadata.image if call.realm is None else call.realm.metadata.image
         hosts = {rule.host for rule in image.acls[1] if rule.resource_type is _TOPIC} - {WILDCARD}
         addresses = sample_addresses(hosts, ANY_ADDRESS).values()
@@ -241,7 +241,7 @@ def _require_administrator(call: AdminRequest) -> None:
     if call.realm is not None:
         of_tenant = Access(call.subject, call.realm.tenant.chain)
         if not of_tenant.sees(Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME):
-            raise denied()
+            raise forbidden_problem()
 
 
 def _gained_access_info(call: AdminRequest, gains: dict[str, str]) -> list[GainedAccess]:

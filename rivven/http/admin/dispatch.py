@@ -24,8 +24,8 @@ from rivven.clock import Clock
 from rivven.core.fair_share import Ledger
 from rivven.core.time_slices import Scheduler
 from rivven.errors import RivvenError
-from rivven.http.admin.authentication import RequestAuthentication, unauthenticated
-from rivven.http.admin.problem_details import Problem, from_error, not_found, unexpected
+from rivven.http.admin.authentication import RequestAuthentication, unauthenticated_problem
+from rivven.http.admin.problem_details import Problem, from_error, not_found, internal_error_problem
 from rivven.http.admin.quorum_check import Isolation
 from rivven.http.admin.realm_routing import RealmResolver
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, fill_template, missing_right_problem
@@ -93,7 +93,7 @@ class AdminDispatch:
                 authorization, peer, _tenants_to_verify_jwt(route, parameters)
             )
             if route.invited and identity.principal.name != parameters["tenant"]:
-                raise unauthenticated()
+                raise unauthenticated_problem()
             subject = Subject(
                 principal=identity.principal,
                 host=peer.host,
@@ -129,7 +129,7 @@ class AdminDispatch:
         self.isolation.check(route)  # The login and the body may have taken long.
         who = call.subject.principal
         if who.realm and call.realm is not None and not call.realm.active:  # The realm is suspended or gone.
-            raise unauthenticated()
+            raise unauthenticated_problem()
         if not self._running.fits(who, 1, REQUESTS_MAX):
             raise Problem(429, "too many requests at once: wait for your other requests to end")
         self._running.add(who)
@@ -196,7 +196,7 @@ class _RouteRequest(GatedRequest[BaseModel | Raw | Problem | None]):
             return problem
 
     async def failure(self, error: Exception | None) -> Problem:
-        return from_error(error) if isinstance(error, RivvenError) else unexpected()
+        return from_error(error) if isinstance(error, RivvenError) else internal_error_problem()
 
     async def unrecorded(self, error: RivvenError) -> Problem:
         return Problem(503, f"the change was not made: {error}", error=error.code.name)

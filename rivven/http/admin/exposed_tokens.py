@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from pydantic import BaseModel, Field
 
 from rivven.audit.event_reader import EventFilter
-from rivven.audit.leaked_tokens import tokens_in
+from rivven.audit.leaked_tokens import find_token_candidates
 from rivven.cluster.metadata.tenants.realms import is_invited
 from rivven.cluster.metadata.token_records import Token
 from rivven.cluster.metadata.tokens import Tokens
@@ -123,6 +123,6 @@ async def exposed_in_tenant_trail(
     page = await trails.search(tenant, EventFilter(), _EVENTS_AT_ONCE, "", before)
     texts: set[str] = set()
     async for events in current_time_slice().slices(page["items"], 20):
-        texts.update(*(tokens_in(json.dumps(event)) for event in events))
+        texts.update(*(find_token_candidates(json.dumps(event)) for event in events))
     items = await _Judge(services, tenant, call.now_ms).exposed(texts) if texts else []
     return ExposedTokens(items=items, next=page["next"])

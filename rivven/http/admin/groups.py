@@ -67,7 +67,7 @@ class StartOffsets(Input):
     offsets: dict[Annotated[int, Field(ge=0, lt=2**31)], Annotated[int, Field(ge=0, lt=2**63)]]
 
 
-async def _listing(consumers: Consumers, call: AdminRequest[object, KindsQuery]) -> Listing[ListedGroup]:
+async def _list_groups(consumers: Consumers, call: AdminRequest[object, KindsQuery]) -> Listing[ListedGroup]:
     call.access.filter(Operation.DESCRIBE, ResourceType.GROUP, ())  # The coordinators filter the names.
     groups, incomplete = await consumers.list_on_all_nodes(call)
     if incomplete:
@@ -93,7 +93,7 @@ async def _listing(consumers: Consumers, call: AdminRequest[object, KindsQuery])
     return found
 
 
-async def _describe(kafka: Kafka, call: AdminRequest) -> GroupDetails:
+async def _describe_group(kafka: Kafka, call: AdminRequest) -> GroupDetails:
     from rivven.http.console.consumers import Consumers, is_share
     from rivven.http.console.job_states import JobStates
 
@@ -138,7 +138,7 @@ def routes(relay: Callable[[], Kafka]) -> list[AnyRoute]:
             "/v1/groups",
             Reach.DATA,
             Filter("describe on the cluster, or on each group"),
-            lambda call: _listing(consumers(), call),
+            lambda call: _list_groups(consumers(), call),
             "The groups of all kinds and nodes",
             Listing[ListedGroup],
             query=KindsQuery,
@@ -149,7 +149,7 @@ def routes(relay: Callable[[], Kafka]) -> list[AnyRoute]:
             "/v1/groups/{id}",
             Reach.DATA,
             Permission(Operation.DESCRIBE, ResourceType.GROUP, "{id}"),
-            lambda call: _describe(relay(), call),
+            lambda call: _describe_group(relay(), call),
             "The members, offsets and lag of a group of any kind",
             GroupDetails,
             in_realms=True,

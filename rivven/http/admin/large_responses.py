@@ -8,7 +8,7 @@ from typing import Any
 from msgspec import json
 
 from rivven.core.time_slices import current_time_slice
-from rivven.http.admin.routes import AdminRequest, Media, Raw, denied
+from rivven.http.admin.routes import AdminRequest, Media, Raw, forbidden_problem
 from rivven.protocol.namespaces import prefix_of
 from rivven.rights.request_access import Access
 from rivven.text import escape_json
@@ -32,7 +32,7 @@ async def require_on_topics(call: AdminRequest, names: Iterable[str], *operation
         for operation in operations:
             if hidden := set(some) - operators_topics(call.access, operation, some):
                 require_on_topic(call, operation, min(hidden))
-                raise denied()
+                raise forbidden_problem()
 
 
 def require_on_topic(call: AdminRequest, operation: Operation, name: str) -> None:

@@ -72,7 +72,7 @@ class TokenForm:
     resources: tuple[str, ...]
 
 
-def check_head(content_types: Sequence[str], codings: Sequence[str], length: str) -> None:
+def check_request_headers(content_types: Sequence[str], codings: Sequence[str], length: str) -> None:
     """Raises OAuthProblem if the headers show that the body is not a form, or is too large."""
     if [each.partition(";")[0].strip().lower() for each in content_types] != [FORM] or codings:
         raise _invalid_request_error(f"the body must be sent as {FORM}")
@@ -84,7 +84,7 @@ def check_head(content_types: Sequence[str], codings: Sequence[str], length: str
 
 def read_form(body: bytes, authorization: Sequence[str], tenant: str) -> TokenForm:
     """Parse a token request. Raises OAuthProblem, whose text never holds a credential."""
-    check_head([FORM], (), str(len(body)))
+    check_request_headers([FORM], (), str(len(body)))
     try:
         fields = parse_qs(body.decode(), errors="strict", max_num_fields=_FIELDS_MAX)
     except ValueError:
@@ -115,7 +115,7 @@ def read_form(body: bytes, authorization: Sequence[str], tenant: str) -> TokenFo
     return TokenForm(grant_type, credential, tuple(form.get("scope", "").split()), tuple(resources))
 
 
-def as_oauth(problem: Problem, form: TokenForm | None) -> OAuthProblem:
+def to_oauth_problem(problem: Problem, form: TokenForm | None) -> OAuthProblem:
     """Convert a `Problem` to an OAuth error. A credential of another tenant is reported as invalid."""
     if isinstance(problem, OAuthProblem):
         return problem

@@ -41,7 +41,7 @@ def document_text(rows: Sequence[AnyRoute], version: str) -> bytes:
     for row in rows:
         app.router.add_api_route(
             row.path,
-            _endpoint(row),
+            _placeholder_endpoint(row),
             methods=[row.method],
             summary=row.summary,
             description=f"Needs: {row.permission}.",
@@ -56,7 +56,7 @@ def document_text(rows: Sequence[AnyRoute], version: str) -> bytes:
     return json.dumps(document, ensure_ascii=False, separators=(",", ":")).encode()
 
 
-def _endpoint(row: AnyRoute) -> Callable[..., Any]:
+def _placeholder_endpoint(row: AnyRoute) -> Callable[..., Any]:
     """Returns a dummy function with a route's signature, from which FastAPI reads the parameters."""
 
     def endpoint() -> None: ...

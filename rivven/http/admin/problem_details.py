@@ -125,7 +125,7 @@ def not_found(detail: str) -> Problem:
     return Problem(404, detail)
 
 
-def unexpected() -> Problem:
+def internal_error_problem() -> Problem:
     """Returns the 500 problem, which leaves the cause to the broker's log."""
     return Problem(500, "the broker failed to answer this request; its log says why")
 

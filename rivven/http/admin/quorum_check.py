@@ -38,7 +38,7 @@ class Isolation:
         if not (self._stops and self._membership is not None and self._membership.isolated):
             return
         if route is None or not _is_diagnostic_route(route):
-            raise _refusal(
+            raise _unavailable_problem(
                 f"node {self._membership.node_id} has no quorum, and serves nobody until it has one"
                 " (cluster.isolated: stop)"
             )
@@ -46,7 +46,7 @@ class Isolation:
     def require_quorum(self) -> None:
         """Raises the 503 problem at once if this node is cut off, instead of waiting for an election."""
         if self._membership is not None and self._membership.cut_off:
-            raise _refusal(f"node {self._membership.node_id} has no quorum, and may have missed changes")
+            raise _unavailable_problem(f"node {self._membership.node_id} has no quorum, and may have missed changes")
 
     def require_node(self, meant: str | None) -> None:
         """Raises the 421 problem if a request names another node of the cluster."""
@@ -59,7 +59,7 @@ class Isolation:
         return [] if self._membership is None else await self._membership.unheard()
 
 
-def _refusal(reason: str) -> Problem:
+def _unavailable_problem(reason: str) -> Problem:
     return Problem(503, f"{reason}; ask another node", error=ErrorCode.NOT_CONTROLLER.name)
 
 

@@ -8,7 +8,7 @@ from rivven.api.permissions import Permission, Reach
 from rivven.cluster.metadata.quotas import ENTITY_TYPES, AlterQuotas, QuotaAlteration, QuotaFamily
 from rivven.cluster.metadata.service import MetadataService
 from rivven.errors import RivvenError
-from rivven.http.admin.resource_name_listing import NameSource, names_for
+from rivven.http.admin.resource_name_listing import NameSource, names_visible_to_caller
 from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
@@ -55,7 +55,7 @@ def routes(metadata: MetadataService, names: NameSource) -> list[AnyRoute]:
             raise _as_problem(error)
         shown = _quota_info(metadata, entity)
         if any(value is not None for value in call.body.values.values()):
-            shown.warnings = names_for(call, names).quota_warnings(call.body.entity)
+            shown.warnings = names_visible_to_caller(call, names).quota_warnings(call.body.entity)
         return shown
 
     return [

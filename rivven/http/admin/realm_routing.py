@@ -21,7 +21,7 @@ from rivven.api.permissions import Filter, Open, Permission, Reach, Self_
 from rivven.api.realm_security import BOUND_KINDS, LiveRealms, Realm
 from rivven.cluster.metadata.tenants.realms import DEFAULT_NAMESPACE
 from rivven.http.admin.problem_details import Problem, not_found
-from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Raw, denied
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Raw, forbidden_problem
 from rivven.identity.authenticator import Credential
 from rivven.protocol.namespaces import ROOT_TRANSLATION, Translation, tenant_of
 from rivven.rights.authorizer import Action, Decision, Subject
@@ -143,7 +143,7 @@ class RealmResolver:
             operation = Operation.DESCRIBE if row.method == "GET" else Operation.ALTER
             decision = Decision.deny(f"{row.method} {row.path}: {reason}", engine=WALL, rule=WALL)
             self._root.trail.decided(subject, Action(operation, ResourceType.CLUSTER, CLUSTER_NAME), decision)
-        return denied()
+        return forbidden_problem()
 
 
 def _means_default_namespace(row: AnyRoute, *, named: bool) -> bool:

@@ -41,7 +41,7 @@ class KnownNamesInfo(BaseModel):
     warnings: list[str] = Field(description="What matches nothing in the files of this node.")
 
 
-def names_for(call: AdminRequest, source: NameSource) -> KnownNames:
+def names_visible_to_caller(call: AdminRequest, source: NameSource) -> KnownNames:
     """Returns the names that the caller may list, so that no suggestion gives another away."""
     if not call.access.sees(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME):
         return KnownNames()
@@ -69,7 +69,7 @@ def _may_list_users(call: AdminRequest) -> bool:
 def routes(source: NameSource) -> list[AnyRoute]:
 
     async def listing(call: AdminRequest) -> KnownNamesInfo:
-        known = names_for(call, source)
+        known = names_visible_to_caller(call, source)
         names = {field.name: sorted(getattr(known, field.name)) for field in fields(known)}
         return KnownNamesInfo(**names, warnings=[] if call.realm else source.file_warnings())
 

@@ -139,7 +139,7 @@ class RoleRoutes:
     async def listing(self, call: AdminRequest[object, PageQuery]) -> Listing[RoleInfo]:
         return page(self._roles.roles(), lambda role: role.name, _role_info, call.query)
 
-    async def one(self, call: AdminRequest) -> RoleInfo:
+    async def show(self, call: AdminRequest) -> RoleInfo:
         return _role_info(self._find(call.path["name"]))
 
     async def members(self, call: AdminRequest[object, PageQuery]) -> Listing[MemberInfo]:
@@ -282,7 +282,7 @@ def routes(own: AdminServices | Realm) -> list[AnyRoute]:
             Listing[RoleInfo],
             query=PageQuery,
         ),
-        Route("GET", "/v1/roles/{name}", Reach.NAMESPACE, DESCRIBE, on.one, "One role", RoleInfo),
+        Route("GET", "/v1/roles/{name}", Reach.NAMESPACE, DESCRIBE, on.show, "One role", RoleInfo),
         Route(
             "GET",
             "/v1/roles/{name}/members",
@@ -321,7 +321,7 @@ def _change_routes(on: RoleRoutes) -> list[AnyRoute]:
             NewRole,
             audited=change,
             names=lambda call: f"role:{call.body.name}",
-            facts=_permissions,
+            facts=_permissions_text,
         ),
         Route(
             "PUT",
@@ -333,7 +333,7 @@ def _change_routes(on: RoleRoutes) -> list[AnyRoute]:
             ChangedRole,
             RoleChange,
             audited=change,
-            facts=_permissions,
+            facts=_permissions_text,
             target=this,
             revokes=True,
         ),
@@ -386,7 +386,7 @@ def _parse_principal(member: str) -> str:
         raise Problem(422, str(error)) from None
 
 
-def _permissions(call: AdminRequest[NewRole | RoleChange]) -> dict[str, list[str]]:
+def _permissions_text(call: AdminRequest[NewRole | RoleChange]) -> dict[str, list[str]]:
     """A role's permissions as text for the audit log: ``topic:orders-*:produce,describe``."""
     return {
         "permissions": [

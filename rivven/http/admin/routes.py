@@ -162,7 +162,7 @@ class AdminRequest(Generic[_Body_co, _Query_co]):
     def require_with_shortcut(self, shortcut: Shortcut, name: str) -> None:
         """Like `require`, where a right on the cluster may stand in for the one on the named resource."""
         if not self.access.allowed_with(shortcut, name):
-            raise denied()
+            raise forbidden_problem()
 
     def require(self, operation: Operation, resource_type: ResourceType, name: str = CLUSTER_NAME) -> None:
         """Raises the 403 problem unless the caller has the permission. Routes with a `Filter` call this."""
@@ -171,7 +171,7 @@ class AdminRequest(Generic[_Body_co, _Query_co]):
             raise (
                 missing_right_problem(operation, resource_type, name)
                 if resource_type is ResourceType.CLUSTER
-                else denied()
+                else forbidden_problem()
             )
 
 
@@ -311,7 +311,7 @@ def fill_template(template: str, parameters: Mapping[str, str]) -> str:
     return _PARAMETER.sub(lambda match: parameters[match.group(1)], template)
 
 
-def denied() -> Problem:
+def forbidden_problem() -> Problem:
     """Returns the 403 problem, which says nothing about the denial."""
     return Problem(403, "you are not allowed to do this; the audit log says why")
 

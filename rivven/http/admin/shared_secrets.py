@@ -19,7 +19,7 @@ from rivven.audit.events import Fact
 from rivven.cluster.metadata.shared_secrets import SharedSecrets
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.cluster import Trial
-from rivven.http.admin.cluster_secret import SECRET_ID, Reports, reports_of_members, verdicts_of
+from rivven.http.admin.cluster_secret import SECRET_ID, Reports, reports_of_members, judge_member_secrets
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import AdminServices
 from rivven.keys.secret_list import EXPOSED, SHARED, ListedSecret
@@ -102,7 +102,7 @@ def rotation_obstacles(reports: Reports, own_id: int, leaked: str | None, *, for
             f"no member has dropped the secret {leaked} since its start, so the thief may have the one in"
             f" use, {own.running[0]}. If all have restarted since the rotation, add `--force`"
         )
-    for node in verdicts_of(reports, own.running[:1]):
+    for node in judge_member_secrets(reports, own.running[:1]):
         yield from (f"node {node.id}: {problem}" for problem in node.problems)
 
 

@@ -124,7 +124,7 @@ class SourceRoutes:
 
     def _reports(self, call: AdminRequest) -> dict[str, tuple[SourceFacts, float]]:
         self._require_level()
-        return self._services.source_board().of(*_realm(call))
+        return self._services.source_board().of(*_realm_name_and_number(call))
 
     def _require_level(self) -> None:
         self._services.metadata.image.nodes.require_level(SOURCES_LEVEL, "the states of sources")
@@ -136,7 +136,7 @@ class SourceRoutes:
 
         self._require_level()
         nodes = self._services.nodes()
-        message = KeepSource(SourceKey(*_realm(call), call.path["name"]), facts)
+        message = KeepSource(SourceKey(*_realm_name_and_number(call), call.path["name"]), facts)
 
         async def tell(node: int) -> None:
             with suppress(RivvenError, TimeoutError):
@@ -146,7 +146,7 @@ class SourceRoutes:
         await asyncio.gather(*map(tell, self._services.metadata.image.nodes.alive | {nodes.node_id}))
 
 
-def _realm(call: AdminRequest) -> tuple[str, int]:
+def _realm_name_and_number(call: AdminRequest) -> tuple[str, int]:
     return (call.realm.name, call.realm.number) if call.realm else ("", 0)
 
 

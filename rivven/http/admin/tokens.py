@@ -26,7 +26,7 @@ from rivven.core.permission_actions import WordError
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.problem_details import not_found
-from rivven.http.admin.routes import AdminRequest, AnyRoute, Route, denied, tenant_only_field
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Route, forbidden_problem, tenant_only_field
 from rivven.identity.authenticator import NO_CREDENTIAL
 from rivven.identity.token_service import TokenService, TokenTerms, may_manage_tokens, visible_tokens
 from rivven.identity.token_format import NewToken
@@ -201,7 +201,7 @@ def _change_routes(tokens: TokenService, roles: RoleDirectory, limits: Callable[
         asked = call.body
         owner = call.subject.principal.plain if asked.owner is None else Principal.parse(asked.owner)
         if not call.access.may_create_token(owner):
-            raise denied()
+            raise forbidden_problem()
         token, new = await tokens.issue(_token_terms(call, owner))
         call.made = f"delegation-token:{token.token_id}"
         return _add_scope_warning(_secret_response(_detailed_token_info(token, tokens, limits), new), roles)
@@ -210,7 +210,7 @@ def _change_routes(tokens: TokenService, roles: RoleDirectory, limits: Callable[
         token = _find_changeable_token(call, tokens)
         own = token.owner == call.subject.principal.plain  # Only the owner's credential backs a token.
         if own and not call.access.may_create_token(token.owner):
-            raise denied()
+            raise forbidden_problem()
         made_with = call.identity.credential if own else NO_CREDENTIAL
         token, new = await tokens.rotate(
             token.token_id, call.body.overlap_ms, made_with, dry_run=call.dry_run
@@ -291,7 +291,7 @@ def _refuse_token_logins(call: AdminRequest) -> None:
         )
 
 
-def _require(call: AdminRequest, operation: Operation, owner: Principal) -> None:
+def _require_right_on_owner(call: AdminRequest, operation: Operation, owner: Principal) -> None:
     """Check that the caller has the permission that is needed to act on another user's API token."""
     if owner != call.subject.principal.plain:
         call.require(operation, ResourceType.USER, str(owner))
@@ -302,7 +302,7 @@ def _find_changeable_token(call: AdminRequest, tokens: TokenService) -> Token:
     token = tokens.find(token_id_in(call.path["id"]))
     if token is None:
         raise _unknown_token_error(call)
-    _require(call, Operation.CREATE_TOKENS, token.owner)
+    _require_right_on_owner(call, Operation.CREATE_TOKENS, token.owner)
     return token
 
 
@@ -312,7 +312,7 @@ async def _find_visible_token(call: AdminRequest, tokens: TokenService) -> Token
         raise _unknown_token_error(call)
     call.access.mark_self_service()
     if not await visible_tokens(call.access, [token]):
-        raise denied()
+        raise forbidden_problem()
     return token
 
 

@@ -36,13 +36,13 @@ if TYPE_CHECKING:
 _TOPIC = ResourceType.TOPIC
 
 
-def _as_text(value: Any) -> Any:
+def _setting_as_text(value: Any) -> Any:
     """Convert a topic setting that JSON gave as a number or a boolean to text."""
     return str(value).lower() if isinstance(value, int | float) else value
 
 
 _Name = Annotated[str, Field(min_length=1, max_length=KEY_LENGTH_MAX)]
-_Value = Annotated[str, Field(max_length=2**15 - 1), BeforeValidator(_as_text)]
+_Value = Annotated[str, Field(max_length=2**15 - 1), BeforeValidator(_setting_as_text)]
 
 
 class TopicListQuery(PageQuery):

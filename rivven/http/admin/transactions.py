@@ -149,11 +149,11 @@ def routes(transactions: Transactions) -> list[AnyRoute]:
     async def delete(call: AdminRequest) -> None:
         await submit(DeleteId(call.stored(call.path["id"])))
 
-    rows = _rows(listing, describe, abort, delete, partial(_delete_many, transactions))
+    rows = _build_routes(listing, describe, abort, delete, partial(_delete_many, transactions))
     return [replace(row, in_realms=True) for row in rows]
 
 
-def _rows(
+def _build_routes(
     listing: Handler[object, TransactionQuery],
     describe: Handler[object, object],
     abort: Handler[object, object],

@@ -9,7 +9,7 @@ from pydantic import ConfigDict, Field
 from rivven import types
 from rivven.api.permissions import Permission, Reach
 from rivven.core.permission_actions import TYPE_WORDS, WordError, operations_for, parse_resource
-from rivven.http.admin.resource_name_listing import NameSource, names_for
+from rivven.http.admin.resource_name_listing import NameSource, names_visible_to_caller
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
@@ -53,7 +53,7 @@ def routes(kafka: Kafka, names: NameSource) -> list[AnyRoute]:
 
     async def add(call: AdminRequest[NewRule]) -> Raw:
         try:
-            creations, unmatched = _acl_creations(call.body, names_for(call, names))
+            creations, unmatched = _acl_creations(call.body, names_visible_to_caller(call, names))
         except WordError as error:
             raise Problem(422, str(error)) from None
         request = m.CreateAclsRequest(creations=creations)

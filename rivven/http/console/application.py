@@ -92,12 +92,12 @@ class Console:
             if scope["path"].startswith(f"{API}/"):
                 await self._routes({**scope, "path": scope["path"].removeprefix(API)}, receive, send)
                 return
-            response = await self._answer(Request(scope, receive))
+            response = await self._handle_request(Request(scope, receive))
         except Problem as problem:
             response = problem_response(problem)
         await response(scope, receive, send)
 
-    async def _answer(self, request: Request) -> Response:
+    async def _handle_request(self, request: Request) -> Response:
         method, path = request.method, request.scope["path"]
         if path == CONSOLE_ROOT:
             # A relative address keeps whichever sub-path the browser has used.
@@ -124,7 +124,7 @@ class Console:
         login = self._login_of(request)
         login.session.end("logged out")
         answer = JSONResponse({"logout_url": login.logout_url}) if login.logout_url else Response(None, 204)
-        return self._with_cookie(request, answer, "")
+        return self._set_session_cookie(request, answer, "")
 
     async def _log_in(self, request: Request) -> Response:
         peer, authorization = peer_in(request.scope), request.headers.getlist("authorization")
@@ -135,7 +135,7 @@ class Console:
                 raise Problem(401, "the broker does not accept this login") from None
             raise
         cookie, token = self._logins.begin(identity, mechanism, peer)
-        return self._with_cookie(request, JSONResponse({"csrf_token": token}, 201), cookie)
+        return self._set_session_cookie(request, JSONResponse({"csrf_token": token}, 201), cookie)
 
     async def _offer_sso(self, _request: Request) -> Response:
         config = self._sso and self._sso.config
@@ -155,7 +155,7 @@ class Console:
         identity, logout_url = await sso.finish(returned, peer)
         cookie, token = self._logins.begin(identity, BEARER, peer, logout_url)
         answer = JSONResponse({"csrf_token": token, "logout_url": logout_url}, 201)
-        return self._with_cookie(request, answer, cookie)
+        return self._set_session_cookie(request, answer, cookie)
 
     def _configured_sso(self) -> SingleSignOn:
         if self._sso is None:
@@ -185,7 +185,7 @@ class Console:
     def _cookie_name(self, request: Request) -> str:
         return f"__Secure-{self._name}" if peer_in(request.scope).tls else self._name
 
-    def _with_cookie(self, request: Request, response: Response, value: str) -> Response:
+    def _set_session_cookie(self, request: Request, response: Response, value: str) -> Response:
         """Set or clear the session cookie. Without TLS it cannot be Secure, but all are anonymous then."""
         path = _sub_path(request) + CONSOLE_ROOT
         cookie = f"{self._cookie_name(request)}={value}; Path={path}; HttpOnly; SameSite=Strict"

@@ -116,7 +116,7 @@ class GroupRoutes:
         items = [rows[name] | ({"readers": readers.get(name, 0)} if query.topic else {}) for name in names]
         return await json_with_items({"incomplete": incomplete, **position}, items)
 
-    async def one(self, call: AdminRequest[object, GroupQuery]) -> Raw:
+    async def show(self, call: AdminRequest[object, GroupQuery]) -> Raw:
         name, consumers, turn = call.query.group, self._consumers, current_time_slice()
         call.require(Operation.DESCRIBE, ResourceType.GROUP, call.stored(name))
         group, node = await consumers.require_group(call, name), consumers.coordinator(call, name)
@@ -155,7 +155,7 @@ class GroupRoutes:
             ],
         )
 
-    async def plan(self, call: AdminRequest[object, PlanQuery]) -> Raw:
+    async def preview_reset(self, call: AdminRequest[object, PlanQuery]) -> Raw:
         """The offsets that a reset would commit."""
         query, kafka = call.query, self._kafka
         call.require(Operation.DESCRIBE, ResourceType.GROUP, call.stored(query.group))
@@ -256,7 +256,7 @@ def routes(kafka: Kafka) -> list[AnyRoute]:
             "/group",
             Reach.DATA,
             Filter(),
-            on.one,
+            on.show,
             "A group's members and offsets",
             JSON,
             query=GroupQuery,
@@ -266,7 +266,7 @@ def routes(kafka: Kafka) -> list[AnyRoute]:
             "/group/plan",
             Reach.DATA,
             Filter(),
-            on.plan,
+            on.preview_reset,
             "What a reset would commit",
             JSON,
             query=PlanQuery,

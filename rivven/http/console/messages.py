@@ -96,7 +96,7 @@ class _Search:
         self._kafka, self._workers, self._call = kafka, workers, call
         self._query = call.body
         self._topic = kafka.topic(call, call.path["topic"])
-        self._schemas = schemas.for_search(call, self._topic.name)
+        self._schemas = schemas.schemas_for_search(call, self._topic.name)
         # Each partition holds messages back for the merge, and whole ones are large.
         several = len(self._query.left or ()) != 1
         self._limit = 1 if self._query.whole and several else self._query.limit

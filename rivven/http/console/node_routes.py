@@ -47,7 +47,7 @@ class AuditQuery(NodeQuery):
     limit: int = Field(default=50, ge=1, le=ROWS_MAX)
 
 
-async def _search(
+async def _search_audit_trail(
     nodes: NodeRelay, trails: Callable[[], TenantTrailAccess], call: AdminRequest[object, AuditQuery]
 ) -> Raw:
     """Search a node's audit trail, or a tenant's. Any node has all of a tenant's, so `node` is ignored."""
@@ -70,7 +70,7 @@ async def _search(
     return answer(**found)
 
 
-async def _verify(
+async def _verify_audit_trail(
     nodes: NodeRelay, trails: Callable[[], TenantTrailAccess], call: AdminRequest[object, NodeQuery]
 ) -> Raw:
     if call.realm is not None:
@@ -78,7 +78,7 @@ async def _verify(
     return answer(**await nodes.ask(call.query.node, VerifyAudit()))
 
 
-async def _sessions(nodes: NodeRelay, call: AdminRequest[object, SessionsQuery]) -> Raw:
+async def _list_login_sessions(nodes: NodeRelay, call: AdminRequest[object, SessionsQuery]) -> Raw:
     question = ListSessions(call.query.model_dump(exclude={"node"}), sees_only_root(call))
     return answer(**await nodes.ask(call.query.node, question))
 
@@ -104,7 +104,7 @@ def routes(
             "/sessions",
             Reach.OPERATOR,
             describe,
-            partial(_sessions, nodes),
+            partial(_list_login_sessions, nodes),
             "Who is connected",
             JSON,
             query=SessionsQuery,
@@ -127,7 +127,7 @@ def routes(
             "/audit",
             Reach.TENANT,
             describe,
-            partial(_search, nodes, trails),
+            partial(_search_audit_trail, nodes, trails),
             "Audit events, the newest first",
             JSON,
             query=AuditQuery,
@@ -138,7 +138,7 @@ def routes(
             "/audit/verification",
             Reach.TENANT,
             describe,
-            partial(_verify, nodes, trails),
+            partial(_verify_audit_trail, nodes, trails),
             "Verify the trail",
             JSON,
             query=NodeQuery,

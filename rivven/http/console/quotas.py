@@ -8,7 +8,7 @@ from pydantic import Field
 
 from rivven.api.permissions import Reach
 from rivven.config.units import to_plain_number
-from rivven.http.admin.resource_name_listing import NameSource, names_for
+from rivven.http.admin.resource_name_listing import NameSource, names_visible_to_caller
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
@@ -72,7 +72,7 @@ def routes(kafka: Kafka, names: NameSource) -> list[AnyRoute]:
             (await kafka.send(call, ApiKey.ALTER_CLIENT_QUOTAS, _Alter(entries=[entry]))).entries[0]
         )
         entity = call.body.entity if any(call.body.values.values()) else {}
-        return answer(unmatched=names_for(call, names).quota_warnings(entity))
+        return answer(unmatched=names_visible_to_caller(call, names).quota_warnings(entity))
 
     return [
         Route("GET", "/quotas", Reach.NAMESPACE, RELAYED, listing, "Quotas", JSON, query=ListQuery),

@@ -93,7 +93,7 @@ class TopicRoutes:
             )
         return answer(items=await self._describe_topics(call, topics, brief=True), **position)
 
-    async def one(self, call: AdminRequest) -> Raw:
+    async def show(self, call: AdminRequest) -> Raw:
         topic = self._kafka.topic(call, call.path["topic"])
         (described,) = await self._describe_topics(call, [topic], brief=False)
         return answer(**described, may=rights(call, ResourceType.TOPIC, stored_topic(call, topic.name)))
@@ -298,7 +298,7 @@ def routes(kafka: Kafka) -> list[AnyRoute]:
     describe = Permission(Operation.DESCRIBE, ResourceType.TOPIC, "{topic}")
     return [
         Route("GET", "/topics", Reach.DATA, Filter(), on.listing, "Topics", JSON, query=TopicsQuery),
-        Route("GET", one, Reach.DATA, describe, on.one, "A topic with all its settings", JSON),
+        Route("GET", one, Reach.DATA, describe, on.show, "A topic with all its settings", JSON),
         Route(
             "GET",
             "/partitions",

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from rivven.app.processes.per_process_config import archive_directories, settings_of, wanted_configs
+from rivven.app.processes.per_process_config import archive_directories, config_as_plain_data, wanted_configs
 from rivven.app.start_check import start_problems
 from rivven.config.load import load, validate
 from tests.architecture.source import ROOT
@@ -21,7 +21,7 @@ def machine(processes=(), **more):
 @pytest.mark.parametrize("name", ["development", "production", "rivven"])
 def test_configuration_is_passed_to_a_broker_process_unchanged(name):
     config = load(ROOT / "config" / f"{name}.yaml", {})
-    passed = validate(json.loads(json.dumps(settings_of(config))), "test")
+    passed = validate(json.loads(json.dumps(config_as_plain_data(config))), "test")
     assert (passed, passed.broker_explicit) == (config, config.broker_explicit)
 
 

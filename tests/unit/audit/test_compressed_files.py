@@ -11,7 +11,7 @@ from rivven.audit.compressed_format import BLOCK_BYTES, first_member
 from rivven.audit.event_reader import EventFilter, search_page
 from rivven.audit.file_sink import SIZE_RULE, FileRules, FileSink
 from rivven.audit.rotated_files import COMPRESSED, chain_files, open_lines
-from rivven.audit.time_range_search import lines_of
+from rivven.audit.time_range_search import read_lines
 from rivven.audit.verify import Verifier
 from rivven.testing.files import CrashFiles, Fault, PowerCut
 from tests.unit.audit.trails import KEY, PUBLIC, START_MS, Written, empty_disk
@@ -42,7 +42,7 @@ def trail_with_closed_file(lines: int = 900) -> Written:
 
 
 def all_lines(files: CrashFiles) -> list[bytes]:
-    return [line for path in chain_files(files, LOG) for line, _ in lines_of(open_lines(files, path))]
+    return [line for path in chain_files(files, LOG) for line, _ in read_lines(open_lines(files, path))]
 
 
 def test_compressed_audit_file_is_ordinary_gzip_of_the_same_bytes() -> None:

@@ -6,7 +6,7 @@ from itertools import islice
 import pytest
 
 from rivven.audit import time_range_search
-from rivven.audit.event_reader import EventFilter, events_backwards, events_of, search_page
+from rivven.audit.event_reader import EventFilter, events_backwards, read_matching_events, search_page
 from rivven.audit.events import AuditEvent, timestamp
 from rivven.audit.file_sink import FileRules, FileSink
 from rivven.audit.rotated_files import chain_files
@@ -70,7 +70,7 @@ def test_audit_search_of_the_last_hours_reads_only_a_small_part_of_the_trail(
     trail = trail_of_days(20)
     reads = Reads(trail, compressed, monkeypatch)
     wanted = EventFilter(since=timestamp(trail.now_ms - 2 * HOUR))
-    assert list(events_of(trail.files, reads.paths, wanted)) == since(trail, wanted.since)
+    assert list(read_matching_events(trail.files, reads.paths, wanted)) == since(trail, wanted.since)
     assert reads.bytes < reads.stored / 8
 
 
@@ -98,7 +98,7 @@ def test_audit_search_finds_lines_written_before_the_clock_stepped_back(
     trail.add(50, apart_ms=2)
     paths, expected = Reads(trail, compressed, monkeypatch).paths, since(trail, wanted.since)
     assert expected[-1]["resource"] == "topic:payments"
-    assert list(events_of(trail.files, paths, wanted)) == expected
+    assert list(read_matching_events(trail.files, paths, wanted)) == expected
     assert list(events_backwards(trail.files, paths, wanted)) == expected[::-1]
     assert search_page(trail.files, LOG, wanted, 1_000).items == expected[::-1]
 
@@ -127,7 +127,7 @@ def test_audit_search_pages_continue_across_a_rotation_and_a_compression(
 def test_audit_search_patterns_match_names_that_are_stored_escaped(pattern: str) -> None:
     trail = Written(empty_disk())
     trail.add(1, AuditEvent("authorization", "describe", 'topic:a"b/\\üx'))
-    assert len(list(events_of(trail.store().files, [LOG], EventFilter(resource=pattern)))) == 1
+    assert len(list(read_matching_events(trail.store().files, [LOG], EventFilter(resource=pattern)))) == 1
 
 
 @pytest.mark.parametrize(("until_minute", "found"), [(30, 1), (5, 0)])
@@ -138,13 +138,13 @@ def test_audit_search_for_part_of_an_hour_finds_the_hourly_count_written_at_its_
     trail = Written(empty_disk())
     trail.add(1, AuditEvent("authorization", "consume", "topic:salaries", details=times), apart_ms=HOUR)
     wanted = EventFilter(since=timestamp(START_MS), until=timestamp(START_MS + until_minute * 60_000))
-    assert len(list(events_of(trail.store().files, [LOG], wanted))) == found
+    assert len(list(read_matching_events(trail.store().files, [LOG], wanted))) == found
     assert len(search_page(trail.files, LOG, wanted, 10).items) == found
 
 
 def test_audit_search_misses_no_line_when_the_log_rotates_during_the_search() -> None:
     trail = trail_of_days(1).store()
-    events = events_of(trail.files, chain_files(trail.files, LOG))
+    events = read_matching_events(trail.files, chain_files(trail.files, LOG))
     found = [next(events)]
     trail.files.rename(LOG, f"{LOG}.{400:020d}")
     trail.files.open(LOG, "new")

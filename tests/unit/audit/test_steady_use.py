@@ -5,7 +5,7 @@ import json
 import pytest
 
 from rivven.audit.decision_counts import COUNT_SECONDS, HOUR_MS, MINUTE_MS
-from rivven.audit.disk_space import DAY_MS, Volume, default_size_limit, space_of
+from rivven.audit.disk_space import DAY_MS, Volume, default_size_limit, measure_trail_space
 from rivven.audit.events import EVENT_TYPES, AuditEvent, timestamp
 from rivven.audit.file_sink import FileRules, StoredFile
 from rivven.audit.flood_guard import TrailBudget
@@ -144,5 +144,5 @@ def test_audit_growth_warning_comes_months_ahead_unless_retention_stops_the_grow
     days: int, rules: FileRules, warning: str
 ) -> None:
     files = [StoredFile(200 << 20, (day + 1) * DAY_MS, compressed=False) for day in range(days)]
-    found = space_of(files, rules, Volume(20 * GIB, 10 * GIB, shared=True), (days + 1) * DAY_MS).warning
+    found = measure_trail_space(files, rules, Volume(20 * GIB, 10 * GIB, shared=True), (days + 1) * DAY_MS).warning
     assert warning in found and bool(found) == bool(warning)

@@ -5,11 +5,11 @@ import json
 import pytest
 
 from rivven.audit.events import AuditEvent, encode, in_realm
-from rivven.audit.signing import new_secret, signer_of
+from rivven.audit.signing import new_secret, load_signer
 from rivven.audit.tenant_chain import STOP, TenantChain
 from rivven.audit.tenant_verify import TenantVerifier
 
-SIGNER = signer_of(new_secret())
+SIGNER = load_signer(new_secret())
 EVENT = AuditEvent("topic_create", "create", "topic:orders")
 
 
@@ -47,7 +47,7 @@ def test_tenant_audit_verify_accepts_a_repeated_batch_but_no_missing_or_forged_l
     assert report_of(lines + lines).intact
     assert not report_of(lines[:1] + lines[2:]).intact
     assert not report_of(lines[1:]).intact
-    assert not report_of(written([0], signer=signer_of(new_secret()))).intact
+    assert not report_of(written([0], signer=load_signer(new_secret()))).intact
 
 
 @pytest.mark.parametrize(

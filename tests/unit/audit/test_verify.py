@@ -8,7 +8,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from rivven.audit.chain import Chain, Head, line_hash
 from rivven.audit.events import AuditEvent
-from rivven.audit.signing import Signer, new_secret, signer_of
+from rivven.audit.signing import Signer, new_secret, load_signer
 from rivven.audit.verify import LOST_LINES, NOTHING_SIGNED, UNSIGNED_MAX, AuditReport, Verifier
 from rivven.testing.files import CrashFiles
 from tests.effort import examples
@@ -202,7 +202,7 @@ def rotated(signers: list[Signer]) -> list[bytes]:
 
 
 def test_audit_chain_signed_across_key_rotations_verifies_with_all_its_keys() -> None:
-    old, new = signer_of(new_secret()), signer_of(new_secret())
+    old, new = load_signer(new_secret()), load_signer(new_secret())
     both = old.public_pem + new.public_pem
     made = rotated([old, old, new, new])
     report = verify(made, key=both)
@@ -210,12 +210,12 @@ def test_audit_chain_signed_across_key_rotations_verifies_with_all_its_keys() ->
     assert [f.reason for f in verify(made, key=new.public_pem).findings] == [
         "the signature is not of this key"
     ] * 2
-    stranger = signer_of(new_secret())
+    stranger = load_signer(new_secret())
     assert verify(rotated([old, stranger]), key=both).findings[0].reason.endswith("not of any of these keys")
 
 
 def test_audit_verify_rejects_signatures_by_a_key_after_its_replacement() -> None:
-    old, new = signer_of(new_secret()), signer_of(new_secret())
+    old, new = load_signer(new_secret()), load_signer(new_secret())
     report = verify(rotated([old, new, old]), key=old.public_pem + new.public_pem)
     assert [f.reason for f in report.findings] == ["the signature is of a key that had been replaced"]
 

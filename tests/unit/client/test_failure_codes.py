@@ -12,7 +12,7 @@ from confluent_kafka import KafkaError
 
 from rivven.errors import BucketNotConfigured, ErasureNotAllowed, ErrorCode, RivvenError
 from rivven.http.admin.problem_details import Problem, ProblemCode, from_error, from_validation
-from rivven.http.admin.routes import denied, missing_right_problem
+from rivven.http.admin.routes import forbidden_problem, missing_right_problem
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 from rivven_client import ClientFailed, FailureCode, Refused
 from rivven_client.admin.http import _raise_problem
@@ -31,7 +31,7 @@ PROBLEMS = {
     "ERASURE_NOT_ALLOWED": from_error(ErasureNotAllowed("the topic a.b does not allow erasure", topic="a.b")),
     "NO_BUCKET": from_error(BucketNotConfigured("this node has no storage.remote")),
     "BROKER_ID_NOT_REGISTERED": from_error(RivvenError("no node 7", ErrorCode.BROKER_ID_NOT_REGISTERED)),
-    "HTTP_403": denied(),
+    "HTTP_403": forbidden_problem(),
 }
 
 

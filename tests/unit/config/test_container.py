@@ -7,7 +7,7 @@ import pytest
 from rivven.config.broker_settings import BROKER_SETTINGS
 from rivven.config.container import container_profile
 from rivven.config.development import development_settings
-from rivven.config.environment import overrides_from
+from rivven.config.environment import apply_environment_overrides
 from rivven.config.errors import ConfigError
 from rivven.config.kafka_variables import kafka_variable_warnings
 from rivven.config.load import validate
@@ -88,4 +88,4 @@ def test_advice_for_each_broker_setting_names_a_variable_that_exists():
     warnings = kafka_variable_warnings(variables)
     assert len(warnings) == len(variables)
     advised = set(re.findall(r"RIVVEN_\w+__\w+", " ".join(warnings)))
-    assert len(overrides_from(dict.fromkeys(advised, "1"), {})) == len(advised) > 50
+    assert len(apply_environment_overrides(dict.fromkeys(advised, "1"), {})) == len(advised) > 50

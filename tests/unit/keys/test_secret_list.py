@@ -1,6 +1,6 @@
 """The list of shared secrets is complete, and other lists agree with it."""
 
-from rivven.http.admin.cluster_secret import SecretReport, verdicts_of
+from rivven.http.admin.cluster_secret import SecretReport, judge_member_secrets
 from rivven.http.admin.shared_secrets import rotation_obstacles
 from rivven.keys.secret_list import OF_ONE_NODE, SHARED
 from rivven.keys.secrets import PLAIN_FILES
@@ -32,7 +32,7 @@ def test_any_trace_of_another_secret_on_one_member_spoils_the_proof_and_stops_th
         ("it is down", "it is down"),
     ):
         reports = {1: report(), 2: other}
-        assert [node.verdict == "proven" for node in verdicts_of(reports, ["new"])] == [True, False]
+        assert [node.verdict == "proven" for node in judge_member_secrets(reports, ["new"])] == [True, False]
         (obstacle,) = rotation_obstacles(reports, 1, "old", force=False)
         assert obstacle.startswith("node 2: ") and words in obstacle
 

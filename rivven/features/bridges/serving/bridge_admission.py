@@ -34,7 +34,7 @@ from rivven.features.bridges.serving.topic_governance import (
     topic_policy,
 )
 from rivven.features.bridges.serving.share_groups import SHARE_GROUPS_KEY, ServedShareGroups
-from rivven.features.data_rules.plan_builder import owning_namespace, subjects_of
+from rivven.features.data_rules.plan_builder import owning_namespace, topic_schema_registry
 from rivven.protocol.namespaces import strip_namespace_prefix
 from rivven.rights.data_residency import RegionGuard
 from rivven.types import ANONYMOUS
@@ -111,7 +111,7 @@ class BridgeReaders:
         resource = f"bridge-consent:{reader.consent}" if reader.consent else "bridge"
         return self._guard.refuse(reader.realm, resource, reason, reader.principal, reader.host)
 
-    def _policy_for(
+    def _topic_policy_and_digest(
         self, context: RequestContext, reader: BridgeReader, stored: str
     ) -> tuple[TopicTerms, str]:
         """Returns a topic's policy (data rules, schemas and regions) and the policy's digest. Raises
@@ -134,7 +134,7 @@ class BridgeReaders:
 
     def _cached_policy(self, topic: Topic, regions: tuple[str, ...]) -> tuple[TopicTerms, str]:
         image = self._metadata.image
-        rules, registry = image.rules_covering(topic.name), subjects_of(image, topic.name)
+        rules, registry = image.rules_covering(topic.name), topic_schema_registry(image, topic.name)
         key, found = (rules, registry, registry.version, regions), self._terms.get(topic.topic_id)
         if found is None or found[0] != key:
             name = strip_namespace_prefix(topic.name) if owning_namespace(image, topic.name) else topic.name
@@ -160,7 +160,7 @@ class BridgeReaders:
             return _split_config_value(SHARE_GROUPS_KEY, await self._share_groups.answer(context, asked))
         if topic is None:
             return [(REGION_KEY, self._guard.region or "")]
-        _, stamp = self._policy_for(context, reader, topic)
+        _, stamp = self._topic_policy_and_digest(context, reader, topic)
         known = asked in (TERMS_KEY, f"{TERMS_KEY}={stamp}")
         text = "" if known else await self._newest_policy_json(context, reader, topic)
         found = _split_config_value(TERMS_KEY, text)
@@ -186,7 +186,7 @@ class BridgeReaders:
                     "this node cannot confirm that its metadata is current; ask again", ASK_AGAIN
                 ) from None
             context.terms_bytes = 0
-        terms, stamp = self._policy_for(context, reader, stored)
+        terms, stamp = self._topic_policy_and_digest(context, reader, stored)
         encoded = json.encode([stamp, self._metadata.image.topics[stored].topic_id, terms])
         context.terms_bytes += len(encoded)
         if len(encoded) > TERMS_BYTES_MAX:
@@ -227,7 +227,7 @@ class BridgeReaders:
     def _reader_of(self, context: RequestContext, stored: str, agreed: set[str]) -> BridgeReader | None:
         try:
             reader = self._admit(context)
-            terms, stamp = self._policy_for(context, reader, stored)
+            terms, stamp = self._topic_policy_and_digest(context, reader, stored)
             self._check_unmask(context, reader, stored)
         except RivvenError:
             return None

@@ -69,7 +69,7 @@ class ServedShareGroups:
 
     async def answer(self, context: RequestContext, asked: str) -> str:
         _, _, name = asked.partition("=")
-        found = await (self._progress(context, name) if name else self._list_groups(context))
+        found = await (self._group_progress(context, name) if name else self._list_groups(context))
         return json.encode(found).decode()
 
     async def _list_groups(self, context: RequestContext) -> ShareListing:
@@ -105,7 +105,7 @@ class ServedShareGroups:
             )
         return ShareListing(shown, sorted(read_by_others))
 
-    async def _progress(self, context: RequestContext, name: str) -> GroupProgress:
+    async def _group_progress(self, context: RequestContext, name: str) -> GroupProgress:
         stored = name if context.translation is None else context.translation.stored(name)
         if not context.access.allowed(Operation.DESCRIBE, ResourceType.GROUP, stored):
             raise RivvenError("the login may not describe this group", ErrorCode.GROUP_AUTHORIZATION_FAILED)

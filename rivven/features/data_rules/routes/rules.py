@@ -118,7 +118,7 @@ class RevisionInfo(RulesDifference):
     restores: int | None = Field(description="After a rollback, the revision that was copied.")
 
 
-def _difference(before: Sequence[DataRule], after: Sequence[DataRule]) -> dict[str, list[str]]:
+def _diff_rules(before: Sequence[DataRule], after: Sequence[DataRule]) -> dict[str, list[str]]:
     old, new = ({rule.name: rule for rule in rules} for rules in (before, after))
     return {
         "added": [name for name in new if name not in old],
@@ -175,7 +175,7 @@ class _Handlers:
                 at_ms=each.at_ms,
                 rules=len(each.rules),
                 restores=each.restores or None,
-                **_difference(before.get(each.number, ()), each.rules),
+                **_diff_rules(before.get(each.number, ()), each.rules),
             )
 
         return page(revisions, lambda each: f"{each.number:012}", revision_info, call.query)
@@ -183,7 +183,7 @@ class _Handlers:
     async def put(self, call: AdminRequest[RulesRequest]) -> RulesChanged:
         after, before = await self._current_revision(call, call.body.revision)
         rules = await self._review().compiled([each.model_dump() for each in call.body.rules])
-        return await self._change(call, before, PutDataRules(rules, _author(call), after), call.body.revision)
+        return await self._submit_rule_change(call, before, PutDataRules(rules, _caller_principal_text(call), after), call.body.revision)
 
     async def patch(self, call: AdminRequest[RulesPatch]) -> RulesChanged:
         from rivven.rules.rule_parser import document_of
@@ -201,16 +201,16 @@ class _Handlers:
         except Problem as problem:  # The problem's field paths refer to the merged rules, not the request.
             reasons = "; ".join(each.reason for each in problem.fields)
             raise Problem(422, f"together with the rules in force, {problem.detail}: {reasons}") from None
-        command = PutDataRules(tuple(rules.values()), _author(call), after)
-        return await self._change(
+        command = PutDataRules(tuple(rules.values()), _caller_principal_text(call), after)
+        return await self._submit_rule_change(
             call, before, command, call.body.revision, set(call.body.remove) - rules.keys()
         )
 
     async def roll_back(self, call: AdminRequest[RollbackRequest]) -> RulesChanged:
         after, before = await self._current_revision(call, call.body.in_force)
         old = _find_revision(self._data_rules(call), call.body.revision)
-        command = PutDataRules(old.rules, _author(call), after, old.number)
-        return await self._change(call, before, command, call.body.in_force)
+        command = PutDataRules(old.rules, _caller_principal_text(call), after, old.number)
+        return await self._submit_rule_change(call, before, command, call.body.in_force)
 
     async def _current_revision(
         self, call: AdminRequest, expected: int | None
@@ -224,7 +224,7 @@ class _Handlers:
         family = self._data_rules(call)
         return family.revision, family.rules
 
-    async def _change(
+    async def _submit_rule_change(
         self,
         call: AdminRequest[_ChangeRequest],
         before: Sequence[DataRule],
@@ -247,7 +247,7 @@ class _Handlers:
         verb = "would be" if call.body.dry_run else "is"
         warnings = [f"the mask {each.rule} {verb} lifted: {each.shows}" for each in lifted]
         warnings += await self._review().warnings(call, self._metadata(call), command.rules)
-        difference = _difference(before, command.rules)
+        difference = _diff_rules(before, command.rules)
         new = {*difference["added"], *difference["changed"]}
         new_rules = [rule for rule in command.rules if rule.name in new]
         warnings += await self._review().queue_warnings(call, new_rules)
@@ -305,7 +305,7 @@ def _lifted_masks_audit_details(lifted: Sequence[LiftedInfo]) -> dict[str, Fact]
     return {"lifted": [each.rule for each in lifted], "shows": explained}
 
 
-def _author(call: AdminRequest) -> str:
+def _caller_principal_text(call: AdminRequest) -> str:
     return principal_text(call.subject.principal)
 
 

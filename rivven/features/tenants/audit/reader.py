@@ -8,7 +8,7 @@ from typing import Any
 from rivven.audit.event_reader import EventFilter, parse
 from rivven.audit.file_tail import timestamp_of
 from rivven.audit.tenant_verify import TenantVerifier
-from rivven.audit.time_range_search import seconds_of
+from rivven.audit.time_range_search import timestamp_to_seconds
 from rivven.cluster.metadata.audit_trail_hashes import AuditHeads, AuditKey
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants.deletions import audit_topic_of
@@ -68,7 +68,7 @@ class TenantTrailReader:
         return {"items": items, "next": None, "searched_to": ""}
 
     async def _offset_since(self, topic: str, since: str) -> int:
-        return await self._topics.offset_since(topic, int((seconds_of(since) or 0) * 1000)) if since else 0
+        return await self._topics.offset_since(topic, int((timestamp_to_seconds(since) or 0) * 1000)) if since else 0
 
     async def verify(self, tenant: str) -> dict[str, Any]:
         topic, turn = self._topic(tenant), current_time_slice()

@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 
 from msgspec import Struct, msgpack
 
-from rivven.audit.topic_sink import batches_of
+from rivven.audit.topic_sink import lines_to_batches
 from rivven.clock import Clock
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.partition import Partition
@@ -138,13 +138,13 @@ class TenantAuditTopics:
         if isinstance(request, AppendLines):
             partition.check_replicas()
             now_ms = self._clock.now_ms()
-            for batch in batches_of(request.lines, now_ms, b"%d" % node_id):
+            for batch in lines_to_batches(request.lines, now_ms, b"%d" % node_id):
                 partition.append_internal(batch, now_ms)
             await _await_commit(partition)
             return True
         if request.offset is None:
             await _await_commit(partition)
-            return await _bounds(partition, request.since_ms)
+            return await _partition_bounds(partition, request.since_ms)
         return await _read_page(partition, request.offset)
 
 
@@ -157,7 +157,7 @@ async def _await_commit(partition: Partition) -> None:
         raise RivvenError("the audit topic's followers do not answer", ErrorCode.REQUEST_TIMED_OUT) from None
 
 
-async def _bounds(partition: Partition, since_ms: int) -> LinesPage:
+async def _partition_bounds(partition: Partition, since_ms: int) -> LinesPage:
     start, end = partition.local_start_offset, partition.high_watermark
     since_offset = 0
     if since_ms:

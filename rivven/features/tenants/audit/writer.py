@@ -144,9 +144,9 @@ class TenantTrails:
         taken: set[_Outbox] = set()
         for event in events:
             if event.tenant and (topic := audit_topic_of(image, event.tenant)) is not None:
-                outbox = self._outbox(event.tenant, topic)
+                outbox = self._get_or_create_outbox(event.tenant, topic)
                 if (admitted := outbox.guard.admit_change(event)) is not None:
-                    self._queue(admitted, topic, outbox)
+                    self._enqueue_event(admitted, topic, outbox)
                 taken.add(outbox)
         for outbox in taken:
             if outbox.sending is not None and outbox.hurry is not None:
@@ -157,8 +157,8 @@ class TenantTrails:
 
     def counted(self, event: AuditEvent) -> None:
         if (topic := audit_topic_of(self._s.metadata.image, event.tenant)) is not None:
-            outbox = self._outbox(event.tenant, topic)
-            self._queue(outbox.guard.admit(event) or event, topic, outbox, beyond_allowance=True)
+            outbox = self._get_or_create_outbox(event.tenant, topic)
+            self._enqueue_event(outbox.guard.admit(event) or event, topic, outbox, beyond_allowance=True)
 
     def used_fair_shares(self) -> Iterator[FairShareUsage]:
         for outbox in self._outboxes.values():
@@ -177,7 +177,7 @@ class TenantTrails:
         found = {topic: idle[topic] for topic in topics if topic is not None and topic in idle}
         return found | {topic: outbox.guard.charges() for topic, outbox in self._outboxes.items()}
 
-    def _outbox(self, tenant: str, topic: str) -> _Outbox:
+    def _get_or_create_outbox(self, tenant: str, topic: str) -> _Outbox:
         outbox = self._outboxes.get(topic)
         if outbox is None:
             guard = FloodGuard(self._s.clock.now_ms, self._s.trail.count_coarse_event)
@@ -201,12 +201,12 @@ class TenantTrails:
         """
         if topic is None:
             return None
-        outbox = self._outbox(event.tenant, topic)
+        outbox = self._get_or_create_outbox(event.tenant, topic)
         if (admitted := outbox.guard.admit(event)) is not None:
-            self._queue(admitted, topic, outbox)
+            self._enqueue_event(admitted, topic, outbox)
         return outbox
 
-    def _queue(
+    def _enqueue_event(
         self, event: AuditEvent, topic: str, outbox: _Outbox, *, beyond_allowance: bool = False
     ) -> None:
         held = len(outbox.waiting)
@@ -273,7 +273,7 @@ class TenantTrails:
             async for topic, events in iterate_with_pauses(coarse):
                 async for event in iterate_with_pauses(events):
                     if (outbox := self._outboxes.get(topic)) is not None:
-                        self._queue(event, topic, outbox)
+                        self._enqueue_event(event, topic, outbox)
 
         task = self._s.tasks.spawn(record(), "counts of tenants' decisions")
         self._recording.add(task)
@@ -411,7 +411,7 @@ class TenantTrails:
         await self._s.trail.record_repeats()
         await self._end_hour()
         for topic, outbox in list(self._outboxes.items()):
-            self._queue(STOP, topic, outbox)
+            self._enqueue_event(STOP, topic, outbox)
         for outbox in self._outboxes.values():
             if outbox.hurry is not None:
                 outbox.hurry.set()

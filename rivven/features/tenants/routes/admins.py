@@ -75,12 +75,12 @@ class WayIn(BaseModel):
     invitation_expires_at_ms: int | None = None
 
 
-def digest_of(token: str) -> str:
+def invitation_digest(token: str) -> str:
     """Returns the SHA-256 of an invitation token. The token is 256 random bits, so a fast hash is enough."""
     return hashlib.sha256(token.encode(errors="replace")).hexdigest()
 
 
-def invite(asked: FirstAdmins, entropy: Entropy, now_ms: int) -> tuple[Invitation, WayIn]:
+def create_invitation(asked: FirstAdmins, entropy: Entropy, now_ms: int) -> tuple[Invitation, WayIn]:
     """Creates an invitation and its token. Raises InvalidRequest if the request also names administrators."""
     if asked.has_any_admin:
         raise InvalidRequest(
@@ -88,7 +88,7 @@ def invite(asked: FirstAdmins, entropy: Entropy, now_ms: int) -> tuple[Invitatio
             " the tenant names them itself when it accepts"
         )
     token = "rvi_" + urlsafe_b64encode(entropy(32)).decode().rstrip("=")
-    stored = Invitation(digest_of(token), now_ms + INVITATION_MS)
+    stored = Invitation(invitation_digest(token), now_ms + INVITATION_MS)
     return stored, WayIn(invitation=token, invitation_expires_at_ms=stored.expires_at_ms)
 
 

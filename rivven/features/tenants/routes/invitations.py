@@ -7,9 +7,9 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants.realms import SetUpTenant, is_invited
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.tenants.logins import realm_problem
-from rivven.features.tenants.routes.admins import FirstAdmins, WayIn, admin_setup_commands, digest_of
+from rivven.features.tenants.routes.admins import FirstAdmins, WayIn, admin_setup_commands, invitation_digest
 from rivven.features.tenants.routes.namespaces import DisplayName
-from rivven.http.admin.authentication import unauthenticated
+from rivven.http.admin.authentication import unauthenticated_problem
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import AdminServices
 from rivven.identity.authenticator import Authenticated, Credential, Rejected
@@ -30,7 +30,7 @@ class InvitationLogin:
 
     def verify(self, text: str, host: str, now_ms: int, *, realm: str = "") -> Authenticated | Rejected:
         """Verifies an invitation token. `realm` is ignored, because the token identifies its tenant."""
-        realms, digest = self._metadata.image.realms, digest_of(text)
+        realms, digest = self._metadata.image.realms, invitation_digest(text)
         for tenant in realms.tenants.values():
             if is_invited(tenant, digest, now_ms):
                 if problem := realm_problem(realms, tenant.name, host):
@@ -50,7 +50,7 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             await services.metadata.submit(command)
         except RivvenError as error:
             if error.code in (ErrorCode.SASL_AUTHENTICATION_FAILED, ErrorCode.RESOURCE_NOT_FOUND):
-                raise unauthenticated() from None  # Another request has used the invitation meanwhile.
+                raise unauthenticated_problem() from None  # Another request has used the invitation meanwhile.
             raise
         return way
 

@@ -88,7 +88,7 @@ class RbacRoutes:
     async def change_policy(self, call: AdminRequest[TenantPolicy], *, add: bool) -> None:
         call.access.mark_self_service()  # The body may be refused before `_decide_and_audit` authorizes.
         body = call.body
-        role, (realm, permit) = _role(body.subject), _parse_or_refuse(parse_policy, body.action, body.object)
+        role, (realm, permit) = _parse_role_name(body.subject), _parse_or_refuse(parse_policy, body.action, body.object)
         if add and (doubt := why_resource_never_matches(permit.resource)):
             raise Problem(422, never_matches(doubt))
         await self._commit(
@@ -101,7 +101,7 @@ class RbacRoutes:
         call.access.mark_self_service()
         body = call.body
         user = f"user:{body.user[2:]}" if body.user.startswith("p:") else body.user
-        role, member = _role(body.role), _parse_or_refuse(parse_member, user)
+        role, member = _parse_role_name(body.role), _parse_or_refuse(parse_member, user)
         if add and (doubt := why_principal_never_matches(member)):
             raise Problem(422, never_matches(doubt))
         realm = call.chosen if body.namespace is None else f"{call.path['tenant']}/{body.namespace}"
@@ -221,7 +221,7 @@ def routes(realms: LiveRealms) -> list[AnyRoute]:
     ]
 
 
-def _role(text: str) -> str:
+def _parse_role_name(text: str) -> str:
     if not text.startswith("role:"):
         raise Problem(422, f"a role must be written role:NAME, not {text!r}")
     return _parse_or_refuse(check_role_name, text.removeprefix("role:"))

@@ -73,7 +73,7 @@ class ImportInfo(BaseModel):
     created_ms: int
 
 
-def _namespace(call: AdminRequest) -> Realm:
+def _require_namespace(call: AdminRequest) -> Realm:
     if call.realm is None or "/" not in call.realm.name:
         raise InvalidRequest(
             "only namespaces share topics, and this request is not for a namespace;"
@@ -105,8 +105,8 @@ async def _list_exports(call: AdminRequest[object, PageQuery]) -> Listing[Export
     return page(found, lambda each: f"{each[0]}/{each[1].to}", lambda each: _export_info(*each), call.query)
 
 
-async def _export(call: AdminRequest[ExportRequest]) -> ExportInfo:
-    realm, topic = _namespace(call), call.stored(call.body.topic)
+async def _export_topic(call: AdminRequest[ExportRequest]) -> ExportInfo:
+    realm, topic = _require_namespace(call), call.stored(call.body.topic)
     call.require(Operation.READ, ResourceType.TOPIC, topic)
     unmask = tuple(sorted(set(call.body.unmask)))
     for rule in unmask:
@@ -117,11 +117,11 @@ async def _export(call: AdminRequest[ExportRequest]) -> ExportInfo:
 
 async def _withdraw_export(call: AdminRequest) -> None:
     await call.submit(
-        _namespace(call).metadata, WithdrawExport(call.stored(call.path["topic"]), _target(call))
+        _require_namespace(call).metadata, WithdrawExport(call.stored(call.path["topic"]), _importer_in_path(call))
     )
 
 
-def _target(call: AdminRequest) -> str:
+def _importer_in_path(call: AdminRequest) -> str:
     return f"{call.path['to_tenant']}/{call.path['to_namespace']}"
 
 
@@ -132,14 +132,14 @@ async def _list_imports(call: AdminRequest[object, PageQuery]) -> Listing[Import
     return page(found, str, lambda alias: _import_info(realm, found[alias]), call.query)
 
 
-async def _import(call: AdminRequest[ImportRequest]) -> ImportInfo:
-    realm, (owner, _, topic) = _namespace(call), call.body.source.rpartition("/")
+async def _import_topic(call: AdminRequest[ImportRequest]) -> ImportInfo:
+    realm, (owner, _, topic) = _require_namespace(call), call.body.source.rpartition("/")
     command = ImportTopic(realm.name, owner, topic, call.body.local_name)
     return _import_info(realm, await realm.metadata.submit(command))
 
 
 async def _withdraw_import(call: AdminRequest) -> None:
-    await call.submit(_namespace(call).metadata, WithdrawImport(call.path["alias"]))
+    await call.submit(_require_namespace(call).metadata, WithdrawImport(call.path["alias"]))
 
 
 def routes() -> list[AnyRoute]:
@@ -164,7 +164,7 @@ def _export_routes() -> list[AnyRoute]:
             "/v1/exports",
             Reach.NAMESPACE,
             Permission(Operation.ALTER),
-            _export,
+            _export_topic,
             "Let another namespace import a topic; it also takes read on it, and unmask on each lifted rule",
             ExportInfo,
             ExportRequest,
@@ -187,7 +187,7 @@ def _export_routes() -> list[AnyRoute]:
             status=204,
             audited="acl_change",
             target="export:{topic}",
-            facts=lambda call: {"to": _target(call)},
+            facts=lambda call: {"to": _importer_in_path(call)},
             revokes=True,
             in_realms=True,
             has_dry_run=True,
@@ -213,7 +213,7 @@ def _import_routes() -> list[AnyRoute]:
             "/v1/imports",
             Reach.NAMESPACE,
             Permission(Operation.ALTER),
-            _import,
+            _import_topic,
             "Give a topic that is exported to this namespace a name in it",
             ImportInfo,
             ImportRequest,

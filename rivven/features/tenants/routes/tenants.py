@@ -27,7 +27,7 @@ from rivven.cluster.metadata.tenants.realms import (
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC, TRANSACTION_TOPIC
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
-from rivven.features.tenants.routes.admins import FirstAdmins, WayIn, admin_setup_commands, invite
+from rivven.features.tenants.routes.admins import FirstAdmins, WayIn, admin_setup_commands, create_invitation
 from rivven.features.tenants.routes.namespaces import (
     AUDITED,
     DisplayName,
@@ -159,14 +159,14 @@ class TenantRoutes:
         # Validate first: hashing a password takes a second, and an older controller must not get the command.
         image.realms.decide(CreateTenant(tenant), image, call.now_ms)
         if self._services.keys is not None:
-            tenant = replace(tenant, key=await self._feature.runtime.key_for(body.name, body.key))
+            tenant = replace(tenant, key=await self._feature.runtime.new_tenant_key_name(body.name, body.key))
         affected = []
         if not image.realms.last_number:
             await self._check_root_ids()
             affected = await self._affected_principals()
         first: tuple[Any, ...] = ()
         if body.invite:
-            invitation, way = invite(body, self._services.entropy, call.now_ms)
+            invitation, way = create_invitation(body, self._services.entropy, call.now_ms)
             tenant = replace(tenant, invitation=invitation)
         else:
             first, way = await admin_setup_commands(body, self._services)
@@ -199,7 +199,7 @@ class TenantRoutes:
         tenant = self._tenant_in_path(call)
         command: ChangeTenant | SetUpTenant
         if call.body.invite:
-            invitation, way = invite(call.body, self._services.entropy, call.now_ms)
+            invitation, way = create_invitation(call.body, self._services.entropy, call.now_ms)
             command = ChangeTenant(tenant.name, invitation=invitation, number=tenant.number)
         else:
             commands, way = await admin_setup_commands(call.body, self._services)

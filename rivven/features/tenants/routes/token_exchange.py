@@ -17,7 +17,7 @@ from rivven.audit.events import Fact
 from rivven.cluster.metadata.tenants.idp_issuers import RotateSigningKey
 from rivven.core.permission_actions import WordError
 from rivven.features.tenants.start import TenantsFeature
-from rivven.http.admin.authentication import unauthenticated
+from rivven.http.admin.authentication import unauthenticated_problem
 from rivven.http.admin.oauth import ACCESS_TOKEN, OAuthProblem, TokenForm
 from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
@@ -121,7 +121,7 @@ class ExchangeRoutes:
             ends_s = min(ends_s, identity.expires_at_ms // 1000)
         ended = any(check(subject, identity.credential) for check in tenant.validators)
         if ended or not tenant.active or ends_s * 1000 <= now_ms:
-            raise unauthenticated()
+            raise unauthenticated_problem()
         found = narrow_realm_and_scope(jwts.live, subject, wishes)
         if found is None:
             raise OAuthProblem(403, "invalid_scope", "you hold none of the permissions that you ask for")

@@ -44,7 +44,7 @@ class Unreported(BucketFaults):
         return
 
 
-async def status_of(bucket: Bucket, now_ms: Callable[[], int]) -> dict[str, Any]:
+async def read_backup_status(bucket: Bucket, now_ms: Callable[[], int]) -> dict[str, Any]:
     """Returns the backup's status from its plaintext labels, which needs no key. Raises BucketError."""
     owner, _ = await read_owner(bucket)
     contents = await object_format.read_contents(bucket)
@@ -74,7 +74,7 @@ async def status_of(bucket: Bucket, now_ms: Callable[[], int]) -> dict[str, Any]
     }
 
 
-async def for_each(items: Iterable[T], action: Callable[[T], Awaitable[None]]) -> None:
+async def run_concurrently(items: Iterable[T], action: Callable[[T], Awaitable[None]]) -> None:
     """Runs `action` on several items concurrently. The first error cancels the rest, and is raised."""
     left = iter(items)
 

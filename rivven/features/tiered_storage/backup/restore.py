@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from rivven.app.encryption import key_provider_failure
-from rivven.app.metadata import location_of
+from rivven.app.metadata import configured_location
 from rivven.app.password_reset import with_audit_file
 from rivven.audit.events import Fact, timestamp
 from rivven.clock import SystemClock
@@ -25,7 +25,7 @@ from rivven.core.plugin_lookup import UnknownExtension
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.errors import RivvenError
 from rivven.features.tiered_storage.backup import object_format
-from rivven.features.tiered_storage.backup.bucket_check import Unreported, status_of
+from rivven.features.tiered_storage.backup.bucket_check import Unreported, read_backup_status
 from rivven.features.tiered_storage.backup.reader import KeksMissing, OpenedBackup
 from rivven.features.tiered_storage.backup.restore_preparation import Restoration, writing_nodes
 from rivven.features.tiered_storage.backup.restored_directory import check_empty, fill_directory
@@ -53,7 +53,7 @@ def offline_status(config: Config) -> dict[str, Any]:
     async def status() -> dict[str, Any]:
         bucket = _bucket(config)
         try:
-            return await status_of(bucket, SystemClock().now_ms)
+            return await read_backup_status(bucket, SystemClock().now_ms)
         finally:
             await bucket.close()
 
@@ -186,7 +186,7 @@ async def _check_backup(
 ) -> Restoration:
     image = backup.image
     for whose, permitted in image.region_limits():
-        if why := location_violation(location_of(config), config.node.id, permitted, whose):
+        if why := location_violation(configured_location(config), config.node.id, permitted, whose):
             raise StartFailed(
                 why, "restore in a permitted region, and name it in cluster.region", ExitCode.CONFIG
             )

@@ -27,7 +27,7 @@ from rivven.cluster.metadata.topic_settings import running_config
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.config.topic_settings import TopicConfig
 from rivven.features.tiered_storage.backup import object_format
-from rivven.features.tiered_storage.backup.bucket_check import BucketCheck, for_each
+from rivven.features.tiered_storage.backup.bucket_check import BucketCheck, run_concurrently
 from rivven.features.tiered_storage.backup.former_bucket_folders import folder_end_offset, former_folder_versions
 from rivven.features.tiered_storage.backup.log_restore import SplitTransactions
 from rivven.features.tiered_storage.backup.object_format import Contents
@@ -114,8 +114,8 @@ class Restoration:
         async def open_keys(topic: Topic) -> None:
             self.keys[topic.topic_id] = await asyncio.to_thread(self.backup.keys_of, topic.topic_id)
 
-        await for_each(topics, open_keys)
-        await for_each(
+        await run_concurrently(topics, open_keys)
+        await run_concurrently(
             ((topic, index) for topic in topics for index in range(topic.partitions)), self._check_partition
         )
         await self.check.find_unknown_objects(lambda: self.image)
@@ -160,7 +160,7 @@ class Restoration:
                 "another restore has taken the bucket's prefix meanwhile; run only one restore at a time"
             ) from None
         archives = (archive for found in self._archives.values() for archive in found)
-        await for_each(archives, lambda archive: archive.raise_generation(owner.generation))
+        await run_concurrently(archives, lambda archive: archive.raise_generation(owner.generation))
 
     async def markers_of(self, topic_id: UUID, archive: Archive) -> list[bytearray]:
         """Returns a partition's missing transaction markers. A mirror gets them from its source instead."""

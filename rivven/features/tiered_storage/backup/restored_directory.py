@@ -19,7 +19,7 @@ from pathlib import Path
 
 from rivven.app.auditing import Auditing
 from rivven.app.encryption import Encryption
-from rivven.app.metadata import location_of, offline_storage
+from rivven.app.metadata import configured_location, offline_storage
 from rivven.app.password_reset import system_user
 from rivven.app.storage import RESTORING_NAME, Storage
 from rivven.audit.events import INTENT, SUCCESS, AuditEvent, Fact
@@ -33,7 +33,7 @@ from rivven.config.processes import PROCESSES_NAME
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.errors import StorageFailed
 from rivven.features.tiered_storage.backup import log_restore
-from rivven.features.tiered_storage.backup.bucket_check import for_each
+from rivven.features.tiered_storage.backup.bucket_check import run_concurrently
 from rivven.features.tiered_storage.backup.reader import OpenedBackup
 from rivven.features.tiered_storage.backup.restore_preparation import Restoration
 from rivven.features.tiered_storage.backup.restored_metadata import restored_events, topics_once_unencrypted
@@ -77,7 +77,7 @@ def _directory_entries(directory: Path) -> list[str]:
     return sorted(set(os.listdir(directory)) - {"lost+found", LOCK_NAME}) if path_exists(directory) else []
 
 
-def _clear(config: Config, cluster_id: str, now_ms: int) -> None:
+def _clear_for_restore(config: Config, cluster_id: str, now_ms: int) -> None:
     """Marks the directory as restoring, clears an interrupted restore, and moves key stores aside."""
     files, keys = key_file.PrivateOsFiles(), config.storage.encryption.key_directory_of(config.data_dir)
     lock = lock_directory(OsFiles(), str(config.data_dir))
@@ -116,7 +116,7 @@ async def fill_directory(
         AuditEvent("cluster_change", "restore", "cluster", each, details=details)
         for each in (INTENT, SUCCESS)
     )
-    _clear(config, owner.cluster_id, SystemClock().now_ms())
+    _clear_for_restore(config, owner.cluster_id, SystemClock().now_ms())
     auditing = Auditing(config, OsFiles(), SystemClock(), Metrics())
     await auditing.start()
     try:
@@ -205,7 +205,7 @@ async def _restore_metadata(
         restoration.image,
         generation,
         founder,
-        location_of(config),
+        configured_location(config),
         restoration.left_out,
         restoration.epoch_of,
         SystemClock().now_ms(),
@@ -258,6 +258,6 @@ async def _restore_logs(storage: Storage, restoration: Restoration) -> None:
                 directory, log, archive, restoration.era(topic), epoch, markers
             )
 
-    await for_each(
+    await run_concurrently(
         ((topic, index) for topic in restoration.topics for index in range(topic.partitions)), restore_log
     )

@@ -15,7 +15,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import UnknownTopicOrPartition
 from rivven.features.tiered_storage.backup import object_format
-from rivven.features.tiered_storage.backup.bucket_check import BucketCheck, Unreported, status_of
+from rivven.features.tiered_storage.backup.bucket_check import BucketCheck, Unreported, read_backup_status
 from rivven.features.tiered_storage.service import Tiering
 from rivven.keys.topic_keyring import TopicKey
 from rivven.remote import sealing
@@ -83,7 +83,7 @@ class RemoteInspection:
         """Returns the status of remote storage. A bucket error is reported in `problem`, not raised."""
         found: dict[str, Any] = {"backup": self._secret is not None, "node": self._metadata.node_id}
         try:
-            found |= await status_of(self._store.bucket, self._store.clock.now_ms)
+            found |= await read_backup_status(self._store.bucket, self._store.clock.now_ms)
         except BucketError as error:
             found["problem"] = error.message
         if found.get("complete_ms") and not await self._owns_backup(found["generation"]):

@@ -129,7 +129,7 @@ class BackupWriter:
         own = self._membership
         return own is None or (own.controller == own.node_id and own.leased)
 
-    def _label(self) -> dict[str, Any]:
+    def _label_fields(self) -> dict[str, Any]:
         return {
             "cluster_id": self._metadata.image.cluster_id,
             "generation": self._generation,
@@ -196,7 +196,7 @@ class BackupWriter:
             if not isinstance(error, BucketError):  # The store has reported a BucketError itself.
                 self._store.faults.report(_SUBJECT, "backup_stalled", str(error))
         earlier_ms = self._earlier_ms or 0
-        records_ms = self._backlog.sample(self._progress(), self._now_ms(), earlier_ms)
+        records_ms = self._backlog.sample(self._upload_progress(), self._now_ms(), earlier_ms)
         self.complete_ms = min(records_ms, self._saved_ms or earlier_ms)
         if self._store.writable:
             with suppress(BucketError):
@@ -208,7 +208,7 @@ class BackupWriter:
         await self._store.claim(self._metadata.image.cluster_id, self._generation)
         self._store.check_writable()
 
-    def _progress(self) -> Iterator[UploadProgress]:
+    def _upload_progress(self) -> Iterator[UploadProgress]:
         for partition in self._replicas:
             if (remote := partition.remote) is None:
                 continue
@@ -252,7 +252,7 @@ class BackupWriter:
         for partition in self._replicas:
             if (remote := partition.remote) is not None and remote.end:
                 heads.setdefault(topic_folder(partition.topic_id, remote.era), []).append(partition.index)
-        version, fields = (self._version(), heads), self._label()
+        version, fields = (self._version(), heads), self._label_fields()
         if version == self._uploaded:
             return
         nodes = self._metadata.image.nodes
@@ -317,7 +317,7 @@ class BackupWriter:
             if not even_as_follower:
                 self._saved_ms = max(self._saved_ms, found.taken_ms if found else 0)
                 return
-        label = SnapshotLabel(**self._label(), index=self._metadata.index)
+        label = SnapshotLabel(**self._label_fields(), index=self._metadata.index)
         changes, events = self._changes, self._metadata.image.events()
         encoded = [records.encode(event) async for event in iterate_with_pauses(events)]
         if not self._metadata.image.nodes.by_id:
@@ -361,7 +361,7 @@ class BackupWriter:
         image = self._metadata.image
         rows = (row for topic in image.topics_by_id.values() for row in topic.rows if row.leader < 0)
         beat = WriterHeartbeat(
-            **self._label(),
+            **self._label_fields(),
             period_ms=round(self._period_s * 1000),
             complete_ms=self.complete_ms,
             awaited=tuple(sorted(image.nodes.alive.union(*(row.synced for row in rows)))),

@@ -75,11 +75,11 @@ class WasmRevocationInfo(BaseModel):
     revoked_at_ms: int
 
 
-def _realm(call: AdminRequest) -> str:
+def _realm_name(call: AdminRequest) -> str:
     return "" if call.realm is None else call.chosen
 
 
-def _version(call: AdminRequest) -> int:
+def _version_in_path(call: AdminRequest) -> int:
     text = call.path["version"]
     if not (text.isascii() and text.isdigit() and len(text) <= 10 and int(text)):
         raise not_found("a module's version must be an integer of at least 1")
@@ -101,7 +101,7 @@ class _WasmHandlers:
     def _realm_modules(self, call: AdminRequest) -> WasmModules:
         return self._metadata(call).image.of(WasmModules)
 
-    async def _change(self, call: AdminRequest, command: ChangeWasm) -> None:
+    async def _submit_change(self, call: AdminRequest, command: ChangeWasm) -> None:
         require_wasm_level(self._root.image)  # A controller of an older version could not say why it refuses.
         await call.submit(self._metadata(call), command)
 
@@ -109,7 +109,7 @@ class _WasmHandlers:
         wasm, cluster_id = self._feature.modules, self._root.image.cluster_id
         key_id, pem = await wasm.public_key()
         return WasmKeyInfo(
-            key_id=key_id, pem=pem, cluster_id=cluster_id, realm=_realm(call), successions=wasm.successions()
+            key_id=key_id, pem=pem, cluster_id=cluster_id, realm=_realm_name(call), successions=wasm.successions()
         )
 
     async def vendors(self, call: AdminRequest[object, PageQuery]) -> Listing[WasmVendorInfo]:
@@ -119,11 +119,11 @@ class _WasmHandlers:
     async def trust(self, call: AdminRequest[WasmVendorRequest]) -> WasmVendorInfo:
         vendor = self._feature.modules.vendor(call.body.pem, call.body.name, call.now_ms)
         call.made = f"vendor:{vendor.key_id}"
-        await self._change(call, ChangeWasm(vendor))
+        await self._submit_change(call, ChangeWasm(vendor))
         return WasmVendorInfo(**asdict(vendor))
 
     async def distrust(self, call: AdminRequest) -> None:
-        await self._change(call, ChangeWasm(WasmDropped("vendor", call.path["key_id"])))
+        await self._submit_change(call, ChangeWasm(WasmDropped("vendor", call.path["key_id"])))
 
     async def modules(self, call: AdminRequest[object, PageQuery]) -> Listing[WasmModuleInfo]:
         await self._feature.modules.catch_up()
@@ -131,22 +131,22 @@ class _WasmHandlers:
         return page(own.modules, str, lambda key: _module_info(own, own.modules[key]), call.query)
 
     async def import_module(self, call: AdminRequest[Callable[[], Awaitable[bytes]]]) -> WasmModuleInfo:
-        module = await self._feature.modules.import_module(self._metadata(call), _realm(call), call)
+        module = await self._feature.modules.import_module(self._metadata(call), _realm_name(call), call)
         return _module_info(self._realm_modules(call), module)
 
     async def piece(self, call: AdminRequest[object, WasmPieceQuery]) -> Raw:
-        wanted = call.path["name"], _version(call), call.query.piece
-        return Raw(await self._feature.modules.piece(self._metadata(call), _realm(call), *wanted))
+        wanted = call.path["name"], _version_in_path(call), call.query.piece
+        return Raw(await self._feature.modules.piece(self._metadata(call), _realm_name(call), *wanted))
 
     async def remove(self, call: AdminRequest) -> None:
-        name, version = call.path["name"], _version(call)
+        name, version = call.path["name"], _version_in_path(call)
         if using := self._metadata(call).image.of(Transforms).names_using_module(name, version):
             raise Problem(
                 409,
                 f"the transform {using[0]} uses this module; delete the transform first,"
                 " or revoke the module",
             )
-        await self._change(call, ChangeWasm(WasmDropped("module", f"{name}/{version}")))
+        await self._submit_change(call, ChangeWasm(WasmDropped("module", f"{name}/{version}")))
 
     async def revocations(self, call: AdminRequest[object, PageQuery]) -> Listing[WasmRevocationInfo]:
         found = self._realm_modules(call).revoked
@@ -154,7 +154,7 @@ class _WasmHandlers:
 
     async def revoke(self, call: AdminRequest[WasmRevocationRequest]) -> WasmRevocationInfo | None:
         sha256 = call.body.sha256
-        await self._change(call, ChangeWasm(WasmRevocation(sha256, (), call.body.reason, call.now_ms)))
+        await self._submit_change(call, ChangeWasm(WasmRevocation(sha256, (), call.body.reason, call.now_ms)))
         if call.dry_run:
             return None
         revoked = self._realm_modules(call).revoked.get(sha256)

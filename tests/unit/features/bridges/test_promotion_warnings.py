@@ -17,14 +17,14 @@ from rivven.features.bridges.promotion_warnings import (
     BridgeWarning,
     WarningKind,
     format_note,
-    warnings_about,
+    build_warnings,
 )
 from rivven.features.bridges.share_group_sync import QueuePlan
 
 LEFT_BEHIND = "left behind at the source"
 GROUP = f"jobs {LEFT_BEHIND}"
 NOTE = format_note(
-    warnings_about(
+    build_warnings(
         {
             WarningKind.GROUPS_ACTIVE_HERE: [GROUP, "mails"],
             WarningKind.EXISTING_TOPICS: ["orders"],

@@ -26,7 +26,7 @@ def search(monkeypatch: pytest.MonkeyPatch):
     def ask(cursor=""):
         query = audit.SearchQuery(action="delete", since=timestamp(START_MS), cursor=cursor)
         call = SimpleNamespace(query=query, realm=None, now_ms=trail.now_ms)
-        return audit._search(SimpleNamespace(search=page), None, call)
+        return audit._search_trail(SimpleNamespace(search=page), None, call)
 
     monkeypatch.setattr(audit, "sees_only_root", lambda _: False)
     return ask

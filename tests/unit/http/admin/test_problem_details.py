@@ -7,7 +7,7 @@ import json
 import pytest
 
 from rivven.errors import ErrorCode, RivvenError
-from rivven.http.admin.problem_details import FIELDS_MAX, Problem, from_error, from_validation, unexpected
+from rivven.http.admin.problem_details import FIELDS_MAX, Problem, from_error, from_validation, internal_error_problem
 
 
 def test_admin_error_is_an_rfc_9457_problem_document() -> None:
@@ -68,5 +68,5 @@ def test_problem_document_truncates_quoted_client_input() -> None:
 
 
 def test_problem_document_of_an_unexpected_error_reveals_no_detail() -> None:
-    assert unexpected().status == 500
-    assert "log" in unexpected().detail
+    assert internal_error_problem().status == 500
+    assert "log" in internal_error_problem().detail
