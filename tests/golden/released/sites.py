@@ -64,6 +64,14 @@ time.time_ns = lambda: true_ns() - {behind_ns}
 time.time = lambda: time.time_ns() / 1e9
 """
 
+# After its start, a broker would hold the open erasure order for the order's whole wait once more.
+SHORT_HOLD = """
+import sys
+if "server" in sys.orig_argv or sys.orig_argv[-1].startswith("node-"):
+    from rivven.features.erasure import schedule
+    schedule.HOLD_MS_MAX = 1000
+"""
+
 # The supervisor gives a new process an empty directory, so the key of that one cannot be put there before.
 KEY_OF_THE_SECOND_PROCESS = """
 import sys
@@ -164,14 +172,16 @@ class Site:
         self.notes = json.loads((self.directory / "notes.json").read_text())
         if "erasures" in self.notes:
             self.write_erasure_key()
-        return program_with_clock(self.directory, self.notes["ended_ns"] + unfinished.WAIT_MS * 1_000_000)
+        start_ns = self.notes["ended_ns"] + unfinished.WAIT_MS * 1_000_000
+        return program_with_clock(self.directory, start_ns, SHORT_HOLD)
 
 
-def program_with_clock(directory, start_ns):
-    """A `rivven` command whose time of day goes on from `start_ns`."""
+def program_with_clock(directory, start_ns, more_code=""):
+    """A `rivven` command whose time of day goes on from `start_ns`. Each process first runs `more_code`."""
     clock = directory / "clock"
     clock.mkdir()
-    (clock / "sitecustomize.py").write_text(EARLIER_CLOCK.format(behind_ns=time.time_ns() - start_ns))
+    code = EARLIER_CLOCK.format(behind_ns=time.time_ns() - start_ns) + more_code
+    (clock / "sitecustomize.py").write_text(code)
     return write_program(directory / "rivven", clock)
 
 
