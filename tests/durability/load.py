@@ -34,11 +34,16 @@ class Site:
 
 
 class Load(threading.Thread):
-    """One idempotent producer with acks=all that notes what it sends and what is acknowledged."""
+    """One idempotent producer with acks=all that notes what it sends and what is acknowledged.
 
-    def __init__(self, site: Site, name: str, seed: int, stop: threading.Event, **more: object) -> None:
+    It rests for `pause` seconds between two records.
+    """
+
+    def __init__(
+        self, site: Site, name: str, seed: int, stop: threading.Event, pause: float = 0, **more: object
+    ) -> None:
         super().__init__(name=name)
-        self._site, self._stop_now = site, stop
+        self._site, self._stop_now, self._pause = site, stop, pause
         self._random = random.Random(f"{seed} {name}")
         settings = {"enable_idempotence": True, "acks": "all", "linger_ms": self._random.choice([0, 5])}
         tries = {"retry.backoff.ms": 50, "reconnect.backoff.max.ms": 200}
@@ -46,7 +51,7 @@ class Load(threading.Thread):
 
     def run(self) -> None:
         numbers = [0] * PARTITIONS
-        while not self._stop_now.is_set():
+        while not self._stop_now.wait(self._pause):
             partition = self._random.randrange(PARTITIONS)
             head = f"{self.name}:{numbers[partition]} ".encode()
             value = head + b"x" * self._random.randint(*PAYLOAD_BYTES)

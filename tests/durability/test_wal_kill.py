@@ -22,6 +22,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.durability]
 SOON_AGAIN = {"retry.backoff.ms": 50, "reconnect.backoff.max.ms": 200}
 SMALL_ROUNDS = {"max_in_flight": 1, "batch_size": 32_000}
 """On a busy host, a round could otherwise get so much for each partition that none is copied."""
+PAUSE_SECONDS = 0.003
+"""The load runs beside all steps of a test, which need only some hundred records."""
 
 
 def logging_site(broker: ShippedBroker) -> Site:
@@ -54,7 +56,7 @@ def test_records_offsets_and_transactions_survive_a_power_failure(tmp_path, stop
         producer = Producer(connection.librdkafka(transactional_id="copier") | SOON_AGAIN)
         consumer = Consumer(connection.librdkafka(group_id="group") | SOON_AGAIN)
         producer.init_transactions(30)
-        (load := Load(site, "load", 0, stop, **SMALL_ROUNDS)).start()
+        (load := Load(site, "load", 0, stop, PAUSE_SECONDS, **SMALL_ROUNDS)).start()
         for number in range(6):  # Every second one is aborted, and the last stays open.
             producer.begin_transaction()
             producer.produce(topic, b"%d" % number)
@@ -92,7 +94,7 @@ def test_wal_files_are_removed_to_free_space_when_the_disk_fills(tmp_path, stop)
 
         with broker.unharmed():
             site = logging_site(broker)
-            (load := Load(site, "load", 0, stop, **SMALL_ROUNDS)).start()
+            (load := Load(site, "load", 0, stop, PAUSE_SECONDS, **SMALL_ROUNDS)).start()
             wait_for_records(site)
             assert in_wal(broker, b"load:")
             broker.signal(signal.SIGSTOP)  # Or the filling might take the room that it gives back.
