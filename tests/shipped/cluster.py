@@ -8,15 +8,18 @@ from __future__ import annotations
 import base64
 import os
 import sys
-from contextlib import suppress
+from contextlib import ExitStack, suppress
+from contextvars import ContextVar
 from dataclasses import replace
+from functools import cache
 
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from tests.conformance.client import Client, fresh
-from tests.conformance.wire import TIMEOUT_S
+from tests.conformance.wire import TIMEOUT_S, Closed
 from tests.shipped.broker import ShippedBroker
+from tests.shipped.pki import https_context
 from tests.shipped.ports import free_port
 from tests.shipped.waiting import until
 
@@ -31,6 +34,13 @@ _REPEATABLE = {
     ApiKey.INIT_PRODUCER_ID: lambda answer: answer.error_code,
 }
 _ELECTION = (ErrorCode.REQUEST_TIMED_OUT, ErrorCode.NOT_CONTROLLER, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
+
+_quick_tls = cache(https_context)
+
+_POLLING: ContextVar[tuple[dict[ShippedBroker, Client], ExitStack] | None] = ContextVar(
+    "polling", default=None
+)
+"""During `ShippedCluster.until`: its idle connections by node, and the stack that closes them at its end."""
 
 
 class NodeClient(Client):
@@ -162,20 +172,37 @@ class ShippedCluster:
     def client(self, node_id=None, account=None) -> Client:
         """A connection to exactly one node, by default the first that runs."""
         node = self[self.running[0] if node_id is None else node_id]
-        return NodeClient(node.connection(self._protocols[0], account))
+        connection = node.connection(self._protocols[0], account)
+        return NodeClient(connection, context=connection.ca and _quick_tls(connection.ca))
+
+    def _ask(self, via, question):
+        """A login costs far more than a question, so the polls of one wait share their connections."""
+        node_id = self.running[0] if via is None else via
+        with ExitStack() as at_once:
+            idle, closing = _POLLING.get() or ({}, at_once)
+            reused = idle.pop(self[node_id], None)  # One that fails is not put back.
+            client = reused or closing.enter_context(self.client(node_id))
+            try:
+                answer = question(client)
+            except Closed:
+                if reused is None:
+                    raise
+                return self._ask(via, question)
+            idle[self[node_id]] = client
+            return answer
 
     def until(self, condition, what=""):
         """Wait for a true result, and return it."""
-        return until(condition, WAIT_SECONDS_MAX, lambda: f"{what or condition}{self.tail()}")
+        with ExitStack() as closing:
+            closing.callback(_POLLING.reset, _POLLING.set(({}, closing)))
+            return until(condition, WAIT_SECONDS_MAX, lambda: f"{what or condition}{self.tail()}")
 
     def metadata(self, via=None):
-        with self.client(via) as client:
-            return client.call(ApiKey.METADATA, 12, m.MetadataRequest(topics=None))
+        return self._ask(via, lambda client: client.call(ApiKey.METADATA, 12, m.MetadataRequest(topics=None)))
 
     def partitions(self, topic, via=None):
         """The partitions as Metadata has them: `leader_id`, `replica_nodes`, `isr_nodes` and so on."""
-        with self.client(via) as client:
-            return client.describe_topic(topic).partitions
+        return self._ask(via, lambda client: client.describe_topic(topic).partitions)
 
     def leader(self, topic, index=0):
         """Wait until a running node leads the partition and knows it."""
@@ -196,12 +223,12 @@ class ShippedCluster:
         asked = m.DescribeQuorumRequest
         topic = asked.TopicData(topic_name="__cluster_metadata", partitions=[asked.PartitionData()])
 
-        def described():
-            with self.client(via) as client, suppress(IndexError):
+        def described(client):
+            with suppress(IndexError):
                 answer = client.call(ApiKey.DESCRIBE_QUORUM, 1, asked(topics=[topic])).topics[0].partitions[0]
                 return None if answer.error_code else answer
 
-        return self.until(described, "a controller")
+        return self.until(lambda: self._ask(via, described), "a controller")
 
     def voters(self):
         return sorted(voter.replica_id for voter in self.quorum().current_voters)
@@ -249,10 +276,5 @@ class ShippedCluster:
             )
 
         for key in running:
-            with self.client(key) as client:
-                asked = m.MetadataRequest(topics=None)
-                self.until(
-                    lambda asked=asked: whole(client.call(ApiKey.METADATA, 12, asked)),
-                    f"a whole cluster at node {key}",
-                )
+            self.until(lambda key=key: whole(self.metadata(key)), f"a whole cluster at node {key}")
         self.until(lambda: len(self.voters()) >= copies, "three voters")

@@ -62,6 +62,7 @@ class Session:
         self.kafka: Client | None = None
         self._broker = broker
         self._context = broker.connection().with_certificate(secret.certificate).ssl_context()
+        self._context.set_ecdh_curve("prime256v1")  # It takes a third of the default's processor time.
         port = urlsplit(broker.admin_url()).port
         self._http = http.client.HTTPSConnection(
             "localhost", port, context=self._context, timeout=SECONDS_MAX
