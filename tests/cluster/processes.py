@@ -16,6 +16,7 @@ from tests.shipped.command import RIVVEN, execute
 from tests.shipped.ports import free_ports
 
 PARTITIONS = 6
+WRITE_PAUSE_SECONDS = 0.04
 
 
 class Machine:
@@ -78,7 +79,7 @@ class Machine:
         producer, enough = Producer(self.conf(linger_ms=0, **settings)), threading.Event()
 
         def write():
-            while not enough.wait(0.01):
+            while not enough.wait(WRITE_PAUSE_SECONDS):
                 self.write(producer)
 
         with ThreadPoolExecutor() as threads:

@@ -19,7 +19,7 @@ from rivven.audit.repeated_change_counts import WRITTEN_FIRST
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.scram import ScramMechanism, salted_password
-from rivven.shards.live_records import INDEX_AFTER_MIN, INDEX_HEADER
+from rivven.shards.live_records import INDEX_AFTER_MIN, INDEX_HEADER, tail_length
 from tests.conformance.bearer import put
 from tests.conformance.client import read_all
 from tests.conformance.scram import scram_hash
@@ -248,9 +248,13 @@ def admits(node: ShippedBroker, token: dict) -> bool:
 
 
 def restart_a_producer_often(client: AnyNode) -> None:
-    """Each start is a record in the log of transactions, and costs less than a transaction."""
-    for _ in range(INDEX_AFTER_MIN):
-        assert Transactional(client, "restless").init() == 0
+    """Each start is a record in the log of transactions, and costs less than a transaction.
+
+    With a long name, fewer of them make an index due.
+    """
+    name = "restless".ljust(1024, "s")
+    for _ in range(INDEX_AFTER_MIN // tail_length(1, len(name))):
+        assert Transactional(client, name).init() == 0
 
 
 def has_index_of_live_records(client: AnyNode, topic: str) -> bool:

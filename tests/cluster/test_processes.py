@@ -77,6 +77,21 @@ def test_single_node_grows_to_three_processes_and_shrinks_back_to_one(tmp_path):
     assert "Traceback" not in broker.logged()
 
 
+def assert_fatal_exit_code_waits_for_sighup(machine):
+    """A process that ends with such a code is not restarted automatically."""
+    broker = machine.broker
+    before, key = machine.pids(), broker.data / "processes/1001/peer.key"
+    key.chmod(0o644)
+    os.kill(before[1001], signal.SIGKILL)
+    until(lambda: "node 1001 has ended with code 5; mend that, then send SIGHUP" in broker.logged())
+    assert [machine.get(path)[0] for path in ("/livez", "/healthz")] == [200, 503]
+    key.chmod(0o600)
+    broker.signal(signal.SIGHUP)
+    until(lambda: machine.pids() != before)
+    assert machine.pids()[1] == before[1]
+    assert broker.logged().count("has ended with code 5") == 1
+
+
 @pytest.mark.slow
 def test_server_processes_act_as_one_service_and_crash_independently(tmp_path, monkeypatch):
     machine = Machine(broker := ShippedBroker(tmp_path))
@@ -105,26 +120,11 @@ def test_server_processes_act_as_one_service_and_crash_independently(tmp_path, m
             metrics = machine.get("/metrics", Accept="application/openmetrics-text")[1]
             assert 'rivven_process_restarts_total{node_id="1001"} 1' in metrics
             assert list(text_string_to_metric_families(metrics))
+            assert_fatal_exit_code_waits_for_sighup(machine)
+            until(lambda: machine.get("/readyz")[0] == machine.get("/livez")[0] == 200)
             os.kill(machine.pids()[1001], signal.SIGSTOP)
             assert machine.get("/readyz")[0] == machine.get("/livez")[0] == 503
             machine.kill()
-
-
-@pytest.mark.slow
-def test_server_process_with_a_fatal_exit_code_is_not_restarted_automatically(tmp_path):
-    machine = Machine(broker := ShippedBroker(tmp_path))
-    broker.program = program(tmp_path, "os.setsid()")  # With a terminal, SIGHUP would stop it.
-    with machine.with_count(2):
-        before, key = machine.pids(), broker.data / "processes/1001/peer.key"
-        key.chmod(0o644)
-        os.kill(before[1001], signal.SIGKILL)
-        until(lambda: "node 1001 has ended with code 5; mend that, then send SIGHUP" in broker.logged())
-        assert [machine.get(path)[0] for path in ("/livez", "/healthz")] == [200, 503]
-        key.chmod(0o600)
-        broker.signal(signal.SIGHUP)
-        until(lambda: machine.pids() != before)
-        assert machine.pids()[1] == before[1]
-        assert until(lambda: broker.logged().count("has ended with code 5")) == 1
 
 
 def test_refused_multi_process_start_leaves_a_working_single_node(tmp_path):
