@@ -11,6 +11,8 @@ import subprocess
 import uuid
 from pathlib import Path
 
+import pytest
+
 from tests.deployment.programs import program
 from tests.shipped.authority import Authority
 from tests.shipped.ports import free_port
@@ -19,6 +21,9 @@ from tests.shipped.waiting import until
 BUCKET = "logs"
 REGION = "eu-central-1"
 USERS = {"writer": ["Admin", "Read", "Write", "List"], "reader": ["Read", "List"]}
+
+RUNNING = pytest.StashKey["Seaweed"]()
+"""Where the session keeps its server."""
 
 
 class Seaweed:
