@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing
+from functools import cache
 
 from confluent_kafka import (
     OFFSET_BEGINNING,
@@ -148,10 +149,11 @@ class Site:
 
     def until_status(self, name, condition):
         last = {}
+        kept_api_of = cache(api_of)  # The polls of one node share a connection.
 
         def holds():
             try:
-                last.update(self.status(name))
+                last.update(kept_api_of(self.node).get(path("bridges", name)))
             except ClientFailed:  # An election may be under way.
                 return False
             return condition(last)

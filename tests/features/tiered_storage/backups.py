@@ -72,9 +72,10 @@ def flipped(content, position):
 def wait_for_backup(node):
     """Wait until the bucket has all that was acknowledged before, and return the status."""
     now_ms = time.time() * 1000
+    api = api_of(node)  # All polls share one connection.
 
     def complete():
-        found = status(node)
+        found = api.get(path("remote"))
         return found if (found["complete_ms"] or 0) > now_ms else None
 
     return until(complete, why=lambda: f"{status(node)} {node.tail()}")
