@@ -78,7 +78,7 @@ PAGES = {
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
-    extra = {"storage": encryption(key_rotation_days=90)}
+    extra = {"storage": encryption(key_rotation_days=90), "auth": {"scram": {"iterations": 4096}}}
     broker = ShippedBroker(tmp_path_factory.mktemp("shop"), settings=NO_RETENTION_CHECK, extra=extra)
     with broker.unharmed():
         yield broker
