@@ -56,7 +56,9 @@ def frame(api: int, version: int, request: Any, correlation: int = 1) -> bytes:
 
 @functools.cache
 def _context(connection: Connection) -> ssl.SSLContext:
-    return connection.ssl_context()
+    context = connection.ssl_context()
+    context.set_ecdh_curve("prime256v1")  # P-384 costs several times as much.
+    return context
 
 
 class Wire:
