@@ -11,7 +11,7 @@ from tests.architecture.source import ROOT
 from tests.connect.debezium import records_of
 from tests.connect.postgres import Postgres
 from tests.features.transforms.runners import Runner
-from tests.shipped.broker import ShippedBroker
+from tests.shipped.plain_logins import PlainLoginBroker
 
 pytestmark = pytest.mark.slow
 
@@ -22,7 +22,7 @@ CLEAR = [b"ann@", b"078-05", b"4111-", b"bob@"]
 def test_postgres_example_masks_values_before_they_leave_the_runner(tmp_path):
     sources = yaml.safe_load((EXAMPLE / "connect.yaml").read_text())["sources"]
     env = {"SHOP_PASSWORD": "change me", "TOKENS": "t" * 32}
-    with Postgres(tls=True) as pg, ShippedBroker(tmp_path / "broker") as broker:
+    with Postgres(tls=True) as pg, PlainLoginBroker(tmp_path / "broker") as broker:
         pg.execute("create database shop")
         pg.execute((EXAMPLE / "shop.sql").read_text(), database="shop")
         pg.execute("alter table customers replica identity full", database="shop")

@@ -18,9 +18,9 @@ from tests.connect.changes import Changes, brief
 from tests.connect.postgres import Postgres
 from tests.connect.shop import Shop, line_of
 from tests.features.transforms.runners import CommittedReader, Runner
-from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account
 from tests.shipped.earlier import THIRD_RELEASE, program_of
+from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.tenants import admin_of
 from tests.shipped.waiting import until
 
@@ -54,7 +54,7 @@ def postgres_18():
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
     settings = {"auto.create.topics.enable": False, "num.partitions": 1}
-    with ShippedBroker(tmp_path_factory.mktemp("broker"), settings=settings).unharmed() as started:
+    with PlainLoginBroker(tmp_path_factory.mktemp("broker"), settings=settings).unharmed() as started:
         yield started
 
 

@@ -18,9 +18,9 @@ from tests.connect.changes import Changes, brief
 from tests.connect.postgres import PASSWORD, Postgres
 from tests.connect.shop import ORDERS, Shop, line_of
 from tests.shipped.authority import Authority
-from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account
 from tests.shipped.pki import make_pki
+from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.tenants import admin_of
 from tests.shipped.waiting import until
 
@@ -38,7 +38,7 @@ def postgres():
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
     settings = {"auto.create.topics.enable": False, "num.partitions": 1}
-    with ShippedBroker(tmp_path_factory.mktemp("broker"), settings=settings).unharmed() as started:
+    with PlainLoginBroker(tmp_path_factory.mktemp("broker"), settings=settings).unharmed() as started:
         yield started
 
 

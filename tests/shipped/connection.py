@@ -5,7 +5,9 @@ from __future__ import annotations
 import ssl
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Any
 
+from rivven_client import TLS, Profile
 from tests.shipped.client_certificates import ClientFiles
 
 
@@ -78,6 +80,22 @@ class Connection:
         del settings["log_level"]  # what kcat says, it says in its log
         lines = (f"{name}={value}" for name, value in settings.items())
         return _write_private(path, "\n".join(lines) + "\n")
+
+    def sdk(self) -> dict[str, Any]:
+        """For the clients of `rivven_client`, with a password over TLS. Their `auth` always means SCRAM."""
+        assert self.account is not None
+        if self.mechanism == "PLAIN":
+            settings = {
+                "bootstrap.servers": self.bootstrap,
+                "security.protocol": self.protocol,
+                "ssl.ca.location": str(self.ca),
+                "sasl.mechanism": self.mechanism,
+                "sasl.username": self.account.user,
+                "sasl.password": self.account.password,
+            }
+            return {"given": Profile("given", settings)}
+        auth = self.account.user, self.account.password
+        return {"servers": self.bootstrap, "auth": auth, "tls": TLS(str(self.ca))}
 
     def kafka_python(self) -> dict[str, object]:
         """For kafka-python's constructors."""

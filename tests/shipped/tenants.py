@@ -6,7 +6,6 @@ from dataclasses import dataclass
 
 import yaml
 
-from rivven_client import TLS
 from rivven_client.admin.http import AdminApi, path
 from rivven_client.profile import Profile
 from rivven_client.sync import Admin
@@ -25,14 +24,8 @@ def api_of(broker, account=None, token="") -> AdminApi:
 
 def admin_of(broker, account=None) -> Admin:
     """The SDK, as the operator unless said otherwise. Close it."""
-    account = account or broker.admin
-    return Admin(
-        servers=broker.connection().bootstrap,
-        auth=(account.user, account.password),
-        tls=TLS(ca=broker.pki.ca),
-        admin_url=broker.admin_url(),
-        timeout_s=60,
-    )
+    login = broker.connection().as_user(account or broker.admin).sdk()
+    return Admin(**login, admin_url=broker.admin_url(), timeout_s=60)
 
 
 def rivven_as(broker, account, *words, **options):

@@ -4,17 +4,17 @@ import asyncio
 import inspect
 from contextlib import contextmanager
 
-from rivven_client import TLS, Worker, sync
+from rivven_client import Worker, sync
 from rivven_client.client_thread import in_thread
 
 
 def login_of(broker):
-    way = broker.connection()
-    return {
-        "servers": way.bootstrap,
-        "auth": (way.account.user, way.account.password),
-        "tls": TLS(str(way.ca)),
-    }
+    return broker.connection().sdk()
+
+
+def scram_login_of(broker):
+    """A login whose parts a test can replace, or write into a program's source."""
+    return broker.connection().with_mechanism("SCRAM-SHA-256").sdk()
 
 
 @contextmanager

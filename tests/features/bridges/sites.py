@@ -136,7 +136,7 @@ class Site:
         body = {"name": name, "topics": [*topics], "groups": [*groups], **more}
         made = api_of(self.node, self.account).post(path("bridge-consents"), body)
         account = Account(f"rivven-token:{made['token_id']}", made["kafka_password"])
-        return self.served.connection("sasl_ssl", account)
+        return self.served.connection("sasl_ssl", account).with_mechanism("SCRAM-SHA-256")
 
     def bridge(self, name, source, topics, groups=("*",), **more):
         """Create a bridge from another site into this one."""

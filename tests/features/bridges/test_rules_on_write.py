@@ -12,8 +12,8 @@ from tests.console.visitor import Visitor
 from tests.features.bridges.sites import Site
 from tests.features.bridges.target_rules import CARD, ORDER, PLAIN, mask, put_rules
 from tests.shipped import trail
-from tests.shipped.broker import ShippedBroker
 from tests.shipped.browser import CHROMIUM
+from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.registry import RegistryHttp
 from tests.shipped.tenants import admin_of, api_of, make_tenant
 
@@ -28,14 +28,14 @@ DETECTION = {
 
 @pytest.fixture(scope="module")
 def source(tmp_path_factory):
-    with ShippedBroker(tmp_path_factory.mktemp("source")).unharmed() as broker:
+    with PlainLoginBroker(tmp_path_factory.mktemp("source")).unharmed() as broker:
         yield Site(broker)
 
 
 @pytest.fixture(scope="module")
 def target(tmp_path_factory):
     extra = {"data_governance": {"pii_detection": DETECTION}, "storage": {"encryption": {"enabled": True}}}
-    with ShippedBroker(tmp_path_factory.mktemp("target"), extra=extra).unharmed() as broker:
+    with PlainLoginBroker(tmp_path_factory.mktemp("target"), extra=extra).unharmed() as broker:
         yield Site(broker)
         assert CARD not in broker.logged() + json.dumps(trail.events(broker))
 

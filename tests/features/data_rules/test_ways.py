@@ -39,9 +39,9 @@ from tests.features.transforms import guests
 from tests.features.transforms.modules import import_module
 from tests.features.transforms.runners import CommittedReader, transform_runner
 from tests.shipped import erasures, trail
-from tests.shipped.broker import ShippedBroker
 from tests.shipped.command import RIVVEN, execute
 from tests.shipped.connection import Account
+from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.tenants import admin_of, api_of, make_tenant, rivven_as
 from tests.shipped.waiting import until
 
@@ -80,7 +80,9 @@ class Place:
         return admin_of(self.broker, self.account)
 
     def connection(self, account=None):
-        return self.broker.connection(account=account or self.account)
+        connection = self.broker.connection(account=account or self.account)
+        is_token = connection.account.user.startswith("rivven-token:")  # That name is for SCRAM only.
+        return connection.with_mechanism("SCRAM-SHA-256") if is_token else connection
 
     def create(self, topics, **settings):
         with Client(self.connection()) as client:
@@ -187,7 +189,7 @@ class World:
     def _place(self, name, settings=(), **extra):
         if name not in self.places:
             settings = SETTINGS | dict(settings)
-            broker = ShippedBroker(self._directory.mktemp(name), settings=settings, extra=extra)
+            broker = PlainLoginBroker(self._directory.mktemp(name), settings=settings, extra=extra)
             self.places[name] = Place(self._stack.enter_context(broker.unharmed()))
         return self.places[name]
 

@@ -11,7 +11,7 @@ from rivven_cli.main import run
 from rivven_client import People
 from rivven_client.erasure.unmasked_reads import ends_of, starts_of, stored_records
 from tests.conformance.client import fresh
-from tests.shipped.broker import ShippedBroker
+from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.tenants import admin_of
 
 SETTINGS = {"transaction.state.log.num.partitions": 1, "offsets.topic.num.partitions": 1}
@@ -79,7 +79,7 @@ class Desk:
 @contextmanager
 def desk_in(directory, settings=()):
     extra = {"auth": {"scram": {"iterations": 4096}}}
-    made = ShippedBroker(directory, settings=SETTINGS | dict(settings), extra=extra)
+    made = PlainLoginBroker(directory, settings=SETTINGS | dict(settings), extra=extra)
     with made.unharmed() as broker, admin_of(broker) as admin:
         desk = Desk(broker, admin)
         yield desk

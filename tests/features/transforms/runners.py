@@ -24,7 +24,9 @@ class Runner:
         self.directory, self.program = directory, program
         self.config = directory / "connect.yaml"
         self.config.write_text(json.dumps(keys, indent=2))
-        self.login = broker.connection(account=account).librdkafka_file(directory / "client.properties")
+        # A runner hands its mechanism on to its transforms, so it keeps the default whatever the test uses.
+        connection = broker.connection(account=account).with_mechanism("SCRAM-SHA-256")
+        self.login = connection.librdkafka_file(directory / "client.properties")
         with self.login.open("a") as file:
             file.write(f"admin.url={broker.admin_url()}\n")
         self.log = directory / "runner.log"
