@@ -20,6 +20,7 @@ from rivven_cli.exit_codes import Exit
 from rivven_cli.main import run
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account
+from tests.shipped.plain_logins import PlainLoginBroker
 
 QUICK_LOGINS = {"auth": {"scram": {"iterations": 4096}}}
 
@@ -87,4 +88,6 @@ def quick_broker(
     directory: Path, settings: Mapping[str, object] = {}
 ) -> AbstractContextManager[ShippedBroker]:
     """Runs a broker whose new users get the fewest hash rounds, because every command logs in anew."""
-    return ShippedBroker(directory, settings={"num.partitions": 1, **settings}, extra=QUICK_LOGINS).unharmed()
+    return PlainLoginBroker(
+        directory, settings={"num.partitions": 1, **settings}, extra=QUICK_LOGINS
+    ).unharmed()

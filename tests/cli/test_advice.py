@@ -9,11 +9,11 @@ import pytest
 
 from rivven_cli.exit_codes import Exit
 from rivven_cli.main import run
-from rivven_client import TLS, sync
+from rivven_client import sync
 from tests.conformance.client import fresh
 from tests.shipped import trail
-from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account
+from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.registry import user_with
 from tests.shipped.tenants import admin_of, make_tenant
 
@@ -28,7 +28,7 @@ def nightly(*lines):
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
-    with ShippedBroker(tmp_path_factory.mktemp("advice")).unharmed() as broker:
+    with PlainLoginBroker(tmp_path_factory.mktemp("advice")).unharmed() as broker:
         yield broker
 
 
@@ -214,10 +214,7 @@ def test_apply_command_run_by_a_namespace_user_causes_no_authorization_denial(br
 
 
 def consumer(broker, user, topic):
-    servers, tls = broker.connection().bootstrap, TLS(ca=broker.pki.ca)
-    return sync.Consumer(
-        topic, servers=servers, auth=(user.user, user.password), tls=tls, unreachable_after_s=90
-    )
+    return sync.Consumer(topic, unreachable_after_s=90, **broker.connection(account=user).sdk())
 
 
 def test_consume_without_a_group_logs_no_denial(broker, rivven, topic):

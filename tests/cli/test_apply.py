@@ -20,6 +20,7 @@ from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import execute, spawn
 from tests.shipped.connection import Account
+from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.tenants import admin_of, api_of, make_tenant, rivven_as
 
 pytestmark = pytest.mark.slow
@@ -34,7 +35,7 @@ EVERYTHING = ("--prune", "--allow-delete", "topics,tenants,masks,denials")
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
-    with ShippedBroker(tmp_path_factory.mktemp("apply"), extra=EXTRA) as started:
+    with PlainLoginBroker(tmp_path_factory.mktemp("apply"), extra=EXTRA) as started:
         yield started
 
 

@@ -11,6 +11,7 @@ import pytest
 from tests.dev.runbook import blocks
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account
+from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.tenants import admin_of, api_of, make_tenant, rivven_as
 
 pytestmark = pytest.mark.slow
@@ -23,7 +24,7 @@ PASSWORD = "Canary-pass 71!"
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
-    with ShippedBroker(tmp_path_factory.mktemp("apply"), extra=EXTRA) as started:
+    with PlainLoginBroker(tmp_path_factory.mktemp("apply"), extra=EXTRA) as started:
         yield started
 
 

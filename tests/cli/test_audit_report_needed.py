@@ -17,6 +17,7 @@ from tests.features.transforms.modules import import_module
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account
 from tests.shipped.earlier import FIFTH_RELEASE, program_of
+from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.tenants import admin_of, make_tenant, rivven_as
 from tests.shipped.waiting import until
 
@@ -42,7 +43,7 @@ def broker(tmp_path_factory):
         "allow_everyone_if_no_acl_found": True,
     }
     extra = {"authorization": authorization, "tenants": {"policy_dir": str(policies)}}
-    with ShippedBroker(tmp_path_factory.mktemp("needed"), extra=extra).unharmed() as broker:
+    with PlainLoginBroker(tmp_path_factory.mktemp("needed"), extra=extra).unharmed() as broker:
         yield broker
 
 

@@ -14,8 +14,8 @@ from rivven_cli.main import run
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed
 from tests.conformance.client import Client
-from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account
+from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.tenants import api_of, make_tenant
 
 pytestmark = pytest.mark.slow
@@ -26,7 +26,7 @@ TOKEN = "rvn_" + "a" * 16 + "b2" * 20
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
     no_trail = {"audit": {"enabled": False}}
-    with ShippedBroker(tmp_path_factory.mktemp("denials"), extra=no_trail).unharmed() as broker:
+    with PlainLoginBroker(tmp_path_factory.mktemp("denials"), extra=no_trail).unharmed() as broker:
         yield broker
 
 

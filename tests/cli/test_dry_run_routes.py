@@ -12,6 +12,7 @@ from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.connection import Account
 from tests.shipped.earlier import THIRD_RELEASE, program_of
+from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.tenants import admin_of, api_of, make_tenant, rivven_as
 
 pytestmark = pytest.mark.slow
@@ -34,7 +35,9 @@ def typed(broker, line, account=None, code=0):
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
     settings = {"delete.topic.grace.ms": 3_600_000}
-    with ShippedBroker(tmp_path_factory.mktemp("dry"), settings=settings, extra=EXTRA).unharmed() as started:
+    with PlainLoginBroker(
+        tmp_path_factory.mktemp("dry"), settings=settings, extra=EXTRA
+    ).unharmed() as started:
         (started.directory / "s.avsc").write_text('{"type": "record", "name": "S", "fields": []}')
         yield started
 

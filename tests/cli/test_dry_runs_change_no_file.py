@@ -36,6 +36,7 @@ from tests.shipped.broker import ShippedBroker
 from tests.shipped.clocks import WallClock
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import RIVVEN
+from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.tenants import admin_of, api_of, make_tenant
 from tests.shipped.waiting import until
 
@@ -353,7 +354,7 @@ def stage(tmp_path_factory):
     }
     folder, settings = tmp_path_factory.mktemp("stage"), {"delete.topic.grace.ms": 3_600_000}
     with (
-        ShippedBroker(folder, settings=settings, extra=extra).unharmed() as broker,
+        PlainLoginBroker(folder, settings=settings, extra=extra).unharmed() as broker,
         Client(broker.connection()),  # It is the session that `session delete` would end.
         socket.socket() as issuer,
     ):

@@ -16,9 +16,9 @@ from tests.conformance.sharing import ACCEPT, Sharer, configure, send_dead_lette
 from tests.conformance.streaming import Thread, part
 from tests.conformance.transactional import Transactional
 from tests.features.dead_letters.queues import copies, reject_all
-from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import RIVVEN, spawn
+from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.tenants import admin_of, make_tenant, rivven_as
 from tests.shipped.waiting import until
 
@@ -75,7 +75,7 @@ class Queue:
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
-    with ShippedBroker(tmp_path_factory.mktemp("broker"), settings=SETTINGS).unharmed() as broker:
+    with PlainLoginBroker(tmp_path_factory.mktemp("broker"), settings=SETTINGS).unharmed() as broker:
         yield broker
 
 

@@ -23,7 +23,7 @@ from confluent_kafka.serialization import SerializationContext
 from rivven.testing import Broker
 from rivven_cli.exit_codes import Exit
 from rivven_cli.main import run
-from rivven_client import TLS, ClientFailed, NotAllowed, Query, Refused
+from rivven_client import ClientFailed, NotAllowed, Query, Refused
 from rivven_client.admin import rest
 from rivven_client.client_thread import in_thread
 from rivven_client.connection import Connection
@@ -33,7 +33,8 @@ from tests.cli.messy_json import MessyJson, plain
 from tests.conformance.client import Client, fresh
 from tests.features.data_rules.canary import CANARY, CARDS, plant
 from tests.shipped import trail
-from tests.shipped.broker import RIVVEN, ShippedBroker
+from tests.shipped.broker import RIVVEN
+from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.registry import confluent_client, record, user_with
 from tests.shipped.tenants import admin_of, make_tenant, rivven_as
 from tests.shipped.waiting import until
@@ -61,9 +62,7 @@ class Site:
         assert self.producer.flush(60) == 0
 
     def login(self, account=None):
-        broker, account = self.broker, account or self.broker.admin
-        login = {"servers": broker.connection().bootstrap, "auth": (account.user, account.password)}
-        return login | {"tls": TLS(ca=broker.pki.ca), "admin_url": broker.admin_url()}
+        return self.broker.connection(account=account).sdk() | {"admin_url": self.broker.admin_url()}
 
     def query(self, *arguments, account=None, **options):
         return Query(*arguments, **self.login(account) | {"timeout_s": 60} | options)
@@ -82,7 +81,7 @@ def rows_of(query):
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
-    with ShippedBroker(tmp_path_factory.mktemp("query")).unharmed() as broker, admin_of(broker) as admin:
+    with PlainLoginBroker(tmp_path_factory.mktemp("query")).unharmed() as broker, admin_of(broker) as admin:
         site = Site(broker, admin)
         site.topic("orders", *({"n": n, "item": ["tea", "jam"][n % 2]} for n in range(5)), partitions=3)
         yield site

@@ -13,8 +13,8 @@ from rivven_client import sync
 from rivven_client.admin.security import Rule
 from rivven_client.jobs.queues import create_queue
 from tests.conformance.client import fresh
-from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account
+from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.tenants import admin_of, make_tenant, rivven_as
 from tests.shipped.waiting import until
 from tests.shipped.workers import login_of, working
@@ -34,7 +34,7 @@ SETTINGS = {"log.retention.bytes": 1 << 30, f"{LETTERS}.prefix": "dead-", "offse
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
-    with ShippedBroker(
+    with PlainLoginBroker(
         tmp_path_factory.mktemp("queues"), settings=SETTINGS, extra=EXTRA
     ).unharmed() as started:
         yield started

@@ -9,8 +9,8 @@ from rivven.types import Operation, PatternType, Permission, ResourceType
 from rivven_client import ClientFailed, FailureKind
 from tests.conformance import delegation
 from tests.conformance.client import Client
-from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account
+from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.tenants import admin_of, make_tenant, rivven_as
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
@@ -32,7 +32,7 @@ def broker(tmp_path_factory):
         "cedar": {"policy_dir": str(policies)},
         "super_users": ["User:admin"],
     }
-    broker = ShippedBroker(tmp_path_factory.mktemp("users"), extra={"authorization": authorization})
+    broker = PlainLoginBroker(tmp_path_factory.mktemp("users"), extra={"authorization": authorization})
     with broker.unharmed():
         yield broker
 

@@ -6,17 +6,20 @@ import subprocess
 import sys
 from pathlib import Path
 
+WITHOUT_OUR_PLUGINS = [
+    f"-pno:{plugin}"
+    for plugin in ("cacheprovider", "schemathesis", "hypothesispytest", "benchmark", "pytest_cov")
+]
+"""Options that leave out the plugins which only this project's tests use. Their imports take seconds."""
+
 
 def run_tests(tmp_path: Path, files: dict[str, str], workers: str, python: str = sys.executable) -> None:
     """These tests as a project's own, and nothing of the brokers is left."""
     for name, text in files.items():
         (tmp_path / name).write_text(text)
     (tmp_path / "tmp").mkdir()
-    unused = [
-        f"-pno:{plugin}" for plugin in ("cacheprovider", "schemathesis", "hypothesispytest", "benchmark")
-    ]
     done = subprocess.run(
-        [python, "-m", "pytest", "-q", "-n", workers, *unused, "."],
+        [python, "-m", "pytest", "-q", "-n", workers, *WITHOUT_OUR_PLUGINS, "."],
         cwd=tmp_path,
         env={"PATH": "/usr/bin:/bin", "TMPDIR": str(tmp_path / "tmp")},
         capture_output=True,

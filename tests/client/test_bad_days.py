@@ -15,7 +15,7 @@ from functools import partial
 import pytest
 
 from rivven.testing import Broker
-from rivven_client import Consumer, OutcomeUnknown, PipelinedClient, Producer, Unavailable, sync
+from rivven_client import TLS, Consumer, OutcomeUnknown, PipelinedClient, Producer, Unavailable, sync
 from rivven_client.admin.groups import committed_offsets
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.threads import background_calls
@@ -95,9 +95,10 @@ def failures(*calls):
 
 def test_sdk_error_names_an_unreachable_broker_and_the_cause(broker, nobody):
     with Broker(tls=True) as encrypted:
+        tls = TLS(encrypted.settings_for("confluent")["ssl.ca.location"])  # The system's CAs load slowly.
         days = [
             ({"servers": nobody, "tls": False}, "Connection refused"),
-            ({"servers": broker.bootstrap_servers, "tls": True}, "PLAINTEXT"),
+            ({"servers": broker.bootstrap_servers, "tls": tls}, "PLAINTEXT"),
             ({"servers": encrypted.bootstrap_servers, "tls": False}, "expect TLS"),
         ]
         ways = [

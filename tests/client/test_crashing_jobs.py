@@ -17,9 +17,10 @@ from tests.conformance.sharing import RELEASE, Sharer, ask, configure
 from tests.features.dead_letters.queues import letters, queue
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.earlier import FIFTH_RELEASE, program_of
+from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.tenants import admin_of
 from tests.shipped.waiting import until
-from tests.shipped.workers import login_of, working
+from tests.shipped.workers import login_of, scram_login_of, working
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -64,7 +65,7 @@ sync.Worker({name!r}, group={name!r}, handler=handle, concurrency=4, **{login!r}
 
 @pytest.fixture(scope="module")
 def current(tmp_path_factory):
-    with ShippedBroker(tmp_path_factory.mktemp("broker"), settings=SETTINGS).unharmed() as running:
+    with PlainLoginBroker(tmp_path_factory.mktemp("broker"), settings=SETTINGS).unharmed() as running:
         yield running
 
 
@@ -82,6 +83,7 @@ class WornQueue:
 
     def __init__(self, wire, broker, *values, limit, notes="true", lock_ms=60_000):
         self.wire, self.login, self.name = wire, login_of(broker), queue(wire, *values)
+        self.scram_login = scram_login_of(broker)
         settings = {"jobs_enable": notes, "delivery_count_limit": limit, "record_lock_duration_ms": lock_ms}
         assert configure(wire, self.name, **settings) == 0
         self.member = Sharer(wire, self.name)
@@ -133,7 +135,12 @@ class SupervisedWorker:
 
     def __init__(self, stack, jobs, directory, patience_s=60, fatal_s=0):
         self._stack, self._jobs, self._directory = stack, jobs, directory
-        fields = {"name": jobs.name, "login": jobs.login, "directory": str(directory), "crashed": CRASHED}
+        fields = {
+            "name": jobs.name,
+            "login": jobs.scram_login,
+            "directory": str(directory),
+            "crashed": CRASHED,
+        }
         self._code = GATED_PROGRAM.format(patience_s=patience_s, fatal_s=fatal_s, **fields)
         (directory / "begun").touch()
         self._start()
@@ -183,7 +190,7 @@ def test_job_that_kills_its_process_becomes_the_only_dead_letter(request, releas
         jobs = WornQueue(wire, broker, b"good", b"fatal", b"good", limit=3, notes=notes, lock_ms=6000)
         jobs.wear(0, 2, deliveries=1)
         jobs.release(0, 2)
-        code = PROGRAM.format(crashed=CRASHED, name=jobs.name, login=jobs.login)
+        code = PROGRAM.format(crashed=CRASHED, name=jobs.name, login=jobs.scram_login)
         workers = []
 
         def supervise():

@@ -23,10 +23,11 @@ from tests.features.dead_letters.queues import letters, queue
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.earlier import FOURTH_RELEASE, program_of
+from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.tenants import rivven_as
 from tests.shipped.threads import NewThreads
 from tests.shipped.waiting import until
-from tests.shipped.workers import login_of, working
+from tests.shipped.workers import login_of, scram_login_of, working
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -66,7 +67,7 @@ class JobQueue:
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
-    with ShippedBroker(tmp_path_factory.mktemp("broker"), settings=SETTINGS).unharmed() as running:
+    with PlainLoginBroker(tmp_path_factory.mktemp("broker"), settings=SETTINGS).unharmed() as running:
         yield running
 
 
@@ -215,7 +216,7 @@ asyncio.run(Worker({name!r}, group={name!r}, handler=handle, **{login!r}).run())
 
 def test_job_of_a_disconnected_worker_is_redelivered_and_cancelled_on_that_worker(broker):
     jobs, runs = JobQueue(broker, b"x", lock_ms=1000), []
-    code = PROGRAM.format(name=jobs.name, login=jobs.login)
+    code = PROGRAM.format(name=jobs.name, login=scram_login_of(broker))
     with subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE) as program:
         try:
             assert program.stdout.readline() == b"start\n"

@@ -8,13 +8,14 @@ from dataclasses import dataclass, field
 import confluent_kafka
 import pytest
 
-from rivven_client import TLS, ClientFailed, NotAllowed, sync
+from rivven_client import ClientFailed, NotAllowed, sync
 from rivven_client.client_thread import in_thread
 from rivven_client.jobs.queues import create_queue
 from tests.conformance.client import fresh
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account
 from tests.shipped.earlier import FIFTH_RELEASE, program_of
+from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.tenants import admin_of, make_tenant, rivven_as
 from tests.shipped.waiting import until
 from tests.shipped.workers import login_of, working
@@ -47,7 +48,7 @@ if __name__ == "__main__":
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
     settings, extra = {"offsets.topic.num.partitions": 1}, {"auth": {"scram": {"iterations": 4096}}}
-    with ShippedBroker(tmp_path_factory.mktemp("masked"), settings=settings, extra=extra).unharmed() as up:
+    with PlainLoginBroker(tmp_path_factory.mktemp("masked"), settings=settings, extra=extra).unharmed() as up:
         yield up
 
 
@@ -63,7 +64,7 @@ def mask_of(topic, when="read"):
 
 
 def login_as(broker, account):
-    return login_of(broker) | {"auth": (account.user, account.password), "tls": TLS(str(broker.pki.ca))}
+    return broker.connection(account=account).sdk()
 
 
 def send(login, topic, amount):

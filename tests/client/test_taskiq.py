@@ -22,7 +22,7 @@ from taskiq.exceptions import NoResultError, ResultIsReadyError, SendTaskError
 from taskiq.kicker import AsyncKicker
 from taskiq.receiver import Receiver
 
-from rivven_client import TLS, JobTimedOut, NotAllowed, Payloads, Refused, Reject, sync
+from rivven_client import JobTimedOut, NotAllowed, Payloads, Refused, Reject, sync
 from rivven_client.admin.http import AdminApi
 from rivven_client.admin.security import Rule
 from rivven_client.consumer.record_reader import RecordReader, Start
@@ -33,8 +33,9 @@ from rivven_keys.keyring_file import keyring_at
 from tests.architecture.source import ROOT
 from tests.client.other_project import run_tests
 from tests.conformance.client import fresh
-from tests.shipped.broker import ShippedBroker
+from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.waiting import until
+from tests.shipped.workers import login_of, scram_login_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(200)]
 
@@ -48,7 +49,7 @@ SETTINGS = {
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
-    with ShippedBroker(tmp_path_factory.mktemp("taskiq"), settings=SETTINGS) as running:
+    with PlainLoginBroker(tmp_path_factory.mktemp("taskiq"), settings=SETTINGS) as running:
         yield running
 
 
@@ -56,13 +57,9 @@ class Site:
     """A queue whose jobs have two deliveries, and a cache of the same name."""
 
     def __init__(self, server):
-        self.name, way = fresh(), server.connection()
-        self.login = {
-            "servers": way.bootstrap,
-            "auth": (way.account.user, way.account.password),
-            "tls": TLS(str(way.ca)),
-            "admin_url": server.admin_url(),
-        }
+        self.name = fresh()
+        self.login = login_of(server) | {"admin_url": server.admin_url()}
+        self.scram_login = scram_login_of(server) | {"admin_url": server.admin_url()}
         self.admin = sync.Admin(**self.login)
         create_queue(
             self.admin.connection, self.name, partitions=1, of_group={"share.delivery.count.limit": "2"}
@@ -70,7 +67,8 @@ class Site:
         self.admin.create_cache(self.name, timedelta(hours=1))
 
     def broker(self, kind=RivvenBroker, **options):
-        return kind(self.name, **{"results": self.name, "retry_after_s": 0} | self.login | options)
+        login = self.scram_login if "auth" in options else self.login
+        return kind(self.name, **{"results": self.name, "retry_after_s": 0} | login | options)
 
     def records(self, prefix=""):
         topics = [prefix + self.name]
@@ -82,8 +80,8 @@ class Site:
 
     def dead(self, count):
         """The classes of the failures in the dead letters."""
-        found = until(lambda: (some := self.records("dlq.")) and len(some) >= count and some)
-        return sorted(dict(each.headers)["rivven.dlq.error"].decode() for each in found)
+        until(lambda: sum(each.latest for each in self.admin.topic(f"dlq.{self.name}").partitions) >= count)
+        return sorted(dict(each.headers)["rivven.dlq.error"].decode() for each in self.records("dlq."))
 
 
 @pytest.fixture
@@ -799,7 +797,7 @@ def hang():
 
 
 def environment(site, folder, **options):
-    login = site.login
+    login = site.scram_login
     return {name: value for name, value in os.environ.items() if not name.startswith("RIVVEN_")} | {
         "HOME": str(folder),
         "XDG_CONFIG_HOME": str(folder),

@@ -32,9 +32,11 @@ from rivven_keys.keyring_file import keyring_at
 from tests.conformance.client import Client, fresh
 from tests.conformance.sharing import Sharer
 from tests.shipped.broker import ShippedBroker
+from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.tenants import make_tenant
 from tests.shipped.threads import NewThreads
 from tests.shipped.waiting import until
+from tests.shipped.workers import login_of, scram_login_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(200)]
 
@@ -67,12 +69,7 @@ class Queue:
     """A topic and a group of one name, with a dead-letter topic."""
 
     def __init__(self, broker):
-        self.broker, self.name, way = broker, fresh(), broker.connection()
-        self.login = {
-            "servers": way.bootstrap,
-            "auth": (way.account.user, way.account.password),
-            "tls": TLS(str(way.ca)),
-        }
+        self.broker, self.name, self.login = broker, fresh(), login_of(broker)
         self.admin = sync.Admin(**self.login)
         self.admin.create_topic(self.name, partitions=1)
         self.admin.create_topic(f"dlq.{self.name}", settings={"errors.deadletterqueue.group.enable": "true"})
@@ -82,6 +79,10 @@ class Queue:
                 "errors.deadletterqueue.copy.record.enable": "true",
             }
         )
+
+    def with_login(self, options):
+        replaces_a_part = "auth" in options or "tls" in options
+        return (scram_login_of(self.broker) if replaces_a_part else self.login) | options
 
     def set(self, settings):
         self.admin.alter_group(self.name, settings)
@@ -102,7 +103,7 @@ class Queue:
 
     @contextmanager
     def working(self, handler, kind=with_threads, **options):
-        worker, run = kind(self.name, group=self.name, handler=handler, **self.login | options)
+        worker, run = kind(self.name, group=self.name, handler=handler, **self.with_login(options))
         ended = in_thread(run)
         try:
             yield worker
@@ -111,10 +112,10 @@ class Queue:
             ended.result(60)
 
     def run(self, handler=print, **options):
-        sync.Worker(self.name, group=self.name, handler=handler, **self.login | options).run()
+        sync.Worker(self.name, group=self.name, handler=handler, **self.with_login(options)).run()
 
     def drain(self, handler, kind=with_threads, **options):
-        kind(self.name, group=self.name, handler=handler, **self.login | options)[1](until_empty=True)
+        kind(self.name, group=self.name, handler=handler, **self.with_login(options))[1](until_empty=True)
 
     def take(self, count):
         """The values and delivery counts that the next worker gets."""
@@ -126,7 +127,7 @@ class Queue:
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
-    with ShippedBroker(tmp_path_factory.mktemp("broker"), settings=SETTINGS).unharmed() as running:
+    with PlainLoginBroker(tmp_path_factory.mktemp("broker"), settings=SETTINGS).unharmed() as running:
         yield running
 
 
@@ -436,7 +437,7 @@ def test_job_worker_program_stops_on_sigterm_and_releases_its_job_on_a_second_si
     queue, asynchronous, twice
 ):
     queue.put(b"x")
-    code = PROGRAM.format(asynchronous=asynchronous, name=queue.name, login=queue.login)
+    code = PROGRAM.format(asynchronous=asynchronous, name=queue.name, login=scram_login_of(queue.broker))
     with subprocess.Popen(
         [sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE
     ) as program:

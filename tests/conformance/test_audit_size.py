@@ -28,6 +28,7 @@ from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.command import execute
 from tests.shipped.earlier import FIFTH_RELEASE, program_of
 from tests.shipped.file_systems import fill, small_ext4
+from tests.shipped.registry import user_with
 from tests.shipped.tenants import admin_of, api_of, make_tenant, rivven_as
 from tests.shipped.trail import log_of, rivven_audit
 
@@ -327,7 +328,9 @@ def test_audit_trail_that_fills_the_disk_causes_a_warning_and_a_size_limit_frees
         assert "would fill its volume in" in space(broker)["warning"]
         assert broker.metric("rivven_audit_space_low") == 1
         broker.until(lambda: broker.logs("set audit.retention.max_bytes"))
-        assert "would fill its volume in" in rivven_as(broker, None, "doctor", "--timeout", "5").stdout
+        # An administrator's doctor would search the gigabytes of the sparse file for tokens.
+        observer = user_with(broker, {"cluster": ["describe"]})
+        assert "would fill its volume in" in rivven_as(broker, observer, "doctor").stdout
         assert broker.stop() == 0
         os.truncate(oldest, size)
 

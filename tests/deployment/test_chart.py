@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import functools
 import json
 import os
 
@@ -38,10 +39,20 @@ EVERYTHING = {
 }
 
 
-def render(*arguments, release="rivven", environment=None, **values):
+def template(release, arguments, values, environment=os.environ):
     command = [program("helm"), "template", release, CHART, "-n=default", "--kube-version=1.35", "--values=-"]
-    environment = (environment or os.environ) | {"GOGC": "off"}  # It saves a third of Helm's time.
-    return by_name(run(*command, *arguments, input=json.dumps(values), env=environment))
+    thrifty = {"GOGC": "off", "GOMAXPROCS": "1"}  # They save a third of Helm's time.
+    return run(*command, *arguments, input=values, env=environment | thrifty)
+
+
+remembered_template = functools.cache(template)
+
+
+def render(*arguments, release="rivven", environment=None, **values):
+    """Without an `environment` Helm finds no API server, so it need not render the same values twice."""
+    if environment is None:
+        return by_name(remembered_template(release, arguments, json.dumps(values)))
+    return by_name(template(release, arguments, json.dumps(values), environment))
 
 
 def refused(reason):
@@ -426,7 +437,8 @@ def test_rendering_the_chart_without_cluster_access_replaces_no_secret():
     assert len(generated) == 5 and all(secret["immutable"] for secret in generated)
     (_, text), _ = blocks(ROOT / "docs/operate/kubernetes.md", "Argo CD and helm template")
     made = render(**yaml.safe_load(text))
-    assert made == render(**yaml.safe_load(text)) and not secrets(made)
+    assert made == render(environment=os.environ, **yaml.safe_load(text)), "a second run of Helm differs"
+    assert not secrets(made)
     assert mounted_secrets(made) == ["rivven-tls", "kafka-admin", "kafka-cluster"]
     assert f"*.{NODES}" in made["Certificate/rivven"]["spec"]["dnsNames"]
 

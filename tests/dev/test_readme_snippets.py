@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 from confluent_kafka.admin import AdminClient
 
+from tests.client.other_project import WITHOUT_OUR_PLUGINS
 from tests.dev.configured import ConfiguredServer
 from tests.dev.snippets import CERTIFICATES, OPENSSL, ROOT, TEXT, blocks
 from tests.dev.stranger import Stranger
@@ -75,7 +76,7 @@ def test_readme_begins_with_make_targets_that_exist() -> None:
 
 def test_readme_pytest_fixture_example_passes(stranger: Stranger) -> None:
     saved = stranger.saves("test_orders.py", blocks()[FIXTURE])
-    assert "1 passed" in stranger.types(f"pytest {saved.name}")
+    assert "1 passed" in stranger.types(f"pytest {' '.join(WITHOUT_OUR_PLUGINS)} {saved.name}")
 
 
 @pytest.mark.parametrize("heading", PYTHON)
