@@ -12,8 +12,8 @@ from collections.abc import Sequence
 from typing import Any
 
 from rivven.config.broker_settings import BROKER_SETTINGS
-from rivven.config.setting_paths import fields_below_key
 from rivven.config.models import Config
+from rivven.config.setting_paths import fields_below_key
 from rivven.config.settings import INT_MAX, Setting, SettingKind
 
 Schema = dict[str, Any]

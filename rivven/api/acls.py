@@ -10,8 +10,8 @@ import logging
 from enum import IntEnum
 from typing import TypeVar
 
-from rivven.api.request_context import RequestContext
 from rivven.api.permissions import Require, denial_text
+from rivven.api.request_context import RequestContext
 from rivven.cluster.metadata.acls import check_filter, find_exact_acl, matching_acls, why_never_matches
 from rivven.cluster.metadata.commands import CreateAcls, InitialiseCluster, RemoveAcls
 from rivven.cluster.metadata.image import MetadataImage

@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
-from rivven.api.request_context import RequestContext
 from rivven.api.connection_session import ListenerFacts
+from rivven.api.request_context import RequestContext
 from rivven.clock import SystemClock
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, exclude_nodes

@@ -11,7 +11,6 @@ from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from rivven.api.audit_events import Audited
-from rivven.api.request_context import RequestContext
 from rivven.api.fast_paths import Backoff, Header, PreparedFetch, PreparedProduce
 from rivven.api.permissions import (
     ENTITIES,
@@ -25,6 +24,7 @@ from rivven.api.permissions import (
     Rule,
     Split,
 )
+from rivven.api.request_context import RequestContext
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol.api import APIS, ApiKey
 from rivven.protocol.codec import EncodedBody

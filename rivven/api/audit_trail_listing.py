@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from rivven.audit.events import timestamp
 from rivven.audit.cluster_trail_list import ListedTrail
+from rivven.audit.events import timestamp
 from rivven.cluster.metadata.audit_trail_hashes import AuditHeadKept, AuditHeads
 from rivven.cluster.metadata.nodes import node_of
 from rivven.cluster.metadata.service import MetadataService

@@ -12,9 +12,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from rivven.api.cluster_ids import is_id_of_cluster
-from rivven.api.request_context import RequestContext
-from rivven.api.permissions import Open
 from rivven.api.connection_session import Session
+from rivven.api.permissions import Open
+from rivven.api.request_context import RequestContext
 from rivven.clock import Clock, steady_clock
 from rivven.errors import ErrorCode
 from rivven.identity.authenticator import (

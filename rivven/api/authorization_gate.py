@@ -188,7 +188,9 @@ class Gate:
         try:
             await recorded.announce(intents)
         except ShareUsedUp as error:
-            return await request.audit_failure_response(error)  # A line for each would let the flood into the log.
+            return await request.audit_failure_response(
+                error
+            )  # A line for each would let the flood into the log.
         except RivvenError as error:
             request.log.error("%s is refused: %s", request, error)
             return await request.audit_failure_response(error)

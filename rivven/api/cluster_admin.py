@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from rivven.api.cluster_ids import shown_cluster_id
-from rivven.api.request_context import RequestContext
-from rivven.api.permissions import Filter, Require
 from rivven.api.advertised_topology import Topology
+from rivven.api.cluster_ids import shown_cluster_id
+from rivven.api.permissions import Filter, Require
+from rivven.api.request_context import RequestContext
 from rivven.cluster.metadata.topic_names import is_soft_deleted
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas

@@ -14,12 +14,12 @@ from msgspec import structs
 
 from rivven.api.admin_api_discovery import ADMIN_RESOURCE, admin_entries
 from rivven.api.broker_loggers import alter_loggers, describe_loggers
-from rivven.api.request_context import RequestContext
 from rivven.api.encryption_check import EncryptionRule
 from rivven.api.feature_hooks import BridgeAdmission
 from rivven.api.masking import MASKS_RESOURCE, RulesOf, described_masking
 from rivven.api.name_filters import matching_names
 from rivven.api.permissions import DENIED, Each, Require
+from rivven.api.request_context import RequestContext
 from rivven.api.tenant_settings import (
     NO_TOPIC_LIMITS,
     TopicLimits,

@@ -7,10 +7,10 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from functools import partial
 from typing import TypeVar
 
-from rivven.api.request_context import RequestContext
 from rivven.api.group_members import MemberRequests
 from rivven.api.groups import random_id
 from rivven.api.permissions import DESCRIBE_TOPIC, Require, Rule, Split
+from rivven.api.request_context import RequestContext
 from rivven.cluster.metadata.group_configs import check_level
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError

@@ -7,8 +7,8 @@ difference from Kafka: describing answers an empty HMAC, because the secret is n
 
 from __future__ import annotations
 
-from rivven.api.request_context import RequestContext
 from rivven.api.permissions import Filter
+from rivven.api.request_context import RequestContext
 from rivven.cluster.metadata.token_records import Token
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError

@@ -33,7 +33,7 @@ from typing import Any, TypeVar
 
 from rivven.api.api_table import Answer, Respond, Row, Table
 from rivven.api.authorization_gate import Gate, GatedRequest, NotAuthenticated
-from rivven.api.request_context import RequestContext
+from rivven.api.connection_session import Session
 from rivven.api.fast_paths import (
     HEAD_BYTES_MAX,
     PRODUCES_MAX,
@@ -47,7 +47,7 @@ from rivven.api.memory_budget import Lease
 from rivven.api.name_authorization import Names
 from rivven.api.permissions import DENIED_CODES, Failure, Open, Permission, Reach, Require, Split
 from rivven.api.realm_security import LiveRealms
-from rivven.api.connection_session import Session
+from rivven.api.request_context import RequestContext
 from rivven.api.tenant_time_slices import Pacing
 from rivven.api.throttling import Throttling, Usage, measure_loop_time
 from rivven.audit.events import AuditEvent

@@ -41,7 +41,7 @@ class TopicDataRules(Protocol):
 
 
 class BridgeAdmission(Protocol):
-    """Decides what another cluster's bridge may read. `features.bridges.serving.bridge_admission` implements it."""
+    """Decides what another cluster's bridge may read. See `features.bridges.serving.bridge_admission`."""
 
     async def settings(
         self, context: RequestContext, topic: str | None, asked: str

@@ -43,7 +43,6 @@ from typing import NamedTuple
 
 import msgspec
 
-from rivven.api.request_context import RequestContext
 from rivven.api.fast_paths import Backoff, Buffers, Header
 from rivven.api.fetch import (
     HEAP_PIN_BYTES,
@@ -64,6 +63,7 @@ from rivven.api.fetch_sessions import (
     WantedTopic,
 )
 from rivven.api.memory_budget import Lease
+from rivven.api.request_context import RequestContext
 from rivven.api.topic_log_access import TopicHandle
 from rivven.audit.request_context import CURRENT
 from rivven.core.timer_wheel import Slot

@@ -6,8 +6,8 @@ import sys
 from contextlib import suppress
 from typing import cast
 
-from rivven.api.request_context import RequestContext
 from rivven.api.name_filters import matching_names
+from rivven.api.request_context import RequestContext
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import RivvenError
 from rivven.groups.commands import (

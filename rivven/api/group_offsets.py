@@ -10,9 +10,9 @@ from functools import partial
 from typing import TypeVar
 from uuid import UUID
 
-from rivven.api.request_context import RequestContext
 from rivven.api.group_members import charged_principal
 from rivven.api.permissions import Each, Require, Rule, Split
+from rivven.api.request_context import RequestContext
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.commands import CommitOffsets, DeleteOffsets, OffsetTable, OffsetToCommit

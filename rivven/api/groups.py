@@ -12,10 +12,10 @@ import uuid
 from collections.abc import Callable
 from operator import attrgetter
 
-from rivven.api.request_context import RequestContext
+from rivven.api.advertised_topology import Topology
 from rivven.api.group_members import MemberRequests
 from rivven.api.permissions import Each, Failure, Filter, Require, Rule, Split
-from rivven.api.advertised_topology import Topology
+from rivven.api.request_context import RequestContext
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC, TRANSACTION_TOPIC
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError

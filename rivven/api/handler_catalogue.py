@@ -17,7 +17,6 @@ from rivven.api import (
     cluster_admin,
     configs,
     consumer_groups,
-    scram_credentials,
     delegation_tokens,
     fetch,
     group_offsets,
@@ -29,6 +28,7 @@ from rivven.api import (
     quorum,
     quotas,
     replica_placement,
+    scram_credentials,
     topic_partitions,
     topics,
     transaction_admin,
@@ -36,11 +36,11 @@ from rivven.api import (
 )
 from rivven.api.api_table import UNAUDITED, Handler, Row, Table
 from rivven.api.client_metrics.handlers import ClientMetricsHandlers, client_metrics_rows
+from rivven.api.fetch_fast_path import prepare_fetch
 from rivven.api.permissions import Reach
 from rivven.api.produce_fast_path import prepare_produce
 from rivven.api.share.api_table_rows import share_rows
 from rivven.api.streams.api_table_rows import streams_rows
-from rivven.api.fetch_fast_path import prepare_fetch
 from rivven.protocol import messages as m
 from rivven.protocol.api import APIS, TELEMETRY_APIS
 

@@ -11,9 +11,9 @@ from collections.abc import Callable
 from enum import StrEnum
 from typing import Final
 
-from rivven.api.request_context import RequestContext
 from rivven.api.feature_hooks import TopicDataRules
 from rivven.api.permissions import DENIED
+from rivven.api.request_context import RequestContext
 from rivven.errors import ErrorCode, RivvenError
 from rivven.types import Operation, ResourceType
 

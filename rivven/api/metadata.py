@@ -10,10 +10,10 @@ from collections.abc import Awaitable, Callable
 from operator import attrgetter
 from typing import cast
 
-from rivven.api.cluster_ids import shown_cluster_id
-from rivven.api.request_context import RequestContext
-from rivven.api.permissions import Each
 from rivven.api.advertised_topology import NO_QUORUM, Brokers, Topology
+from rivven.api.cluster_ids import shown_cluster_id
+from rivven.api.permissions import Each
+from rivven.api.request_context import RequestContext
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.replicas import Replicas
 from rivven.core.time_slices import current_time_slice

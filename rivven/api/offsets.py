@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
 
-from rivven.api.request_context import RequestContext
 from rivven.api.fetch import READ_COMMITTED, check_leader_epoch
 from rivven.api.permissions import Split
+from rivven.api.request_context import RequestContext
 from rivven.api.topic_log_access import BUCKET_SECONDS, TopicHandles
 from rivven.cluster.partition import Partition
 from rivven.cluster.partition_waiters import FetchWaiter

@@ -1,4 +1,6 @@
-"""The authorisation rules that a Kafka API or a route of the Admin API can state. Pure: `authorization_gate` applies them.
+"""The authorisation rules that a Kafka API or a route of the Admin API can state.
+
+This module is pure: `authorization_gate` applies the rules.
 
 A rule of a Kafka API states only the type of its resource. The names come from the field that the request's
 declaration marks with ``entity=``.

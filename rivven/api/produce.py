@@ -26,11 +26,11 @@ from functools import partial
 from typing import cast
 from uuid import UUID
 
-from rivven.api.request_context import RequestContext
+from rivven.api.advertised_topology import LEADER_MOVED, Topology
 from rivven.api.invalid_timestamps import UntimelyRecords
 from rivven.api.permissions import Require, Split
+from rivven.api.request_context import RequestContext
 from rivven.api.topic_log_access import Checked, CheckedBatches, Opening, TopicHandles, without_traceback
-from rivven.api.advertised_topology import LEADER_MOVED, Topology
 from rivven.api.transactions import error_code_for_version
 from rivven.cluster.metadata.topic_names import name_problem
 from rivven.cluster.partition import AppendSlot, Partition

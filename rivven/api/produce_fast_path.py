@@ -27,10 +27,10 @@ from uuid import UUID
 
 import msgspec
 
-from rivven.api.request_context import RequestContext
 from rivven.api.dispatch import respond_or_fail
 from rivven.api.fast_paths import HEAD_BYTES_MAX, Buffers
 from rivven.api.produce import TOPIC_IDS_SINCE, ProduceHandler, close_on_error
+from rivven.api.request_context import RequestContext
 from rivven.api.topic_log_access import HANDLES_MAX, CheckedBatches, TopicHandle
 from rivven.audit.request_context import CURRENT
 from rivven.cluster.partition import Partition

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from rivven.api.request_context import RequestContext
+from rivven.api.advertised_topology import NO_QUORUM
 from rivven.api.group_members import charged_principal
 from rivven.api.permissions import Filter, Require, Split
-from rivven.api.advertised_topology import NO_QUORUM
+from rivven.api.request_context import RequestContext
 from rivven.api.transactions import error_code_for_version
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.replicas import Replicas

@@ -8,8 +8,8 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import TYPE_CHECKING
 
-from rivven.api.request_context import RequestContext
 from rivven.api.permissions import Require
+from rivven.api.request_context import RequestContext
 from rivven.cluster.metadata.audit_trail_hashes import AuditHeads
 from rivven.cluster.metadata.nodes import (
     CONSUMER_GROUPS_LEVEL,

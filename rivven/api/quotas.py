@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 
-from rivven.api.request_context import RequestContext
 from rivven.api.permissions import Require, denial_text
+from rivven.api.request_context import RequestContext
 from rivven.cluster.metadata.quotas import ENTITY_TYPES, AlterQuotas, QuotaAlteration, QuotaFamily
 from rivven.cluster.metadata.service import MetadataService
 from rivven.core.time_slices import current_time_slice

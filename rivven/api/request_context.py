@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import dataclass
 
+from rivven.api.connection_session import Session
 from rivven.api.memory_budget import Lease
 from rivven.api.name_authorization import Names
-from rivven.api.connection_session import Session
 from rivven.protocol.namespaces import Translation
 from rivven.rights.authorizer import Subject
 from rivven.rights.request_access import Access

@@ -19,8 +19,8 @@ import types
 from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
-from rivven.api.request_context import RequestContext
 from rivven.api.fetch_quota import FetchRoom, next_quota_turns
+from rivven.api.request_context import RequestContext
 from rivven.api.tenant_time_slices import Pacing
 from rivven.clock import Clock
 from rivven.errors import ErrorCode

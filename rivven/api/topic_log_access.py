@@ -20,10 +20,10 @@ from uuid import UUID
 
 import msgspec
 
-from rivven.api.request_context import RequestContext
 from rivven.api.feature_hooks import TopicDataRules
 from rivven.api.name_authorization import Names
 from rivven.api.producer_fair_shares import ProducerFairShares
+from rivven.api.request_context import RequestContext
 from rivven.api.sequence_gaps import SequenceGaps
 from rivven.api.throttling import MeteredProduce, ProduceQuotas, Throttling
 from rivven.cluster.partition import Partition

@@ -6,9 +6,9 @@ from collections.abc import Iterable, Iterator
 from heapq import merge
 from operator import attrgetter
 
-from rivven.api.request_context import RequestContext
-from rivven.api.permissions import DESCRIBE_TOPIC
 from rivven.api.advertised_topology import Brokers, Topology
+from rivven.api.permissions import DESCRIBE_TOPIC
+from rivven.api.request_context import RequestContext
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.replicas import Replicas
 from rivven.core.time_slices import current_time_slice

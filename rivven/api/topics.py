@@ -12,19 +12,19 @@ from functools import cache
 from typing import TYPE_CHECKING, TypeVar
 from uuid import UUID
 
-from rivven.api.request_context import RequestContext
 from rivven.api.encryption_check import ENABLED, KEY, EncryptionRule
 from rivven.api.name_authorization import Names
 from rivven.api.offsets import wait_for_high_watermark
 from rivven.api.partition_fair_shares import PartitionFairShares
 from rivven.api.permissions import DENIED, Each, Split
+from rivven.api.request_context import RequestContext
 from rivven.api.tenant_settings import NO_TOPIC_LIMITS, TopicLimits, check_topic_settings, is_operator_only
 from rivven.cluster.metadata.commands import CreatePartitions, CreateTopic, DeleteTopic
 from rivven.cluster.metadata.config_entries import ConfigEntry
-from rivven.cluster.metadata.nodes import PAST_READERS_LEVEL
 from rivven.cluster.metadata.kafka_errors import (
     topic_not_found,
 )
+from rivven.cluster.metadata.nodes import PAST_READERS_LEVEL
 from rivven.cluster.metadata.service import NULL_UUID, MetadataService
 from rivven.cluster.metadata.topic_settings import PROTECTION, UNPROTECTED, WHILE_READ
 from rivven.cluster.metadata.topic_state import Topic

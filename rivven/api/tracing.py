@@ -115,7 +115,7 @@ class RequestTracing:
         return response
 
     def _trace_fast_fetch(self, context: RequestContext, read: list[tuple[str, memoryview]]) -> None:
-        """Trace an answer of `api.fetch_fast_path`. `read` has the topic and the records of each partition."""
+        """Trace an answer of `api.fetch_fast_path`. `read` has each partition's topic and records."""
         if self._sampled():
             topics = [topic for topic, _ in read]
             self._record("fetch", context, topics, _Batches(records for _, records in read), [])

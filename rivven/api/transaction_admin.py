@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from operator import attrgetter
 
-from rivven.api.request_context import RequestContext
 from rivven.api.name_filters import matching_names
 from rivven.api.permissions import Filter, Require, Split
+from rivven.api.request_context import RequestContext
 from rivven.cluster.replicas import Replicas
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError

@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 
-from rivven.api.request_context import RequestContext
 from rivven.api.group_members import charged_principal
 from rivven.api.group_offsets import GroupOffsetHandlers
 from rivven.api.permissions import Each, Require, Split
+from rivven.api.request_context import RequestContext
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.cluster.replicas import Replicas
 from rivven.core.time_slices import current_time_slice

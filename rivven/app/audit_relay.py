@@ -115,7 +115,9 @@ class AuditRelay:
             raise InvalidRequest("the request has no audit lines, or its topic is not an audit topic")
         partition.check_replicas()
         before, now_ms = partition.log_end_offset, self._clock.now_ms()
-        ends = [partition.append_internal(batch, now_ms) for batch in lines_to_batches(request.lines, now_ms, key)]
+        ends = [
+            partition.append_internal(batch, now_ms) for batch in lines_to_batches(request.lines, now_ms, key)
+        ]
         try:
             async with asyncio.timeout(PATIENCE_SECONDS):
                 await partition.wait_committed(ends[-1])

@@ -18,13 +18,20 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from rivven.audit.disk_space import DAY_MS, TrailSpace, Volume, trail_budget, default_size_limit, measure_trail_space
-from rivven.audit.user_bytes_file import FairSharesFile
+from rivven.audit.disk_space import (
+    DAY_MS,
+    TrailSpace,
+    Volume,
+    default_size_limit,
+    measure_trail_space,
+    trail_budget,
+)
 from rivven.audit.file_sink import FileRules, FileSink
 from rivven.audit.rotated_files import closed_files, resolve_log_link
 from rivven.audit.signing import PUBLIC_NAME
 from rivven.audit.sinks import ThreadDelivery
 from rivven.audit.trail import PERIOD_SECONDS, AuditTrail
+from rivven.audit.user_bytes_file import FairSharesFile
 from rivven.clock import Clock
 from rivven.cluster.metadata.nodes import Nodes
 from rivven.config.audit import AuditConfig

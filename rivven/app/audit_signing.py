@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Sequence
 
 from rivven.app.auditing import Auditing
-from rivven.audit.signing import new_secret, load_signer
+from rivven.audit.signing import load_signer, new_secret
 from rivven.audit.sinks import SinkFailed
 from rivven.errors import StorageFailed
 from rivven.keys.public_keys import PublicKey

@@ -13,11 +13,11 @@ import msgspec
 
 from rivven.api.audit_trail_listing import listed_trails
 from rivven.audit.chain import line_hash
+from rivven.audit.cluster_trail_list import TrailRoster, roster_file
 from rivven.audit.event_reader import lines_before
 from rivven.audit.file_tail import parse_line_header, read_first
 from rivven.audit.rotated_files import chain_files, open_lines
 from rivven.audit.trail import PERIOD_SECONDS
-from rivven.audit.cluster_trail_list import TrailRoster, roster_file
 from rivven.cluster.metadata.audit_trail_hashes import AuditHeadKept, AuditHeads, unsaved_warning
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.service import MetadataService

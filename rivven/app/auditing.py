@@ -29,7 +29,7 @@ from rivven.audit.events import (
     Fact,
 )
 from rivven.audit.file_tail import parse_line_header
-from rivven.audit.signing import PUBLIC_NAME, Signer, new_secret, publish_public_key, load_signer
+from rivven.audit.signing import PUBLIC_NAME, Signer, load_signer, new_secret, publish_public_key
 from rivven.audit.sinks import (
     RETRY_SECONDS,
     AuditSink,

@@ -8,15 +8,16 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from rivven.app.accepted_secrets_report import SecretReporter
 from rivven.app.admin_api import Administration
 from rivven.app.advertised_addresses import warn_of_shared_addresses
 from rivven.app.audit_signing import AuditSigning
 from rivven.app.authorization import build_chain, follow_denials
 from rivven.app.client_limits import build_admission, follow_connection_limits
 from rivven.app.clock_skew_monitor import ClockWatch
+from rivven.app.coordinator_handover import hand_over_groups
 from rivven.app.credential_expiry import follow_expiries
 from rivven.app.first_start import ensure_credentials, ensure_dev_certificates
-from rivven.app.coordinator_handover import hand_over_groups
 from rivven.app.groups import start_groups, start_transactions
 from rivven.app.handlers import serve_kafka
 from rivven.app.identity import open_realms, open_users, start_logins, start_tokens
@@ -33,7 +34,6 @@ from rivven.app.raft_engine import require_engine
 from rivven.app.regions import claim_region
 from rivven.app.restart_check_setup import Restarts
 from rivven.app.reused_user_names import watch_reused_names
-from rivven.app.accepted_secrets_report import SecretReporter
 from rivven.app.services import Services, Stage
 from rivven.app.unknown_name_warnings import NameLog
 from rivven.cluster.metadata.bucket_folders import RemoteFolders

@@ -120,7 +120,10 @@ def request_rates(config: Config) -> RequestRates:
     if not limited.enabled:
         return RequestRates(per_address=address)
     return RequestRates(
-        _to_request_rate(limited.everybody), _to_request_rate(limited.per_client), _to_request_rate(limited.per_topic), address
+        _to_request_rate(limited.everybody),
+        _to_request_rate(limited.per_client),
+        _to_request_rate(limited.per_topic),
+        address,
     )
 
 

@@ -27,8 +27,8 @@ from rivven.audit.trail import AuditTrail
 from rivven.cluster.membership.disk_usage_collector import DiskSurvey
 from rivven.cluster.membership.handshake import Handshaker, failure_of, raise_if_final
 from rivven.cluster.membership.member_file import MemberFile, MemberState, NodeList
-from rivven.cluster.membership.metadata_log import MetadataLog
 from rivven.cluster.membership.member_list import NodeRoster, Standing
+from rivven.cluster.membership.metadata_log import MetadataLog
 from rivven.cluster.membership.service import NodeMembership, storage_failure
 from rivven.cluster.metadata.audit_trail_hashes import KeepAuditHead
 from rivven.cluster.metadata.bucket_fencing_token import AdvanceFence
@@ -486,7 +486,10 @@ class Cluster:
 
 def registered_defaults(config: Config) -> dict[str, str]:
     """The settings that a node tells its cluster, because all nodes must agree on them."""
-    return dict(config.topic_defaults.items() - TOPIC_DEFAULTS.items()) | configured_location(config).as_defaults()
+    return (
+        dict(config.topic_defaults.items() - TOPIC_DEFAULTS.items())
+        | configured_location(config).as_defaults()
+    )
 
 
 def bucket_location(config: Config) -> str:
@@ -494,7 +497,9 @@ def bucket_location(config: Config) -> str:
     return "" if remote is None else f"{remote.bucket}/{remote.prefix}"
 
 
-def _watch_membership_metrics(membership: NodeMembership, metadata: MetadataService, metrics: Metrics) -> None:
+def _watch_membership_metrics(
+    membership: NodeMembership, metadata: MetadataService, metrics: Metrics
+) -> None:
     metrics.watch_membership(
         has_leader=lambda: int(membership.controller >= 0),
         is_leader=lambda: int(membership.controller == membership.node_id),

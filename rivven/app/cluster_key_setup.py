@@ -21,8 +21,8 @@ from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError
 from rivven.keys.cluster.erasure_plans import ErasurePlans
 from rivven.keys.cluster.kek_usage_reporting import KeyClaims
-from rivven.keys.cluster.service import ClusterKeys
 from rivven.keys.cluster.key_operation_runner import RETRY_SECONDS_MIN, OrderWorker
+from rivven.keys.cluster.service import ClusterKeys
 from rivven.keys.key_operations import KeyOperations
 
 

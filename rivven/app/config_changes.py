@@ -12,8 +12,8 @@ from collections.abc import Awaitable, Callable, Iterator
 from typing import Final
 
 from rivven.app.config_source import ConfigOrigin
-from rivven.app.subprocess_call import NotChecked
 from rivven.app.reload_result import send_reload_result
+from rivven.app.subprocess_call import NotChecked
 from rivven.config.load import ConfigError
 from rivven.config.models import Config
 

@@ -79,7 +79,9 @@ def _prepare_cluster_directory(directory: Path, ports: dict[int, int], *, first:
         # The founder's directory appears last, so that an interrupted first run is repeated.
         draft = directory / "founder"
         shutil.rmtree(draft, ignore_errors=True)
-        admin = init(validate(_node_settings(directory, 1, ports) | {"data_dir": str(draft)}, "node 1"), DEV_ADMIN)
+        admin = init(
+            validate(_node_settings(directory, 1, ports) | {"data_dir": str(draft)}, "node 1"), DEV_ADMIN
+        )
         dev_profile.write_client_files(shared, admin, servers, authority)
         draft.rename(directory / "node-1")
     dev_profile.update_address(shared, servers)

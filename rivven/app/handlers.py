@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from uuid import uuid4
 
 from rivven.api.acls import AclHandlers
+from rivven.api.advertised_topology import Topology
 from rivven.api.audit_events import topic_mention_event
 from rivven.api.authentication import AuthenticationHandlers, VersionsHandler
 from rivven.api.authorization_gate import Gate
@@ -16,7 +17,6 @@ from rivven.api.client_metrics.handlers import ClientMetricsHandlers
 from rivven.api.cluster_admin import ClusterHandlers
 from rivven.api.configs import ConfigHandlers
 from rivven.api.consumer_groups import ConsumerGroupHandlers
-from rivven.api.scram_credentials import CredentialHandlers
 from rivven.api.delegation_tokens import DelegationTokenHandlers
 from rivven.api.dispatch import Dispatch
 from rivven.api.encryption_check import EncryptionRule
@@ -35,10 +35,10 @@ from rivven.api.producers import ProducerHandlers
 from rivven.api.quorum import QuorumHandlers
 from rivven.api.quotas import QuotaHandlers
 from rivven.api.replica_placement import PlacementHandlers
+from rivven.api.scram_credentials import CredentialHandlers
 from rivven.api.topic_log_access import TopicHandles
 from rivven.api.topic_partitions import TopicPartitionsHandler
 from rivven.api.topics import RefusalsOfReaders, TopicHandlers, wait_for_partitions
-from rivven.api.advertised_topology import Topology
 from rivven.api.transaction_admin import TransactionAdminHandlers
 from rivven.api.transactions import TransactionHandlers
 from rivven.app.client_limits import Limiting, record_limits

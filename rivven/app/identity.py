@@ -17,8 +17,8 @@ from rivven.identity.authentication_setup import Authentication
 from rivven.identity.authenticator import TRANSFORM, Credential
 from rivven.identity.oidc_service import start_oidc
 from rivven.identity.session_rechecks import SessionsFollowMetadata
-from rivven.identity.token_maintenance import open_tokens
 from rivven.identity.token_format import TokenHashKeys
+from rivven.identity.token_maintenance import open_tokens
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.secret_rotation import SecretRotation, SigningSecret
 from rivven.keys.secrets import TOKEN_SIGNING

@@ -8,10 +8,10 @@ from collections.abc import Callable
 from functools import partial
 
 from rivven.api.authentication import CertificateIdentities
+from rivven.api.connection_session import ListenerFacts
 from rivven.api.dispatch import Dispatch
 from rivven.api.memory_budget import MemoryBudget
 from rivven.api.realm_security import LiveRealms
-from rivven.api.connection_session import ListenerFacts
 from rivven.app.advertised_addresses import log_advertised_address
 from rivven.clock import Clock
 from rivven.config.listeners import ListenerConfig

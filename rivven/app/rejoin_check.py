@@ -85,7 +85,9 @@ def _check_settings(s: Services, config: Config) -> None:
     image, node_id = s.metadata.image, s.config.node.id
     try:
         registered = image.nodes.require_node(node_id)
-        node = structs.replace(registered, defaults=registered_defaults(config), bucket=bucket_location(config))
+        node = structs.replace(
+            registered, defaults=registered_defaults(config), bucket=bucket_location(config)
+        )
         image.nodes.check_encryption(node_id, config.storage.encryption.enabled)
         check_settings(image, image.nodes, node)
     except RivvenError as error:

@@ -79,7 +79,9 @@ class Restarts:
 
             # A broker that still starts has no data to compare the configuration with.
             return await failures_in_files(await self._s.read_config())
-        return [problem.reason for problem in await self._find_start_problems(await self._s.read_config(), True)]
+        return [
+            problem.reason for problem in await self._find_start_problems(await self._s.read_config(), True)
+        ]
 
     async def _find_start_problems(self, config: Config, anew: bool) -> list[RestartProblem]:
         """Raises NotChecked and ConfigError."""

@@ -21,8 +21,8 @@ from uuid import UUID
 from msgspec import Struct, convert, to_builtins
 
 from rivven.app.encryption import encrypt_plain_secrets, key_provider_failure, needs_new_keyring, open_keys
-from rivven.app.subprocess_call import run_in_fresh_process
 from rivven.app.restart_check import RestartProblem
+from rivven.app.subprocess_call import run_in_fresh_process
 from rivven.cluster.metadata.key_operations import KeyOrders, kek_claim_id
 from rivven.config.models import Config
 from rivven.core.plugin_lookup import UnknownExtension
@@ -221,7 +221,9 @@ def open_stored_keys(config: Config, argument: Any) -> Any:
     return to_builtins(result)
 
 
-def _open_and_check_keys(config: Config, provider: ObservedProvider, order: KeyCheckOrder, result: KeyCheckResult) -> None:
+def _open_and_check_keys(
+    config: Config, provider: ObservedProvider, order: KeyCheckOrder, result: KeyCheckResult
+) -> None:
     settings, data_dir = config.storage.encryption, str(config.data_dir)
     settings = settings.model_copy(update={"key_directory": settings.key_directory_of(config.data_dir)})
     files = _Unlocked(DryRun().view(PrivateOsFiles()))

@@ -86,7 +86,9 @@ def _follow_stored_users(s: Services, grants: GrantFinder) -> None:
                     known.clear()
                     known.update(s.metadata.image.of(ScramCredentials).users())
         if new:
-            _warn_of_existing_grants("was created", [*grants.tokens_of(new, s.clock.now_ms()), *grants.rules_naming(new)])
+            _warn_of_existing_grants(
+                "was created", [*grants.tokens_of(new, s.clock.now_ms()), *grants.rules_naming(new)]
+            )
 
     s.metadata.on_commit(on_commit)
 

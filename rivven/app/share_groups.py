@@ -5,10 +5,10 @@ from __future__ import annotations
 from functools import cache, partial
 from typing import TYPE_CHECKING
 
+from rivven.api.advertised_topology import Topology
 from rivven.api.api_table import Handler
 from rivven.api.memory_budget import MemoryBudget
 from rivven.api.topic_log_access import TopicHandles
-from rivven.api.advertised_topology import Topology
 from rivven.cluster.peer_interfaces import Call, Links
 from rivven.groups.service import GroupCoordinator
 from rivven.protocol.api import ApiKey

@@ -22,11 +22,11 @@ from rivven.app.config_source import may_have_processes
 from rivven.app.container_data_marker import container_marker_path
 from rivven.app.data_directory_check import data_directory_checks
 from rivven.app.first_start import require_user
-from rivven.app.subprocess_call import NoProcess, NotChecked, require_free_memory, run_in_fresh_process
 from rivven.app.processes.per_process_config import needs_supervisor
 from rivven.app.processes.process_role import ProcessRole
 from rivven.app.regions import region_refusal
 from rivven.app.services import Services
+from rivven.app.subprocess_call import NoProcess, NotChecked, require_free_memory, run_in_fresh_process
 from rivven.cluster.metadata.users import DynamicUsers
 from rivven.config.audit import AUDIT_TOPIC
 from rivven.config.models import Config

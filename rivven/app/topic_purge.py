@@ -177,7 +177,9 @@ class GracePeriods:
     async def _purge(self, topic: Topic, reason: str, level: int) -> None:
         assert topic.kept is not None
         await self._s.metadata.submit(PurgeTopic(topic.topic_id, topic.kept.deleted_ms))
-        _log.log(level, "the deleted topic %s (%s) is purged: %s", topic.original_name, topic.topic_id, reason)
+        _log.log(
+            level, "the deleted topic %s (%s) is purged: %s", topic.original_name, topic.topic_id, reason
+        )
         self._audit(topic, "purge", reason)
 
     def _audit(self, topic: Topic, action: str, reason: str) -> None:

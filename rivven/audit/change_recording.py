@@ -11,7 +11,12 @@ from dataclasses import replace
 
 from rivven.audit.change_classification import may_give_access, takes_access_away
 from rivven.audit.events import FAILURE, INTENT, AuditEvent
-from rivven.audit.repeated_change_counts import ResourceChange, group_by_resource, resource_key, merge_intent_details
+from rivven.audit.repeated_change_counts import (
+    ResourceChange,
+    group_by_resource,
+    merge_intent_details,
+    resource_key,
+)
 from rivven.audit.trail import AuditTrail
 from rivven.core.time_slices import iterate_with_pauses
 

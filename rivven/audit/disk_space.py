@@ -64,7 +64,9 @@ def trail_budget(rules: FileRules, volume: Volume, stored_bytes: int) -> TrailBu
     return TrailBudget(bound, stored_bytes, max(1, keep_ms), rules.compress, removes)
 
 
-def measure_trail_space(files: Sequence[StoredFile], rules: FileRules, volume: Volume, now_ms: int) -> TrailSpace:
+def measure_trail_space(
+    files: Sequence[StoredFile], rules: FileRules, volume: Volume, now_ms: int
+) -> TrailSpace:
     stored = sum(file.size for file in files)
     daily = _daily_bytes(files, rules, now_ms)
     warning = _space_warning(stored, daily, rules, volume)
@@ -95,9 +97,12 @@ def _space_warning(stored: int, daily: int, rules: FileRules, volume: Volume) ->
         reached.append(daily * (rules.keep_ms_max + DAY_MS) // DAY_MS)
     if daily and min(reached) - stored > volume.free:
         days = volume.free // daily
-        return f"the audit trail grows by {_format_mib(daily)} a day, and would fill its volume in {days} days"
+        return (
+            f"the audit trail grows by {_format_mib(daily)} a day, and would fill its volume in {days} days"
+        )
     if rules.keep_bytes_max is None and volume.shared and stored > volume.size // 4:
-        return f"the audit trail takes {_format_mib(stored)}, over a quarter of the data volume, and has no bound"
+        size = _format_mib(stored)
+        return f"the audit trail takes {size}, over a quarter of the data volume, and has no bound"
     return ""
 
 

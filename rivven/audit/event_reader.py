@@ -18,7 +18,7 @@ from rivven.audit.decision_counts import COUNTED_SINCE
 from rivven.audit.events import AUTHENTICATION, CHANGES, DENIED, FAILURE, INTENT, VIEW_AS
 from rivven.audit.file_tail import Readable, read_first, timestamp_of
 from rivven.audit.rotated_files import closed_files, first_sequence, open_lines
-from rivven.audit.time_range_search import LineSpan, lines_backwards, read_lines, byte_ranges_since
+from rivven.audit.time_range_search import LineSpan, byte_ranges_since, lines_backwards, read_lines
 from rivven.log.files import Files
 from rivven.protocol.namespaces import realm_of
 

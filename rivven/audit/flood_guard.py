@@ -499,7 +499,13 @@ class FloodGuard:
             event = replace(event, tenant="", namespace="")  # These are names that it has chosen too.
         resource_type = event.resource.partition(":")[0]
         kind = event.tenant, event.namespace, event.event_type, event.result
-        key: Hashable = (*kind, _principal_or_address(event), event.action, resource_type, repr(_report_details(event)))
+        key: Hashable = (
+            *kind,
+            _principal_or_address(event),
+            event.action,
+            resource_type,
+            repr(_report_details(event)),
+        )
         # These lines are written whatever the account holds, so their number must fit what is repaid.
         counts_max = min(COUNTS_MAX, max(16, self._budget.hourly_bytes // self._line_bytes() // 2))
         crowded = key not in group.unnamed and len(group.unnamed) >= counts_max
@@ -509,7 +515,9 @@ class FloodGuard:
         if count is not None:
             count.add(event, self._now_ms())
             return None
-        count = group.unnamed[key] = _CoarseCount(_strip_user(event) if crowded else _strip_resource_names(event))
+        count = group.unnamed[key] = _CoarseCount(
+            _strip_user(event) if crowded else _strip_resource_names(event)
+        )
         count.add(event, self._now_ms())
         self._charge(group, account, count.event)
         return None if key in group.announced else count.take()

@@ -102,7 +102,9 @@ class _RepeatCount:
         if starts:
             lines[0] = _add_event_details(lines[0], {LOG_STARTS: starts[:LIST_ITEMS_MAX]})
         for at in range(LIST_ITEMS_MAX, len(starts), LIST_ITEMS_MAX):  # A line would truncate a longer list.
-            lines.append(_add_event_details(lines[0], {"count": 0, LOG_STARTS: starts[at : at + LIST_ITEMS_MAX]}))
+            lines.append(
+                _add_event_details(lines[0], {"count": 0, LOG_STARTS: starts[at : at + LIST_ITEMS_MAX]})
+            )
         self.number = 0
         self.addresses = set()
         self.log_starts = {}
@@ -188,7 +190,9 @@ class RepeatedChanges:
             _without_varying_details(first)
         )
         if (outcome := _digest(results)) not in series.counts:
-            lasting = [_without_varying_details(result) for result in merge_intent_details(change.intents, results)]
+            lasting = [
+                _without_varying_details(result) for result in merge_intent_details(change.intents, results)
+            ]
             size = _OVERHEAD_BYTES + len(repr(lasting))
             if not self._memory.fits(_tenant_or_principal(first), size, SERIES_BYTES_MAX):
                 return None

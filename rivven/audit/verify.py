@@ -254,13 +254,18 @@ class Verifier:
             self._add_finding(path, number, "the record of a removal is not signed")
         elif action == RETENTION:
             last_hash, rule = str(details.get("last_hash", "")), str(details.get("rule", "retention"))
-            self._removed.append(_Removal(_number_or_zero(details, "removed_below"), last_hash, rule, line.timestamp))
+            self._removed.append(
+                _Removal(_number_or_zero(details, "removed_below"), last_hash, rule, line.timestamp)
+            )
         elif action == "recovered":
             self._report.recovered += 1
         elif action == "gap":
             self._report.dropped_events += _number_or_zero(details, "count")
         elif action == "truncated":
-            found, known = _number_or_zero(details, "found_next_sequence"), _number_or_zero(details, "known_sequence")
+            found, known = (
+                _number_or_zero(details, "found_next_sequence"),
+                _number_or_zero(details, "known_sequence"),
+            )
             lost = f"it had {found} lines, and not the line {known} that had been written"
             self._add_finding(path, number, f"{LOST_LINES} at {line.timestamp}: {lost}")
         elif action == "file_changed":

@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from pydantic import Field, field_validator, model_validator
 
-from rivven.config.shadow_authorization import SUPER_USERS_MAX, CedarConfig, RbacConfig, ShadowConfig, super_user_names
+from rivven.config.shadow_authorization import (
+    SUPER_USERS_MAX,
+    CedarConfig,
+    RbacConfig,
+    ShadowConfig,
+    super_user_names,
+)
 from rivven.config.value_types import Strict
 from rivven_shared.names import never_matches
 from rivven_shared.names.principals import why_principal_never_matches

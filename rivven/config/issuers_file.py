@@ -12,9 +12,9 @@ from typing import Any
 from pydantic import Field, ValidationError
 
 from rivven.config.errors import ConfigError, ConfigProblem
-from rivven.config.setting_paths import key_path
 from rivven.config.load import PROBLEMS_MAX, parse_yaml, read_yaml
 from rivven.config.oidc import ISSUERS_MAX, OidcIssuerConfig
+from rivven.config.setting_paths import key_path
 from rivven.config.validation_messages import from_pydantic
 from rivven.config.value_types import Strict
 
@@ -43,7 +43,10 @@ def _validate_issuers(content: dict[str, Any], source: str) -> list[OidcIssuerCo
     except ValidationError as error:
         details = error.errors(include_url=False, include_input=False)
     raise ConfigError(
-        [ConfigProblem(source, key_path(detail["loc"]), _validation_error_reason(detail)) for detail in details[:PROBLEMS_MAX]]
+        [
+            ConfigProblem(source, key_path(detail["loc"]), _validation_error_reason(detail))
+            for detail in details[:PROBLEMS_MAX]
+        ]
     )
 
 

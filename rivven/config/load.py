@@ -16,8 +16,8 @@ from pydantic import ValidationError
 from rivven.config.broker_settings import BROKER_SETTINGS
 from rivven.config.environment import ENVIRONMENT_PREFIX, apply_environment_overrides
 from rivven.config.errors import ConfigError, ConfigProblem
-from rivven.config.setting_paths import fields_below_key, key_path
 from rivven.config.models import Config
+from rivven.config.setting_paths import fields_below_key, key_path
 from rivven.config.validation_messages import from_pydantic
 from rivven_shared.file_owners import why_failed
 

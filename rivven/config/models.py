@@ -26,8 +26,8 @@ from rivven.config.broker_settings import (
     topic_defaults,
 )
 from rivven.config.cluster import CLUSTER_DEFAULTS, ClusterConfig
-from rivven.config.file_backed_settings import is_given, setting_value_in_config
 from rivven.config.data_governance import DataGovernanceConfig
+from rivven.config.file_backed_settings import is_given, setting_value_in_config
 from rivven.config.limits import LimitsConfig
 from rivven.config.listeners import ListenerConfig
 from rivven.config.oidc import issuers_problem, split_url
@@ -303,7 +303,9 @@ class Config(Strict):
 
     def _values_from_file_keys(self) -> dict[str, SettingValue]:
         return {
-            name: setting_value_in_config(self, setting) for name, setting in BROKER_SETTINGS.items() if setting.file_key
+            name: setting_value_in_config(self, setting)
+            for name, setting in BROKER_SETTINGS.items()
+            if setting.file_key
         }
 
     @field_validator("broker_overrides", mode="before")

@@ -12,7 +12,14 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import cast
 
-from rivven.config.settings import LONG_MAX, Setting, SettingError, SettingKind, SettingValue, settings_by_name
+from rivven.config.settings import (
+    LONG_MAX,
+    Setting,
+    SettingError,
+    SettingKind,
+    SettingValue,
+    settings_by_name,
+)
 
 AS_TOTAL = -2
 """The value of `local.retention.*` that means the same as `retention.*`."""

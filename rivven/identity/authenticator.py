@@ -1,7 +1,7 @@
 """The interface of authentication mechanisms, which exchange tokens with one connection.
 
-A mechanism implements `Authenticator`, and a listener selects its factory by name (see `mechanism_loader`). An
-authenticator looks up users through `Credentials`. Nothing here uses sockets or writes logs.
+A mechanism implements `Authenticator`, and a listener selects its factory by name (see `mechanism_loader`).
+An authenticator looks up users through `Credentials`. Nothing here uses sockets or writes logs.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
     message = [authzid] NUL authcid NUL password
 
-`password_check_queue` checks the password and recognises API tokens. This module only parses the message, and refuses
-it unread if others could have read it in transit.
+`password_check_queue` checks the password and recognises API tokens. This module only parses the message,
+and refuses it unread if others could have read it in transit.
 """
 
 from __future__ import annotations

@@ -131,7 +131,9 @@ class DepartureService:
     # -- suspending ------------------------------------------------------------------------------------------
 
     def _files_changed(self) -> None:
-        found = {f"User:{user.name}": fingerprints(user.identifying_secrets) for user in self._users.file_users()}
+        found = {
+            f"User:{user.name}": fingerprints(user.identifying_secrets) for user in self._users.file_users()
+        }
         for role in self._roles.file.roles:
             if role.name not in BUILT_IN_ROLES:  # These stay without the file, with their members.
                 found[f"Role:{role.name}"] = fingerprints(each.resource.encode() for each in role.permits)

@@ -90,7 +90,9 @@ class RevocationReview:
     # -- what it hits and leaves -----------------------------------------------------------------------------
 
     def matches_credential(self, entry: Revocation, use: CredentialUse) -> bool:
-        return any(entry.covers(each) for own in use.credentials for each in self._issuers.credential_aliases(own))
+        return any(
+            entry.covers(each) for own in use.credentials for each in self._issuers.credential_aliases(own)
+        )
 
     def explain_miss(self, entry: Revocation, use: CredentialUse, users_hit: set[str]) -> str:
         """Says why the entry misses a session or token that may have been meant. Returns "" for any other."""

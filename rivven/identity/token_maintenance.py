@@ -22,10 +22,10 @@ from rivven.errors import RivvenError
 from rivven.identity.authentication_setup import Authentication
 from rivven.identity.authenticator import Credential
 from rivven.identity.sessions import Sessions
-from rivven.identity.token_owners import TokenOwners
-from rivven.identity.token_service import TokenService
 from rivven.identity.token_format import TokenHashKeys
 from rivven.identity.token_last_use import STORED_EVERY_MS, LastUse, TokenUses
+from rivven.identity.token_owners import TokenOwners
+from rivven.identity.token_service import TokenService
 from rivven.identity.tokens import TokenAuthentication
 from rivven.identity.users import Users
 from rivven.rights.authorizer import Subject

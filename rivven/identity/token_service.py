@@ -27,7 +27,6 @@ from rivven.cluster.metadata.tokens import (
 from rivven.core.time_slices import time_slice_owner
 from rivven.errors import InvalidRequest
 from rivven.identity.authenticator import NO_CREDENTIAL, TRANSFORM, Credential, Entropy
-from rivven.identity.token_owners import TokenOwners
 from rivven.identity.token_format import (
     SALT_BYTES,
     SECRET_BYTES,
@@ -37,6 +36,7 @@ from rivven.identity.token_format import (
     token_verifiers,
 )
 from rivven.identity.token_last_use import TokenUses
+from rivven.identity.token_owners import TokenOwners
 from rivven.rights.authorizer import Subject
 from rivven.rights.request_access import Access
 from rivven.types import ANONYMOUS, Consent, Operation, Principal, ResourceType

@@ -202,7 +202,9 @@ class Keks:
         """The records of KEKs that the provider may be unable to destroy. Raises KeyProviderError."""
         return await asyncio.to_thread(self._files.former.read)
 
-    async def uncovered_former_keks(self, names: Sequence[str], topic_id: UUID | None) -> list[dict[str, Any]]:
+    async def uncovered_former_keks(
+        self, names: Sequence[str], topic_id: UUID | None
+    ) -> list[dict[str, Any]]:
         """The `former_keks` of a certificate. Raises KeyProviderError.
 
         A provider that the node has returned to is left out only if it still lists those KEKs: another

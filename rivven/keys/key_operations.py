@@ -25,8 +25,8 @@ from contextlib import contextmanager
 
 from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
-from rivven.cluster.metadata.dead_letter_topics import Sees
 from rivven.cluster.metadata.bucket_key_holders import RenewRemoteKey
+from rivven.cluster.metadata.dead_letter_topics import Sees
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import COORDINATOR_TOPICS
 from rivven.cluster.metadata.topic_state import Topic

@@ -73,7 +73,9 @@ def read_section(config_path: Path) -> ClusterConfig:
     ConfigError.
     """
     data = {"cluster": read_yaml(config_path).get("cluster")}
-    apply_environment_overrides({k: v for k, v in os.environ.items() if k.startswith("RIVVEN_CLUSTER__")}, data)
+    apply_environment_overrides(
+        {k: v for k, v in os.environ.items() if k.startswith("RIVVEN_CLUSTER__")}, data
+    )
     try:
         return ClusterConfig.model_validate(data["cluster"])
     except ValidationError:

@@ -51,7 +51,7 @@ class LoginHello(Struct, array_like=True):
     incompatible: str | None = None
     refusal: str | None = None
     other_times: tuple[int, ...] = ()
-    """Other times that the sender considers possible, in case `now_ms` is wrong (`AgreedClock.alternative_times_ms`).
+    """Other times that the sender considers possible, if `now_ms` is wrong: see `AgreedClock`.
 
     An older node sends none, and sends its own clock as `now_ms`.
     """

@@ -60,7 +60,9 @@ class Layout:
             for nested in [self.nested(field)]
         )
 
-    def translation_source(self, field: Field, way: Literal["stored", "local"], name: str, holder: str) -> str:
+    def translation_source(
+        self, field: Field, way: Literal["stored", "local"], name: str, holder: str
+    ) -> str:
         """Returns source code that translates the field value `name` for a namespace.
 
         `holder` is its struct.

@@ -15,7 +15,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from rivven.core.permission_actions import ACTIONS, ERASE, RBAC_ACTIONS, TYPE_WORDS, Grant, Pattern, Permit, pattern_text
+from rivven.core.permission_actions import (
+    ACTIONS,
+    ERASE,
+    RBAC_ACTIONS,
+    TYPE_WORDS,
+    Grant,
+    Pattern,
+    Permit,
+    pattern_text,
+)
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Subject
 from rivven.rights.authorizer_chain import AuthorizerChain

@@ -46,10 +46,10 @@ from enum import Enum
 from functools import partial
 
 from rivven.api.authentication import CertificateIdentities
+from rivven.api.connection_session import Session
 from rivven.api.dispatch import PRODUCE_KEY, Dispatch, PendingAnswer, Postponed
 from rivven.api.fast_paths import Buffers, PreparedFetch
 from rivven.api.memory_budget import Lease, MemoryBudget
-from rivven.api.connection_session import Session
 from rivven.clock import Clock
 from rivven.core.tasks import Tasks
 from rivven.log.file_spans import FileSpan

@@ -14,9 +14,9 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from rivven.api.authentication import CertificateIdentities
+from rivven.api.connection_session import ListenerFacts, Session
 from rivven.api.dispatch import Dispatch
 from rivven.api.memory_budget import MemoryBudget
-from rivven.api.connection_session import ListenerFacts, Session
 from rivven.clock import Clock
 from rivven.core.tasks import Tasks
 from rivven.identity.connection_admission import Admission

@@ -16,6 +16,7 @@ from rivven.app.groups import GROUP_TOPIC_CONFIGS
 from rivven.cluster.metadata.acls import Acls
 from rivven.cluster.metadata.audit_trail_hashes import AuditHeads
 from rivven.cluster.metadata.bucket_fencing_token import BucketFence
+from rivven.cluster.metadata.bucket_folders import RemoteFolders
 from rivven.cluster.metadata.client_metrics import AlterClientMetrics, ClientMetrics
 from rivven.cluster.metadata.commands import (
     AlterBrokerConfigs,
@@ -36,7 +37,6 @@ from rivven.cluster.metadata.image import FAMILIES
 from rivven.cluster.metadata.quotas import AlterQuotas, QuotaAlteration, QuotaFamily
 from rivven.cluster.metadata.registry.records import ConfigureSubject, DeleteVersions, SetSubjectMode
 from rivven.cluster.metadata.registry.subjects import Subjects
-from rivven.cluster.metadata.bucket_folders import RemoteFolders
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants.realms import NESTED, InRealm, Namespace, Realms, Tenant
 from rivven.cluster.metadata.tokens import RevokeToken, Tokens

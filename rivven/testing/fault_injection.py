@@ -10,9 +10,9 @@ import socket
 from collections.abc import Callable
 from typing import Any
 
+from rivven.api.connection_session import ListenerFacts
 from rivven.api.dispatch import Dispatch, KafkaRequest
 from rivven.api.fetch import ERROR_OF_ALL_SINCE, fetch_failed
-from rivven.api.connection_session import ListenerFacts
 from rivven.errors import ErrorCode
 from rivven.log.files import OsFiles
 from rivven.protocol.api import ApiKey

@@ -9,9 +9,9 @@ from typing import Any
 
 import msgspec
 
+from rivven.audit.cluster_trail_list import ListedTrail, TrailRoster, roster_file
 from rivven.audit.file_tail import TAIL_BYTES, Numbered, parse_line_header
 from rivven.audit.rotated_files import open_lines
-from rivven.audit.cluster_trail_list import ListedTrail, TrailRoster, roster_file
 from rivven.log.files import OsFiles
 from rivven_cli.output import warn
 from rivven_client.audit.missing_trails import describe_missing_trail, may_cover_period

@@ -26,6 +26,7 @@ from typing import Any, BinaryIO, NamedTuple
 import msgspec
 
 from rivven.audit.chain import line_hash
+from rivven.audit.cluster_trail_list import ListedTrail, TrailRoster, parse_listed_trail, roster_file
 from rivven.audit.file_tail import read_first, read_tail
 from rivven.audit.rotated_files import (
     COMPRESSED,
@@ -37,7 +38,6 @@ from rivven.audit.rotated_files import (
     resolve_log_link,
 )
 from rivven.audit.signing import PUBLIC_NAME
-from rivven.audit.cluster_trail_list import ListedTrail, TrailRoster, parse_listed_trail, roster_file
 from rivven.audit.verify import LOST_LINES, AuditReport, Verifier
 from rivven.log.files import OsFiles
 from rivven.log.identity import LOCK_NAME

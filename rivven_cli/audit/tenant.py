@@ -72,8 +72,8 @@ def write_rosters(folders: tuple[Path, ...]) -> None:
     """Puts a list of the downloaded chains beside each, so that a search in some of them names the others."""
     import msgspec
 
-    from rivven.audit.file_tail import read_first
     from rivven.audit.cluster_trail_list import ListedTrail, TrailRoster, roster_file
+    from rivven.audit.file_tail import read_first
     from rivven.log.files import OsFiles
     from rivven_cli.audit.missing_trails import last_line
 

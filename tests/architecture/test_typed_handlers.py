@@ -13,8 +13,8 @@ MAY_USE_ANY = {
     "rivven.api.api_table": "holds the handlers of every API",
     "rivven.api.authorization_gate.deny": "the items are those of a Kafka request or of a route",
     "rivven.api.share.coordinator_relay": "the reply of a coordinator depends on the command",
-    "rivven.features.data_rules.enforcer": "the engine's result depends on the work, and crosses a pipe",
-    "rivven.features.data_rules.rule_engine_jobs": "the engine's result depends on the work, and crosses a pipe",
+    "rivven.features.data_rules.enforcer": "the result depends on the work, and crosses a pipe",
+    "rivven.features.data_rules.rule_engine_jobs": "the result depends on the work, and crosses a pipe",
     "rivven.api.name_filters._compile": "re2 has no types",
 }
 """Modules and functions that handle no request of their own, and why their types are open."""

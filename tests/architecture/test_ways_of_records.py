@@ -1,4 +1,4 @@
-"""`tests/features/data_rules/ways.py` lists each way of records, and clients' ways pass `api.topic_log_access`.
+"""`tests/features/data_rules/ways.py` lists each path of records; those of clients pass `topic_log_access`.
 
 An import contract keeps the checks and the reader from other modules. It cannot see the methods that a
 partition and its log offer, so this looks for their names.

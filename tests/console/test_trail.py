@@ -8,7 +8,7 @@ import shutil
 import pytest
 from msgspec import msgpack
 
-from rivven.audit import trail_read_jobs, time_range_search
+from rivven.audit import time_range_search, trail_read_jobs
 from rivven.audit.chain import line_hash
 from rivven.audit.event_reader import EventFilter
 from rivven.audit.rotated_files import DIGITS

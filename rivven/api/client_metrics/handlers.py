@@ -12,9 +12,9 @@ from uuid import UUID
 from rivven.api.api_table import Row
 from rivven.api.client_metrics.client_subscription import ClientInstance
 from rivven.api.client_metrics.sink import CODECS, PUSH_BYTES_MAX, MetricsSink
-from rivven.api.request_context import RequestContext
 from rivven.api.name_filters import matching_names
 from rivven.api.permissions import Reach, Self_
+from rivven.api.request_context import RequestContext
 from rivven.clock import Clock
 from rivven.cluster.metadata.client_metrics import MATCH, METRICS, SELECTORS, ClientMetrics, patterns_of
 from rivven.cluster.metadata.service import MetadataService

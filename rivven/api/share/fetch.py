@@ -7,15 +7,15 @@ import math
 from collections.abc import Iterator, Sequence
 from itertools import groupby
 
-from rivven.api.request_context import RequestContext
+from rivven.api.advertised_topology import LEADER_MOVED, Topology
 from rivven.api.memory_budget import MemoryBudget
+from rivven.api.request_context import RequestContext
 from rivven.api.share.coordinator_relay import Relay
 from rivven.api.share.groups import check_ids
 from rivven.api.share.record_acquisition import PARTITIONS_PER_COMMAND, RECORD_LIMIT, Acquisition
 from rivven.api.share.response_builder import Answer, Response
 from rivven.api.share.sessions import CLOSE, OPEN, PARTITIONS_MAX, ShareSession, ShareSessions
 from rivven.api.topic_log_access import TopicHandles
-from rivven.api.advertised_topology import LEADER_MOVED, Topology
 from rivven.cluster.metadata.group_configs import RENEW, GroupConfigs, check_level
 from rivven.config.broker_settings import SHARE_LOCKS_MAX
 from rivven.core.time_slices import current_time_slice

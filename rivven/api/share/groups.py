@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from rivven.api.consumer_groups import describe_each
-from rivven.api.request_context import RequestContext
 from rivven.api.group_members import charged_principal
 from rivven.api.permissions import DESCRIBE_TOPIC
+from rivven.api.request_context import RequestContext
 from rivven.api.share.coordinator_relay import Relay
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import InvalidRequest, RivvenError

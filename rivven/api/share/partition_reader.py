@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from rivven.api.request_context import RequestContext
 from rivven.api.masking import MaskingTime, masking_of
+from rivven.api.request_context import RequestContext
 from rivven.api.topic_log_access import TopicHandles
 from rivven.cluster.metadata.group_configs import duration_ms
 from rivven.cluster.partition import Partition

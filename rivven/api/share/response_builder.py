@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from uuid import UUID
 
-from rivven.api.request_context import RequestContext
 from rivven.api.permissions import READ_TOPIC
+from rivven.api.request_context import RequestContext
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode
 from rivven.protocol.api import ApiKey

@@ -8,8 +8,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from rivven.api.request_context import RequestContext
 from rivven.api.dispatch import Dispatch
+from rivven.api.request_context import RequestContext
 from rivven.errors import ErrorCode
 from rivven.groups.streams.topology import InternalTopic
 from rivven.protocol import codec

@@ -33,8 +33,8 @@ from typing import NamedTuple
 from msgspec import Struct, msgpack
 
 from rivven.cluster.membership.member_file import Seen
-from rivven.cluster.membership.metadata_log import MetadataLog
 from rivven.cluster.membership.member_list import NodeRoster, hello_of
+from rivven.cluster.membership.metadata_log import MetadataLog
 from rivven.cluster.metadata.nodes import node_of
 from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, decoded
 from rivven.core.agreed_clock import AgreedClock, ClockState

@@ -38,8 +38,8 @@ from typing import Any
 
 from msgspec import msgpack
 
-from rivven.cluster.membership.process_stalls import Stalls
 from rivven.cluster.membership.member_list import hello_of
+from rivven.cluster.membership.process_stalls import Stalls
 from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.forwarding import (
     REPEATABLE,

@@ -28,9 +28,9 @@ from rivven.cluster.membership.disk_usage_collector import DiskSurvey
 from rivven.cluster.membership.handshake import ANSWER_SECONDS, Handshaker, failure_of, raise_if_final
 from rivven.cluster.membership.heartbeats import HEARTBEAT_SECONDS, Heartbeats
 from rivven.cluster.membership.member_file import MemberFile
+from rivven.cluster.membership.member_list import NodeRoster, Standing
 from rivven.cluster.membership.metadata_log import TICK_SECONDS, MetadataLog
 from rivven.cluster.membership.revocation_propagation import ChangePropagation
-from rivven.cluster.membership.member_list import NodeRoster, Standing
 from rivven.cluster.membership.supervisor import Supervisor
 from rivven.cluster.metadata.commands import InitialiseCluster
 from rivven.cluster.metadata.disks import Disks

@@ -1,5 +1,6 @@
-"""Keeps the cluster's fencing token for the bucket in the metadata. `tiered_storage/bucket_fencing.py` copies it to
-the bucket.
+"""Keeps the cluster's fencing token for the bucket in the metadata.
+
+`tiered_storage/bucket_fencing.py` copies it to the bucket.
 
 A new token is committed here before it is written to the bucket, and only after the bucket has the previous
 one. So the bucket always has `token` or `previous`, unless a clone of this cluster has advanced it.

@@ -75,7 +75,9 @@ class RemoteKeyState(Struct, frozen=True, omit_defaults=True):
 
         The partition's uploaded data may depend on these.
         """
-        return [key for key in self.holders if all(self.is_held_by_node(key, nodes, node) for node in row.synced)]
+        return [
+            key for key in self.holders if all(self.is_held_by_node(key, nodes, node) for node in row.synced)
+        ]
 
     def may_join(self, row: PartitionRow, nodes: Nodes, node_id: int) -> bool:
         return all(self.is_held_by_node(key, nodes, node_id) for key in self.needed(row, nodes))

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from rivven.cluster.metadata import records
+from rivven.cluster.metadata.bucket_folders import RemoteFolders
 from rivven.cluster.metadata.commands import DeleteTopic, PurgeTopic, RestoreTopic
 from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.erasure_orders import ErasureOrders
@@ -17,7 +18,6 @@ from rivven.cluster.metadata.image import FAMILIES, MetadataImage
 from rivven.cluster.metadata.mirrors.bridges import Bridges, ForMirror
 from rivven.cluster.metadata.mirrors.inherited_rules_cleanup import ended_inheritances
 from rivven.cluster.metadata.ownership.cleanup import dropped_labels
-from rivven.cluster.metadata.bucket_folders import RemoteFolders
 from rivven.cluster.metadata.tenants.encryption_key_rules import with_tenant_key
 from rivven.cluster.metadata.tenants.topics import check_stored_names
 from rivven.cluster.metadata.topic_names import ANY_NAME, TopicNameRule
@@ -39,7 +39,7 @@ class MetadataMachine:
         if isinstance(command, Wake):
             return Outcome()
         assert ticket is not None
-        # A bridge wraps its commands in `ForMirror`. `Bridges.with_follow_up_events` needs to see the wrapper.
+        # A bridge wraps its commands in `ForMirror`. `Bridges.with_follow_up_events` needs that wrapper.
         asked = command
         if isinstance(asked, ForMirror):
             command = asked.command

@@ -14,6 +14,8 @@ from typing import Any
 from rivven.cluster.metadata.acls import Acls
 from rivven.cluster.metadata.audit_trail_hashes import AuditHeads
 from rivven.cluster.metadata.bucket_fencing_token import BucketFence
+from rivven.cluster.metadata.bucket_folders import RemoteFolders
+from rivven.cluster.metadata.bucket_key_holders import RemoteKeys
 from rivven.cluster.metadata.client_metrics import ClientMetrics
 from rivven.cluster.metadata.data_rules import DataRules
 from rivven.cluster.metadata.effective_broker_configs import BrokerValues
@@ -30,8 +32,6 @@ from rivven.cluster.metadata.placement import Placement
 from rivven.cluster.metadata.quotas import QuotaFamily
 from rivven.cluster.metadata.regions import KeptLocation
 from rivven.cluster.metadata.registry.subjects import Subjects
-from rivven.cluster.metadata.bucket_folders import RemoteFolders
-from rivven.cluster.metadata.bucket_key_holders import RemoteKeys
 from rivven.cluster.metadata.replica_history import Holders
 from rivven.cluster.metadata.revocations import Revocations
 from rivven.cluster.metadata.roles import Roles

@@ -15,10 +15,10 @@ from uuid import UUID
 from msgspec import Struct
 from msgspec.structs import replace
 
+from rivven.cluster.metadata.bucket_key_holders import History, RemoteKeys, RenewRemoteKey
 from rivven.cluster.metadata.commands import DeleteTopic
 from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.nodes import Nodes, node_of
-from rivven.cluster.metadata.bucket_key_holders import History, RemoteKeys, RenewRemoteKey
 from rivven.cluster.metadata.replica_history import Holders
 from rivven.cluster.metadata.topic_settings import ALWAYS
 from rivven.cluster.metadata.topics import Topics

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from rivven.cluster.metadata import drains, partition_state
 from rivven.cluster.metadata.assignment import DEFAULT_REPLICAS, check_replicas
 from rivven.cluster.metadata.audit_trail_hashes import REMOVED, REPLACED, AuditHeads
+from rivven.cluster.metadata.bucket_key_holders import RemoteKeys
 from rivven.cluster.metadata.effective_broker_configs import CLUSTER_SCOPE
 from rivven.cluster.metadata.identifiers import Identifiers, ProducerIdsReserved
 from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image
@@ -43,7 +44,6 @@ from rivven.cluster.metadata.partition_state import (
     exclude_nodes,
 )
 from rivven.cluster.metadata.regions import Location, check_location
-from rivven.cluster.metadata.bucket_key_holders import RemoteKeys
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import (
@@ -338,7 +338,9 @@ class _Draft:
         """Gives a move the throttle of a drain, and notes the former one for the end of that drain."""
         new = partition_state.with_throttle(row, rate)
         return (
-            row if new is row else self.with_move_origin(new, drains.origin_before_drain(row, self.nodes.draining))
+            row
+            if new is row
+            else self.with_move_origin(new, drains.origin_before_drain(row, self.nodes.draining))
         )
 
     def change_partition(
@@ -524,13 +526,17 @@ def _replace_node(draft: _Draft, command: ReplaceNode) -> None:
     node = draft.nodes.require_node(node_id)
     if node.alive:
         raise InvalidRequest(f"node {node_id} is running; stop it first")
-    if not command.force and (names := draft.format_matching_partitions(lambda row: row.synced == (node_id,))):
+    if not command.force and (
+        names := draft.format_matching_partitions(lambda row: row.synced == (node_id,))
+    ):
         raise InvalidRequest(
             f"node {node_id} has the only in-sync replica of {names}; use force to replace the node and"
             " accept the loss of records"
         )
     draft.put_node(replace(node, member=0, fingerprint="", epoch=0))
-    draft.change_all_partitions(node_id, lambda row, rules: partition_state.after_disk_loss(row, node_id, rules))
+    draft.change_all_partitions(
+        node_id, lambda row, rules: partition_state.after_disk_loss(row, node_id, rules)
+    )
 
 
 def _remove_node(draft: _Draft, command: RemoveNode) -> None:
@@ -591,7 +597,9 @@ def _recover_cluster(draft: _Draft, command: RecoverCluster) -> None:
     def raise_epoch(row: PartitionRow, _rules: PartitionRules) -> PartitionRow:
         epoch = row.leader_epoch + RECOVERY_LEAP
         # A lost entry may have taken any member out of the ISR, so the survivors compare their logs.
-        doubted = row.synced if nodes.level >= DOUBTS_LEVEL and len(row.election_candidates) > 1 else row.doubted
+        doubted = (
+            row.synced if nodes.level >= DOUBTS_LEVEL and len(row.election_candidates) > 1 else row.doubted
+        )
         return partition_state.next_partition_state(
             replace(row, leader_epoch=epoch), leader=NO_LEADER, unclean_epoch=epoch, doubted=doubted
         )
@@ -734,7 +742,9 @@ def _reassign(draft: _Draft, command: Reassign) -> list[RivvenError | None]:
     added: Counter[int] = Counter()
     draft.nodes.check_throttle(bool(command.throttle))
     if not command.targets and command.throttle is not None:
-        draft.change_all_partitions(None, lambda row, _rules: partition_state.with_throttle(row, command.throttle))
+        draft.change_all_partitions(
+            None, lambda row, _rules: partition_state.with_throttle(row, command.throttle)
+        )
 
     follows = cache(lambda topic_id: follows_voters(draft.topics.by_id[topic_id]))
 

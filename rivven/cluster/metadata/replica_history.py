@@ -13,10 +13,10 @@ from uuid import UUID
 from msgspec import Struct
 from msgspec.structs import replace
 
+from rivven.cluster.metadata.bucket_key_holders import RemoteKeyState
 from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.nodes import ENCRYPTED, NodeChanged, Nodes
 from rivven.cluster.metadata.partition_state import PartitionRow
-from rivven.cluster.metadata.bucket_key_holders import RemoteKeyState
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import Placed, TopicConfigsChanged, TopicDeleted, Topics
 

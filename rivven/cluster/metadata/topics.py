@@ -54,6 +54,11 @@ from rivven.cluster.metadata.config_changes import (
     parsed_topic_value,
 )
 from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image, struct_codec
+from rivven.cluster.metadata.kafka_errors import (
+    shown_name,
+    topic_exists,
+    topic_not_found,
+)
 from rivven.cluster.metadata.nodes import DEAD_LETTERS_LEVEL, ENCRYPTED, Nodes
 from rivven.cluster.metadata.partition_state import (
     MoveOrigin,
@@ -62,11 +67,6 @@ from rivven.cluster.metadata.partition_state import (
     first_row,
     pack_rows,
     unpack_rows,
-)
-from rivven.cluster.metadata.kafka_errors import (
-    shown_name,
-    topic_exists,
-    topic_not_found,
 )
 from rivven.cluster.metadata.topic_names import (
     RESERVED_TOPICS,

@@ -134,7 +134,9 @@ class Doubts:
         for (replica, row, patient), ends in zip(partitions, answers, strict=True):
             heard = [each.node_id for each in ends]
             # At first every replica must have answered. Later, the live members of the ISR are enough.
-            if exclude_nodes(row.election_candidates if patient else row.crashed_isr_candidates(alive), heard):
+            if exclude_nodes(
+                row.election_candidates if patient else row.crashed_isr_candidates(alive), heard
+            ):
                 continue
             complete.append(ComparedLogs(replica.log.key, row.leader_epoch, tuple(ends)))
             # A log that was compared with no other may lack records, which the operator should know.

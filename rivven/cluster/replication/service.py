@@ -38,22 +38,22 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from rivven.clock import Clock
+from rivven.cluster.metadata.bucket_key_holders import RemoteKeyState
 from rivven.cluster.metadata.nodes import NodeChanged
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, exclude_nodes
 from rivven.cluster.metadata.placement import AlterSynced
-from rivven.cluster.metadata.bucket_key_holders import RemoteKeyState
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import Placed
 from rivven.cluster.partition import Partition
 from rivven.cluster.peer_interfaces import Call, Links, Membership
 from rivven.cluster.replicas import Replicas
-from rivven.cluster.replication.post_crash_elections import Doubts
 from rivven.cluster.replication.damaged_replicas import Damage
 from rivven.cluster.replication.fetcher import Fetcher, FollowerContext
 from rivven.cluster.replication.leader import Leader
 from rivven.cluster.replication.leader_state import Leadership
 from rivven.cluster.replication.log_end_queries import LogEnds
 from rivven.cluster.replication.partition_work_queue import Backlog, abbreviate_list
+from rivven.cluster.replication.post_crash_elections import Doubts
 from rivven.cluster.replication.replica import Replica
 from rivven.cluster.replication.throttle import ReplicationRates
 from rivven.cluster.replication.unclean_elections import AutomaticElections, UncleanElections

@@ -46,9 +46,10 @@ from rivven.cluster.metadata.mirrors.bridges import (
 )
 from rivven.cluster.metadata.service import MetadataService
 from rivven.errors import DiskFull, RivvenError
-from rivven.features.bridges.mirroring_audit import CopyAudit
+from rivven.features.bridges.data_rule_check import RULE_WAIT
 from rivven.features.bridges.mirror_plan import NAME_TAKEN, RETRIABLE_ERRORS, mirrored_topics, plan_topics
 from rivven.features.bridges.mirroring import MirrorReport
+from rivven.features.bridges.mirroring_audit import CopyAudit
 from rivven.features.bridges.node_calls import HAS_MEMBERS, NO_COORDINATOR, BridgeFindings, BridgeNodes
 from rivven.features.bridges.policy_sync import UnwelcomeSource
 from rivven.features.bridges.promotion import abbreviate_list, closing_step, group_by_problem, promotion_step
@@ -56,12 +57,11 @@ from rivven.features.bridges.promotion_warnings import (
     BridgeNote,
     BridgeWarning,
     WarningKind,
+    build_warnings,
     format_note,
     join_notes,
-    build_warnings,
 )
 from rivven.features.bridges.share_group_sync import QueueMover, QueuePlan
-from rivven.features.bridges.data_rule_check import RULE_WAIT
 from rivven.features.bridges.source import SourceCluster
 from rivven.features.bridges.source_metadata import SourceGroups, Survey
 from rivven.protocol.messages.transactions import ListTransactionsRequest

@@ -29,9 +29,9 @@ from rivven.core.tasks import Tasks
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import RivvenError
 from rivven.features.bridges.batches import CannotMirror
+from rivven.features.bridges.data_rule_check import RuleCheck
 from rivven.features.bridges.fetcher import BridgeFetching
 from rivven.features.bridges.partition_mirror import CopyContext, PartitionCopy
-from rivven.features.bridges.data_rule_check import RuleCheck
 from rivven.features.bridges.source import SourceCluster
 from rivven.workers.pool import WorkerPool
 

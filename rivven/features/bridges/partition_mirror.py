@@ -67,8 +67,8 @@ from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.bridges import batches
 from rivven.features.bridges.batches import GAP_MAX, CannotMirror
-from rivven.features.bridges.record_comparison import KeyComparison, read_batch_at_offset, diverged_error
 from rivven.features.bridges.data_rule_check import RuleCheck, Rules, RuleVerdict
+from rivven.features.bridges.record_comparison import KeyComparison, diverged_error, read_batch_at_offset
 from rivven.protocol.messages import FetchResponse
 from rivven.protocol.namespaces import strip_namespace_prefix
 from rivven.records.batch import LOCAL_PRODUCER_IDS, BatchHeader, parse_header, patch_offset_and_epoch
@@ -750,7 +750,9 @@ class PartitionCopy:
         found: list[int] = []
         end = self.partition.log_end_offset
         with suppress(RivvenError):  # A damaged batch must not hold up the promotion.
-            while len(found) < ABORTS_NAMED and (batch := await read_batch_at_offset(self.partition, end - 1)):
+            while len(found) < ABORTS_NAMED and (
+                batch := await read_batch_at_offset(self.partition, end - 1)
+            ):
                 header = parse_header(batch)
                 if not header.is_control or header.base_offset != end - 1 or header.max_timestamp < since_ms:
                     break

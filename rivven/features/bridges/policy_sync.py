@@ -1,4 +1,4 @@
-"""The target's side of `serving/topic_governance.py`: fetches each topic's policy from the source, and applies it.
+"""The target's side of `serving/topic_governance.py`: fetches and applies each topic's policy.
 
 A topic's *policy* (`TopicTerms`) is what must protect its records on the target too: data rules, schemas and
 permitted regions. Its *stamp* is a digest of it. The target asks for policies by DescribeConfigs, and shows

@@ -103,7 +103,9 @@ class KeyComparison:
 
     async def _compare_newest(self) -> None:
         theirs = self._newest
-        if theirs and (batch := await read_batch_at_offset(self._partition, max(theirs.base_offset, self._floor))):
+        if theirs and (
+            batch := await read_batch_at_offset(self._partition, max(theirs.base_offset, self._floor))
+        ):
             own = parse_header(batch)
             overlaps = own.record_count and own.base_offset <= theirs.last_offset
             if overlaps and not batches.is_same_batch(own, theirs):

@@ -16,18 +16,18 @@ from rivven.app.services import Services
 from rivven.cluster.metadata.mirrors.bridges import Bridge, BridgeDropped, Bridges
 from rivven.core.tasks import wait_for_event
 from rivven.errors import InvalidRequest
-from rivven.features.bridges.topic_creation_rights import denies_mirror
-from rivven.features.bridges.controller import BridgeFollower, BridgeParts, FollowerMemory
-from rivven.features.bridges.mirroring_audit import CopyAudit
-from rivven.features.bridges.credentials import unseal_properties
 from rivven.features.bridges.certificate_expiries import bridge_expiries
+from rivven.features.bridges.controller import BridgeFollower, BridgeParts, FollowerMemory
+from rivven.features.bridges.credentials import unseal_properties
+from rivven.features.bridges.data_rule_check import RuleCheck
 from rivven.features.bridges.mirroring import Mirroring
+from rivven.features.bridges.mirroring_audit import CopyAudit
 from rivven.features.bridges.node_calls import BridgeNodes
 from rivven.features.bridges.policy_sync import SourceLifts, client_id, sync_policies
-from rivven.features.bridges.share_group_sync import QueueMover
-from rivven.features.bridges.data_rule_check import RuleCheck
 from rivven.features.bridges.service import BridgeService
+from rivven.features.bridges.share_group_sync import QueueMover
 from rivven.features.bridges.source import SourceCluster
+from rivven.features.bridges.topic_creation_rights import denies_mirror
 from rivven.features.data_rules.start import DataRulesFeature
 from rivven.features.dead_letters.rights import unusable_topic_reason, writer_from_login
 from rivven.keys.agreed_secret import AgreedSecret

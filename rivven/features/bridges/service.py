@@ -24,12 +24,12 @@ from rivven.cluster.metadata.mirrors.write_rules import WAITS, can_block_mirror
 from rivven.errors import InvalidRequest, RivvenError
 from rivven.features.bridges.controller import BridgeParts
 from rivven.features.bridges.credentials import seal_properties, unseal_properties
+from rivven.features.bridges.data_rule_check import Rules
 from rivven.features.bridges.mirror_plan import NAME_TAKEN, mirrored_topics, should_mirror
 from rivven.features.bridges.promotion import abbreviate_list
 from rivven.features.bridges.promotion_warnings import BridgeWarning, WarningKind
 from rivven.features.bridges.properties import source_settings
 from rivven.features.bridges.share_group_sync import Promoter, QueuePlan
-from rivven.features.bridges.data_rule_check import Rules
 from rivven.features.bridges.source import SourceCluster
 from rivven.features.bridges.source_acls import SourceAccess, read_acls_and_quotas
 from rivven.features.bridges.source_metadata import Survey

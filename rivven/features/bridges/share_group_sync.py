@@ -50,8 +50,8 @@ from rivven.features.bridges.promotion import abbreviate_list
 from rivven.features.bridges.promotion_warnings import (
     BridgeWarning,
     WarningKind,
-    format_names,
     build_warnings,
+    format_names,
 )
 from rivven.features.bridges.serving.share_groups import (
     COPIED_WAITING_MAX,

@@ -142,7 +142,9 @@ class Survey:
             await asyncio.gather(*(read_broker_groups(broker.node_id) for broker in self._answer.brokers))
         return found
 
-    async def _read_broker_group_offsets(self, node: int, topics: Mapping[str, object], found: SourceGroups) -> None:
+    async def _read_broker_group_offsets(
+        self, node: int, topics: Mapping[str, object], found: SourceGroups
+    ) -> None:
         for group in await self._source.list_broker_groups(node):
             name = group.group_id
             if group.protocol_type == "share":

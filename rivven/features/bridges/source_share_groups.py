@@ -12,13 +12,13 @@ from rivven.api.configs import BRIDGE_RESOURCE, ConfigResource
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import RivvenError
 from rivven.features.bridges.connection import SourceFailed, error_name
-from rivven.features.bridges.serving.topic_governance import REGION_KEY
 from rivven.features.bridges.serving.share_groups import (
     COPIED_WAITING_MAX,
     SHARE_GROUPS_KEY,
     GroupProgress,
     ShareListing,
 )
+from rivven.features.bridges.serving.topic_governance import REGION_KEY
 from rivven.features.bridges.source import SourceCluster
 from rivven.protocol.messages.configs import DescribeConfigsRequest, DescribeConfigsResponse
 

@@ -15,8 +15,8 @@ from rivven.errors import ErrorCode, InvalidRequest, RivvenError, UnknownTopicOr
 from rivven.features.caches.index import max_ttl_ms
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.in_process_client import Kafka, raise_on_error
 from rivven.http.relay.console_node_calls import FindCacheKey, NodeRelay
+from rivven.http.relay.in_process_client import Kafka, raise_on_error
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.namespaces import realm_of
@@ -75,7 +75,9 @@ class CacheEntry:
     async def put(self, value: bytes, ttl_ms: int | None) -> None:
         """Writes the value, and returns once the in-sync replicas have it."""
         # The cache's TTL applies without a header too, so it is harmless if this node misses a default.
-        longest_ms = max_ttl_ms(running_config(self._settings, {})) if "retention.ms" in self._settings else None
+        longest_ms = (
+            max_ttl_ms(running_config(self._settings, {})) if "retention.ms" in self._settings else None
+        )
         if ttl_ms is not None and longest_ms is not None and ttl_ms > longest_ms:
             raise InvalidRequest(f"a cache entry's ttl must be at most the cache's own ttl, {longest_ms} ms")
         await self._require_unchanged_key(ttl_ms or longest_ms)

@@ -9,11 +9,11 @@ from typing import Any
 from rivven.api.permissions import Permission, Reach
 from rivven.core.permission_actions import WordError
 from rivven.errors import RivvenError
-from rivven.features.data_rules.unmatched_mask_warnings import MaskReview
-from rivven.features.data_rules.rule_validation import is_imported
 from rivven.features.data_rules.routes.masks import topic_masks
+from rivven.features.data_rules.rule_validation import is_imported
 from rivven.features.data_rules.start import CONFIGURED_RULE
 from rivven.features.data_rules.topic_rules import TopicRules
+from rivven.features.data_rules.unmatched_mask_warnings import MaskReview
 from rivven.http.admin.authz import explainer_for_realm, is_disabled
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.problem_details import Problem

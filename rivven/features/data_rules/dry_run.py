@@ -14,8 +14,7 @@ from msgspec.structs import replace
 from rivven.cluster.metadata.data_rules import TopicCover
 from rivven.cluster.metadata.mirrors.inherited_rules import Inheritances, merge_rules
 from rivven.core.permission_actions import WordError
-from rivven.features.data_rules.unmatched_mask_warnings import MaskReview, RulesFor
-from rivven.features.data_rules.rule_validation import is_imported
+from rivven.features.data_rules.record_sampling import RecordSample
 from rivven.features.data_rules.routes.models import (
     RecordShown,
     RulesTried,
@@ -23,8 +22,9 @@ from rivven.features.data_rules.routes.models import (
     TrialRequest,
     WriteShown,
 )
-from rivven.features.data_rules.record_sampling import RecordSample
+from rivven.features.data_rules.rule_validation import is_imported
 from rivven.features.data_rules.topic_rules import TopicRules
+from rivven.features.data_rules.unmatched_mask_warnings import MaskReview, RulesFor
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.in_process_client import Kafka, stored_topic

@@ -38,6 +38,7 @@ from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.service import MetadataService
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
+from rivven.features.data_rules.outcome_counts import Reports
 from rivven.features.data_rules.plan_builder import (
     LIGHT_BYTES,
     TopicPlan,
@@ -46,7 +47,6 @@ from rivven.features.data_rules.plan_builder import (
     owning_namespace,
     topic_schema_registry,
 )
-from rivven.features.data_rules.outcome_counts import Reports
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.protocol.namespaces import prefix_of
 from rivven.protocol.primitives import Buffer

@@ -39,7 +39,9 @@ async def masked_queue_warnings(kafka: Kafka, call: AdminRequest, rules: Sequenc
             stored = call.stored_topic(topic)
             own = stored in topics and call.owns(stored)  # An import is under its exporter's rules alone.
             if own and call.access.sees(Operation.DESCRIBE, ResourceType.TOPIC, stored):
-                found += [_masked_queue_warning(kafka, call, rule, topic, group) for rule in cover.of(topic)[:1]]
+                found += [
+                    _masked_queue_warning(kafka, call, rule, topic, group) for rule in cover.of(topic)[:1]
+                ]
     if more := len(found[QUEUES_WARNED:]):
         return [*found[:QUEUES_WARNED], f"the masks reach {more} more queues"]
     return found

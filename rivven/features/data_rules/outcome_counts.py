@@ -82,7 +82,8 @@ class Reports:
             field, problem = next((each[2:] for each in first if each.rule == rule), ("", ""))
             self._metrics.rule_applied("warned", count)
             self.count(
-                _rule_audit_event(subject, topic, "warn", SUCCESS, rule=rule, field=field, problem=problem), count
+                _rule_audit_event(subject, topic, "warn", SUCCESS, rule=rule, field=field, problem=problem),
+                count,
             )
 
     def record_findings(self, subject: Subject, topic: str, findings: Mapping[Finding, int]) -> None:

@@ -20,8 +20,8 @@ from rivven.features.data_rules.routes.pii import PiiFindings, ScanQuery, ScanSt
 from rivven.features.data_rules.topic_rules import TopicRules
 from rivven.http.admin.pagination import LIMIT_MAX
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.in_process_client import Kafka, raise_on_error, stored_topic
 from rivven.http.relay.console_node_calls import ListFindings, NodeRelay
+from rivven.http.relay.in_process_client import Kafka, raise_on_error, stored_topic
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.records.batch import iterate_batches

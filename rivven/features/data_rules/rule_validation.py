@@ -17,8 +17,8 @@ from rivven.cluster.metadata.tenants.realm_view import RealmMetadata
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import RivvenError
-from rivven.features.data_rules.unmatched_mask_warnings import MaskReview, RulesFor
 from rivven.features.data_rules.masked_queue_warnings import masked_queue_warnings
+from rivven.features.data_rules.unmatched_mask_warnings import MaskReview, RulesFor
 from rivven.http.admin.problem_details import FieldProblem, Problem
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.in_process_client import Kafka, stored_topic

@@ -16,8 +16,8 @@ if TYPE_CHECKING:
     from rivven.features.data_rules.dry_run import RuleDryRun
     from rivven.features.data_rules.enforcer import Enforcer
     from rivven.features.data_rules.pii_search import PiiSearch
-    from rivven.features.data_rules.rule_validation import RuleReview
     from rivven.features.data_rules.routes.models import TrialRequest
+    from rivven.features.data_rules.rule_validation import RuleReview
     from rivven.features.data_rules.topic_rules import TopicRules
     from rivven.http.admin.routes import AdminRequest
     from rivven.rights.explain import Explainer

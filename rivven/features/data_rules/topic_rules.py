@@ -93,7 +93,9 @@ class TopicRules:
             list(map(RecordRefusal._make, refusals)),
             list(map(RecordRefusal._make, warnings)),
         )
-        return Written(batch, refusals, warnings, _findings_from_tuples(findings), warned, RuleCounts(*counts))
+        return Written(
+            batch, refusals, warnings, _findings_from_tuples(findings), warned, RuleCounts(*counts)
+        )
 
     async def scan(self, buffers: Sequence[Buffer]) -> Scanned:
         """Runs PII detection over stored batches, without metrics or audit events."""

@@ -360,7 +360,9 @@ class _MaskFindings:
             if len(missed) == len(self.results):
                 unproven = True
                 if certain:
-                    yield _unmatched_field_warning(*max(certain, key=lambda each: each[1].likeness), len(certain) - 1)
+                    yield _unmatched_field_warning(
+                        *max(certain, key=lambda each: each[1].likeness), len(certain) - 1
+                    )
                 continue
             for result, miss in certain:
                 # The entry matches in another topic. Warn only of a likely typo, or of a named topic in which

@@ -8,8 +8,8 @@ import logging
 
 from msgspec.structs import replace
 
-from rivven.api.request_context import RequestContext
 from rivven.api.permissions import Filter
+from rivven.api.request_context import RequestContext
 from rivven.app.services import Services
 from rivven.cluster.metadata.config_changes import changed_configs
 from rivven.cluster.metadata.group_configs import (
@@ -120,6 +120,9 @@ def required_protection(s: Services, source: Topic, target: Topic) -> str:
     """
     if (rules := s.handles.rules_of(source.name)) is not None and rules.masks:
         return "masked"
-    if effective_topic_config(s, source).encryption_enabled and not effective_topic_config(s, target).encryption_enabled:
+    if (
+        effective_topic_config(s, source).encryption_enabled
+        and not effective_topic_config(s, target).encryption_enabled
+    ):
         return "encrypted"
     return ""

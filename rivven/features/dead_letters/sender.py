@@ -13,7 +13,6 @@ from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import WatchTrims
 from rivven.errors import ErrorCode, InvalidConfig, RivvenError
 from rivven.features.dead_letters import rights
-from rivven.features.dead_letters.erasure_guard import ErasureGuard
 from rivven.features.dead_letters.batch_builder import (
     Failed,
     dead_letters,
@@ -21,6 +20,7 @@ from rivven.features.dead_letters.batch_builder import (
     missing_record_ranges,
     split_missing_ranges,
 )
+from rivven.features.dead_letters.erasure_guard import ErasureGuard
 from rivven.http.relay.in_process_client import OnBehalf, raise_on_error
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey

@@ -30,8 +30,8 @@ from rivven.cluster.metadata.group_configs import GroupConfigs
 from rivven.core.tasks import Tasks
 from rivven.core.time_slices import Scheduler, iterate_with_pauses
 from rivven.errors import RivvenError
-from rivven.features.dead_letters.erasure_guard import ErasureGuard
 from rivven.features.dead_letters.batch_builder import GONE_ERROR, Failed
+from rivven.features.dead_letters.erasure_guard import ErasureGuard
 from rivven.features.dead_letters.sender import LetterSender
 from rivven.groups.share.commands import FindArchiving, FindCauses, FinishArchiving
 from rivven.groups.share.delivery import GONE, INVALID_DELAY, REJECTED, TOO_LATE, Run, Span, in_flight_count

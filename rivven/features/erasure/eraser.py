@@ -46,6 +46,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from rivven.cluster.metadata import erasure_rules
+from rivven.cluster.metadata.bucket_folders import SECOND_SWEEP_MS, RemoteFolders
 from rivven.cluster.metadata.erasure_orders import (
     BUCKET,
     DISKS,
@@ -56,7 +57,6 @@ from rivven.cluster.metadata.erasure_orders import (
     ErasureStatus,
     ReportErasure,
 )
-from rivven.cluster.metadata.bucket_folders import SECOND_SWEEP_MS, RemoteFolders
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas

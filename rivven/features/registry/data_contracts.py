@@ -68,4 +68,6 @@ def with_version_property(metadata: str, number: int | None) -> str:
 
 
 def reserved_fields(metadata: str) -> set[str]:
-    return {name.strip() for name in (metadata_property(metadata, "confluent:reserved") or "").split(",")} - {""}
+    return {name.strip() for name in (metadata_property(metadata, "confluent:reserved") or "").split(",")} - {
+        ""
+    }

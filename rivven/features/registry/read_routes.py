@@ -58,7 +58,9 @@ async def format_schema_text(request: RegistryRequest, index: SubjectIndex, sche
     return str(await request.backend.work("format_schema", tuple(index.source(schema)), name.lower()))
 
 
-async def describe_version(request: RegistryRequest, index: SubjectIndex, version: SubjectVersion) -> dict[str, Any]:
+async def describe_version(
+    request: RegistryRequest, index: SubjectIndex, version: SubjectVersion
+) -> dict[str, Any]:
     schema = index.schema_of(version)
     return version_json(version, schema) | {"schema": await format_schema_text(request, index, schema)}
 

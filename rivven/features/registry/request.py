@@ -19,8 +19,8 @@ from rivven.cluster.metadata.registry.records import (
 from rivven.cluster.metadata.registry.subjects import NUMBER_MAX
 from rivven.config.validation_messages import from_msgspec
 from rivven.features.registry.backend import RegistryBackend
-from rivven.features.registry.imported_schemas import IMPORTED
 from rivven.features.registry.caller_view import RegistryView
+from rivven.features.registry.imported_schemas import IMPORTED
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, missing_right_problem
 from rivven.machine.command import Reply

@@ -50,13 +50,19 @@ ROUTES = (
     RegistryRoute("GET", "/subjects", read_routes.list_subjects),
     RegistryRoute("POST", "/subjects/{subject}", registration_routes.look_up_schema, _DESCRIBE),
     RegistryRoute(
-        "DELETE", "/subjects/{subject}", management_routes.delete_subject_or_version, Operation.DELETE, has_dry_run=True
+        "DELETE",
+        "/subjects/{subject}",
+        management_routes.delete_subject_or_version,
+        Operation.DELETE,
+        has_dry_run=True,
     ),
     RegistryRoute("GET", "/subjects/{subject}/metadata", read_routes.latest_with_metadata, _DESCRIBE),
     RegistryRoute("GET", "/subjects/{subject}/versions", read_routes.list_versions, _DESCRIBE),
     RegistryRoute("POST", "/subjects/{subject}/versions", registration_routes.register, Operation.WRITE),
     RegistryRoute("GET", _VERSION, read_routes.get_version),
-    RegistryRoute("DELETE", _VERSION, management_routes.delete_subject_or_version, Operation.DELETE, has_dry_run=True),
+    RegistryRoute(
+        "DELETE", _VERSION, management_routes.delete_subject_or_version, Operation.DELETE, has_dry_run=True
+    ),
     RegistryRoute("GET", f"{_VERSION}/schema", read_routes.get_version_text),
     RegistryRoute("GET", f"{_VERSION}/referencedby", read_routes.referenced_by, _DESCRIBE),
     RegistryRoute(

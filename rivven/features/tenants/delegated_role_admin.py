@@ -131,7 +131,9 @@ class HeldRights:
             for rule in own
             if rule.permission is Permission.ALLOW and rule.host == WILDCARD
         ]
-        self._held = _Grants([*held, *self.grants(each for role in roles for each in self._role_permits(role))])
+        self._held = _Grants(
+            [*held, *self.grants(each for role in roles for each in self._role_permits(role))]
+        )
         # The groups of a token's owner, and their roles, only take away.
         limiting = [f"Group:{group}" for groups in subject.owner_groups for group in groups]
         limiting += [f"Role:{role}" for role in owner_roles]
@@ -140,7 +142,9 @@ class HeldRights:
             (_grant_from_rule(rule) for rule in (*own, *of_owner) if rule.permission is Permission.DENY),
             denied=True,
         )
-        self._ceiling = None if subject.scope is None else _Grants(self.grants(self._scope_permits(subject.scope)))
+        self._ceiling = (
+            None if subject.scope is None else _Grants(self.grants(self._scope_permits(subject.scope)))
+        )
         self.administers = self.holds(_ADMINISTER)
         """Whether the subject has Alter on the tenant or namespace, and so manages all its roles and ACLs."""
 
@@ -192,7 +196,9 @@ class HeldRights:
         except WordError:
             return []
         return [
-            each for entry in parsed for each in (self._role_permits(entry) if isinstance(entry, str) else [entry])
+            each
+            for entry in parsed
+            for each in (self._role_permits(entry) if isinstance(entry, str) else [entry])
         ]
 
 

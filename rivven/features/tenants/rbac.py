@@ -111,7 +111,9 @@ class TenantRules:
         self._check(realm, Operation.RBAC_POLICY_MANAGE, role, permit)
         old = self._roles(realm).roles.get(role, DynamicRole(role, ()))
         permits = old.permits if _has_permission(old.permits, permit) else (*old.permits, permit)
-        return self._build_change_command(realm, {realm: PutRole(DynamicRole(role, permits, old.description), True)})
+        return self._build_change_command(
+            realm, {realm: PutRole(DynamicRole(role, permits, old.description), True)}
+        )
 
     def remove_policy(self, realm: str, role: str, permit: Permit) -> ChangeRules:
         """Returns the command that removes a permission. An emptied role stays, with its members."""
@@ -120,7 +122,9 @@ class TenantRules:
         if old is None or not _has_permission(old.permits, permit):
             raise RivvenError("there is no such policy", ErrorCode.RESOURCE_NOT_FOUND)
         permits = tuple(left for each in old.permits if (left := _without_actions(each, permit)).actions)
-        return self._build_change_command(realm, {realm: PutRole(DynamicRole(role, permits, old.description), True)})
+        return self._build_change_command(
+            realm, {realm: PutRole(DynamicRole(role, permits, old.description), True)}
+        )
 
     def assign(self, realm: str, role: str, member: str) -> ChangeRules:
         """Returns the command that grants a role. A delegate's grant is stored only where the role is defined

@@ -26,10 +26,10 @@ from msgspec import structs
 
 from rivven.api.acls import AclHandlers
 from rivven.api.authorization_gate import Gate
-from rivven.api.scram_credentials import CredentialHandlers
 from rivven.api.handler_catalogue import realm_rows
 from rivven.api.quotas import QuotaHandlers
 from rivven.api.realm_security import Realm
+from rivven.api.scram_credentials import CredentialHandlers
 from rivven.app.authorization import log_authorizer_failure
 from rivven.app.services import Services, Stage
 from rivven.audit.trail import AuditTrail
@@ -37,8 +37,8 @@ from rivven.cluster.metadata.acls import Acls
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.revocations import Revocations
 from rivven.cluster.metadata.roles import Roles
-from rivven.cluster.metadata.tenants.realms import Namespace, RealmDropped, RealmEvent, Tenant
 from rivven.cluster.metadata.tenants.realm_view import RealmMetadata
+from rivven.cluster.metadata.tenants.realms import Namespace, RealmDropped, RealmEvent, Tenant
 from rivven.cluster.metadata.topics import (
     PartitionsAdded,
     Placed,

@@ -147,7 +147,9 @@ def _grants_requested_permission(granted: Rights, realm: str, wish: Wish) -> boo
         wanted = {each: field for each, field in wanted.items() if each.resource_type not in _OF_TENANT}
     if name != realm or (wish[0] in _MANAGING and not wanted):
         return False
-    return bool(intersect_rights(wanted, granted)) if wish[0] is None else _covers_permissions(granted, wanted)
+    return (
+        bool(intersect_rights(wanted, granted)) if wish[0] is None else _covers_permissions(granted, wanted)
+    )
 
 
 def _covers_permissions(granted: Rights, wanted: Rights) -> bool:

@@ -2,8 +2,8 @@
 
 A topic's *remote key* protects its objects in the bucket. All its replicas need the same one, because any of
 them may lead. The metadata lists each key's *holders*, and a re-encryption begins a new *round* with a new
-key. `cluster/metadata/bucket_key_holders.py` has the state machine, and `_reconcile_key` brings one key in step with
-it.
+key. `cluster/metadata/bucket_key_holders.py` has the state machine, and `_reconcile_key` brings one key
+in step with it.
 
 A key is stored before the metadata lists this node as its holder, and removed only after the metadata has
 released it. So a crash leaves at worst a key too many, and every step can be repeated. Everything runs on the
@@ -21,14 +21,14 @@ from weakref import WeakValueDictionary
 
 from msgspec import Struct, msgpack
 
-from rivven.cluster.metadata.image import ImageReplaced
-from rivven.cluster.metadata.nodes import NodeChanged
 from rivven.cluster.metadata.bucket_key_holders import (
     HoldRemoteKey,
     ReleaseRemoteKey,
     RemoteKeyState,
     rotation_round_of_key,
 )
+from rivven.cluster.metadata.image import ImageReplaced
+from rivven.cluster.metadata.nodes import NodeChanged
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import Placed
@@ -234,7 +234,9 @@ class RemoteKeyManager:
     def _peers_with_key(self, topic_id: UUID, key_id: str) -> list[int]:
         nodes, state = self._metadata.image.nodes, self.state(topic_id)
         others = sorted(nodes.alive - {self._metadata.node_id})
-        return [node for node in others if key_id in state.holders and state.is_held_by_node(key_id, nodes, node)]
+        return [
+            node for node in others if key_id in state.holders and state.is_held_by_node(key_id, nodes, node)
+        ]
 
     async def _fetch(self, topic: Topic, key_id: str) -> bool:
         """Fetches a remote key from a peer. Returns False if no live node has the key; the fetch is then

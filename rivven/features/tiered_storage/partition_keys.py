@@ -11,7 +11,11 @@ import asyncio
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from rivven.cluster.metadata.bucket_key_holders import AllowPlainObjects, RemoteKeyState, rotation_round_of_key
+from rivven.cluster.metadata.bucket_key_holders import (
+    AllowPlainObjects,
+    RemoteKeyState,
+    rotation_round_of_key,
+)
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.log.encryption.sealing import KeyUnavailable, Sealer, SegmentHeader

@@ -13,9 +13,13 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Any
 from uuid import UUID
 
+from rivven.cluster.metadata.bucket_key_holders import (
+    PartitionResealed,
+    RemoteKeyState,
+    rotation_round_of_key,
+)
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.key_operations import KeyOrders
-from rivven.cluster.metadata.bucket_key_holders import PartitionResealed, RemoteKeyState, rotation_round_of_key
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.partition import Partition
 from rivven.core.tasks import wait_for_event

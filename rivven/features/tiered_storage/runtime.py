@@ -16,8 +16,8 @@ from msgspec import json
 from msgspec.structs import replace
 
 from rivven.app.services import Services, Stage
-from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.bucket_folders import RemoteFolders
+from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.partition import Partition
 from rivven.features.tiered_storage.backup import object_format
 from rivven.features.tiered_storage.bucket import OpenedBucket, open_bucket

@@ -8,8 +8,8 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from uuid import UUID
 
-from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.bucket_folders import NoteSweep, RemoteFolders, UseFolder
+from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.service import MetadataService
 from rivven.core.timestamp_ages import Ages
 from rivven.errors import RivvenError

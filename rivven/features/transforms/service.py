@@ -59,11 +59,11 @@ from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, forbidden_problem
 from rivven.http.admin.services import AdminServices
 from rivven.http.console.consumers import Consumers
-from rivven.http.relay.in_process_client import partitions_of
 from rivven.http.relay.console_node_calls import ReadPrinted
+from rivven.http.relay.in_process_client import partitions_of
 from rivven.identity.authenticator import TRANSFORM
-from rivven.identity.token_service import TokenTerms
 from rivven.identity.token_format import TOKEN_USER
+from rivven.identity.token_service import TokenTerms
 from rivven.rights import cluster_right_shortcuts
 from rivven.text import truncate_text
 from rivven.types import ANONYMOUS, Operation, Principal, ResourceType

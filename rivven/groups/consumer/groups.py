@@ -62,6 +62,7 @@ from rivven.groups.commands import (
 from rivven.groups.consumer import classic_members, heartbeats, migration
 from rivven.groups.consumer.group import ConsumerGroup, TargetEpoch
 from rivven.groups.consumer.reconciliation import has_held_since_epoch
+from rivven.groups.consumer.state_transition import ConsumerTransition, MemberSeen, unknown_member
 from rivven.groups.consumer.target_assignment import (
     Plan,
     PlanTargets,
@@ -70,7 +71,6 @@ from rivven.groups.consumer.target_assignment import (
     is_outdated,
     is_too_recent,
 )
-from rivven.groups.consumer.state_transition import ConsumerTransition, MemberSeen, unknown_member
 from rivven.groups.events import ConsumerStored, Key, StreamsStored
 from rivven.groups.group import Group
 from rivven.groups.settings import GroupSettings

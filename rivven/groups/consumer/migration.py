@@ -20,8 +20,8 @@ from rivven.groups.commands import JoinReply, Partitions, SyncReply
 from rivven.groups.consumer import embedded_protocol
 from rivven.groups.consumer.assignors import Steps, run_to_completion
 from rivven.groups.consumer.group import Assignment, MemberProgress, Owned, TargetEpoch
-from rivven.groups.consumer.stored_records import encode
 from rivven.groups.consumer.state_transition import ConsumerTransition
+from rivven.groups.consumer.stored_records import encode
 from rivven.groups.events import ConsumerStored, GroupMoved, GroupRemoved, GroupRested, Key
 from rivven.groups.offsets import CONSUMER
 from rivven.groups.settings import GROUP_BYTES_MAX

@@ -67,7 +67,9 @@ class ShareGroup(Struct):
         began_ms = terms.steady_ms if self.resumed_ms is None else self.resumed_ms
         return self.timed.get(partition) or delivery.retime_locks(
             stored,
-            lambda run: began_ms + (terms.worker_lock_ms if delivery.is_held_by_worker(run) else terms.lock_ms),
+            lambda run: (
+                began_ms + (terms.worker_lock_ms if delivery.is_held_by_worker(run) else terms.lock_ms)
+            ),
         )
 
     def current(self, partition: PartitionById, terms: Terms) -> Window:

@@ -43,7 +43,11 @@ class StreamsMember(ConsumerMember, frozen=True, omit_defaults=True):
 
     def needs_same_target(self, other: ConsumerMember | None) -> bool:
         """Whether replacing `other` by this member needs no new target assignment."""
-        return isinstance(other, StreamsMember) and self.may_take_over_from(other) and self.endpoint == other.endpoint
+        return (
+            isinstance(other, StreamsMember)
+            and self.may_take_over_from(other)
+            and self.endpoint == other.endpoint
+        )
 
 
 class ApplicationRun(NamedTuple):

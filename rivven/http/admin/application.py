@@ -19,7 +19,7 @@ from starlette.responses import Response
 from rivven.api.permissions import Open
 from rivven.http.admin.dispatch import AdminDispatch
 from rivven.http.admin.lazy_mount import CONSOLE_ROOT, LateMount
-from rivven.http.admin.oauth import to_oauth_problem, check_request_headers, read_form
+from rivven.http.admin.oauth import check_request_headers, read_form, to_oauth_problem
 from rivven.http.admin.openapi_route import PATH, OpenApiDocument
 from rivven.http.admin.problem_details import MEDIA_TYPE, Problem, ProblemCode
 from rivven.http.admin.quorum_check import NODE_HEADER, QUORUM_HEADER, UNHEARD_FIELD, UNHEARD_HEADER
@@ -147,7 +147,9 @@ class Router:
         headers, form = request.headers, None
         try:
             length = headers.get("content-length", "")
-            check_request_headers(headers.getlist("content-type"), headers.getlist("content-encoding"), length)
+            check_request_headers(
+                headers.getlist("content-type"), headers.getlist("content-encoding"), length
+            )
             tenant = unquote(request.path_params["tenant"])
             form = read_form(await read_body(request.receive), headers.getlist("authorization"), tenant)
             sent = [header for header in request.scope["headers"] if header[0] != b"authorization"]

@@ -211,7 +211,9 @@ class NeedSurvey:
             for rule in self._image.rules_covering(name):
                 if isinstance(rule.config, MaskField) and rule.config.when == "read":
                     lift = _grants_on_resource(ResourceType.RULE, rule.name, Operation.UNMASK)
-                    read = _grants_on_resource(ResourceType.TOPIC, strip_namespace_prefix(name), Operation.READ)
+                    read = _grants_on_resource(
+                        ResourceType.TOPIC, strip_namespace_prefix(name), Operation.READ
+                    )
                     yield FoundNeed("mask", surveyed.namespace, rights=(*lift, *read))
 
     def _needs_of_token_owners(self) -> Iterator[FoundNeed]:

@@ -225,7 +225,9 @@ def _all_grants(services: AdminServices, call: AdminRequest) -> Iterator[_Given]
             yield from _acls_and_transforms(short, inner)
 
 
-def _role_permission_entries(namespace: str, role: str, permits: Iterable[Permit], source: str) -> Iterator[_Given]:
+def _role_permission_entries(
+    namespace: str, role: str, permits: Iterable[Permit], source: str
+) -> Iterator[_Given]:
     for permit in permits:
         name = f"{','.join(permit.actions)} on {permit.resource}"
         yield _Given("permission", namespace, f"role:{role}", name, source, permit)

@@ -30,7 +30,14 @@ from rivven.core.permission_actions import (
     parse_policy,
 )
 from rivven.http.admin.problem_details import Problem, not_found
-from rivven.http.admin.routes import AdminRequest, AnyRoute, Query, Route, forbidden_problem, tenant_only_field
+from rivven.http.admin.routes import (
+    AdminRequest,
+    AnyRoute,
+    Query,
+    Route,
+    forbidden_problem,
+    tenant_only_field,
+)
 from rivven.identity.authenticator import Credential
 from rivven.identity.tokens import in_ranges
 from rivven.protocol.namespaces import tenant_of

@@ -7,8 +7,8 @@ import asyncio
 from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
-from rivven.http.admin.resource_name_listing import NameSource, names_visible_to_caller
 from rivven.http.admin.pagination import Listing, PageQuery, page
+from rivven.http.admin.resource_name_listing import NameSource, names_visible_to_caller
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.cedar.engine import CedarAuthorizer

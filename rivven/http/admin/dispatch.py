@@ -25,7 +25,7 @@ from rivven.core.fair_share import Ledger
 from rivven.core.time_slices import Scheduler
 from rivven.errors import RivvenError
 from rivven.http.admin.authentication import RequestAuthentication, unauthenticated_problem
-from rivven.http.admin.problem_details import Problem, from_error, not_found, internal_error_problem
+from rivven.http.admin.problem_details import Problem, from_error, internal_error_problem, not_found
 from rivven.http.admin.quorum_check import Isolation
 from rivven.http.admin.realm_routing import RealmResolver
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, fill_template, missing_right_problem

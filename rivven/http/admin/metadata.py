@@ -12,11 +12,11 @@ from uuid import UUID
 from pydantic import Field
 
 from rivven.api.permissions import Filter, Reach
-from rivven.cluster.metadata_change_feed import ChangeFeed
 from rivven.cluster.metadata import acls, nodes, quotas, roles, topics, users
 from rivven.cluster.metadata.image import FAMILIES
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants import realms
+from rivven.cluster.metadata_change_feed import ChangeFeed
 from rivven.http.admin.large_responses import JSON, json_with_items, require_on_topics
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route

@@ -46,7 +46,9 @@ class Isolation:
     def require_quorum(self) -> None:
         """Raises the 503 problem at once if this node is cut off, instead of waiting for an election."""
         if self._membership is not None and self._membership.cut_off:
-            raise _unavailable_problem(f"node {self._membership.node_id} has no quorum, and may have missed changes")
+            raise _unavailable_problem(
+                f"node {self._membership.node_id} has no quorum, and may have missed changes"
+            )
 
     def require_node(self, meant: str | None) -> None:
         """Raises the 421 problem if a request names another node of the cluster."""

@@ -8,9 +8,9 @@ from rivven.api.permissions import Permission, Reach
 from rivven.cluster.metadata.quotas import ENTITY_TYPES, AlterQuotas, QuotaAlteration, QuotaFamily
 from rivven.cluster.metadata.service import MetadataService
 from rivven.errors import RivvenError
-from rivven.http.admin.resource_name_listing import NameSource, names_visible_to_caller
 from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.problem_details import Problem
+from rivven.http.admin.resource_name_listing import NameSource, names_visible_to_caller
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.types import Operation, QuotaEntity
 

@@ -20,8 +20,8 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from rivven.api.permissions import Filter, Open, Permission, Reach, Self_
 from rivven.api.connection_session import Session
+from rivven.api.permissions import Filter, Open, Permission, Reach, Self_
 from rivven.audit.events import Fact
 from rivven.core.permission_actions import pattern_text
 from rivven.http.admin.problem_details import Problem, ProblemCode

@@ -23,8 +23,8 @@ from rivven.http.base_listener import (
     HttpListener,
     first_connection,
 )
-from rivven.http.remote_endpoint import SCOPE_KEY, HttpPeer, Judge
 from rivven.http.public_urls import PublicUrl, apply_public_urls
+from rivven.http.remote_endpoint import SCOPE_KEY, HttpPeer, Judge
 from rivven.identity.connection_admission import Admission, ConnectionFairShares, peer_of
 from rivven.rights.allowed_networks import AllowedNetworks
 from rivven.server.transport import CIPHERTEXT_BYTES, PlainTransport, TlsTransport, Transport

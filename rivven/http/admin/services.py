@@ -29,13 +29,13 @@ if TYPE_CHECKING:
     from rivven.api.name_authorization import Names
     from rivven.audit.disk_space import TrailSpace
     from rivven.audit.event_reader import EventFilter, SearchPage
-    from rivven.cluster.metadata_change_feed import ChangeFeed
     from rivven.cluster.metadata.audit_trail_hashes import AuditKey
+    from rivven.cluster.metadata_change_feed import ChangeFeed
     from rivven.cluster.peer_interfaces import Membership
     from rivven.cluster.replication.unclean_elections import UncleanElections
     from rivven.http.admin.resource_name_listing import NameSource
-    from rivven.http.relay.in_process_client import Kafka
     from rivven.http.relay.console_node_calls import NodeRelay
+    from rivven.http.relay.in_process_client import Kafka
     from rivven.identity.certificate_service import ClientCertificates
     from rivven.keys.operations import KeyService, Signing
     from rivven.rights.data_residency import RegionGuard

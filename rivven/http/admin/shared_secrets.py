@@ -19,7 +19,7 @@ from rivven.audit.events import Fact
 from rivven.cluster.metadata.shared_secrets import SharedSecrets
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.cluster import Trial
-from rivven.http.admin.cluster_secret import SECRET_ID, Reports, reports_of_members, judge_member_secrets
+from rivven.http.admin.cluster_secret import SECRET_ID, Reports, judge_member_secrets, reports_of_members
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import AdminServices
 from rivven.keys.secret_list import EXPOSED, SHARED, ListedSecret

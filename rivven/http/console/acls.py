@@ -9,9 +9,9 @@ from pydantic import ConfigDict, Field
 from rivven import types
 from rivven.api.permissions import Permission, Reach
 from rivven.core.permission_actions import TYPE_WORDS, WordError, operations_for, parse_resource
-from rivven.http.admin.resource_name_listing import NameSource, names_visible_to_caller
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.problem_details import Problem, not_found
+from rivven.http.admin.resource_name_listing import NameSource, names_visible_to_caller
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.console.responses import TEXT_LENGTH_MAX, ListQuery, answer, paginate
 from rivven.http.relay.in_process_client import RELAYED, Kafka, raise_on_error

@@ -27,8 +27,8 @@ from rivven.http.admin.routes import AdminRequest, AnyRoute
 from rivven.http.admin.services import AdminServices
 from rivven.http.console.logins import BrowserLogin, Logins
 from rivven.http.console.sso import Returned, SingleSignOn
-from rivven.http.remote_endpoint import peer_in
 from rivven.http.public_urls import public_urls_in
+from rivven.http.remote_endpoint import peer_in
 
 API = f"{CONSOLE_ROOT}/api"
 RETURNED_BYTES_MAX = 16_384

@@ -16,8 +16,8 @@ from rivven.groups.share.job_counts import PartitionJobs
 from rivven.http.admin.job_counts import JobCounts
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.console.consumers import Consumers
-from rivven.http.relay.in_process_client import Kafka, partitions_of
 from rivven.http.relay.console_node_calls import CountJobs
+from rivven.http.relay.in_process_client import Kafka, partitions_of
 from rivven.types import Operation, PartitionByName, ResourceType
 from rivven_client.jobs.dead_letters import position_group_of
 

@@ -12,8 +12,8 @@ from rivven.errors import RivvenError
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, Route
 from rivven.http.console.responses import answer
-from rivven.http.relay.in_process_client import Kafka, raise_on_error
 from rivven.http.relay.console_node_calls import NodeRelay, ReadHistory
+from rivven.http.relay.in_process_client import Kafka, raise_on_error
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.telemetry.usage_history import FIGURES, NODE, STEP_MS, STEPS, Charts, first_step

@@ -8,9 +8,9 @@ from pydantic import Field
 
 from rivven.api.permissions import Reach
 from rivven.config.units import to_plain_number
-from rivven.http.admin.resource_name_listing import NameSource, names_visible_to_caller
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.problem_details import Problem
+from rivven.http.admin.resource_name_listing import NameSource, names_visible_to_caller
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.console.responses import ListQuery, Name, answer, paginate
 from rivven.http.relay.in_process_client import RELAYED, Kafka, raise_on_error

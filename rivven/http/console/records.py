@@ -15,7 +15,13 @@ from rivven.http.admin.request_checks import BODY_BYTES_MAX
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.console.responses import INT64_MAX, Index, Name, Number, answer
 from rivven.http.console.schemas import ConsoleSchemas
-from rivven.http.relay.in_process_client import PARTITIONS_PER_REQUEST, Kafka, partitions_of, raise_on_error, stored_topic
+from rivven.http.relay.in_process_client import (
+    PARTITIONS_PER_REQUEST,
+    Kafka,
+    partitions_of,
+    raise_on_error,
+    stored_topic,
+)
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.records.batch import build_batch

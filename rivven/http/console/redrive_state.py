@@ -15,8 +15,8 @@ from rivven.errors import UnknownTopicOrPartition
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, missing_right_problem
 from rivven.http.console.consumers import Consumers
-from rivven.http.relay.in_process_client import Kafka
 from rivven.http.relay.console_node_calls import HoldLetters, ListHeldLetters
+from rivven.http.relay.in_process_client import Kafka
 from rivven.types import Operation, ResourceType
 from rivven_client.jobs.dead_letters import RedrivePosition
 

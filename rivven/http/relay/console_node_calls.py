@@ -15,8 +15,8 @@ from uuid import UUID
 from msgspec import Struct, msgpack, structs
 
 from rivven.api.authorization_gate import NotAuthenticated
-from rivven.api.dispatch import Dispatch
 from rivven.api.connection_session import ListenerFacts, Session
+from rivven.api.dispatch import Dispatch
 from rivven.audit.event_reader import EventFilter
 from rivven.audit.events import AuditEvent, by_operator
 from rivven.audit.trail import AuditTrail

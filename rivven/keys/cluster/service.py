@@ -29,8 +29,8 @@ from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, Unanswere
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError, StorageFailed
 from rivven.keys.cluster.erasure_certificate import ClusterErasure
-from rivven.keys.cluster.kek_usage_reporting import KeyClaims, claims_of
 from rivven.keys.cluster.inventory_totals import total_inventory, total_progress
+from rivven.keys.cluster.kek_usage_reporting import KeyClaims, claims_of
 from rivven.keys.cluster.key_operation_runner import OrderWorker
 from rivven.keys.inventory import KeyInventory
 from rivven.keys.key_operations import KeyOperations
@@ -288,7 +288,9 @@ class ClusterKeys:
         for found in self._local.shredding.topics_to_erase(topic):
             if not accept_plaintext:
                 check_history(self._metadata.image, found)
-            order = KeyOrder(self._new_id(), "shred", found.original_name, found.topic_id, "", accept_plaintext)
+            order = KeyOrder(
+                self._new_id(), "shred", found.original_name, found.topic_id, "", accept_plaintext
+            )
             await self._metadata.submit(GiveOrder(order, validate_only=True))
 
     async def shred(self, topic: str, principal: str, *, accept_plaintext: bool, sees: Sees) -> bytes:

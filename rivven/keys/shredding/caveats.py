@@ -6,10 +6,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from rivven.cluster.metadata.bucket_key_holders import storage_before_restore
 from rivven.cluster.metadata.dead_letter_topics import DEAD_LETTER_TOPICS_NAMED, DeadLetterTopics, Sees
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.key_operations import Caveats
-from rivven.cluster.metadata.bucket_key_holders import storage_before_restore
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.keys.operations import PlaintextHistory
 from rivven.protocol.namespaces import prefix_of, strip_namespace_prefix
@@ -29,7 +29,9 @@ def check_history(image: MetadataImage, topic: Topic) -> None:
 
 
 def caveats_of(image: MetadataImage, topic: Topic, sees: Sees, shredded_with: Sequence[str]) -> Caveats:
-    names = {strip_namespace_prefix(name) for name in (topic.original_name, *(each.name for each in topic.former))}
+    names = {
+        strip_namespace_prefix(name) for name in (topic.original_name, *(each.name for each in topic.former))
+    }
     found = DeadLetterTopics(image, prefix_of(topic.name), sees).of(names.__contains__)
     others = [name for name in found if name != strip_namespace_prefix(topic.original_name)]
     return Caveats(

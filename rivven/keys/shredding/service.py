@@ -31,9 +31,9 @@ from msgspec import to_builtins
 from rivven.audit.events import FAILURE, SUCCESS, AuditEvent, Fact, timestamp
 from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
+from rivven.cluster.metadata.bucket_key_holders import RemoteKeys, RemoteKeyState, storage_before_restore
 from rivven.cluster.metadata.dead_letter_topics import Sees
 from rivven.cluster.metadata.key_operations import Caveats, TenantOrder
-from rivven.cluster.metadata.bucket_key_holders import RemoteKeys, RemoteKeyState, storage_before_restore
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.core.tasks import Tasks
@@ -156,7 +156,9 @@ class TopicShredding:
         in their grace period, and then the live topic.
         """
         former = {
-            each.name: each for _, each in self._metadata.image.deleted_under(topic) if each.original_name == topic
+            each.name: each
+            for _, each in self._metadata.image.deleted_under(topic)
+            if each.original_name == topic
         }
         kept = [self.erasable(name) for name, each in former.items() if each.kept]
         return kept if kept and topic not in self._metadata.image.topics else [*kept, self.erasable(topic)]
@@ -377,7 +379,9 @@ class TopicShredding:
             provider=self._keks.provider.name,
             partitions=limit_segment_lists(partitions),
             topic_key_ids=tuple(sorted(key_ids)),
-            old_keks=await self._keks.keks_to_destroy(names, [OldKek(stored.key_name, stored.wrapped.key_id)]),
+            old_keks=await self._keks.keks_to_destroy(
+                names, [OldKek(stored.key_name, stored.wrapped.key_id)]
+            ),
             accepted_plaintext=accept_plaintext,
             remote=remote_facts(bucket.holders, bucket.was_plain),
         )

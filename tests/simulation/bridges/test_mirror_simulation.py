@@ -534,7 +534,9 @@ async def chained(history):
     """From the source to t to u, with producers of the same ids in all three. The way back is the same."""
     world = history.world
     await history.begin()
-    await world.until(lambda: not world.up[world.row().leader].replicas.is_below_source_start(world.leader("t")))
+    await world.until(
+        lambda: not world.up[world.row().leader].replicas.is_below_source_start(world.leader("t"))
+    )
     await world.mirror("u", OwnPartition(world, "t"), **history.configs)
     await history.live(40, "t", "u", tidy=False)
     history.end_transactions()

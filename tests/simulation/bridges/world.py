@@ -11,8 +11,8 @@ from rivven.cluster.metadata.commands import CreateTopic
 from rivven.cluster.metadata.mirrors.bridges import Bridge, Bridges, CreateBridge, ForMirror, MoveBridge
 from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
 from rivven.cluster.metadata.placement import ElectLeaders, Reassign
-from rivven.features.bridges.mirroring import Mirroring
 from rivven.features.bridges.data_rule_check import RuleCheck
+from rivven.features.bridges.mirroring import Mirroring
 from rivven.records.batch import iterate_batches, read_records
 from rivven.records.control import read_marker
 from rivven.rules.outcomes import RecordRefusal

@@ -7,9 +7,9 @@ time slices, memory budget, quotas, bridges or bounds.
 import asyncio
 from types import SimpleNamespace
 
+from rivven.api.advertised_topology import LEADER_MOVED, read_replica
 from rivven.api.fetch import check_leader_epoch
 from rivven.api.permissions import READ_TOPIC
-from rivven.api.advertised_topology import LEADER_MOVED, read_replica
 from rivven.cluster.partition_waiters import FetchWaiter
 from rivven.errors import ErrorCode as E
 from rivven.errors import (

@@ -31,10 +31,10 @@ from rivven.api.api_table import Row, Table
 from rivven.api.authorization_gate import Gate
 from rivven.api.dispatch import Dispatch
 from rivven.api.fetch import FETCH_RULES, MAX_WAIT_MS, FetchHandler, fetch_failed
+from rivven.api.fetch_fast_path import TailFetch, prepare_fetch
 from rivven.api.fetch_sessions import FetchSession, FetchSessions, WantedPartition
 from rivven.api.memory_budget import MemoryBudget
 from rivven.api.permissions import Reach
-from rivven.api.fetch_fast_path import TailFetch, prepare_fetch
 from rivven.api.throttling import RealmLimits, Throttling
 from rivven.api.topic_log_access import TopicHandle
 from rivven.audit.request_context import CURRENT

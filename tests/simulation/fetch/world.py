@@ -8,9 +8,9 @@ from uuid import UUID
 
 from msgspec import structs
 
+from rivven.api.advertised_topology import Topology
 from rivven.api.fetch import FetchHandler
 from rivven.api.fetch_sessions import FetchSessions
-from rivven.api.advertised_topology import Topology
 from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.metadata.topic_names import soft_deleted_name
 from rivven.cluster.replicas import Replicas

@@ -7,8 +7,8 @@ from rivven.groups.consumer import (
     heartbeats,
     migration,
     reconciliation,
-    target_assignment,
     state_transition,
+    target_assignment,
 )
 from rivven.groups.consumer.state_transition import ConsumerTransition
 from rivven.groups.group import Group
@@ -37,7 +37,12 @@ def test_consumer_group_behaviour_does_not_depend_on_the_wall_clock(seed):
 
 
 RULES = {
-    "wait for the release": (state_transition, "free_partitions", lambda *given: sorted(given[-1]), "two owners"),
+    "wait for the release": (
+        state_transition,
+        "free_partitions",
+        lambda *given: sorted(given[-1]),
+        "two owners",
+    ),
     "revoke first": (reconciliation, "still_owns", lambda *_: False, "two owners"),
     "fence old commits": (groups, "has_held_since_epoch", lambda *_: True, "a late commit"),
     "hide topics": (ConsumerTransition, "_is_visible", lambda *_: True, "a hidden topic"),

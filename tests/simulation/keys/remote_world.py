@@ -11,11 +11,15 @@ from types import SimpleNamespace
 from uuid import UUID
 
 from rivven.cluster.metadata import placement
+from rivven.cluster.metadata.bucket_key_holders import (
+    PartitionResealed,
+    RenewRemoteKey,
+    rotation_round_of_key,
+)
 from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.nodes import ENCRYPTED, ClusterChanged, Node, NodeChanged, member_of
 from rivven.cluster.metadata.partition_state import PartitionRow
-from rivven.cluster.metadata.bucket_key_holders import PartitionResealed, RenewRemoteKey, rotation_round_of_key
 from rivven.cluster.metadata.topics import Placed, TopicCreated
 from rivven.cluster.peer_interfaces import Unanswered, Unreachable
 from rivven.config.broker_settings import broker_defaults

@@ -38,7 +38,9 @@ def test_every_in_sync_replica_has_the_bucket_encryption_keys_and_no_other_node_
 def held_by_most(self, topic, partition, nodes):
     replicas = topic.rows[partition].replicas
     return [
-        key for key in self.holders if 2 * sum(self.is_held_by_node(key, nodes, n) for n in replicas) > len(replicas)
+        key
+        for key in self.holders
+        if 2 * sum(self.is_held_by_node(key, nodes, n) for n in replicas) > len(replicas)
     ]
 
 

@@ -8,9 +8,9 @@ from itertools import count
 
 import pytest
 
+from rivven.api.advertised_topology import Topology
 from rivven.api.memory_budget import MemoryBudget
 from rivven.api.share import sessions
-from rivven.api.advertised_topology import Topology
 from rivven.app.share_groups import share_handler
 from rivven.cluster.metadata.group_configs import GroupConfigsChanged
 from rivven.cluster.metadata.nodes import CONSUMER_GROUPS_LEVEL, UpgradeCluster

@@ -105,6 +105,8 @@ def test_follower_shows_no_aborted_record_after_log_repair_dropped_the_leaders_a
         await assert_all_show(world, b"plain", b"yes")
 
     World().run(copy_after_repair)
-    monkeypatch.setattr("rivven.cluster.replication.follower_reads.empty_aborted_batches", lambda _, batches: batches)
+    monkeypatch.setattr(
+        "rivven.cluster.replication.follower_reads.empty_aborted_batches", lambda _, batches: batches
+    )
     with pytest.raises(AssertionError, match="the copies differ"):
         World().run(copy_after_repair)

@@ -8,16 +8,16 @@ from typing import NamedTuple
 from uuid import UUID
 
 from rivven.cluster.metadata import records
+from rivven.cluster.metadata.bucket_folders import RemoteFolders
 from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.regions import Location
-from rivven.cluster.metadata.bucket_folders import RemoteFolders
 from rivven.features.tiered_storage.backup import object_format
 from rivven.features.tiered_storage.backup.bucket_check import Unreported
-from rivven.features.tiered_storage.backup.status_and_verify import RemoteInspection
 from rivven.features.tiered_storage.backup.restore_preparation import Restoration
 from rivven.features.tiered_storage.backup.restored_directory import _restore_logs
 from rivven.features.tiered_storage.backup.restored_metadata import restored_events
+from rivven.features.tiered_storage.backup.status_and_verify import RemoteInspection
 from rivven.features.tiered_storage.backup.writer import BackupWriter, StoreCopy
 from rivven.log.directory import LogDirectory
 from rivven.machine.journal_frames import records_of
@@ -160,7 +160,9 @@ async def restored(old, place):
     """`rivven cluster restore --force` for a single node, without keys."""
     operator, bucket = old.operator, old.bucket
     site, image = new_site(operator, 1, True, place), backed_up_image(old)
-    backup = SimpleNamespace(image=image, contents=await object_format.read_contents(bucket), keys_of=lambda _: [])
+    backup = SimpleNamespace(
+        image=image, contents=await object_format.read_contents(bucket), keys_of=lambda _: []
+    )
     defaults = site.image.broker.topic_defaults(image.broker_configs)
     restoration = Restoration(RemoteStore(bucket, Unreported(), site), backup, defaults, ())
     owner, etag = await read_owner(bucket)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from uuid import UUID
 
-from rivven.cluster.metadata.commands import DeleteTopic
 from rivven.cluster.metadata.bucket_folders import RemoteFolders
+from rivven.cluster.metadata.commands import DeleteTopic
 from rivven.features.tiered_storage.bucket_fencing import POLL_SECONDS
 from rivven.remote.store import FENCE_KEY, OWNER_KEY
 from tests.simulation.tiering.uploads import TIERED, objects_in, uploaded

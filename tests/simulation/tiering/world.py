@@ -8,6 +8,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from rivven.cluster.metadata.bucket_folders import RemoteFolders
 from rivven.cluster.metadata.commands import (
     AlterTopicConfigs,
     ConfigChange,
@@ -17,7 +18,6 @@ from rivven.cluster.metadata.commands import (
 from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
 from rivven.cluster.metadata.placement import RegisterNode
-from rivven.cluster.metadata.bucket_folders import RemoteFolders
 from rivven.errors import RivvenError
 from rivven.features.tiered_storage.backup.former_bucket_folders import FormerFolders
 from rivven.features.tiered_storage.bucket_fencing import Fence

@@ -12,17 +12,17 @@ from rivven.api import (
     acls,
     cluster_admin,
     configs,
-    scram_credentials,
     producers,
     quorum,
     replica_placement,
+    scram_credentials,
     topic_partitions,
     topics,
 )
+from rivven.api.advertised_topology import Topology
 from rivven.api.dispatch import Dispatch
 from rivven.api.encryption_check import EncryptionRule, KeyNames
 from rivven.api.partition_fair_shares import PartitionFairShares
-from rivven.api.advertised_topology import Topology
 from rivven.clock import SystemClock
 from rivven.cluster.metadata.commands import CreateAcls, CreateTopic
 from rivven.cluster.metadata.image import MetadataImage

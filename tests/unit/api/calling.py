@@ -4,9 +4,9 @@ from types import SimpleNamespace
 from typing import Any
 
 from rivven.api.authorization_gate import Gate
+from rivven.api.connection_session import ListenerFacts, Session
 from rivven.api.dispatch import Dispatch, KafkaRequest
 from rivven.api.handler_catalogue import build_table
-from rivven.api.connection_session import ListenerFacts, Session
 from rivven.clock import SystemClock
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.identity.authenticator import Authenticated

@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.features.data_rules.enforcer import Enforcer
-from rivven.features.data_rules.rule_engine_jobs import _runners
 from rivven.features.data_rules.outcome_counts import Reports
+from rivven.features.data_rules.rule_engine_jobs import _runners
 from rivven.features.data_rules.topic_rules import TopicRules
 from rivven.rights.authorizer import Decision
 from rivven.rules.rule import DataRule, MaskField

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from rivven.api.request_context import RequestContext
-from rivven.api.name_authorization import Names
 from rivven.api.connection_session import ListenerFacts, Session
+from rivven.api.name_authorization import Names
+from rivven.api.request_context import RequestContext
 from rivven.api.throttling import Throttling
 from rivven.api.topic_log_access import TopicHandles
 from rivven.clock import SystemClock

@@ -5,9 +5,9 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
+from rivven.api.advertised_topology import AWAY_MS, Topology
 from rivven.api.groups import FindCoordinatorHandler
 from rivven.api.metadata import MetadataHandler
-from rivven.api.advertised_topology import AWAY_MS, Topology
 from rivven.cluster.metadata.nodes import NodeChanged
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.errors import ErrorCode as E

@@ -84,7 +84,9 @@ async def test_busy_masking_workers_give_an_error_that_clients_retry(site):
 
 
 async def test_unexpected_masking_error_quotes_no_record(site, monkeypatch, caplog, capsys):
-    monkeypatch.setattr("rivven.features.data_rules.rule_engine_jobs.PlanRunner._run_engine", lambda *_: int(CANARY))
+    monkeypatch.setattr(
+        "rivven.features.data_rules.rule_engine_jobs.PlanRunner._run_engine", lambda *_: int(CANARY)
+    )
     await site.topic("t", LARGE)
     assert await site.read("t") == [(E.KAFKA_STORAGE_ERROR, [])]
     assert "ValueError" in caplog.text and CANARY.decode() not in caplog.text + capsys.readouterr().err

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from rivven.api.metadata import MetadataHandler
 from rivven.api.advertised_topology import Topology
+from rivven.api.metadata import MetadataHandler
 from rivven.cluster.metadata.commands import DeleteTopic
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.core.time_slices import Scheduler

@@ -6,9 +6,9 @@ import random
 from dataclasses import dataclass
 from typing import Any
 
-from rivven.api.request_context import RequestContext
-from rivven.api.name_authorization import Names
 from rivven.api.connection_session import ListenerFacts, Session
+from rivven.api.name_authorization import Names
+from rivven.api.request_context import RequestContext
 from rivven.cluster.metadata.commands import CreateAcls
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.service import MetadataService
@@ -16,10 +16,10 @@ from rivven.cluster.metadata.tokens import Tokens
 from rivven.config.broker_settings import broker_defaults
 from rivven.core.tasks import Tasks
 from rivven.identity.authenticator import Authenticated, Credential
-from rivven.identity.token_owners import TokenOwners
-from rivven.identity.token_service import TokenService, TokenTerms
 from rivven.identity.token_format import TokenHashKeys
 from rivven.identity.token_last_use import TokenUses
+from rivven.identity.token_owners import TokenOwners
+from rivven.identity.token_service import TokenService, TokenTerms
 from rivven.identity.tokens import TokenAuthentication
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer_chain import AuthorizerChain

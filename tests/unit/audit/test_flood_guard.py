@@ -8,9 +8,9 @@ import pytest
 
 from rivven.audit.decision_counts import HOUR_MS
 from rivven.audit.events import AuditEvent, encode
-from rivven.audit.user_bytes_file import FairSharesFile
 from rivven.audit.flood_guard import ACCOUNTS_MAX, TOGETHER, FloodGuard, TrailBudget
 from rivven.audit.sinks import AuditUnavailable
+from rivven.audit.user_bytes_file import FairSharesFile
 from rivven.testing.files import CrashFiles
 from tests.unit.audit.world import ALICE, ALLOW, WRITE, MemorySink, memory_world
 

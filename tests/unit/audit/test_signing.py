@@ -10,7 +10,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from rivven.audit.signing import PUBLIC_NAME, new_secret, public_keys, publish_public_key, load_signer
+from rivven.audit.signing import PUBLIC_NAME, load_signer, new_secret, public_keys, publish_public_key
 from rivven.audit.sinks import SinkFailed
 from rivven.testing.files import CrashFiles, Fault, PowerCut
 

@@ -144,5 +144,7 @@ def test_audit_growth_warning_comes_months_ahead_unless_retention_stops_the_grow
     days: int, rules: FileRules, warning: str
 ) -> None:
     files = [StoredFile(200 << 20, (day + 1) * DAY_MS, compressed=False) for day in range(days)]
-    found = measure_trail_space(files, rules, Volume(20 * GIB, 10 * GIB, shared=True), (days + 1) * DAY_MS).warning
+    found = measure_trail_space(
+        files, rules, Volume(20 * GIB, 10 * GIB, shared=True), (days + 1) * DAY_MS
+    ).warning
     assert warning in found and bool(found) == bool(warning)

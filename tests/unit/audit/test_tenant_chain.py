@@ -5,7 +5,7 @@ import json
 import pytest
 
 from rivven.audit.events import AuditEvent, encode, in_realm
-from rivven.audit.signing import new_secret, load_signer
+from rivven.audit.signing import load_signer, new_secret
 from rivven.audit.tenant_chain import STOP, TenantChain
 from rivven.audit.tenant_verify import TenantVerifier
 

@@ -8,7 +8,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from rivven.audit.chain import Chain, Head, line_hash
 from rivven.audit.events import AuditEvent
-from rivven.audit.signing import Signer, new_secret, load_signer
+from rivven.audit.signing import Signer, load_signer, new_secret
 from rivven.audit.verify import LOST_LINES, NOTHING_SIGNED, UNSIGNED_MAX, AuditReport, Verifier
 from rivven.testing.files import CrashFiles
 from tests.effort import examples

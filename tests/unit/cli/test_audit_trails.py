@@ -6,8 +6,8 @@ import msgspec
 import pytest
 
 from rivven.audit.chain import Chain, Head
-from rivven.audit.events import AuditEvent
 from rivven.audit.cluster_trail_list import ListedTrail, parse_listed_trail
+from rivven.audit.events import AuditEvent
 from rivven_cli.audit import follow as audit_follow
 from rivven_cli.main import run
 

@@ -423,7 +423,10 @@ def test_audit_paging_skips_no_earlier_file_because_of_a_file_with_a_wrong_date(
     trail = MadeUp().does(2_000, "ann", "consume", "topic:t").does(-9_000, "x", "a", "b")
     for name, line in zip((f".{0:020}", f".{1:020}", ""), trail.lines, strict=True):
         (tmp_path / f"audit.log{name}").write_bytes(line + b"\n")
-    assert trail_read_jobs.read_trail(str(tmp_path / "audit.log"), SINCE, "", False)["lines"].encode() == trail.lines[0]
+    assert (
+        trail_read_jobs.read_trail(str(tmp_path / "audit.log"), SINCE, "", False)["lines"].encode()
+        == trail.lines[0]
+    )
 
 
 def test_flushing_audit_counts_early_for_a_report_affects_one_tenant_and_is_rate_limited():

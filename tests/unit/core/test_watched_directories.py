@@ -7,7 +7,12 @@ from pathlib import Path
 import pytest
 
 from rivven.core import watched_directories
-from rivven.core.watched_directories import LINKS_MAX, DirectoriesToWatch, WatchedDirectory, directories_to_watch
+from rivven.core.watched_directories import (
+    LINKS_MAX,
+    DirectoriesToWatch,
+    WatchedDirectory,
+    directories_to_watch,
+)
 
 
 def mounted(monkeypatch: pytest.MonkeyPatch, directory: Path, **kinds: str) -> None:
@@ -35,7 +40,9 @@ def test_file_is_watched_through_its_directory_whether_or_not_it_exists(tmp_path
         (tmp_path / "users.yaml").write_text("a")
     found = directories_to_watch([tmp_path / "users.yaml"])
     status = tmp_path.stat()
-    assert found == DirectoriesToWatch(frozenset({WatchedDirectory(str(tmp_path), status.st_dev, status.st_ino)}), True)
+    assert found == DirectoriesToWatch(
+        frozenset({WatchedDirectory(str(tmp_path), status.st_dev, status.st_ino)}), True
+    )
 
 
 def test_directory_of_every_symlink_on_a_path_is_watched(tmp_path: Path) -> None:

@@ -126,10 +126,13 @@ async def test_cached_login_of_one_tenants_user_does_not_work_for_another_tenant
     other.gate.right = "another"
     assert isinstance(await world.verify("ann", "right"), Authenticated)
     assert isinstance(
-        await world.passwords.verify_user_password(world.directory, "ann", "right", HERE, ("acme", 1)), Authenticated
+        await world.passwords.verify_user_password(world.directory, "ann", "right", HERE, ("acme", 1)),
+        Authenticated,
     )
     for tenant in ("zeta", 3), ("acme", 5):
-        assert isinstance(await world.passwords.verify_user_password(other, "ann", "right", HERE, tenant), Rejected)
+        assert isinstance(
+            await world.passwords.verify_user_password(other, "ann", "right", HERE, tenant), Rejected
+        )
 
 
 async def test_password_guesses_at_many_names_of_one_tenant_evict_no_login_of_another(world: World) -> None:

@@ -12,8 +12,8 @@ from rivven.cluster.metadata.tokens import RevokeToken, RotateToken
 from rivven.core.tasks import Tasks
 from rivven.identity.authenticator import Credential
 from rivven.identity.sessions import Sessions
-from rivven.identity.token_maintenance import ApiTokens
 from rivven.identity.token_format import NewToken
+from rivven.identity.token_maintenance import ApiTokens
 from rivven.rights.authorizer import Subject
 from tests.unit.api.token_world import ALICE, HOUR, TokenWorld, User
 

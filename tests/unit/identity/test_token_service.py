@@ -9,8 +9,8 @@ from rivven.cluster.metadata.token_records import TokenOrigin
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError
 from rivven.identity.authenticator import Authenticated, Credential, Rejected
-from rivven.identity.token_service import may_manage_tokens
 from rivven.identity.token_format import NewToken, parse_token
+from rivven.identity.token_service import may_manage_tokens
 from rivven.rights.authorizer import Subject
 from rivven.testing.canary import leaks
 from rivven.types import ANONYMOUS, Principal

@@ -7,8 +7,8 @@ from uuid import uuid4
 
 import pytest
 
-from rivven.cluster.metadata.key_operations import KeyOrder
 from rivven.cluster.metadata.bucket_key_holders import RemoteKeys, RemoteKeyState
+from rivven.cluster.metadata.key_operations import KeyOrder
 from rivven.config.storage import RemoteConfig
 from rivven.errors import StorageFailed
 from rivven.keys.cluster.erasure_certificate import ClusterErasure

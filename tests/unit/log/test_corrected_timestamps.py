@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from rivven.log.corrected_timestamps import TrueTimes, apply, times_path
 from rivven.log.index import SegmentIndex
 from rivven.log.segment import Segment
-from rivven.log.corrected_timestamps import TrueTimes, apply, times_path
 from rivven.testing.files import CrashFiles
 
 TIMES = SegmentIndex()

@@ -13,9 +13,9 @@ import pytest
 from rivven.config.topic_settings import TopicConfig
 from rivven.errors import DiskFull
 from rivven.log.checkpoint import CHECKPOINT_NAME
+from rivven.log.disk_reserve import AHEAD_BYTES, BYTES_MIN, RESERVE_NAME, Ahead, DiskReserve, ReservedFiles
 from rivven.log.files import OsFiles
 from rivven.log.free_space import CHECK_SECONDS
-from rivven.log.disk_reserve import AHEAD_BYTES, BYTES_MIN, RESERVE_NAME, Ahead, DiskReserve, ReservedFiles
 from rivven.log.retention import delete_records_before
 from rivven.testing.files import CrashFiles, Fault
 from tests.shipped.file_systems import fill, small_ext4

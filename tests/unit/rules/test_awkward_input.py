@@ -123,7 +123,9 @@ def run_job(monkeypatch):
     monkeypatch.setattr(rule_engine_jobs, "STEP_SECONDS", 0.1)
     monkeypatch.setattr(rule_engine_jobs, "_runners", {})
     rule = DataRule("mail", ("t",), MaskField(when="write", patterns=(TextPattern("email"),)))
-    return lambda work, data: rule_engine_jobs.apply_rules(0, msgpack.encode(RulePlan("t", (rule,))), [], work, data)[1]
+    return lambda work, data: rule_engine_jobs.apply_rules(
+        0, msgpack.encode(RulePlan("t", (rule,))), [], work, data
+    )[1]
 
 
 def test_batch_that_takes_too_long_to_mask_is_withheld_or_refused(run_job):

@@ -12,12 +12,12 @@ from rivven.api.api_table import Row, Table
 from rivven.api.authorization_gate import Gate
 from rivven.api.dispatch import Dispatch
 from rivven.api.fetch import FETCH_RULES, FetchHandler, fetch_failed
+from rivven.api.fetch_fast_path import prepare_fetch
 from rivven.api.fetch_sessions import FetchSessions
 from rivven.api.memory_budget import MemoryBudget
 from rivven.api.permissions import Reach
 from rivven.api.produce import PRODUCE_RULES, ProduceHandler
 from rivven.api.produce_fast_path import prepare_produce
-from rivven.api.fetch_fast_path import prepare_fetch
 from rivven.api.throttling import Throttling
 from rivven.audit.request_context import current_request_id
 from rivven.core.tasks import Tasks

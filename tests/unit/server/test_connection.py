@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from rivven.api.request_context import RequestContext
 from rivven.api.dispatch import PIECES_WAITING, PRODUCE_PIECE, Dispatch
 from rivven.api.memory_budget import MemoryBudget
+from rivven.api.request_context import RequestContext
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.server import connection

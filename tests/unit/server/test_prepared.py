@@ -10,8 +10,8 @@ from uuid import UUID
 import pytest
 
 from rivven.api.authorization_gate import Gate
-from rivven.api.produce_fast_path import BATCHES_MAX
 from rivven.api.fetch_fast_path import TailFetch
+from rivven.api.produce_fast_path import BATCHES_MAX
 from rivven.api.throttling import RealmLimits
 from rivven.api.topic_log_access import HANDLES_MAX, CheckedBatches, TopicHandle
 from rivven.core.timer_wheel import TimerWheel

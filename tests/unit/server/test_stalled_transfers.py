@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from rivven.api.request_context import RequestContext
 from rivven.api.memory_budget import Lease, MemoryBudget
+from rivven.api.request_context import RequestContext
 from rivven.clock import SystemClock
 from rivven.protocol import messages as m
 from rivven.server.listener import SWEEP_INTERVAL_S

@@ -10,13 +10,13 @@ from typing import Any
 from rivven.api.api_table import Row, Table
 from rivven.api.authentication import versions_failure
 from rivven.api.authorization_gate import Gate
-from rivven.api.request_context import RequestContext
+from rivven.api.connection_session import ListenerFacts, Session
 from rivven.api.dispatch import Dispatch
 from rivven.api.memory_budget import MemoryBudget
 from rivven.api.metadata import METADATA_RULES, metadata_failure
 from rivven.api.permissions import Open, Reach
 from rivven.api.produce import PRODUCE_RULES
-from rivven.api.connection_session import ListenerFacts, Session
+from rivven.api.request_context import RequestContext
 from rivven.clock import Clock, SystemClock
 from rivven.core.tasks import Tasks
 from rivven.identity.sasl import SaslExchange

@@ -495,7 +495,9 @@ class Bridges:
             moved = replace(moved, sealed={})
         return (*events, BridgeDropped(bridge.name) if moved.deleted else moved), moved
 
-    def with_follow_up_events(self, asked: Any, events: tuple[Any, ...], image: Image, now_ms: int) -> tuple[Any, ...]:
+    def with_follow_up_events(
+        self, asked: Any, events: tuple[Any, ...], image: Image, now_ms: int
+    ) -> tuple[Any, ...]:
         """Returns a command's `events` plus their consequences for bridges. Raises RivvenError to refuse."""
         command = asked.command if isinstance(asked, ForMirror) else asked
         if isinstance(asked, ForMirror):

@@ -242,7 +242,10 @@ def _shred_order(
         key_names=(tenant.key,),
         topics=tuple(
             ListedTopic(
-                realm_of(topic.name), strip_namespace_prefix(topic.original_name), topic.topic_id, topic.partitions
+                realm_of(topic.name),
+                strip_namespace_prefix(topic.original_name),
+                topic.topic_id,
+                topic.partitions,
             )
             for topic in topics[:TOPICS_LISTED_MAX]
         ),

@@ -23,6 +23,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.partition import Partition
 from rivven.errors import RivvenError, UnknownTopicOrPartition
+from rivven.features.bridges.serving.share_groups import SHARE_GROUPS_KEY, ServedShareGroups
 from rivven.features.bridges.serving.topic_governance import (
     ASK_AGAIN,
     REFUSAL_KEY,
@@ -33,7 +34,6 @@ from rivven.features.bridges.serving.topic_governance import (
     TopicTerms,
     topic_policy,
 )
-from rivven.features.bridges.serving.share_groups import SHARE_GROUPS_KEY, ServedShareGroups
 from rivven.features.data_rules.plan_builder import owning_namespace, topic_schema_registry
 from rivven.protocol.namespaces import strip_namespace_prefix
 from rivven.rights.data_residency import RegionGuard

@@ -52,8 +52,8 @@ async def _masked_columns(
 
     The result names no rule, and only fields that the caller can read in the topic anyway.
     """
-    from rivven.features.data_rules.unmatched_mask_warnings import MaskReview
     from rivven.features.data_rules.rule_validation import is_imported
+    from rivven.features.data_rules.unmatched_mask_warnings import MaskReview
     from rivven.http.relay.in_process_client import stored_topic
 
     if is_imported(call, stored_topic(call, call.path["topic"])):  # The exporter's rules are its own.

@@ -183,7 +183,9 @@ class _Handlers:
     async def put(self, call: AdminRequest[RulesRequest]) -> RulesChanged:
         after, before = await self._current_revision(call, call.body.revision)
         rules = await self._review().compiled([each.model_dump() for each in call.body.rules])
-        return await self._submit_rule_change(call, before, PutDataRules(rules, _caller_principal_text(call), after), call.body.revision)
+        return await self._submit_rule_change(
+            call, before, PutDataRules(rules, _caller_principal_text(call), after), call.body.revision
+        )
 
     async def patch(self, call: AdminRequest[RulesPatch]) -> RulesChanged:
         from rivven.rules.rule_parser import document_of

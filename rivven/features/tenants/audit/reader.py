@@ -68,7 +68,11 @@ class TenantTrailReader:
         return {"items": items, "next": None, "searched_to": ""}
 
     async def _offset_since(self, topic: str, since: str) -> int:
-        return await self._topics.offset_since(topic, int((timestamp_to_seconds(since) or 0) * 1000)) if since else 0
+        return (
+            await self._topics.offset_since(topic, int((timestamp_to_seconds(since) or 0) * 1000))
+            if since
+            else 0
+        )
 
     async def verify(self, tenant: str) -> dict[str, Any]:
         topic, turn = self._topic(tenant), current_time_slice()

@@ -50,7 +50,8 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             await services.metadata.submit(command)
         except RivvenError as error:
             if error.code in (ErrorCode.SASL_AUTHENTICATION_FAILED, ErrorCode.RESOURCE_NOT_FOUND):
-                raise unauthenticated_problem() from None  # Another request has used the invitation meanwhile.
+                # Another request has used the invitation meanwhile.
+                raise unauthenticated_problem() from None
             raise
         return way
 

@@ -88,7 +88,10 @@ class RbacRoutes:
     async def change_policy(self, call: AdminRequest[TenantPolicy], *, add: bool) -> None:
         call.access.mark_self_service()  # The body may be refused before `_decide_and_audit` authorizes.
         body = call.body
-        role, (realm, permit) = _parse_role_name(body.subject), _parse_or_refuse(parse_policy, body.action, body.object)
+        role, (realm, permit) = (
+            _parse_role_name(body.subject),
+            _parse_or_refuse(parse_policy, body.action, body.object),
+        )
         if add and (doubt := why_resource_never_matches(permit.resource)):
             raise Problem(422, never_matches(doubt))
         await self._commit(

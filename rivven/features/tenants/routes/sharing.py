@@ -117,7 +117,8 @@ async def _export_topic(call: AdminRequest[ExportRequest]) -> ExportInfo:
 
 async def _withdraw_export(call: AdminRequest) -> None:
     await call.submit(
-        _require_namespace(call).metadata, WithdrawExport(call.stored(call.path["topic"]), _importer_in_path(call))
+        _require_namespace(call).metadata,
+        WithdrawExport(call.stored(call.path["topic"]), _importer_in_path(call)),
     )
 
 

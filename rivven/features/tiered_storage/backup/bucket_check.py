@@ -13,8 +13,8 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final, Literal, NamedTuple, TypeVar
 
-from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.bucket_folders import RemoteFolders
+from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.features.tiered_storage.backup import object_format
 from rivven.features.tiered_storage.backup.object_format import Contents
@@ -139,7 +139,13 @@ class BucketCheck:
         names = await self._list_folder("")
         folders = image().of(RemoteFolders)
         known = [*folders.released, *((topic_id, folders.era(topic_id)) for topic_id in image().topics_by_id)]
-        names -= {OWNER_KEY, FENCE_KEY, object_format.FOLDER, "probe/", *(topic_folder(*each) for each in known)}
+        names -= {
+            OWNER_KEY,
+            FENCE_KEY,
+            object_format.FOLDER,
+            "probe/",
+            *(topic_folder(*each) for each in known),
+        }
         names |= {
             each.key
             for each in await self._bucket.list(object_format.FOLDER)

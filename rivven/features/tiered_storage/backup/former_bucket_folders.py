@@ -10,8 +10,8 @@ from collections.abc import Callable
 from typing import Final
 from uuid import UUID
 
-from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.bucket_folders import RemoteFolders
+from rivven.cluster.metadata.image import MetadataImage
 from rivven.features.tiered_storage.backup import object_format
 from rivven.remote import sealing
 from rivven.remote.bucket import Altered, Missing

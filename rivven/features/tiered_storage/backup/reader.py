@@ -83,7 +83,9 @@ class OpenedBackup:
         key = object_format.snapshot_key(snapshot.generation)
         stored = (await self._bucket.get(key, 0, object_format.OBJECT_BYTES_MAX)).data
         try:
-            for record in records_of(object_format.unseal(key, stored, self.stores[0].secrets[BACKUP_SEALING])):
+            for record in records_of(
+                object_format.unseal(key, stored, self.stores[0].secrets[BACKUP_SEALING])
+            ):
                 self.image.apply(records.decode(record))
         except ValueError as error:
             raise StorageFailed(f"{key} is from a later version: {error}") from None

@@ -19,16 +19,19 @@ from uuid import UUID
 from msgspec import json
 from msgspec.structs import replace
 
-from rivven.cluster.metadata.placement import RECOVERY_LEAP
 from rivven.cluster.metadata.bucket_folders import RemoteFolders
 from rivven.cluster.metadata.bucket_key_holders import RemoteKeyState
+from rivven.cluster.metadata.placement import RECOVERY_LEAP
 from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC
 from rivven.cluster.metadata.topic_settings import running_config
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.config.topic_settings import TopicConfig
 from rivven.features.tiered_storage.backup import object_format
 from rivven.features.tiered_storage.backup.bucket_check import BucketCheck, run_concurrently
-from rivven.features.tiered_storage.backup.former_bucket_folders import folder_end_offset, former_folder_versions
+from rivven.features.tiered_storage.backup.former_bucket_folders import (
+    folder_end_offset,
+    former_folder_versions,
+)
 from rivven.features.tiered_storage.backup.log_restore import SplitTransactions
 from rivven.features.tiered_storage.backup.object_format import Contents
 from rivven.features.tiered_storage.backup.reader import KeksMissing, OpenedBackup, RestoredKeys

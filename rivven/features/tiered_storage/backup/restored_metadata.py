@@ -15,6 +15,8 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from rivven.cluster.metadata.audit_trail_hashes import REPLACED, AuditHeadKept
+from rivven.cluster.metadata.bucket_folders import FolderReleased
+from rivven.cluster.metadata.bucket_key_holders import History, RemoteKeyState, storage_before_restore
 from rivven.cluster.metadata.commands import DeleteTopic
 from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.identifiers import ClusterInitialised, Identifiers, ProducerIdsReserved
@@ -24,8 +26,6 @@ from rivven.cluster.metadata.nodes import ENCRYPTED, ClusterChanged, NodeChanged
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, exclude_nodes
 from rivven.cluster.metadata.placement import RECOVERY_LEAP
 from rivven.cluster.metadata.regions import Location
-from rivven.cluster.metadata.bucket_folders import FolderReleased
-from rivven.cluster.metadata.bucket_key_holders import History, RemoteKeyState, storage_before_restore
 from rivven.cluster.metadata.replica_history import Holders, TopicHolders
 from rivven.cluster.metadata.tenants.deletions import ShardsCleared
 from rivven.cluster.metadata.topic_settings import ALWAYS

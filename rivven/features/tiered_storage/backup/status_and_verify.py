@@ -8,9 +8,9 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.bucket_folders import RemoteFolders
 from rivven.cluster.metadata.bucket_key_holders import RemoteKeyState
+from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import UnknownTopicOrPartition

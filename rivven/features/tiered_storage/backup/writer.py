@@ -29,10 +29,10 @@ from msgspec import json, msgpack
 from rivven.cluster.metadata import records
 from rivven.cluster.metadata.audit_trail_hashes import AuditHeadKept
 from rivven.cluster.metadata.bucket_fencing_token import FenceAdvanced
-from rivven.cluster.metadata.identifiers import Identifiers
-from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.bucket_folders import FolderReleased
 from rivven.cluster.metadata.bucket_key_holders import RemoteKeys, rotation_round_of_key
+from rivven.cluster.metadata.identifiers import Identifiers
+from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.replica_history import TopicHolders
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import TopicDeleted
@@ -306,7 +306,11 @@ class BackupWriter:
         """Uploads a snapshot of the metadata to the backup. A node other than the controller does so only if
         the caller asks for it, and the snapshot in the bucket is too old.
         """
-        key, changes, needed = object_format.snapshot_key(self._generation), self._changes, self._changed_index
+        key, changes, needed = (
+            object_format.snapshot_key(self._generation),
+            self._changes,
+            self._changed_index,
+        )
         found, etag = await self._read_label(key, SnapshotLabel)
         if not self._is_controller:
             # The metadata index decreases only in a recovery, and then the controller overwrites the

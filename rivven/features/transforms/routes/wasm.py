@@ -109,7 +109,11 @@ class _WasmHandlers:
         wasm, cluster_id = self._feature.modules, self._root.image.cluster_id
         key_id, pem = await wasm.public_key()
         return WasmKeyInfo(
-            key_id=key_id, pem=pem, cluster_id=cluster_id, realm=_realm_name(call), successions=wasm.successions()
+            key_id=key_id,
+            pem=pem,
+            cluster_id=cluster_id,
+            realm=_realm_name(call),
+            successions=wasm.successions(),
         )
 
     async def vendors(self, call: AdminRequest[object, PageQuery]) -> Listing[WasmVendorInfo]:

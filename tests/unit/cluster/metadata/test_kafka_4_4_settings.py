@@ -4,8 +4,8 @@ import pytest
 
 from rivven.cluster.metadata.commands import AlterBrokerConfigs, ConfigChange, ConfigOperation
 from rivven.cluster.metadata.group_configs import AlterGroupConfigs
-from rivven.cluster.metadata.nodes import DEAD_LETTERS_LEVEL, UpgradeCluster
 from rivven.cluster.metadata.kafka_errors import topic_not_found
+from rivven.cluster.metadata.nodes import DEAD_LETTERS_LEVEL, UpgradeCluster
 from rivven.errors import InvalidConfig, RivvenError
 from tests.unit.cluster.metadata.controller import Controller
 

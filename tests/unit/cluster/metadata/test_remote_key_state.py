@@ -3,13 +3,13 @@
 import pytest
 from msgspec.structs import replace
 
-from rivven.cluster.metadata.nodes import ClusterChanged, NodeChanged
 from rivven.cluster.metadata.bucket_key_holders import (
     AllowPlainObjects,
     HoldRemoteKey,
     ReleaseRemoteKey,
     RemoteKeys,
 )
+from rivven.cluster.metadata.nodes import ClusterChanged, NodeChanged
 from rivven.errors import RivvenError
 from tests.unit.cluster.metadata.key_world import ONE, THREE, TWO, World
 

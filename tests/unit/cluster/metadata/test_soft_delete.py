@@ -5,12 +5,12 @@ from uuid import uuid4
 import pytest
 
 from rivven.cluster.metadata import soft_delete
+from rivven.cluster.metadata.bucket_folders import RemoteFolders, UseFolder
 from rivven.cluster.metadata.commands import CreateTopic, DeleteTopic, PurgeTopic, RestoreTopic
 from rivven.cluster.metadata.data_rules import REVISIONS_MAX, DataRules, PutDataRules
 from rivven.cluster.metadata.forwarding import reply_for_retry
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
-from rivven.cluster.metadata.bucket_folders import RemoteFolders, UseFolder
 from rivven.cluster.metadata.tenants.deletions import BeginEnding, DeleteSomeTopics
 from rivven.cluster.metadata.tenants.realms import CreateNamespace, CreateTenant, InRealm, Tenant
 from rivven.cluster.metadata.tenants.topic_sharing import ExportTopic, Sharing

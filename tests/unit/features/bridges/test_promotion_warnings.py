@@ -16,8 +16,8 @@ from rivven.features.bridges.promotion_warnings import (
     Audience,
     BridgeWarning,
     WarningKind,
-    format_note,
     build_warnings,
+    format_note,
 )
 from rivven.features.bridges.share_group_sync import QueuePlan
 

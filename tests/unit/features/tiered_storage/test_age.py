@@ -1,7 +1,12 @@
 """How old a backup is said to be: by one node, and from the labels in the bucket."""
 
 from rivven.features.tiered_storage.backup.backlog import STEPS_MAX, UploadBacklog, UploadProgress
-from rivven.features.tiered_storage.backup.object_format import Contents, SnapshotLabel, StoreLabel, WriterHeartbeat
+from rivven.features.tiered_storage.backup.object_format import (
+    Contents,
+    SnapshotLabel,
+    StoreLabel,
+    WriterHeartbeat,
+)
 
 
 def look(backlog, now_ms, end, uploaded, in_sync=True):

@@ -6,8 +6,8 @@ from pathlib import Path
 from types import SimpleNamespace
 
 from rivven.api.permissions import Permission
-from rivven.http.admin.pagination import PageQuery
 from rivven.http.admin.cedar_policies import routes
+from rivven.http.admin.pagination import PageQuery
 from rivven.http.admin.routes import AdminRequest
 from rivven.identity.authenticator import Authenticated
 from rivven.rights.authorizer_chain import AuthorizerChain

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from rivven.api.permissions import Permission
 from rivven.api.connection_session import Session
+from rivven.api.permissions import Permission
 from rivven.http.admin import client_sessions as module
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest

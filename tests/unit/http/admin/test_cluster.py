@@ -7,10 +7,10 @@ from types import SimpleNamespace
 import pytest
 
 from rivven.cluster import metadata_change_feed
-from rivven.cluster.metadata_change_feed import ChangeFeed
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.nodes import LEVELS, ClusterChanged
 from rivven.cluster.metadata.placement import DrainNode, Reassign, RecoverCluster
+from rivven.cluster.metadata_change_feed import ChangeFeed
 from rivven.cluster.peer_interfaces import Quorum, QuorumMember
 from rivven.core.agreed_clock import ClockState
 from rivven.errors import InvalidRequest

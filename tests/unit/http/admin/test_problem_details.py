@@ -7,7 +7,13 @@ import json
 import pytest
 
 from rivven.errors import ErrorCode, RivvenError
-from rivven.http.admin.problem_details import FIELDS_MAX, Problem, from_error, from_validation, internal_error_problem
+from rivven.http.admin.problem_details import (
+    FIELDS_MAX,
+    Problem,
+    from_error,
+    from_validation,
+    internal_error_problem,
+)
 
 
 def test_admin_error_is_an_rfc_9457_problem_document() -> None:

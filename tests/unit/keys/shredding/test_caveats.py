@@ -8,12 +8,12 @@ import pytest
 from msgspec import to_builtins
 
 from rivven.cluster.metadata import records
+from rivven.cluster.metadata.bucket_key_holders import FormerKeks, storage_before_restore
 from rivven.cluster.metadata.dead_letter_topics import DeadLetterTopics
 from rivven.cluster.metadata.group_configs import DEAD_LETTER_TOPIC, GroupConfigsChanged
 from rivven.cluster.metadata.identifiers import ClusterInitialised
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.key_operations import Caveats, KeyOrder
-from rivven.cluster.metadata.bucket_key_holders import FormerKeks, storage_before_restore
 from rivven.cluster.metadata.replica_history import TopicHolders
 from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
 from rivven.cluster.metadata.topics import TopicCreated
