@@ -120,7 +120,7 @@ class Session:
     offsets_committed_at: float | None = None
     """When, by the event loop's clock, the client last committed offsets in a transaction here, so that it
     has cached this node as its group's coordinator. None once it was told otherwise (see
-    `app/group_handover`).
+    `app/coordinator_handover`).
     """
     client_instance: ClientInstance | None = None
     prepared: Prepared | None = None

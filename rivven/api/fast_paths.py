@@ -1,7 +1,7 @@
 """What dispatch knows of the fast paths, which serve a request from its bytes without decoding it (ADR 0021).
 
 A connection's requests repeat most of their bytes. A *prepared* request has looked up once what those bytes
-mean, and recognises the next frame by them. `produce_fast_path` and `tail_fetch` implement the two kinds.
+mean, and recognises the next frame by them. `produce_fast_path` and `fetch_fast_path` are the two kinds.
 
 A fast path serves only the common case. It declines anything else before the request has had an effect, and
 dispatch then decodes the frame as usual. Permissions are never cached: the authorizers are asked every time.

@@ -4,7 +4,7 @@ A session stays registered with its partitions. A partition is either *due*, and
 or it *rests*: the client has read it to its end and knows its offsets. A resting partition costs a request
 nothing, and becomes due when it wakes the session or when a request names it.
 
-Between two requests, a partition may also be *delivered*: the fast path (`tail_fetch`) has sent its records
+Between two requests, a partition may also be *delivered*: `fetch_fast_path` has sent its records
 up to its end. If the next request asks for exactly that end, it rests without another check. Otherwise it
 becomes due, and so it does at any wake.
 

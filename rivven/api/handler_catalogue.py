@@ -64,7 +64,7 @@ class HandlerSet(Struct, frozen=True):
     topics: topics.TopicHandlers
     configs: configs.ConfigHandlers
     acls: acls.AclHandlers
-    scram_credentials: scram_credentials.CredentialHandlers
+    credentials: scram_credentials.CredentialHandlers
     tokens: delegation_tokens.DelegationTokenHandlers
     cluster: cluster_admin.ClusterHandlers
     placement: replica_placement.PlacementHandlers

@@ -1,6 +1,6 @@
 """The list of a cluster's audit trails, as the Admin API and the file beside each trail have it.
 
-The metadata is its source (`cluster/metadata/audit_trail_heads`). Each node keeps a copy beside its log, so
+The metadata is its source (`cluster/metadata/audit_trail_hashes`). Each node keeps a copy beside its log, so
 that a command which reads files can name the trails that it was not given. The copy is not signed: it guards
 against an oversight, not against an attacker.
 """

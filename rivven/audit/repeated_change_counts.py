@@ -1,7 +1,7 @@
 """Counts routine changes that a user repeats, so that they do not use up its fair share of the trail. Pure.
 
-`change_kinds` says what is *routine*: purges, exchanges and renewals of tokens, and whatever turns out to
-have changed nothing. A *series* is one user's equal requests about one resource, from any address.
+`change_classification` says what is *routine*: purges, exchanges and renewals of tokens, and whatever
+changed nothing. A *series* is one user's equal requests about one resource, from any address.
 
 | a series has had | the next intent is | its result is |
 |---|---|---|

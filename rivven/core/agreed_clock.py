@@ -37,7 +37,7 @@ Why it is safe
 - The limit is an offset, so a leap between two updates does not move it, although nobody has seen the leap
   yet.
 - A report that waited while this process was paused would make its sender look slow, and is ignored.
-- Nothing here is stored. `app/clock_watch` carries a hold over a restart, with `resume_hold`.
+- Nothing here is stored. `app/clock_skew_monitor` carries a hold over a restart, with `resume_hold`.
 
 Threads
 -------

@@ -42,7 +42,7 @@ missing. Otherwise it is removed if the segments have all its bytes, and refused
 
 The witness lags by up to a second. For a frame of that last second, damage looks like a torn write that was
 never acknowledged. In a cluster, the other replicas settle that doubt
-(`cluster/replication/crash_elections`).
+(`cluster/replication/post_crash_elections`).
 """
 
 from __future__ import annotations

@@ -84,7 +84,7 @@ class Plain:
     """The journal's format 1, in which payloads are not encrypted."""
 
     header = FILE_HEADER
-    worn = exhausted = False
+    needs_new_key = exhausted = False
 
     def store(self, payload: bytes, position: int, durable_end: int) -> bytes:
         return payload

@@ -15,8 +15,8 @@ copy of the whole file, or a file cut short at a frame, is not recognised.
 `local_journal` uses this module if it has a key. To *wrap* a key is to encrypt it. The *incarnation* is a
 random id of the file.
 
-Random nonces allow a key only `SEALS_MAX` encryptions. After half of them the file is *worn*, and is
-rewritten with a new key. Shortly before the limit it is *exhausted*, and takes no appends.
+Random nonces allow a key only `SEALS_MAX` encryptions. After half of them the file needs a new key,
+and is rewritten. Shortly before the limit it is *exhausted*, and takes no appends.
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ from tests.architecture.source import Module, select
 READ_THE_MACHINE = {
     "is the clock": "core.agreed_clock",
     "report the machine's clock, or warn of it": """
-        app.clock_watch app.host_checks app.serve cluster.membership.heartbeats""",
+        app.clock_skew_monitor app.host_checks app.serve cluster.membership.heartbeats""",
     "run without a broker, and delete nothing by age": """
         app.cluster_setup app.container app.dev_cluster app.metadata app.password_reset
         app.processes.supervisor
@@ -33,12 +33,13 @@ READ_THE_MACHINE = {
 
 JUDGE_BY_THE_DATE = {
     "judge credentials, whose ends are dates": """
-        api.session cluster.metadata.tenants.realms cluster.metadata.token_records cluster.metadata.tokens
+        api.connection_session cluster.metadata.tenants.realms cluster.metadata.token_records
+        cluster.metadata.tokens
         features.tenants.exchanged_tokens features.tenants.routes.token_exchange features.transforms.service
         http.admin.authentication http.admin.exposed_tokens http.admin.tokens http.console.logins identity.*
         server.listener tls.*""",
     "apply dates that clients, policies or operators have given; a mistake is undone with the clock": """
-        api.share.partition_reader api.topic_handle api.transaction_admin api.invalid_timestamps
+        api.share.partition_reader api.topic_log_access api.transaction_admin api.invalid_timestamps
         features.caches.index http.admin.transactions records.job_delays records.validation
         rights.cedar.engine""",
     "show an age or a period": """
@@ -50,14 +51,15 @@ JUDGE_BY_THE_DATE = {
         audit.file_sink core.timestamp_ages core.agreed_clock features.bridges.partition_mirror groups.offsets
         groups.share.groups log.compaction.compactor log.retention records.cache_entries
         transactions.markers""",
-    "announce ends, which are dates": "app.credential_expiry core.expiries http.admin.expiries",
+    "announce ends, which are dates": """
+        app.credential_expiry core.credential_expiries http.admin.credential_expiries""",
     "pauses between early counts; too early does no harm": "audit.decision_counts",
     "date counts, estimate growth, or repeat a look or a warning; too early does no harm": """
-        app.audit_retention audit.flood_guard audit.repeated_changes audit.disk_space
+        app.audit_retention audit.flood_guard audit.repeated_change_counts audit.disk_space
         features.tenants.audit.writer""",
     "notice that the machine has slept": "audit.trail cluster.membership.heartbeats",
     "roll, rotate or sweep by a stored date; too early does no harm": """
-        cluster.metadata.erasure_rules cluster.metadata.remote_folders keys.keks log.bulk_append
+        cluster.metadata.erasure_rules cluster.metadata.bucket_folders keys.keks log.bulk_append
         log.partition_log log.segment_roll log.writer remote.manifest_writer""",
     "are pure, and get another reading under this name": """
         log.compaction.batch log.compaction.plan machine.timers""",

@@ -6,7 +6,7 @@ below `min.insync.replicas` only when a replica is lost or purged.
 A member whose node has crashed is *in doubt*: its disk may have damaged the last second's records, which a
 start cannot tell from a torn write. It stays in `synced`, so nothing is committed without it, but leads only
 after it has caught up with a leader, or has proved to have the longest log
-(`cluster/replication/crash_elections`). An unclean election compares the logs by the same rule
+(`cluster/replication/post_crash_elections`). An unclean election compares the logs by the same rule
 (`cluster/replication/unclean_elections`).
 
 Each function returns the next state, or the same object if nothing changes. States are stored packed and

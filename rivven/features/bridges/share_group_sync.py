@@ -11,8 +11,9 @@ group it needs the source's consent.
 Why no job is lost or starts early
 ----------------------------------
 - A group's settings are stored before its progress, so its delays count from the first fetch.
-- A partition's progress is replaced by one command, and never passes the mirror's end (`share/progress`).
-  Every round starts from the source's state, so one that is cut off leaves nothing to repair.
+- A partition's progress is replaced by one command, and never passes the mirror's end
+  (`share/partition_progress`). Every round starts from the source's state, so one that is cut off leaves
+  nothing to repair.
 - Where progress cannot be copied, a group begins at the oldest job, whatever `share.auto.offset.reset` says
   at the source: repeating a job is better than skipping one. A group that follows gets that start as its
   progress, and any other as its setting. One that cannot be given either is named.

@@ -6,7 +6,8 @@ each node, one task for each deletion repeats `_run_deletion_steps` until the `E
 1. Delete the realm's topics and group settings, in batches.
 2. Clear the realm's transactions and groups from the coordinator partitions (*shards*) that this node leads,
    and record that in the metadata.
-3. In an erasure, destroy the keys. In a cluster `keys.cluster.worker` does it, and this task only waits.
+3. In an erasure, destroy the keys. In a cluster `keys.cluster.key_operation_runner` does it,
+   and this task only waits.
 4. Drop the realm. The controller refuses that while a topic is left or a shard is not cleared.
 
 The realm accepts no change from the beginning, every step can be repeated, and the metadata shows what is

@@ -3,7 +3,7 @@
 A node acts only on a `KeyOrder` in the metadata. The calls between nodes just query checks and progress.
 
 Each node has its own key store and its own KEKs. It *claims* those KEKs in the metadata, so that no node
-destroys one that another needs. `keys.cluster.worker` carries out the orders.
+destroys one that another needs. `keys.cluster.key_operation_runner` carries out the orders.
 
 Once an order is committed, it no longer depends on the request or on the node that took it. A node that is
 away does its part when it returns. Each request between nodes, and each answer, carries the sender's metadata

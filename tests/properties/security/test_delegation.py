@@ -192,7 +192,7 @@ SWITCHES = {
     "what is held": (delegated_role_admin._Names, "contain", lambda *_: True),
     "the delegate's denials": (delegated_role_admin._Grants, "overlap", lambda *_: False),
     "the right over rules": (delegated_role_admin.HeldRights, "covers", lambda *_: True),
-    "denials through a role": (delegated_role_admin.HeldRights, "denies_through", lambda *_: False),
+    "denials through a role": (delegated_role_admin.HeldRights, "has_deny_acl_for_role", lambda *_: False),
     "the checked version": (Realms, "rules_version", lambda *_: ""),
 }
 

@@ -754,7 +754,7 @@ SWITCHED_OFF = {
     "waiting for a chain's middle to begin": (
         "chain",
         STOP_FOR_DELETION,
-        [(Replicas, "begins_later", lambda *_: False)],
+        [(Replicas, "is_below_source_start", lambda *_: False)],
     ),
     "other producer ids": (
         "promotion",

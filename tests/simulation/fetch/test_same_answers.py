@@ -238,7 +238,7 @@ async def test_fetch_answers_match_the_reference_implementation(seed, timers):
     [
         (World, "append"),
         (World, "move_start"),
-        (Replica, "take_row"),
+        (Replica, "adopt_partition_state"),
         (Replica, "stop_serving"),
     ],
 )

@@ -53,7 +53,7 @@ def lock_ms(holder):
 
 
 class World:
-    job_delivery = False
+    jobs = False
 
     def __init__(self, seed):
         self.random, self.image, self.now = random.Random(seed), new_image(), 1
@@ -272,7 +272,7 @@ class World:
 class JobWorld(World):
     """The model knows each delivery by a number of its own, which no note carries."""
 
-    job_delivery = True
+    jobs = True
 
     def __init__(self, seed):
         self.serial, self.present, self.known, self.mail, self.causes = 0, {}, {}, [], {}

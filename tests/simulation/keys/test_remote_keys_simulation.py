@@ -59,7 +59,7 @@ WITHOUT_A_RULE = {
         (RemoteKeyState, "usable", lambda self, topic, index, nodes: self.needed(topic.rows[index], nodes)),
         "only copy",
     ),
-    "dropping": ((RemoteKeyState, "is_everywhere", lambda *_: False), "no use for"),
+    "dropping": ((RemoteKeyState, "is_on_all_replicas", lambda *_: False), "no use for"),
     "storing first": ((key_manager.RemoteKeyManager, "_fetch", reported_first), "lacks a key|only copy"),
     "all partitions": ((bucket_key_holders, "_with_resealed_partition", retired_at_once), "lacks a key"),
 }

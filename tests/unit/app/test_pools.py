@@ -28,7 +28,7 @@ QUEUES = {"Queue", "SimpleQueue", "Semaphore", "BoundedSemaphore", "ThreadPoolEx
 NOT_FOR_USERS = {
     "core.fair_share": "the rule itself",
     "server.listener": "memory before a login, which addresses share",
-    "app.key_check": "one check at a time, in a process of its own",
+    "app.restart_key_check": "one check at a time, in a process of its own",
     "app.metadata": "an offline command",
     "cluster.replication.service": "repairs that the node begins itself",
     "remote.store": "uploads that the node begins itself",
@@ -40,7 +40,7 @@ NOT_FOR_USERS = {
 POOL_WORDS = re.compile(r"WAITING|QUEUE|PENDING|SESSIONS|CONNECTIONS|LOGINS|PROCESSES|REQUESTS|TOTAL|\bALL_")
 NO_POOLS = {
     "features.bridges.serving.share_groups:COPIED_WAITING_MAX": "it bounds one group, and nobody shares it",
-    "groups.share.jobs:WAITING_MAX": "of one group; their memory is charged to group.offsets.max.bytes",
+    "groups.share.job_delivery:WAITING_MAX": "of one group; they are charged to group.offsets.max.bytes",
     "identity.jwks:WAITING_MAX": "logins that wait for an issuer's keys; an address has a fixed part",
     "identity.jwks:WAITING_PER_HOST_MAX": "that part",
     "identity.password_check_queue:WAITING_PER_ADDRESS_MAX": "one address's part of the waiting checks",
