@@ -122,7 +122,7 @@ class PartitionNotes:
         confirmed = {base: end for base, end in ends.items() if end > base}
         return dataclasses.replace(self, reaches=reaches, confirmed=confirmed)
 
-    def starting_at(self, log_start_offset: int, first_segment: int) -> PartitionNotes:
+    def with_log_start(self, log_start_offset: int, first_segment: int) -> PartitionNotes:
         """Returns a copy with a new log start offset. The gaps and lost ranges from `first_segment` on are
         kept.
         """

@@ -693,7 +693,9 @@ class LogStore:
         await self.context.checkpoints.save(self)
         loaded, start = self.usable(), self.log_start_offset
         if not loaded.notes_saved or loaded.notes.log_start_offset < start:
-            await self.change_notes(loaded, loaded.notes.starting_at(start, loaded.segments[0].base_offset))
+            await self.change_notes(
+                loaded, loaded.notes.with_log_start(start, loaded.segments[0].base_offset)
+            )
         self.check_usable()
 
     def remove_below_start(self) -> int:

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from rivven.rules.masks import Growth, Mask
 from rivven.rules.rule import MaskField
-from rivven.rules.schema_versions import VersionedMask, selection_of
+from rivven.rules.schema_versions import VersionedMask, select_masked_fields
 from rivven.rules.walker import NotUnderstood
 from rivven.schemas.json.documents import SchemaDocuments
 from rivven.schemas.json.tags import ANY_NAME, pointer, subschema_paths
@@ -65,7 +65,7 @@ def mask_warnings(source: SchemaSource, config: MaskField, metadata: str = "") -
     documents = SchemaDocuments(source)
     mask = VersionedMask("", config, [shape_with_metadata(source, metadata)] if config.tags else [])
     warnings: dict[str, None] = {}
-    spots = {tuple[str, ...](): selection_of([mask], (), (), b"sample", Growth()).root}
+    spots = {tuple[str, ...](): select_masked_fields([mask], (), (), b"sample", Growth()).root}
     for path, _, schema in islice(subschema_paths(documents), _SUBSCHEMAS_MAX):
         if path not in spots:
             above = spots[path[:-1]]

@@ -14,7 +14,7 @@ from rivven.rules.outcomes import NeedsWorker
 from rivven.rules.pattern_search import Inspector, Watches
 from rivven.rules.rule import RELATIVES_MAX, DataRule, MaskField, Relatives, RulePlan, Validate
 from rivven.rules.schema_catalog import KnownSchema, MessageIndexes, SchemaCatalog, id_size, read_schema_id
-from rivven.rules.schema_versions import VersionedMask, selection_of
+from rivven.rules.schema_versions import VersionedMask, select_masked_fields
 from rivven.rules.walk_json import JsonTexts, JsonWalker
 from rivven.rules.walker import NotUnderstood, Walker
 
@@ -358,7 +358,7 @@ class PayloadRules:
             if [len(each) for each in shapes] != [len(each) for each in ids]:
                 raise NotUnderstood("one of the versions of the record's schema cannot be read")
             masks = [VersionedMask(mask[0].rule, mask[1], shapes[at]) for at, mask in enumerate(self._masks)]
-            selection = self._selections[relatives] = selection_of(
+            selection = self._selections[relatives] = select_masked_fields(
                 masks, shapes[-2], shapes[-1], self._plan.token_key, self._growth, self._keys, self._writing
             )
         return selection

@@ -21,7 +21,7 @@ class VersionedMask(NamedTuple):
     """All versions of the topic's subject and of the rule's `subjects`."""
 
 
-def selection_of(
+def select_masked_fields(
     masks: Sequence[VersionedMask],
     siblings: Sequence[Shape],
     referenced: Sequence[Shape],

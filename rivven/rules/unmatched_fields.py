@@ -22,7 +22,7 @@ from rivven.rules.mask_comparison import Comparison, MaskVerdict, Miss
 from rivven.rules.masks import Growth
 from rivven.rules.rule import MaskField
 from rivven.rules.schema_catalog import MessageIndexes
-from rivven.rules.schema_versions import VersionedMask, selection_of
+from rivven.rules.schema_versions import VersionedMask, select_masked_fields
 from rivven.rules.walk_json import JsonTexts
 from rivven.rules.walker import NotUnderstood
 from rivven.schemas.schema import JSON, PROTOBUF, InvalidSchema, MissingExtra, SchemaSource
@@ -144,7 +144,9 @@ class _TopicFields:
         others, referenced = (
             [self._shapes[i] for i in ids] for ids in (self._given.others, self._given.referenced)
         )
-        return selection_of([VersionedMask("", config, versions)], others, referenced, b"sample", Growth())
+        return select_masked_fields(
+            [VersionedMask("", config, versions)], others, referenced, b"sample", Growth()
+        )
 
     def _paths(self, selection: Selection, ids: Iterable[int]) -> list[Path]:
         paths: list[Path] = []

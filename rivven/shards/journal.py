@@ -33,7 +33,7 @@ from rivven.records.record import Record
 from rivven.shards.index_writer import Indexer
 from rivven.shards.live_records import LiveRecords
 from rivven.shards.loader import Loader
-from rivven.shards.memory_pools import headers_of, principal_of
+from rivven.shards.memory_pools import principal_of, stored_record_headers
 from rivven.shards.store import PartitionStore
 from rivven.shards.transactional_records import ProducerEpoch, TransactionalRecord, TransactionEnded
 
@@ -227,7 +227,9 @@ class PartitionJournal(Journal):
             return self._store.append_marker(
                 part.producer.id, part.producer.epoch, part.marker, now_ms, transaction_version=part.version
             )
-        records = [Record(at, now_ms, *each, headers_of(each)) for at, each in enumerate(journal_records)]
+        records = [
+            Record(at, now_ms, *each, stored_record_headers(each)) for at, each in enumerate(journal_records)
+        ]
         if part is None:
             batch = build_batch(records)
         else:

@@ -50,7 +50,7 @@ def topic_id_of(record: JournalRecord) -> bytes:
     return record.topic_id if isinstance(record, ChargedRecord) else b""
 
 
-def headers_of(record: JournalRecord) -> tuple[tuple[str, bytes], ...]:
+def stored_record_headers(record: JournalRecord) -> tuple[tuple[str, bytes], ...]:
     """The headers with which a record is stored."""
     principal = principal_of(record)
     topic_id = topic_id_of(record)

@@ -71,7 +71,7 @@ class History:
         return charts
 
 
-def first_step(now_ms: int) -> int:
+def chart_start_ms(now_ms: int) -> int:
     """Returns the time at which the console's charts begin.
 
     It is chosen so that their last interval is at least `STEP_MS` long, which keeps the rates steady.

@@ -173,14 +173,14 @@ class RecordBuffer:
             return
         done, given = self._done, self._given
         if done > self._settled_done:
-            self._ledger.deliver(self._end_offsets_before(done))
+            self._ledger.deliver(self._end_offsets_before_message(done))
             self._ledger.mark_processed()
             self._settled_done = self._settled_given = done
         if given > self._settled_given:
-            self._ledger.deliver(self._end_offsets_before(given))
+            self._ledger.deliver(self._end_offsets_before_message(given))
             self._settled_given = given
 
-    def _end_offsets_before(self, index: int) -> Offsets:
+    def _end_offsets_before_message(self, index: int) -> Offsets:
         if self._settled_given < index == len(self._messages):
             return self._ledger.received  # This saves a pass over the messages.
         return end_offsets_of(self._messages[self._settled_given : index], one_topic=self._one_topic)

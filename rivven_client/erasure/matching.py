@@ -207,7 +207,7 @@ class RecordMatcher:
         if value:
             try:
                 self._require_schemas(value, headers, "value")
-                if not self._is_marked_by_chance(value, headers):
+                if not self._only_seems_to_have_schema_id(value, headers):
                     decoded_value = self._cached_value(value, headers)
                 if self._payloads is None and SEALED_HEADER in dict(headers):
                     is_whole = False  # Only the fields that are not encrypted were read.
@@ -222,7 +222,7 @@ class RecordMatcher:
         if self._lacks_schemas and _schema_of(content, headers, part):
             raise Unsearchable("the schemas cannot be had")
 
-    def _is_marked_by_chance(self, value: bytes, headers: Headers) -> bool:
+    def _only_seems_to_have_schema_id(self, value: bytes, headers: Headers) -> bool:
         """Whether a binary value only seems to begin with a schema id, which the registry must not get.
 
         As with keys, those bytes may be a part of an identifier. A search for a field has looked them up.

@@ -255,7 +255,7 @@ class Uses:
             self.opposites |= dict.fromkeys(map(id, _operands(node)), names)
             as_text = How.SPELLED if node["type"] in _EQUALS else How.TEXT_COMPARED
             self._visit_children(
-                _operands(node), as_text if self._has_text(_operands(node)) else How.COMPARED
+                _operands(node), as_text if self._has_text_operand(_operands(node)) else How.COMPARED
             )
         elif kind == "CASE" or node["type"] == "OPERATOR_COALESCE":
             self._visit_children([check["when_expr"] for check in node.get("case_checks", ())])
@@ -281,11 +281,13 @@ class Uses:
     def _visit_conditional(self, operands: list[Node], how: How) -> None:
         """Records the uses in an expression that returns one of its operands, such as CASE or COALESCE."""
         self.all += [Use(path, How.PASSED) for path in map(_path, operands) if path]  # It is not only shown.
-        if how in (How.COMPARED, How.COMPUTED, *_HANDED_ON) and self._has_text(operands):
+        if how in (How.COMPARED, How.COMPUTED, *_HANDED_ON) and self._has_text_operand(operands):
             how = How.TEXT_COMPARED
         elif how in _HANDED_ON:
             how = How.OPAQUE
-        self._visit_children(operands, How.SPELLED if how is How.SHOWN and self._has_text(operands) else how)
+        self._visit_children(
+            operands, How.SPELLED if how is How.SHOWN and self._has_text_operand(operands) else how
+        )
 
     def _visit_call(self, node: Node, how: How) -> None:
         name, operands = node.get("function_name", "").lower(), _operands(node)
@@ -351,7 +353,7 @@ class Uses:
                 replace(each, self._syntax.expression(value if each is first else "NULL"))
         return self._syntax.type_of(trial)
 
-    def _has_text(self, operands: list[Node]) -> bool:
+    def _has_text_operand(self, operands: list[Node]) -> bool:
         """Whether any operand is a string that is not a time, or a function's text result that may not be
         one.
         """

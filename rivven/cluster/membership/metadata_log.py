@@ -362,7 +362,7 @@ class MetadataLog:
         """Decides a batch here if this node is the controller, and otherwise sends it to the node
         `leader`."""
         if self.runner.leads:
-            replies = await self._decide(commands)
+            replies = await self._replicate_commands(commands)
         elif leader in (-1, self.committed.image.broker.node_id):
             return [NotLeading()] * len(commands)
         else:
@@ -382,7 +382,7 @@ class MetadataLog:
             self._progress = self._clock.monotonic()
         return replies
 
-    async def _decide(self, commands: Sequence[Any]) -> list[Any]:
+    async def _replicate_commands(self, commands: Sequence[Any]) -> list[Any]:
         """Returns each command's reply or error. An item that is already an error is returned as it is."""
         futures: list[asyncio.Future[Any]] = []
         async for command in iterate_with_pauses(commands):
@@ -439,7 +439,7 @@ class MetadataLog:
         them."""
         packed = []
         async for command, reply in iterate_with_pauses(
-            zip(commands, await self._decide(commands), strict=True)
+            zip(commands, await self._replicate_commands(commands), strict=True)
         ):
             if not isinstance(reply, NotLeading):
                 self.forwarded(peer, command, reply)

@@ -112,7 +112,7 @@ class PartitionRow(Struct, frozen=True, gc=False):
         return exclude_nodes(self.replicas, self.removing)
 
     @property
-    def only_replica_moves(self) -> bool:
+    def is_moving_its_sole_replica(self) -> bool:
         return bool(self.removing) and len(self.replicas) - len(self.removing) == 1
 
     def floor(self, min_insync: int) -> int:

@@ -347,7 +347,12 @@ class Fetcher:
                 batches, part.offset, now_ms, part.epochs, internal=followed.internal
             )
             row = replica.row
-            if row is not None and row.removing and row.only_replica_moves and not replica.log.config.durable:
+            if (
+                row is not None
+                and row.removing
+                and row.is_moving_its_sole_replica
+                and not replica.log.config.durable
+            ):
                 await replica.log.writer.flush()  # A reassignment will delete the old, flushed replica.
         except RivvenError as error:
             replica.busy = False

@@ -165,7 +165,7 @@ class Replication:
         return self._metadata.image.nodes.alive
 
     def holds_lease(self, replica: Replica) -> bool:
-        if (row := replica.row) is not None and row.removing and row.only_replica_moves:
+        if (row := replica.row) is not None and row.removing and row.is_moving_its_sole_replica:
             return False  # The reassignment may complete at any moment, and delete this replica.
         return replica.node_epoch == self._membership.epoch and self._membership.leased
 

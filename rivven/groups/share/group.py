@@ -178,7 +178,7 @@ class ShareGroup(Struct):
         """Returns tombstones for a first part of a share group's partitions, if it has too many to be deleted
         by one command. Otherwise returns none.
         """
-        some, complete = self._removals(list(self.windows))
+        some, complete = self._partition_tombstones(list(self.windows))
         return [] if complete else some
 
     def obsolete_tombstones(self, image: MetadataImage) -> list[ShareStored]:
@@ -186,10 +186,10 @@ class ShareGroup(Struct):
         else is left of it.
         """
         gone = [partition for partition in self.windows if partition[0] not in image.topics_by_id]
-        some, complete = self._removals(gone)  # The next sweep deletes the rest.
+        some, complete = self._partition_tombstones(gone)  # The next sweep deletes the rest.
         return self.tombstones() if complete and not self.members and len(gone) == len(self.windows) else some
 
-    def _removals(self, partitions: list[PartitionById]) -> tuple[list[ShareStored], bool]:
+    def _partition_tombstones(self, partitions: list[PartitionById]) -> tuple[list[ShareStored], bool]:
         """Returns as many tombstones for these partitions as fit one command, and whether that is all of
         them.
 

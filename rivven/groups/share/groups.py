@@ -292,7 +292,7 @@ class ShareGroups:
                     )
                 if windows:
                     changes[None] = group.epoch + 1
-                    changes.update(self._sibling_windows(group, windows).items())
+                    changes.update(self._delivery_states_of_other_partitions(group, windows).items())
                     changes.update(windows.items())
                     changes.update((key, None) for key, _ in group.pages(windows))
                 return None
@@ -339,7 +339,7 @@ class ShareGroups:
             changes.update((key, page) for key, page in new.items() if page != old.get(key))
         if not command.windows.keys() <= group.windows.keys():
             changes[None] = group.epoch + 1
-            changes.update(self._sibling_windows(group, dict(command.windows)).items())
+            changes.update(self._delivery_states_of_other_partitions(group, dict(command.windows)).items())
         return True
 
     def _job_limits(self, group: ShareGroup, member_id: str, now: Moment) -> _JobTurn:
@@ -350,7 +350,7 @@ class ShareGroups:
         memory = self._room(group.group_id, "", member_id) // (2 * memory_costs.ENTRY)
         return _JobTurn(now.expiry_ms, memory, group.waiting_count >= most or not memory)
 
-    def _sibling_windows(
+    def _delivery_states_of_other_partitions(
         self, group: ShareGroup, windows: dict[PartitionById, Window | None]
     ) -> dict[PartitionById, Window]:
         """Returns the delivery states of other partitions to store when an operator resets those in

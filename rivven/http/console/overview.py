@@ -16,7 +16,7 @@ from rivven.http.relay.console_node_calls import NodeRelay, ReadHistory
 from rivven.http.relay.in_process_client import Kafka, raise_on_error
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven.telemetry.usage_history import FIGURES, NODE, STEP_MS, STEPS, Charts, first_step
+from rivven.telemetry.usage_history import FIGURES, NODE, STEP_MS, STEPS, Charts, chart_start_ms
 from rivven.types import Operation
 
 
@@ -31,7 +31,7 @@ def routes(kafka: Kafka, nodes: NodeRelay) -> list[AnyRoute]:
 
     async def history(call: AdminRequest) -> Raw:
         """Returns the last hour's charts, summed over all nodes. A namespace gets only its own."""
-        question = ReadHistory(NODE if call.realm is None else call.realm.number, first_step(call.now_ms))
+        question = ReadHistory(NODE if call.realm is None else call.realm.number, chart_start_ms(call.now_ms))
         sums: Charts = {name: [None] * STEPS for name in FIGURES}
         silent = members()
 

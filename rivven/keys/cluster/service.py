@@ -205,7 +205,7 @@ class ClusterKeys:
         silent = "it is down, or has not answered in time"
         return [found.get(node) or Moved(node, "", problem=silent) for node in sorted(self._nodes)]
 
-    async def _check_move(self) -> MoveCheck:
+    async def _check_provider_move(self) -> MoveCheck:
         claims: set[str] = set()
 
         async def check(test_keys: Iterable[WrappedKey], _only_check: bool) -> None:
@@ -417,7 +417,7 @@ class ClusterKeys:
                 [sealing] = await self._local.take_over_passphrase(remove=subject == "remove")
                 return sealing
             case "check-move":
-                return await self._check_move()
+                return await self._check_provider_move()
             case "move":
                 return await self._move()
             case "work":

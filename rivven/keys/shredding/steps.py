@@ -66,7 +66,7 @@ class TopicDeletion(Protocol):
         """
         ...
 
-    def existing(self) -> Container[UUID]:
+    def existing_topic_ids(self) -> Container[UUID]:
         """The ids of the topics that the metadata has now."""
         ...
 
@@ -187,7 +187,7 @@ class Shredder:
             return
         # Spare existing topics: they belong to a same-named tenant created while this node was down.
         for topic_id in self._wrappings.topics_wrapped_by(erasure.tenant["key"]):
-            if topic_id not in self._topics.existing():
+            if topic_id not in self._topics.existing_topic_ids():
                 await self._wrappings.forget(topic_id)
 
     async def clear(self, erasure: Erasure) -> None:

@@ -57,7 +57,7 @@ class TopicErasure:
         await self._replicas.sync_with(self._metadata.image, [topic_id])
         await self._wait_for_file_removal([topic_id])
 
-    def existing(self) -> Container[UUID]:
+    def existing_topic_ids(self) -> Container[UUID]:
         return self._metadata.image.topics_by_id
 
     async def remove(self, topic_ids: Collection[UUID]) -> None:

@@ -70,13 +70,13 @@ class _Bracket:
     def depth(self) -> int:
         return self.operators + self.ifs
 
-    def end_condition(self) -> None:
+    def finish_condition_text(self) -> None:
         self.conditions.append("".join(self.term))
         self.term = []
         self.operators = 0
 
     def end_alternative(self) -> None:
-        self.end_condition()
+        self.finish_condition_text()
         self.alternatives.append(_join_balanced(self.conditions, "&&"))
         self.conditions = []
 
@@ -105,7 +105,7 @@ def limit_nesting(policy: str) -> str:
         if text == "||":
             innermost.end_alternative()
         elif text == "&&":
-            innermost.end_condition()
+            innermost.finish_condition_text()
         elif text in (",", ":", ";", "if", "then", "else"):
             # These tokens delimit a whole expression.
             innermost.end_expression()

@@ -35,7 +35,7 @@ class TenantSite(Site):
         self.world.threads = InlineThreads()
         self.world.provider = ScriptedProvider(self.world.files)
         self.image.topics_by_id[OF_A_SUCCESSOR] = Topic("successor", OF_A_SUCCESSOR, 1, {}, False, 0)
-        self.topics.existing = lambda: self.image.topics_by_id
+        self.topics.existing_topic_ids = lambda: self.image.topics_by_id
         self.topics.remove = self.removed
 
     async def removed(self, topic_ids):

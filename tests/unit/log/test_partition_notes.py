@@ -42,7 +42,7 @@ def test_partition_metadata_accepts_only_offset_gaps_from_compaction_repair_or_o
     assert notes.allows_gap_between(20, 25, 40) and notes.allows_gap_between(20, 25, 60)
     assert not notes.allows_gap_between(20, 25, 61)
     assert notes.with_compacted_range(0, 60).reaches == {0: 60}, "one segment took the place of all"
-    later = notes.starting_at(60, first_segment=60)
+    later = notes.with_log_start(60, first_segment=60)
     assert (later.reaches, later.lost_ranges, later.log_start_offset) == ({}, (), 60)
 
 

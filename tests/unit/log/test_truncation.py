@@ -88,7 +88,7 @@ def test_log_truncation_discards_recorded_offset_gaps_beyond_the_truncation_poin
 
 def test_recorded_offset_gaps_of_a_follower_are_kept_while_their_segment_exists() -> None:
     notes = PartitionNotes(reaches={0: 0, 4: 4, 8: 8})
-    assert notes.starting_at(9, first_segment=4).reaches == {4: 4, 8: 8}
+    assert notes.with_log_start(9, first_segment=4).reaches == {4: 4, 8: 8}
 
 
 def test_nothing_at_or_above_the_high_watermark_is_deleted_or_rewritten() -> None:

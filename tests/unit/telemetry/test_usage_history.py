@@ -1,12 +1,12 @@
 """The history of the last hour."""
 
-from rivven.telemetry.usage_history import NODE, STEP_MS, STEPS, History, first_step
+from rivven.telemetry.usage_history import NODE, STEP_MS, STEPS, History, chart_start_ms
 
 START = 1_000 * STEP_MS
 
 
 def charts(history, now_ms, key=NODE, **figures):
-    return history.charts(key, first_step(now_ms), now_ms, figures)
+    return history.charts(key, chart_start_ms(now_ms), now_ms, figures)
 
 
 def test_metric_history_shows_a_rate_for_the_first_interval_and_no_data_before_the_start():
