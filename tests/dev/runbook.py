@@ -2,6 +2,9 @@
 
 Driver. What a test machine lacks is replaced wherever it stands: host, ports, and the directories of an
 installed broker. Everything else is typed as the page has it.
+
+In a `console` block, the output below each `$ ` command is compared with what the command prints. Ids, times,
+ports and paths may differ, and `...` stands for what the page leaves out: `transcript.py` has the rules.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.dev.stranger import BIN, COMMAND_SECONDS_MAX
+from tests.dev.transcript import is_transcript, run_transcript
 from tests.shipped.ports import free_port
 
 START_SECONDS_MAX = 30.0
@@ -68,9 +72,18 @@ class Operator:
         return text
 
     def types(self, script: str, *, code: int = 0) -> str:
-        """Run lines of a shell; fails with everything printed unless they end with `code`."""
+        """Run lines of a shell; fails with everything printed unless they end with `code`.
+
+        The output that a `console` block shows is compared too.
+        """
+        script = self.adapted(script)
+        if is_transcript(script):
+            return run_transcript(script, self._run_script, last_code=code)
+        return self._run_script(script, code)
+
+    def _run_script(self, script: str, code: int = 0) -> str:
         done = subprocess.run(
-            ["sh", "-ec", self.adapted(script)],
+            ["sh", "-ec", script],
             cwd=self.directory,
             env=self.environment,
             stdin=subprocess.DEVNULL,

@@ -1,4 +1,7 @@
-"""The code blocks of the README and of the pages to which it leads newcomers."""
+"""The code blocks of the README and of the pages to which it leads newcomers.
+
+A `console` block keeps its prompts and output, which `types` compares: see `transcript.py`.
+"""
 
 from __future__ import annotations
 

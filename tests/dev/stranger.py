@@ -12,6 +12,7 @@ import sys
 from pathlib import Path
 
 from tests.dev.forking import forking_rivven
+from tests.dev.transcript import is_transcript, run_transcript
 from tests.shipped.dev import DevBroker
 
 COMMAND_SECONDS_MAX = 90.0  # a Java tool on a busy machine
@@ -32,7 +33,12 @@ class Stranger:
         return self.broker.client_settings()
 
     def types(self, script: str, *, path: Path | None = None) -> str:
-        """Run shell lines as they stand, `rivven` being on the path; fails with everything printed."""
+        """Run shell lines as they stand, `rivven` being on the path; fails with everything printed.
+
+        The output that a `console` block shows is compared too, by the rules of `transcript.py`.
+        """
+        if is_transcript(script):
+            return run_transcript(script, lambda commands: self.types(commands, path=path))
         done = self.tries(script, path=path)
         assert done.returncode == 0, f"{script}\n{done.stdout}{done.stderr}"
         return done.stdout
