@@ -143,6 +143,7 @@ nav:
       - reference/limits.md
       - reference/alerts.md
       - reference/cluster.md
+      - reference/cluster-levels.md
       - reference/bridges.md
       - reference/bucket.md
       - reference/clients.md

@@ -31,8 +31,10 @@ def generated() -> dict[str, str]:
     alerts = (ROOT / "k8s/monitoring/alerts.yaml").read_text("utf-8")
     return {
         "config/rivven.yaml": default_file(),
-        "docs/operate/cluster.md": with_levels((ROOT / "docs/operate/cluster.md").read_text("utf-8")),
         "docs/reference/alerts.md": alerts_page(alerts),
+        "docs/reference/cluster-levels.md": with_levels(
+            (ROOT / "docs/reference/cluster-levels.md").read_text("utf-8")
+        ),
         "docs/reference/cluster-status.md": between_marks(
             (ROOT / "docs/reference/cluster-status.md").read_text("utf-8"), across_nodes_table()
         ),

@@ -76,7 +76,7 @@ def test_topic_defaults_in_the_guide_match_the_reference():
 
 
 def test_documented_table_of_cluster_levels_lists_every_level():
-    levels = re.findall(r"^\| (\d+) \|", (DOCS / "operate/cluster.md").read_text(), re.MULTILINE)
+    levels = re.findall(r"^\| (\d+) \|", (DOCS / "reference/cluster-levels.md").read_text(), re.MULTILINE)
     assert set(map(int, levels)) == set(range(LEVELS[0], LEVELS[1] + 1))
 
 

@@ -1,4 +1,4 @@
-"""The table of cluster levels in docs/operate/cluster.md. `tools/write_docs.py` writes it.
+"""The table of cluster levels in docs/reference/cluster-levels.md. `tools/write_docs.py` writes it.
 
 The source gives each feature's level, as a constant `..._LEVEL` beside the code that it guards. `FEATURES`
 says what the constant means to an operator. A constant without a feature is an error, and so is the
@@ -16,7 +16,7 @@ BROKER: Final = Path(__file__).resolve().parents[2] / "rivven"
 
 
 class Feature(NamedTuple):
-    """A row of the table. Its links start at docs/operate."""
+    """A row of the table. Its links start at docs/reference."""
 
     constants: str
     """The constants that guard the feature, separated by spaces."""
@@ -43,23 +43,24 @@ FEATURES: Final = (
         "older nodes match only the `sub` claim",
     ),
     Feature("STREAMS_GROUPS_LEVEL", "[Streams groups](../use/streams-groups.md)"),
-    Feature("CLIENT_METRICS_LEVEL", "[metrics of clients](monitoring.md#metrics-of-clients)"),
-    Feature("PROCESSES_LEVEL", "[several processes](processes.md)", "the start ends with exit code 17"),
-    Feature("TENANTS_LEVEL", "[tenants](tenants.md)"),
+    Feature("CLIENT_METRICS_LEVEL", "[metrics of clients](../operate/monitoring.md#metrics-of-clients)"),
+    Feature("PROCESSES_LEVEL", "[several processes](../operate/processes.md)", "the node exits with code 17"),
+    Feature("TENANTS_LEVEL", "[tenants](../operate/tenants.md)"),
     Feature("SUBJECTS_LEVEL", "[schemas](../use/schemas.md)"),
     Feature("DATA_RULES_LEVEL", "[data rules](../secure/masking.md)"),
-    Feature("THROTTLE_LEVEL", "[throttles](throttles.md)"),
-    Feature("MARKS_LEVEL", "named sets of [`rivven apply`](apply.md#removing-things)"),
+    Feature("THROTTLE_LEVEL", "[throttles](../operate/throttles.md)"),
+    Feature("MARKS_LEVEL", "named sets of [`rivven apply`](../operate/apply.md#removing-things)"),
     Feature("WASM_LEVEL", "[Wasm modules](../secure/wasm-modules.md) and [transforms](../use/transforms.md)"),
-    Feature("REGIONS_LEVEL", "[regions](regions.md)"),
-    Feature("BRIDGES_LEVEL", "[bridges](bridges.md)"),
+    Feature("REGIONS_LEVEL", "[regions](../operate/regions.md)"),
+    Feature("BRIDGES_LEVEL", "[bridges](../operate/bridges.md)"),
     Feature(
         "TIERS_LEVEL FOLDERS_LEVEL REMOTE_KEYS_LEVEL",
-        "[tiered storage](tiered-storage.md) and [backups in a bucket](backup.md#back-up-to-a-bucket)",
+        "[tiered storage](../operate/tiered-storage.md) "
+        "and [backups in a bucket](../operate/backup.md#back-up-to-a-bucket)",
     ),
     Feature(
         "FENCE_LEVEL",
-        "[fencing](../reference/bucket.md#old-copies-and-clones) of the bucket",
+        "[fencing](bucket.md#old-copies-and-clones) of the bucket",
         "a clone of the cluster can overwrite and delete objects",
     ),
     Feature(
@@ -76,7 +77,7 @@ FEATURES: Final = (
     ),
     Feature(
         "GAPS_LEVEL",
-        "[accepted gaps](bridges.md#go-on-after-a-stop) and checkpoints of mirrors",
+        "[accepted gaps](../operate/bridges.md#go-on-after-a-stop) and checkpoints of mirrors",
         "an idle compacted mirror may stop after a restart",
     ),
     Feature(
@@ -87,36 +88,37 @@ FEATURES: Final = (
     Feature(
         "DEAD_LETTERS_LEVEL",
         "[dead letters](../use/dead-letters.md) and the other "
-        "[settings](../reference/configuration.md#group-settings) that Kafka 4.4 adds for groups and topics",
+        "[settings](configuration.md#group-settings) that Kafka 4.4 adds for groups and topics",
     ),
     Feature(
         "DEAD_LETTERS_LEVEL",
-        "[dynamic values](../reference/configuration.md#broker-settings) for the limits on connections, "
+        "[dynamic values](configuration.md#broker-settings) for the limits on connections, "
         "the expiry of producers and the cleaner's memory",
     ),
     Feature(
         "ERASURE_LEVEL ERASE_RIGHT_LEVEL",
-        "[erasure of single records](../secure/erasure.md): `erasure.enable`, the right `erase`, and orders",
+        "[erasure of single records](../secure/erasure.md): "
+        "`erasure.enable`, the permission `erase`, and orders",
     ),
     Feature(
         "INTERNAL_REPLICAS_LEVEL",
-        "[internal topics](../reference/cluster.md#internal-topics) that follow the voters",
+        "[internal topics](cluster.md#internal-topics) that follow the voters",
         "they get three replicas",
     ),
     Feature(
         "RACK_SPREAD_LEVEL",
-        "[internal topics](../reference/cluster.md#internal-topics) spread to new racks by themselves",
+        "[internal topics](cluster.md#internal-topics) spread to new racks by themselves",
         "`rivven cluster rebalance` spreads them",
     ),
     Feature(
         "MOVE_ORIGINS_LEVEL",
-        "a [reverted move](../reference/cluster.md#draining) restores the preferred leader, "
+        "a [reverted move](cluster.md#draining) restores the preferred leader, "
         "and `drain --undo` tells the drain's moves from others",
         "it reverts every manual move that only takes replicas off drained nodes",
     ),
     Feature(
         "REJECTIONS_LEVEL",
-        "a [rejected node](cluster.md#join-with-approval) ends",
+        "a [rejected node](../operate/cluster.md#join-with-approval) exits",
         "it asks again until you stop it",
     ),
     Feature(
@@ -126,13 +128,12 @@ FEATURES: Final = (
     ),
     Feature(
         "PURGED_REPLICAS_LEVEL",
-        "a full disk [purges its own replicas](../reference/deleting-topics.md#a-disk-that-fills-up) "
-        "of deleted topics",
+        "a full disk [purges its own replicas](deleting-topics.md#a-disk-that-fills-up) of deleted topics",
         "they stay",
     ),
     Feature(
         "PAST_READERS_LEVEL",
-        "a deletion notes [who could read](../reference/deleting-topics.md#restoring) the topic",
+        "a deletion notes [who could read](deleting-topics.md#restoring) the topic",
         "nothing is noted",
     ),
     Feature(
@@ -142,7 +143,7 @@ FEATURES: Final = (
     ),
     Feature(
         "EXPIRY_LEVEL",
-        "expired tokens are dropped by the [agreed time](clocks.md)",
+        "expired tokens are dropped by the [agreed time](../operate/clocks.md)",
         "one node's clock decides",
     ),
     Feature(
@@ -167,18 +168,18 @@ FEATURES: Final = (
     ),
     Feature(
         "QUEUES_LEVEL",
-        "a bridge copies [the progress of queues](../reference/bridges.md#queues-and-share-groups)",
+        "a bridge copies [the progress of queues](bridges.md#queues-and-share-groups)",
         "their finished jobs run again",
     ),
     Feature(
         "DOUBTS_LEVEL",
-        "after a crash, [the longest log leads](../reference/cluster.md#after-a-crash)",
+        "after a crash, [the longest log leads](cluster.md#after-a-crash)",
         "a crashed node is trusted at once",
     ),
     Feature(
         "COMPRESSED_AUDIT_LEVEL",
-        "[compressed audit files](../reference/audit-size.md#after-an-upgrade)",
-        "files stay plain, so that you can [go back](upgrade.md#go-back)",
+        "[compressed audit files](audit-size.md#after-an-upgrade)",
+        "files stay plain, so that you can [go back](../operate/upgrade.md#go-back)",
     ),
     Feature(
         "OWNER_GROUPS_LEVEL",

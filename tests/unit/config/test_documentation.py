@@ -37,7 +37,7 @@ def generated_files() -> dict[str, str]:
     "name",
     [
         "config/rivven.yaml",
-        "docs/operate/cluster.md",
+        "docs/reference/cluster-levels.md",
         "docs/reference/alerts.md",
         "docs/reference/commands.md",
         "docs/reference/configuration.md",

@@ -34,7 +34,7 @@ def test_alerts_page_generator_refuses_an_alert_without_advice() -> None:
 
 def test_generated_cluster_level_table_takes_each_level_from_its_constant() -> None:
     table = levels_table([*CONSTANTS, "TENANTS_LEVEL: Final = 42"])
-    assert table.endswith("| 42 | [tenants](tenants.md) | refused |\n")
+    assert table.endswith("| 42 | [tenants](../operate/tenants.md) | refused |\n")
 
 
 def test_cluster_level_table_generator_refuses_a_constant_without_a_table_row() -> None:
