@@ -23,7 +23,7 @@ client_directory_option = click.option(
     "directory",
     type=click.Path(path_type=Path, file_okay=False),
     metavar="DIR",
-    help=f"Write the administrator's login to DIR/{CLIENT_FILE}, for --command-config and librdkafka.",
+    help=f"Write the administrator's credentials to DIR/{CLIENT_FILE}, for --command-config and librdkafka.",
 )
 
 

@@ -25,8 +25,8 @@ _OPTIONS: dict[str, dict[str, Any]] = {
     },
     "--admin-url": {"metavar": "URL", "help": "The Admin API: https://HOST:PORT."},
     "--namespace": {"metavar": "[TENANT/]NAME", "help": "Act in this namespace of your tenant."},
-    "--tenant": {"metavar": "NAME", "help": "Act in the whole of your tenant."},
-    "--timeout": {"type": Time("s", 0.1, 3600), "help": "How long to wait for an answer; 15s if not given."},
+    "--tenant": {"metavar": "NAME", "help": "Act on your entire tenant."},
+    "--timeout": {"type": Time("s", 0.1, 3600), "help": "How long to wait for a response; 15s by default."},
 }
 _EPILOG = "The connection options that `rivven --help` lists work here too."
 

@@ -38,14 +38,14 @@ SECTIONS = {
     },
     "Setup": {
         "profile": LazyCommand(
-            "rivven_cli.commands.profile", "profile", "Keep addresses and logins under names."
+            "rivven_cli.commands.profile", "profile", "Store addresses and credentials as profiles."
         ),
         "config": LazyCommand("rivven_cli.commands.config", "config", "Check and show configuration."),
         "apply": LazyCommand(
-            "rivven_cli.commands.apply", "apply", "Make topics, users and rights match a file."
+            "rivven_cli.commands.apply", "apply", "Make topics, users and permissions match a file."
         ),
         "export": LazyCommand(
-            "rivven_cli.commands.apply", "export", "Print such a file of all that there is."
+            "rivven_cli.commands.apply", "export", "Print all resources as a file for apply."
         ),
         "completion": LazyCommand(
             "rivven_cli.commands.completion", "completion", "Print the completion script of a shell."
@@ -54,7 +54,7 @@ SECTIONS = {
     },
     "Diagnosis": {
         "doctor": LazyCommand(
-            "rivven_cli.doctor.commands", "doctor", "Find out why a client cannot work, and the cure."
+            "rivven_cli.doctor.commands", "doctor", "Diagnose why a client fails, and how to fix it."
         ),
         "debug": LazyCommand(
             "rivven_cli.debug.commands", "debug", "Write a support bundle; change log levels."
@@ -62,7 +62,9 @@ SECTIONS = {
         "top": LazyCommand(
             "rivven_cli.commands.top", "top", "Watch topics, groups with lag, and connections."
         ),
-        "bench": LazyCommand("rivven_cli.bench.commands", "bench", "Measure what a cluster takes and gives."),
+        "bench": LazyCommand(
+            "rivven_cli.bench.commands", "bench", "Measure a cluster's throughput and latency."
+        ),
         "log": LazyCommand(
             "rivven_cli.commands.log", "log", "Verify and dump log files of a stopped broker."
         ),
@@ -89,29 +91,29 @@ SECTIONS = {
             "rivven_cli.commands.connect", "connect", "Run signed transforms and sources."
         ),
     },
-    "Users and logins": {
-        "whoami": LazyCommand("rivven_cli.commands.rbac", "whoami", "Show whom the broker takes you for."),
+    "Authentication": {
+        "whoami": LazyCommand("rivven_cli.commands.rbac", "whoami", "Show your authenticated principal."),
         "user": LazyCommand("rivven_cli.commands.user", "user", "Create, change, list and delete users."),
         "auth": LazyCommand(
             "rivven_cli.auth.commands", "auth", "Hash passwords; create, list and revoke API tokens."
         ),
         "session": LazyCommand(
-            "rivven_cli.commands.sessions", "session", "List and end the sessions of clients."
+            "rivven_cli.commands.sessions", "session", "List and close the sessions of clients."
         ),
         "revocation": LazyCommand(
             "rivven_cli.commands.revocation", "revocation", "Revoke certificates and JWTs."
         ),
     },
-    "Rights": {
+    "Authorization": {
         "role": LazyCommand(
-            "rivven_cli.commands.role", "role", "Create roles; give them to users and groups."
+            "rivven_cli.commands.role", "role", "Create roles; grant them to users and groups."
         ),
         "acl": LazyCommand("rivven_cli.commands.acl", "acl", "Create, list and delete ACLs."),
         "authz": LazyCommand(
-            "rivven_cli.authz.commands", "authz", "Explain decisions: why, who, and what somebody may."
+            "rivven_cli.authz.commands", "authz", "Explain and test authorization decisions."
         ),
         "policy": LazyCommand(
-            "rivven_cli.commands.policy", "policy", "Check Cedar policies, and list those in force."
+            "rivven_cli.commands.policy", "policy", "Check Cedar policies, and list the active ones."
         ),
     },
     "Tenants and quotas": {
@@ -138,10 +140,8 @@ SECTIONS = {
         ),
     },
     "Encryption and audit": {
-        "tls": LazyCommand("rivven_cli.tls.commands", "tls", "Make, show and check certificates."),
-        "keys": LazyCommand(
-            "rivven_cli.keys.commands", "keys", "Keys of encrypted storage: rotate, re-encrypt, shred."
-        ),
+        "tls": LazyCommand("rivven_cli.tls.commands", "tls", "Create, inspect and verify certificates."),
+        "keys": LazyCommand("rivven_cli.keys.commands", "keys", "Manage the keys of encrypted storage."),
         "erase": LazyCommand(
             "rivven_cli.erase.commands", "erase", "Erase one person's records, with a certificate."
         ),
@@ -176,9 +176,9 @@ def _version(ctx: click.Context, _option: click.Parameter, wanted: bool) -> None
 def cli() -> None:
     """Rivven, a log broker that speaks the Kafka protocol.
 
-    Commands that talk to a broker take the address and the user from --command-config, --profile, the
-    default profile, or the development server's ./data/dev/client.properties, in this order. The options
-    for that stand before the command or after it.
+    Commands that talk to a broker take the address and the user from --command-config, --profile, the default
+    profile, or the development server's ./data/dev/client.properties, in this order. Connection options may
+    come before or after the command.
     """
 
 

@@ -32,7 +32,7 @@ output_option = click.option(
     show_default=True,
     help="Output format.",
 )
-yes_option = click.option("-y", "--yes", is_flag=True, help="Do not ask.")
+yes_option = click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
 dry_run_option = click.option("--dry-run", is_flag=True, help="Only show what would change.")
 
 

@@ -37,14 +37,14 @@ DEFAULT_LOG = Path("data/audit/audit.log")
 _COLUMNS = ("timestamp", "event_type", "principal", "action", "resource", "result", "client_ip", "reason")
 
 
-_remote = click.option("--remote", is_flag=True, help="Ask all running nodes instead of reading files.")
+_remote = click.option("--remote", is_flag=True, help="Query all running nodes instead of reading files.")
 _node = click.option(
     "--node",
     "only",
     multiple=True,
     type=click.IntRange(0),
     metavar="ID",
-    help="Ask only this one. Repeatable.",
+    help="Query only this node. Repeatable.",
 )
 _files = click.argument("files", nargs=-1, type=click.Path(path_type=Path, exists=True))
 _keys = click.option(
@@ -52,8 +52,8 @@ _keys = click.option(
     "keys",
     multiple=True,
     type=click.Path(path_type=Path, exists=True, dir_okay=False),
-    help="The public key (PEM); by default signing.pub beside the log. Better: a copy from elsewhere."
-    " For several trails, give one for each, in the same order.",
+    help="The public key (PEM); by default signing.pub beside the log. A copy that was kept elsewhere is "
+    "safer. For several trails, give one for each, in the same order.",
 )
 _partial = click.option(
     "--partial", is_flag=True, help="The first lines may be missing, as in a tenant's older trail."
@@ -64,20 +64,25 @@ _NEW_FILE = click.Path(path_type=Path, dir_okay=False)
 def _filter_options(command: Command) -> Command:
     """Adds the options that filter audit events. Their values may use the wildcards * and ?."""
     for option in (
-        click.option("--until", type=AuditMoment(), help="Before this time or this long ago."),
-        click.option("--since", type=AuditMoment(), help="From this time on, or since 15m, 7d ...; UTC."),
+        click.option("--until", type=AuditMoment(), help="Only events before this time, or older than this."),
+        click.option(
+            "--since",
+            type=AuditMoment(),
+            help="Only events since this time (UTC), or of the last 15m, 7d ...",
+        ),
         click.option(
             "--result", metavar="RESULT", help="allowed, denied, success, failure, intent, unknown."
         ),
-        click.option("--reason", metavar="TEXT", help="'wrong password*' ..."),
+        click.option("--reason", metavar="TEXT", help="The recorded reason, such as 'wrong password*'."),
         click.option(
             "--unknown-user",
             metavar="NAME",
-            help="Failed logins with this name, which no user had. Asks the broker for its digest.",
+            help="Failed authentication attempts with this unknown user name. Asks the broker for its "
+            "digest.",
         ),
         click.option("--resource", metavar="TYPE:NAME", help="topic:orders-*, user:alice ..."),
         click.option("--action", metavar="ACTION", help="produce, consume, create, login ..."),
-        click.option("--principal", metavar="user:NAME", help="Who did it."),
+        click.option("--principal", metavar="user:NAME", help="The principal that performed the action."),
         click.option("--type", "event_type", metavar="TYPE", help="authentication, acl_change ..."),
     ):
         command = option(command)
@@ -86,7 +91,7 @@ def _filter_options(command: Command) -> Command:
 
 @click.group()
 def audit() -> None:
-    """Verify, follow, search, export, save and sum up audit logs.
+    """Verify, follow, search, export, save and summarize audit logs.
 
     FILES are audit logs, with the files that were rotated out of them, or directories with an audit.log;
     without any, ./data/audit/audit.log. A directory of saved trails means all of them. The trails of several
@@ -121,10 +126,10 @@ def verify(
     only: tuple[int, ...],
     output: str,
 ) -> int:
-    """Check each chain: every edited, removed, added or moved line is found, with its file and line.
+    """Verify each hash chain, and report every edited, removed, added or moved line.
 
-    Ends with code 7 when something is wrong. What was cut off at the end, and a whole chain written anew, is
-    only found with --head, or by the signatures while the signing key is safe.
+    Exits with code 7 if verification fails. A truncated end or a completely rewritten chain is detected only
+    with --head, or by the signatures as long as the signing key is not compromised.
     """
     remote = _is_remote(remote, files, only)
     if _reads_tenant_trail(session, files, remote):
@@ -219,7 +224,7 @@ def _verify_trails(
 @audit.command("tail")
 @_files
 @click.option("-n", "--limit", "lines", type=click.IntRange(0, 100_000), default=20, show_default=True)
-@click.option("-f", "--follow", is_flag=True, help="Go on with what is written.")
+@click.option("-f", "--follow", is_flag=True, help="Keep printing new events.")
 @_remote
 @_node
 @_filter_options
@@ -278,7 +283,13 @@ def _last_events(paths: list[str], wanted: EventFilter, count: int) -> tuple[lis
 
 @audit.command("search")
 @_files
-@click.option("--limit", type=click.IntRange(1), default=1000, show_default=True, help="Events shown.")
+@click.option(
+    "--limit",
+    type=click.IntRange(1),
+    default=1000,
+    show_default=True,
+    help="The maximum number of events to show.",
+)
 @_remote
 @_node
 @_filter_options
@@ -294,9 +305,10 @@ def search(
     output: str,
     **filters: str | None,
 ) -> None:
-    """Show events by who, what, on what, with what result, and when.
+    """Search events by principal, action, resource, result and time.
 
-    With --remote the newest ones. It goes back to --since; without that, a warning says if it has given up.
+    With --remote it shows the newest matches, and searches back to --since. Without --since, it warns if the
+    search stopped early.
     """
     _warn_of_open_counts(filters)
     if _is_remote(remote, files, only):
@@ -341,9 +353,11 @@ def export(session: CliSession, /, files: tuple[Path, ...], language: str, **fil
 
 @audit.command("report")
 @_files
-@click.option("--since", type=AuditMoment(), help="From this time on, or since 30d ...; UTC.")
-@click.option("--until", type=AuditMoment(), help="Before this time or this long ago.")
-@click.option("--month", metavar="MONTH", help="last, this or 2026-01, in UTC; instead of these two.")
+@click.option("--since", type=AuditMoment(), help="The start of the period: a time in UTC, or 30d (ago).")
+@click.option("--until", type=AuditMoment(), help="Only events before this time, or older than this.")
+@click.option(
+    "--month", metavar="MONTH", help="last, this or 2026-01, in UTC; instead of --since and --until."
+)
 @click.option("--csv", "csv_file", type=_NEW_FILE, metavar="FILE", help="Also write it as CSV.")
 @click.option("--html", "html_file", type=_NEW_FILE, metavar="FILE", help="Also write it as one HTML page.")
 @_keys
@@ -366,7 +380,7 @@ def report(
 ) -> int:
     """Show who used which topic, and the grants, tokens and users that nobody used.
 
-    Without FILES it reads the trails of all running nodes, or a tenant's own. It ends with code 7 if a chain
+    Without FILES it reads the trails of all running nodes, or a tenant's own. It exits with code 7 if a chain
     is broken, and with 10 if one could not be read or checked.
     """
     from rivven_cli.audit import report as shown
@@ -468,7 +482,7 @@ def save(
 @output_option
 @pass_session
 def download_(session: CliSession, directory: Path, output: str) -> None:
-    """Save your tenant's trail: for each node a directory with its audit.log and its public keys."""
+    """Download your tenant's audit trail: one directory per node, with its audit.log and public keys."""
     made, whole = _download_trail(session, directory)
     write_rosters(made)
     command = f"rivven audit verify {'' if whole else '--partial '}{' '.join(map(str, made))}"

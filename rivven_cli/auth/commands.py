@@ -14,7 +14,7 @@ from rivven_cli.passwords import password_file_option, typed_password
 
 @click.group()
 def auth() -> None:
-    """Verifiers of passwords, and API tokens."""
+    """Hash passwords, and manage API tokens."""
 
 
 @auth.command("hash-password")
@@ -27,14 +27,18 @@ def auth() -> None:
 )
 @click.option("--iterations", type=click.IntRange(4096, 1_000_000), default=600_000, show_default=True)
 @click.option(
-    "--argon2id", is_flag=True, help="A hash for PLAIN and Basic only: the broker pays, not clients."
+    "--argon2id",
+    is_flag=True,
+    help="An Argon2id hash, for PLAIN and Basic only. The broker computes it, not the client.",
 )
 @output_option
 def hash_password(
     password_file: Path | None, mechanism: str, iterations: int, argon2id: bool, output: str
 ) -> None:
-    """Print what the users file takes as password_hash:
-    $scram-sha-256$iterations$salt$stored-key$server-key, or $argon2id$..."""
+    """Print a password_hash value for the users file.
+
+    The format is $scram-sha-256$iterations$salt$stored-key$server-key, or $argon2id$...
+    """
     from rivven.identity.passwords import hash_argon2id
     from rivven.identity.passwords import hash_password as hashed
     from rivven.protocol.scram import ScramMechanism

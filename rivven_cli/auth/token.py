@@ -40,19 +40,25 @@ def token() -> None:
 
 
 @token.command("create")
-@click.option("--name", required=True, help="A label; it identifies nothing.")
+@click.option("--name", required=True, help="A label; it need not be unique.")
 @click.option(
-    "--ttl", default="90d", show_default=True, type=DURATION_MS, help="How long it lives: 12h, 365d."
+    "--ttl", default="90d", show_default=True, type=DURATION_MS, help="The time until it expires: 12h, 365d."
 )
-@click.option("--owner", metavar="user:NAME", help="As whom it acts; yourself by default.")
+@click.option("--owner", metavar="user:NAME", help="The principal that it acts as; yourself by default.")
 @click.option(
     "--scope",
     "scope",
     multiple=True,
     metavar="ENTRY",
-    help="A ceiling: role:NAME or topic:orders-*:produce,describe. Repeatable.",
+    help="Limit its permissions to role:NAME or topic:orders-*:produce,describe. Repeatable.",
 )
-@click.option("--network", "cidrs", multiple=True, metavar="CIDR", help="Where it works from. Repeatable.")
+@click.option(
+    "--network",
+    "cidrs",
+    multiple=True,
+    metavar="CIDR",
+    help="A network from which it may be used. Repeatable.",
+)
 @output_option
 @pass_session
 def create(
@@ -64,7 +70,7 @@ def create(
     cidrs: tuple[str, ...],
     output: str,
 ) -> None:
-    """Make a token and show its secret, this once."""
+    """Create a token, and show its secret once."""
     body: dict[str, Any] = {"name": name, "ttl_ms": ttl, "allowed_cidrs": list(cidrs)}
     if owner is not None:
         body["owner"] = _principal(owner)
@@ -87,9 +93,11 @@ def _warning_of_scope(info: dict[str, Any]) -> str:
 
 
 @token.command("list")
-@click.option("--owner", metavar="user:NAME", help="Only those of one owner.")
-@click.option("--creator", metavar="user:NAME", help="Only those that one user made, also for others.")
-@click.option("--all", "all_", is_flag=True, help="Those that ended in the last week too.")
+@click.option("--owner", metavar="user:NAME", help="Only the tokens of this owner.")
+@click.option("--creator", metavar="user:NAME", help="Only the tokens that this user created, for any owner.")
+@click.option(
+    "--all", "all_", is_flag=True, help="Include tokens that expired or were revoked in the last week."
+)
 @output_option
 @pass_session
 def list_(session: CliSession, owner: str | None, creator: str | None, all_: bool, output: str) -> None:
@@ -110,7 +118,7 @@ def list_(session: CliSession, owner: str | None, creator: str | None, all_: boo
 @output_option
 @pass_session
 def revoke(session: CliSession, token_: str, yes: bool, dry_run: bool, output: str) -> None:
-    """End a token for good; its connections are closed. The token's own text names it too."""
+    """Revoke a token permanently, and close its connections. You may also pass the token itself."""
     active = _active_tokens(session)
     found = _find_token(active, token_)
     if dry_run:
@@ -147,13 +155,17 @@ def _name_and_id(info: dict[str, Any]) -> str:
 @token.command("rotate")
 @click.argument("token_", metavar="NAME_OR_ID")
 @click.option(
-    "--overlap", default="0s", show_default=True, type=DURATION_MS, help="How long the old secret works on."
+    "--overlap",
+    default="0s",
+    show_default=True,
+    type=DURATION_MS,
+    help="How long the old secret stays valid.",
 )
 @dry_run_option
 @output_option
 @pass_session
 def rotate(session: CliSession, token_: str, overlap: int, dry_run: bool, output: str) -> None:
-    """Give a token a new secret and show it, this once."""
+    """Give a token a new secret, and show it once."""
     found = _find_token(_active_tokens(session), token_)
     body = {"overlap_ms": overlap}
     if dry_run:

@@ -26,7 +26,7 @@ _KEPT_SECONDS = 86_400
 
 @click.group()
 def authz() -> None:
-    """Explain decisions: why, who, and what somebody may; try other ACLs, roles and policies."""
+    """Explain authorization decisions, and test ACLs, roles and policies."""
 
 
 authz.add_command(test)
@@ -40,13 +40,13 @@ authz.add_command(replay)
     type=AuditMoment(),
     default="1h",
     show_default=True,
-    help="From this time on, or since 15m, 2h ...; nodes remember a day.",
+    help="Only denials since this time, or of the last 15m, 2h ... Nodes keep them for a day.",
 )
-@click.option("--by-address", is_flag=True, help="Advise ACLs that hold only for the client's address.")
+@click.option("--by-address", is_flag=True, help="Suggest ACLs that apply only to the client's address.")
 @output_option
 @pass_session
 def denials(session: CliSession, principal: str | None, since: str, by_address: bool, output: str) -> None:
-    """Show what was lately refused on any node, and the narrowest commands that would allow it.
+    """Show recent denials on all nodes, and the narrowest commands that would allow them.
 
     It grants nothing. Without Describe on the cluster, you see only your own denials.
     """
@@ -116,15 +116,21 @@ def _likely_operations(operation: dict[str, Any]) -> list[tuple[str, dict[str, A
 
 
 @authz.command("explain")
-@click.option("--principal", metavar="user:NAME", help="About whom; yourself by default.")
+@click.option("--principal", metavar="user:NAME", help="The principal to check; yourself by default.")
 @click.option("--action", required=True, metavar="ACTION", help="produce, consume, ... or Kafka's operation.")
 @click.option("--resource", required=True, metavar="TYPE:NAME", help="topic:NAME, group:NAME, cluster, ...")
-@click.option("--from-address", metavar="IP", help="Where the request would come from.")
-@click.option("--group", "groups", multiple=True, metavar="NAME", help="A group from elsewhere; repeatable.")
-@click.option("--listener", metavar="NAME", help="Where it would arrive, for policies.")
-@click.option("--mechanism", metavar="NAME", help="How it logged in, for policies.")
-@click.option("--client-id", metavar="ID", help="What the client says of itself, for policies.")
-@click.option("--token-id", metavar="ID", help="About an API token, instead of a principal.")
+@click.option("--from-address", metavar="IP", help="The client's IP address.")
+@click.option(
+    "--group",
+    "groups",
+    multiple=True,
+    metavar="NAME",
+    help="An external group, such as one from an identity provider; repeatable.",
+)
+@click.option("--listener", metavar="NAME", help="The listener that receives the request, for policies.")
+@click.option("--mechanism", metavar="NAME", help="The authentication mechanism, for policies.")
+@click.option("--client-id", metavar="ID", help="The client id, for policies.")
+@click.option("--token-id", metavar="ID", help="Check an API token instead of a principal.")
 @output_option
 @pass_session
 def explain(
@@ -140,7 +146,7 @@ def explain(
     token_id: str | None,
     output: str,
 ) -> None:
-    """Show the decision, every engine's verdict, and what would change it."""
+    """Show the authorization decision, each engine's result, and what would change it."""
     query: list[tuple[str, str]] = [("action", action), ("resource", resource)]
     query += [("groups", plain_name(session, "Group", group)) for group in groups]
     given = {
@@ -162,11 +168,11 @@ def explain(
 @authz.command("who-can")
 @click.argument("action")
 @click.argument("resource", metavar="TYPE:NAME")
-@click.option("--from-address", metavar="IP", help="Where the request would come from.")
+@click.option("--from-address", metavar="IP", help="The client's IP address.")
 @output_option
 @pass_session
 def who_can(session: CliSession, action: str, resource: str, from_address: str | None, output: str) -> None:
-    """List the users and groups that may: rivven authz who-can produce topic:orders."""
+    """List who may perform an action: rivven authz who-can produce topic:orders."""
     query = {"action": action, "resource": resource}
     if from_address is not None:
         query["address"] = from_address
@@ -184,7 +190,7 @@ def who_can(session: CliSession, action: str, resource: str, from_address: str |
 @output_option
 @pass_session
 def describe(session: CliSession, principal: str | None, output: str) -> None:
-    """List what ACLs, roles and policies say about somebody; yourself by default."""
+    """List the ACLs, roles and policies that apply to a user or group; by default to you."""
     query = {} if principal is None else {"principal": normalize_principal(session, principal)}
     answer = rest.permissions(session.admin, query=query)
     if output != "table":

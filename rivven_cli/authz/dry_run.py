@@ -44,7 +44,7 @@ def _candidate_options(command: Command) -> Command:
         ("--schema", "FILE", "A schema of your own for the policies."),
         ("--rbac", "FILE", "A roles file: its roles decide, and policies may name them."),
         ("--acls", "FILE", "ACLs as `rivven acl list -o json` prints them."),
-        ("--roles", "FILE", "A roles file that only policies look into: roles alone permit nothing."),
+        ("--roles", "FILE", "A roles file that only policies use: its roles alone permit nothing."),
         ("--policies", "DIR", "A directory of Cedar policies."),
     ):
         path = click.Path(path_type=Path, exists=True, file_okay=kind == "FILE", dir_okay=kind == "DIR")
@@ -65,10 +65,10 @@ def test(
     schema: Path | None,
     output: str,
 ) -> int:
-    """Run the tests of policies, roles and ACLs in FILE (YAML). Ends with code 1 when one fails.
+    """Run the tests of policies, roles and ACLs in FILE (YAML). Exits with code 1 if one fails.
 
-    A test says principal, action, resource and what is expected: allow or deny.
-    See docs/secure/trying-rights.md.
+    A test names a principal, an action, a resource and the expected result: allow or deny. See
+    docs/secure/trying-rights.md.
     """
     from rivven.rights.policy_tests import TestsRefused, parse_tests, run_tests
     from rivven.rights.roles import FileRoles
@@ -106,9 +106,16 @@ def test(
     "logs",
     multiple=True,
     type=click.Path(path_type=Path, exists=True),
-    help="An audit log, or a directory with some; ./data/audit/audit.log and its rotated files by default.",
+    help="An audit log, or a directory of audit logs; ./data/audit/audit.log and its rotated files by "
+    "default.",
 )
-@click.option("--limit", type=click.IntRange(1, 10_000), default=100, show_default=True, help="Rows shown.")
+@click.option(
+    "--limit",
+    type=click.IntRange(1, 10_000),
+    default=100,
+    show_default=True,
+    help="The maximum number of rows to show.",
+)
 @output_option
 def replay(
     since: str,
@@ -121,9 +128,10 @@ def replay(
     limit: int,
     output: str,
 ) -> int:
-    """Put recorded decisions to a candidate: same, changes, or cannot tell and what was not recorded.
+    """Replay recorded authorization decisions against candidate ACLs, roles and policies.
 
-    The files given are the whole candidate. Ends with code 1 unless every decision would be the same.
+    Each decision stays the same, changes, or cannot be evaluated because an input was not recorded. Only the
+    given files are evaluated. Exits with code 1 unless every decision would be the same.
     """
     from rivven.audit.event_reader import EventFilter, read_matching_events
     from rivven.audit.events import AUTHORIZATION

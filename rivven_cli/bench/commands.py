@@ -31,7 +31,7 @@ _topic = click.option(
     "--topic",
     metavar="NAME",
     shell_complete=topics,
-    help="Use this topic, where the records stay; otherwise one is made and removed.",
+    help="Use this topic and leave the records in it. By default a temporary topic is used.",
 )
 _partitions = click.option(
     "--partitions",
@@ -39,7 +39,7 @@ _partitions = click.option(
     type=click.IntRange(1),
     default=1,
     show_default=True,
-    help="Of a topic that is made.",
+    help="The number of partitions of the temporary topic.",
 )
 _size = click.option(
     "--size", type=Size(1, 10_000_000), default=100, show_default=True, help="Bytes of each value."
@@ -58,7 +58,7 @@ def _seconds_option(default: int, most: int = 3600) -> Callable[[Any], Any]:
 
 @click.group()
 def bench() -> None:
-    """Measure a cluster: records written and read a second, and how long one takes."""
+    """Measure a cluster's throughput and latency."""
 
 
 @bench.command("produce")
@@ -83,7 +83,7 @@ def produce(
     compression: str,
     output: str,
 ) -> None:
-    """How many records a second one producer gets acknowledged."""
+    """Measure the acknowledged records per second of one producer."""
     from rivven_cli.bench import clients as bench_clients
 
     with _benchmark_topic(session, topic, partitions) as name, Progress("records written") as progress:
@@ -112,14 +112,14 @@ def produce(
     type=click.IntRange(20_000),
     default=1_000_000,
     show_default=True,
-    help="How many to read each time; written before where no --topic is named.",
+    help="The number of records to read in each run. Without --topic they are produced first.",
 )
 @output_option
 @pass_session
 def fetch(
     session: CliSession, topic: str | None, partitions: int, size: int, records: int, output: str
 ) -> None:
-    """How many records a second one consumer gets."""
+    """Measure the records per second of one consumer."""
     from rivven_cli.bench import clients as bench_clients
 
     with _benchmark_topic(session, topic, partitions) as name, Progress("records") as progress:
@@ -145,7 +145,7 @@ def fetch(
     type=click.FloatRange(0, 10_000),
     default=100,
     show_default=True,
-    help="Records a second; 0 sends each when the one before is acknowledged.",
+    help="Records per second; 0 sends each when the previous one is acknowledged.",
 )
 @output_option
 @pass_session
@@ -158,7 +158,7 @@ def latency(
     rate: float,
     output: str,
 ) -> None:
-    """How long a record takes to be acknowledged, and to reach a consumer."""
+    """Measure how long a record takes to be acknowledged, and to reach a consumer."""
     from rivven_cli.bench import clients as bench_clients
 
     if not rate:
@@ -199,9 +199,14 @@ def latency(
 @click.option("--size", type=Size(1, 8192), default=100, show_default=True, help="Bytes of each value.")
 @_seconds_option(10, 300)
 @click.option(
-    "--connections", "count", type=click.IntRange(1), default=50, show_default=True, help="How many to open."
+    "--connections",
+    "count",
+    type=click.IntRange(1),
+    default=50,
+    show_default=True,
+    help="The number of connections to open.",
 )
-@click.option("--idle", is_flag=True, help="Each is a consumer that waits for records, and not a producer.")
+@click.option("--idle", is_flag=True, help="Use idle consumers instead of producers.")
 @output_option
 @pass_session
 def connections(
@@ -214,7 +219,7 @@ def connections(
     idle: bool,
     output: str,
 ) -> None:
-    """How many small requests a second are answered on many connections."""
+    """Measure the small requests per second that are served on many connections."""
     from rivven_cli.bench.clients import WARM_UP_S
     from rivven_cli.bench.simulated_clients import FETCH_WAIT_S, Crowd
     from rivven_client.admin.groups import target_offsets

@@ -45,7 +45,7 @@ _source_option = partial(
     "source",
     type=click.Path(path_type=Path, exists=True, dir_okay=False),
     metavar="FILE",
-    help="The source's address and login, as properties of Java or librdkafka.",
+    help="The source's address and credentials, as Java or librdkafka properties.",
 )
 _pattern_option = partial(click.option, multiple=True, metavar="PATTERN", callback=_parse_patterns)
 _topics_option = partial(
@@ -64,13 +64,15 @@ def bridge() -> None:
 @_source_option(required=True)
 @_topics_option(required=True)
 @_groups_option
-@click.option("--into", metavar="TENANT/NAMESPACE", help="Where the mirrors go; by default the root.")
-@click.option("--source-region", metavar="REGION", help="Where the source lies.")
+@click.option(
+    "--into", metavar="TENANT/NAMESPACE", help="The namespace for the mirror topics; by default the root."
+)
+@click.option("--source-region", metavar="REGION", help="The region of the source cluster.")
 @dry_run_option
 @output_option
 @pass_session
 def create(session: CliSession, /, source: Path, dry_run: bool, output: str, **given: Any) -> None:
-    """Try the source, and create the bridge NAME. Its topics refuse producers until it is promoted."""
+    """Create the bridge NAME after testing the source. Its topics are read-only until promotion."""
     if session.admin.realm:
         raise click.UsageError("Only the operator creates bridges: name the namespace with --into.")
     body = {key: value for key, value in given.items() if value is not None}
@@ -90,7 +92,7 @@ def create(session: CliSession, /, source: Path, dry_run: bool, output: str, **g
 @output_option
 @pass_session
 def alter(session: CliSession, /, name: str, source: Path | None, output: str, **given: Any) -> None:
-    """Replace the credentials or the patterns of the bridge NAME. The copy goes on where it is."""
+    """Replace the credentials or the patterns of the bridge NAME. Copying keeps its position."""
     given["properties"] = source and bridges.source_properties(source)
     if all(value is None for value in given.values()):
         raise click.UsageError("Give --from, --topics or --groups.")
@@ -114,7 +116,7 @@ def list_bridges(session: CliSession, output: str) -> None:
 @output_option
 @pass_session
 def describe(session: CliSession, name: str, output: str) -> None:
-    """Show the lag of each partition of the bridge NAME, and all that does not follow."""
+    """Show the lag of each partition of the bridge NAME, and everything that is not being copied."""
     found = rest.get_bridge(session.admin, name)
     if output != "table":
         show_one(output, found)
@@ -149,19 +151,19 @@ def describe(session: CliSession, name: str, output: str) -> None:
 @output_option
 @pass_session
 def pause(session: CliSession, name: str, output: str) -> None:
-    """Copy nothing until the bridge NAME is resumed. Its topics can be read meanwhile."""
+    """Pause the bridge NAME until it is resumed. Its topics stay readable."""
     report_done(output, f"paused the bridge {name}", rest.pause_bridge(session.admin, name))
 
 
 @bridge.command("resume")
 @click.argument("name")
 @_pattern_option(
-    "--accept-gaps", help="Topics whose stopped partitions go on although records are missing; repeatable."
+    "--accept-gaps", help="Topics whose stopped partitions continue although records are missing; repeatable."
 )
 @output_option
 @pass_session
 def resume(session: CliSession, name: str, accept_gaps: list[str] | None, output: str) -> None:
-    """Let the bridge NAME go on, and try its stopped partitions again."""
+    """Resume the bridge NAME, and retry its stopped partitions."""
     report_done(output, f"resumed the bridge {name}", bridges.resume(session.admin, name, accept_gaps or ()))
 
 
@@ -179,7 +181,11 @@ def export(session: CliSession, source: Path, output: str) -> None:
 
 @bridge.command("promote")
 @click.argument("name")
-@click.option("--force", is_flag=True, help="Do not wait for the source. What is not copied is lost here.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Do not wait for the source. Records that are not yet copied will be missing here.",
+)
 @click.option(
     "--within",
     "wait_ms",
@@ -195,7 +201,10 @@ def export(session: CliSession, source: Path, output: str) -> None:
 def promote(
     session: CliSession, name: str, force: bool, wait_ms: int, yes: bool, dry_run: bool, output: str
 ) -> None:
-    """Make the topics of the bridge NAME writable once all is copied. Stop the source's producers first."""
+    """Make the topics of the bridge NAME writable once everything is copied.
+
+    Stop the source's producers first.
+    """
     effects = bridges.preview_promotion(session.admin, name, force)
     warnings = effects["queue_warnings"]
     notices = [*warnings, *_dead_letter_notices(effects)]

@@ -45,7 +45,8 @@ def _split_at_commas(given: tuple[str, ...]) -> list[str]:
     multiple=True,
     default=["*"],
     metavar="PATTERN",
-    help="Whose offsets of these topics it may read; repeatable. All by default, and none with ''.",
+    help="The groups whose offsets for these topics it may read; repeatable. All by default, and none with "
+    "''.",
 )
 @click.option(
     "--unmask",
@@ -53,20 +54,20 @@ def _split_at_commas(given: tuple[str, ...]) -> list[str]:
     is_flag=False,
     flag_value="*",
     metavar="[RULE]",
-    help="Let masked topics cross in the clear, to be masked at the target. Without RULE, for all rules.",
+    help="Send masked topics unmasked, to be masked at the target. Without RULE, this applies to all rules.",
 )
 @click.option(
-    "--region", metavar="REGION", help="Where the target lies; by default in this cluster's region."
+    "--region", metavar="REGION", help="The region of the target cluster; by default this cluster's region."
 )
 @click.option(
-    "--ttl", default="365d", show_default=True, type=DURATION_MS, help="How long the consent lasts."
+    "--ttl", default="365d", show_default=True, type=DURATION_MS, help="The time until the consent expires."
 )
 @click.option(
     "--client-dir",
     "directory",
     type=click.Path(path_type=Path, file_okay=False),
     metavar="DIR",
-    help=f"Write the login to DIR/{CLIENT_FILE}, for `rivven bridge create --from`.",
+    help=f"Write the credentials to DIR/{CLIENT_FILE}, for `rivven bridge create --from`.",
 )
 @output_option
 @pass_session
@@ -81,7 +82,7 @@ def allow(
     directory: Path | None,
     output: str,
 ) -> None:
-    """At the source: let a bridge read topics in your name, and show its token, this once."""
+    """At the source: let a bridge read topics on your behalf, and show its token once."""
     if directory is not None:
         check_directory(directory)
     body = {
@@ -112,7 +113,9 @@ def allow(
 
 
 @click.command()
-@click.option("--all", "all_", is_flag=True, help="Those that ended in the last week too.")
+@click.option(
+    "--all", "all_", is_flag=True, help="Include consents that expired or were revoked in the last week."
+)
 @output_option
 @pass_session
 def consents(session: CliSession, all_: bool, output: str) -> None:
@@ -123,14 +126,14 @@ def consents(session: CliSession, all_: bool, output: str) -> None:
     )
 
 
-@click.command(short_help="At the source: end a consent.")
+@click.command(short_help="At the source: revoke a consent.")
 @click.argument("name")
 @yes_option
 @dry_run_option
 @output_option
 @pass_session
 def revoke(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
-    """At the source: end the consent NAME, and with it the bridge's connections."""
+    """At the source: revoke the consent NAME, and close the bridge's connections."""
     if dry_run:
         rest.delete_consent(session.admin.dry_run(), name)
         report_dry_run(output, f"revoke the consent {name}", {"name": name})

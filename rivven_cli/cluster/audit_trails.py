@@ -17,7 +17,8 @@ save_option = click.option(
     "trail_folder",
     type=click.Path(path_type=Path, file_okay=False),
     metavar="DIR",
-    help="First save each node's audit trail there, as `rivven audit save`. If that fails, the node stays.",
+    help="First save each node's audit trail there, like `rivven audit save`. If that fails, the node is "
+    "not removed.",
 )
 
 

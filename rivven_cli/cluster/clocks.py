@@ -37,9 +37,9 @@ machine's."""
 @output_option
 @pass_session
 def trust_clock(session: CliSession, node: int | None, yes: bool, dry_run: bool, output: str) -> None:
-    """Say that NODE's clock is right, so that deletion by age goes on at once.
+    """Confirm that NODE's clock is correct, so that time-based deletion resumes immediately.
 
-    Without NODE, it takes a node whose clock agrees with this machine's.
+    Without NODE, it chooses a node whose clock agrees with this machine's.
     """
     found = rest.trust_clock(session.admin, body={"node_id": node, "dry_run": True})
     own_ms = time.time_ns() // 1_000_000

@@ -85,7 +85,9 @@ def describe(session: CliSession, output: str) -> None:
 @cluster.command()
 @_node
 @click.option(
-    "--fingerprint", metavar="KEY", help="The key in the node's own log. With it, nothing is asked."
+    "--fingerprint",
+    metavar="KEY",
+    help="The key fingerprint from the node's own log. Skips the confirmation.",
 )
 @yes_option
 @dry_run_option
@@ -208,7 +210,9 @@ def _wait_until_empty(session: CliSession, node: int, copies: int, within: float
 
 @cluster.command()
 @_node
-@click.option("--force", is_flag=True, help="Even if it has replicas. Their partitions then have one less.")
+@click.option(
+    "--force", is_flag=True, help="Even if it has replicas. Their partitions then have one replica fewer."
+)
 @save_option
 @yes_option
 @dry_run_option
@@ -223,7 +227,7 @@ def remove(
     dry_run: bool,
     output: str,
 ) -> None:
-    """Take a drained node out of the cluster for good. If it runs, it ends."""
+    """Remove a drained node from the cluster permanently. If it is running, it exits."""
     rest.remove_node(session.admin, node, body={"force": force, "dry_run": True})
     advice = [] if dry_run else advice_for_removal(session)
     unsaved = [] if trail_folder else warn_of_trails(session, [node])
@@ -244,7 +248,7 @@ def remove(
 @output_option
 @pass_session
 def replace(session: CliSession, node: int, force: bool, yes: bool, dry_run: bool, output: str) -> None:
-    """Give up the disk of a node that is down. It may then join with an empty one, or with a backup."""
+    """Declare the disk of a stopped node lost. The node can then rejoin with an empty disk or a backup."""
     rest.replace_node(session.admin, node, body={"force": force, "dry_run": True})
     unsaved = warn_of_trails(session, [node])
     if not dry_run:
@@ -264,7 +268,7 @@ def replace(session: CliSession, node: int, force: bool, yes: bool, dry_run: boo
 @output_option
 @pass_session
 def upgrade(session: CliSession, yes: bool, dry_run: bool, output: str) -> None:
-    """Raise the cluster to the newest level that all nodes know. Older versions then cannot join."""
+    """Raise the cluster to the newest level that all nodes support. Older versions then cannot join."""
     levels = rest.upgrade_cluster(session.admin, body={"dry_run": True})
     if levels["before"] != levels["after"] and not dry_run:
         confirm(f"Raise the level to {levels['after']}? It cannot be lowered again.", yes)
@@ -275,7 +279,11 @@ def upgrade(session: CliSession, yes: bool, dry_run: bool, output: str) -> None:
 
 @cluster.command()
 @click.option("--topic", metavar="NAME", shell_complete=topics, help="Only this topic.")
-@click.option("--unclean", is_flag=True, help="Let the best log lead where none does. Records may be lost.")
+@click.option(
+    "--unclean",
+    is_flag=True,
+    help="Elect the best out-of-sync replica where there is no leader. Records may be lost.",
+)
 @click.option("--all-topics", is_flag=True, help="With --unclean: every topic, also the internal ones.")
 @yes_option
 @dry_run_option
@@ -290,7 +298,7 @@ def elect(
     dry_run: bool,
     output: str,
 ) -> int:
-    """Give the first replicas their leaderships back now, or end an outage with --unclean."""
+    """Elect the preferred leaders now, or end an outage with --unclean."""
     if all_topics and topic is not None:
         raise click.UsageError("--all-topics cannot be combined with --topic.")
     if unclean and topic is None and not all_topics:

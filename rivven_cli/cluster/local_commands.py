@@ -78,9 +78,9 @@ def join(
 @dry_run_option
 @output_option
 def recover(config_path: Path, data_dir: Path | None, yes: bool, dry_run: bool, output: str) -> None:
-    """Make this stopped node the only voter, after most voters were lost for good.
+    """Make this stopped node the only voter, after a majority of the voters is permanently lost.
 
-    Stop all nodes first. Recover only one: that for which --dry-run names the highest entry.
+    Stop all nodes first. Recover only one: the node for which --dry-run shows the highest entry.
     """
     from rivven.app.raft_engine import require_engine
 
@@ -112,7 +112,11 @@ def recover(config_path: Path, data_dir: Path | None, yes: bool, dry_run: bool, 
 
 
 @click.command()
-@click.option("--nodes", type=click.IntRange(1, 9), help="How many: 3, or as many as the last time.")
+@click.option(
+    "--nodes",
+    type=click.IntRange(1, 9),
+    help="The number of nodes; by default 3, or as many as in the last run.",
+)
 @click.option(
     "--port",
     type=click.IntRange(1, 65_000),
@@ -133,10 +137,10 @@ def recover(config_path: Path, data_dir: Path | None, yes: bool, dry_run: bool, 
     type=Time("s"),
     default=15,
     show_default=True,
-    help="When a node that you have killed starts again.",
+    help="The delay before a killed node is restarted.",
 )
 def dev(nodes: int | None, port: int, data_dir: Path, restart_after: float) -> None:
-    """Run a secure cluster on this machine until Ctrl-C. A second run goes on with its data."""
+    """Run a secure cluster on this machine until Ctrl-C. A second run reuses its data."""
     from rivven.app.dev_cluster import dev_cluster
     from rivven_cli.cluster.processes import run_nodes
 

@@ -28,7 +28,7 @@ throttle_option = click.option(
     "--throttle",
     type=Size(0),
     metavar="SIZE",
-    help="Bytes a second that each node sends, and gets, for these moves. 0 lifts the limit.",
+    help="Bytes per second that each node sends and receives for these moves. 0 removes the limit.",
 )
 
 
@@ -38,7 +38,7 @@ throttle_option = click.option(
     type=click.IntRange(1, 100),
     default=8,
     show_default=True,
-    help="Partitions that move at a time.",
+    help="The number of partitions to move concurrently.",
 )
 @throttle_option
 @within_option
@@ -57,8 +57,8 @@ def rebalance(
 ) -> int:
     """Spread replicas, bytes and leaders evenly over racks and machines.
 
-    After Ctrl-C, a new run does the rest. It also waits for the moves that are under way, and gives them its
-    --throttle.
+    After Ctrl-C, a new run continues the work. It also waits for the moves in progress, and applies
+    --throttle to them.
     """
     answer = _plan(session)
     plan, left = answer["items"], []

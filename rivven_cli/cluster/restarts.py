@@ -125,9 +125,9 @@ class RestartGuard:
 @output_option
 @pass_session
 def check_restart(session: CliSession, output: str) -> None:
-    """Have every running node check now whether it would start again. Ends with code 17 if one objects.
+    """Check that every running node would start again. Exits with code 17 if one would not.
 
-    Unlike `status --wait`, it does not look at replicas, and does not wait for a repair.
+    Unlike `status --wait`, it does not check replicas, and does not wait for a fix.
     """
     nodes = fresh_verdicts(session)
     if not nodes:

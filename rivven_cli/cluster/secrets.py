@@ -66,7 +66,7 @@ def _secret_option(name: str, text: str, *, required: bool = False) -> Callable[
 
 
 @click.command()
-@_secret_option("--id-of", "Print the id of this secret instead, which may be shown to anybody.")
+@_secret_option("--id-of", "Print the id of this secret instead. The id is not confidential.")
 @output_option
 def secret(id_of: str | None, output: str) -> None:
     """Print a new secret for cluster.secret. Every node needs the same one."""
@@ -80,9 +80,22 @@ def secret(id_of: str | None, output: str) -> None:
 
 
 @click.command("prepare-secret")
-@click.option("--config", "config_path", type=_FILE, metavar="FILE", required=True, help="This node's file.")
-@click.option("--old", type=_FILE, metavar="FILE", required=True, help="Gets a copy of the secret in use.")
-@click.option("--new", type=_FILE, metavar="FILE", required=True, help="Gets a new secret.")
+@click.option(
+    "--config",
+    "config_path",
+    type=_FILE,
+    metavar="FILE",
+    required=True,
+    help="This node's configuration file.",
+)
+@click.option(
+    "--old",
+    type=_FILE,
+    metavar="FILE",
+    required=True,
+    help="The file that receives a copy of the current secret.",
+)
+@click.option("--new", type=_FILE, metavar="FILE", required=True, help="The file that receives a new secret.")
 @output_option
 def prepare_secret(config_path: Path, old: Path, new: Path, output: str) -> None:
     """Write the two files for a rotation of the cluster's secret. Never overwrites a file in use."""
@@ -144,16 +157,22 @@ def _write_with_same_owner(model: Path | None, path: Path, text: str) -> None:
 @click.command("check-secret")
 @_secret_option("--uses", "The secret that all nodes must use.", required=True)
 @_secret_option("--accepts", "The second secret that they must accept. Without it they must accept none.")
-@_secret_option("--refuses", "The former secret, which must admit nobody.")
-@click.option("--within", type=Time("s"), default="30s", show_default=True, help="How long to wait for it.")
+@_secret_option("--refuses", "The former secret, which all nodes must reject.")
+@click.option(
+    "--within",
+    type=Time("s"),
+    default="30s",
+    show_default=True,
+    help="How long to wait for the check to pass.",
+)
 @output_option
 @pass_session
 def check_secret(
     session: CliSession, uses: str, accepts: str | None, refuses: str | None, within: float, output: str
 ) -> None:
-    """Prove that every member has these cluster secrets and no other. Ends with code 17 if not.
+    """Verify that every member has exactly these cluster secrets. Exits with code 17 if not.
 
-    Open connections count, and so does what a node would read at its next start.
+    It also checks open connections, and the secrets that each node would read at its next start.
     """
     given = [each for each in (uses, accepts, refuses) if each]
     if len(set(given)) < len(given):
@@ -199,9 +218,13 @@ def _wait_for_secret_check(session: CliSession, query: dict[str, str], within: f
 
 
 @click.command("rotate-shared")
-@_secret_option("--leaked", "The cluster secret that the thief has. It must admit nobody any more.")
-@click.option("--also", metavar="NAME", multiple=True, help="Rotate this secret whatever it costs.")
-@click.option("--force", is_flag=True, help="Go on although no node remembers having used the leaked secret.")
+@_secret_option("--leaked", "The leaked cluster secret. All nodes must already reject it.")
+@click.option(
+    "--also", metavar="NAME", multiple=True, help="Rotate this secret too, and accept the side effects."
+)
+@click.option(
+    "--force", is_flag=True, help="Continue even if no node remembers having used the leaked secret."
+)
 @yes_option
 @dry_run_option
 @output_option
@@ -215,9 +238,10 @@ def rotate_shared(
     dry_run: bool,
     output: str,
 ) -> None:
-    """After a leak or a stolen node: rotate the secrets that all nodes share, or name what that costs.
+    """Rotate the secrets that all nodes share, after a leak or a stolen node.
 
-    Rotate the cluster's secret first. Ends with code 9 unless all nodes have confirmed each new secret.
+    Secrets whose rotation has side effects are only listed, unless --also names them. Rotate the cluster's
+    secret first. Exits with code 9 unless all nodes have confirmed each new secret.
     """
     api = session.admin_with_timeout(ROTATION_SECONDS)
     body = {"leaked": leaked, "also": list(also), "force": force}

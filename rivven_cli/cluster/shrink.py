@@ -24,9 +24,9 @@ _PASSING = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT, FailureKind.TLS)
 
 @click.command()
 @click.option(
-    "--to", "last", type=click.IntRange(0), metavar="N", required=True, help="The highest id that stays."
+    "--to", "last", type=click.IntRange(0), metavar="N", required=True, help="The highest node id to keep."
 )
-@click.option("--if-installed", is_flag=True, help="Do nothing if the host of --admin-url has no address.")
+@click.option("--if-installed", is_flag=True, help="Do nothing if the host of --admin-url does not resolve.")
 @click.option(
     "--if-exists",
     type=click.Path(path_type=Path, readable=False),

@@ -107,7 +107,7 @@ _SHARED_SETTINGS = {
 within_option = click.option(
     "--within",
     type=Time("s"),
-    help="Stop waiting after this time, with exit code 15. The cluster goes on with what it has begun.",
+    help="Stop waiting after this time, with exit code 15. The cluster continues any work in progress.",
 )
 
 
@@ -122,7 +122,7 @@ within_option = click.option(
     "--no-restart-check",
     is_flag=True,
     envvar="RIVVEN_NO_RESTART_CHECK",
-    help="With --wait: go on although a node would not start again. Also RIVVEN_NO_RESTART_CHECK=1.",
+    help="With --wait: continue even if a node would not start again. Also RIVVEN_NO_RESTART_CHECK=1.",
 )
 @within_option
 @output_option
@@ -137,8 +137,8 @@ def status(
 ) -> None:
     """Show the nodes, what needs attention, and what to do next.
 
-    It says healthy only if the nodes run their files and agree on the settings. --wait does not wait for
-    that, so that a change can be rolled out node by node.
+    The cluster is healthy only if each node runs the configuration in its file, and all nodes agree on the
+    settings. --wait does not wait for that, so that a change can be rolled out node by node.
     """
     if within is not None and not wait:
         raise click.UsageError("--within can only be used with --wait.")

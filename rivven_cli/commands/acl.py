@@ -33,7 +33,7 @@ _COLUMNS = ("principal", "permission", "operation", "resource_type", "resource",
 _principal = click.option(
     "--principal",
     metavar="user:NAME|group:NAME|role:NAME",
-    help="Whom the ACL is about; user:* is everybody.",
+    help="The principal that the ACL applies to; user:* is everybody.",
 )
 _resource = click.option(
     "--resource",
@@ -47,18 +47,18 @@ _action = click.option(
     metavar="ACTION",
     help=", ".join(ACTION_WORDS) + ", or Kafka's operation; repeatable.",
 )
-_allow = click.option("--allow/--deny", "allow", default=None, help="Whether the ACL grants or refuses.")
+_allow = click.option("--allow/--deny", "allow", default=None, help="Whether the ACL allows or denies.")
 _pattern = click.option(
     "--pattern",
     type=click.Choice(["literal", "prefixed"], case_sensitive=False),
-    help="How NAME is read, if not by its *.",
+    help="The pattern type of NAME. By default a trailing * means a prefix.",
 )
 _host = click.option("--host", help="Only the ACLs with this address, range or *; by default all.")
 
 
 @click.group()
 def acl() -> None:
-    """Create, list and delete ACLs. Whatever nothing allows is refused; a deny wins over every allow."""
+    """Create, list and delete ACLs. Access is denied by default; a deny overrides every allow."""
 
 
 @acl.command("create")
@@ -133,7 +133,7 @@ def list_(
     all_matching: bool,
     output: str,
 ) -> None:
-    """List the ACLs, all or those that match."""
+    """List all ACLs, or those that match the options."""
     if all_matching and resource is None:
         raise click.UsageError("--all-matching needs --resource.")
     filters = _filters(_stored_principal(session, principal), resource, None)
@@ -166,7 +166,7 @@ def delete(
     dry_run: bool,
     output: str,
 ) -> None:
-    """Delete every ACL that matches all that is given; shows them first."""
+    """Delete the ACLs that match all given options. They are listed first."""
     if principal is None and resource is None:
         raise click.UsageError("Give --principal or --resource, so that not every ACL is removed.")
     from rivven_client.admin.security import delete_rules

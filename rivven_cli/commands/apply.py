@@ -42,16 +42,22 @@ def _parse_allow_delete(
     metavar="DIR",
     help="The passwords of Strimzi's KafkaUsers, as DIR/SECRET/KEY.",
 )
-@click.option("--list-sets", is_flag=True, help="Only list the sets, or with --name what one has made.")
-@click.option("--name", metavar="SET", help="The cluster remembers what this set makes.")
-@click.option("--prune", is_flag=True, help="Remove what the set has made and the files lack.")
+@click.option(
+    "--list-sets", is_flag=True, help="Only list the sets, or with --name the resources that one has created."
+)
+@click.option(
+    "--name", metavar="SET", help="The name of the set. The cluster records which resources it creates."
+)
+@click.option(
+    "--prune", is_flag=True, help="Delete resources that the set created and the files no longer contain."
+)
 @click.option(
     "--allow-delete",
     "allowed",
     multiple=True,
     metavar="KIND",
     callback=_parse_allow_delete,
-    help=f"Let {', '.join(GUARDED)} go, or be weakened; repeatable.",
+    help=f"Allow deleting or weakening {', '.join(GUARDED)}; repeatable.",
 )
 @dry_run_option
 @output_option
@@ -94,7 +100,7 @@ def apply(
 @click.option("-o", "--output", type=click.Choice(("yaml", "json"), case_sensitive=False), default="yaml")
 @pass_session
 def export(session: CliSession, output: str) -> None:
-    """Print a file for `rivven apply` with all that there is, except passwords."""
+    """Print all resources, except passwords, as a file for `rivven apply`."""
     from rivven_cli.applying.run import export_resources
 
     show_one(output, export_resources(session))

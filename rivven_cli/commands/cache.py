@@ -32,7 +32,7 @@ def cache() -> None:
 @cache.command("create")
 @click.argument("name")
 @click.option(
-    "--ttl", "ttl_ms", required=True, type=DURATION_MS, help="How long an entry lives at most: 30s, 1h, 7d."
+    "--ttl", "ttl_ms", required=True, type=DURATION_MS, help="The maximum lifetime of an entry: 30s, 1h, 7d."
 )
 @click.option("--partitions", "-p", type=click.IntRange(1), help="The broker's default if not given.")
 @output_option
@@ -114,7 +114,7 @@ def get(session: CliSession, name: str, key: str, output: str) -> None:
 @click.argument("name")
 @click.argument("key")
 @click.argument("value", required=False)
-@click.option("--ttl", type=DURATION_MS, help="How long it lives; at most and by default the cache's time.")
+@click.option("--ttl", type=DURATION_MS, help="The entry's lifetime; at most and by default the cache's TTL.")
 @output_option
 @pass_session
 def put(session: CliSession, name: str, key: str, value: str | None, ttl: int | None, output: str) -> None:

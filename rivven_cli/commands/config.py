@@ -26,14 +26,12 @@ def config() -> None:
 @config.command("check")
 @_file
 @_dev
-@click.option(
-    "--keys-only", is_flag=True, help="Leave out the files that it names, where they are elsewhere."
-)
+@click.option("--keys-only", is_flag=True, help="Do not read the files that the configuration names.")
 @output_option
 def check(file: Path | None, dev: bool, keys_only: bool, output: str) -> None:
     """Check FILE with the RIVVEN_* variables as `rivven server` would, without starting anything.
 
-    Certificates, users, roles, policies and whatever else it names are read too. For Kafka's
+    Certificates, users, roles, policies and all other files that it names are read too. For Kafka's
     server.properties, it says what to write for each line.
     """
     from rivven.config.start_warnings import start_warnings
@@ -59,7 +57,10 @@ def check(file: Path | None, dev: bool, keys_only: bool, output: str) -> None:
 @_dev
 @output_option
 def describe(file: Path | None, dev: bool, output: str) -> None:
-    """Show the configuration in force: FILE, RIVVEN_* variables and defaults. Secrets stay references."""
+    """Show the effective configuration: FILE, RIVVEN_* variables and defaults.
+
+    Secrets are shown as references.
+    """
     data: dict[str, Any] = load_config(file, dev).model_dump(mode="json", by_alias=True)
     if output == "table":
         for key, value in _flatten_config(data):
@@ -83,7 +84,7 @@ def defaults(output: str) -> None:
 @config.command("sample")
 @output_option
 def sample(output: str) -> None:
-    """Print a commented configuration for a server, to begin with."""
+    """Print a commented sample configuration for a server."""
     _print_file("config/production.yaml", output)
 
 

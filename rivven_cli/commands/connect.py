@@ -24,7 +24,9 @@ if TYPE_CHECKING:
     metavar="FILE",
     help="What to run: connect.yaml.",
 )
-@click.option("--check", is_flag=True, help="Try the file, the databases and the broker, and change nothing.")
+@click.option(
+    "--check", is_flag=True, help="Check the file, the databases and the broker, and change nothing."
+)
 @pass_session
 def connect(session: CliSession, file: Path, check: bool) -> None:
     """Run signed transforms and sources, each in a process of its own, until SIGTERM or Ctrl-C."""

@@ -42,7 +42,9 @@ RECORDS = 100
 
 @click.command()
 @click.option(
-    "--force", is_flag=True, help="Fill any broker, and take over what already has the demo's names."
+    "--force",
+    is_flag=True,
+    help="Run against any broker, and take over existing resources that have the demo's names.",
 )
 @output_option
 @pass_session

@@ -142,7 +142,7 @@ def _show_jobs(jobs: _Row) -> None:
 @click.argument("name", shell_complete=groups)
 @click.option("--set", "settings", multiple=True, metavar="NAME=VALUE", help="Set a setting; repeatable.")
 @click.option(
-    "--unset", "removed", multiple=True, metavar="NAME", help="Go back to the broker's default; repeatable."
+    "--unset", "removed", multiple=True, metavar="NAME", help="Reset to the broker's default; repeatable."
 )
 @dry_run_option
 @output_option
@@ -155,7 +155,7 @@ def alter(
     dry_run: bool,
     output: str,
 ) -> None:
-    """Change a group's settings, also before it exists; what is not named stays."""
+    """Change a group's settings, even before it exists. Other settings are unchanged."""
     from rivven_client.admin.groups import alter_group, group_settings
 
     changes = convert_setting_units(parse_name_values(settings, "--set"))
@@ -325,8 +325,16 @@ def delete(session: CliSession, names: tuple[str, ...], yes: bool, dry_run: bool
     "--topic", required=True, shell_complete=topics_known, metavar="NAME", help="The topic of the records."
 )
 @click.option("--from", "source", metavar="TOPIC", help="The dead-letter topic; the group's if not given.")
-@click.option("--skip", is_flag=True, help="Pass over letters that are doubtful or cannot be sent back.")
-@click.option("--force", is_flag=True, help="Send doubtful letters too.")
+@click.option(
+    "--skip",
+    is_flag=True,
+    help="Permanently skip dead letters that are doubtful (see --force) or cannot be sent back.",
+)
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Also send doubtful dead letters: those whose record differs, or may have been erased.",
+)
 @yes_option
 @dry_run_option
 @output_option
@@ -342,7 +350,7 @@ def redrive(
     dry_run: bool,
     output: str,
 ) -> None:
-    """Send a share group's dead letters back to their topic. It goes on where the last run ended."""
+    """Send a share group's dead letters back to their topic. It resumes where the last run ended."""
     from rivven_client.admin.groups import group_settings
     from rivven_client.jobs.redrive import Redrive, Result, Stuck
 

@@ -46,12 +46,11 @@ def log() -> None:
 @click.argument("path", type=click.Path(path_type=Path, exists=True))
 @output_option
 def verify(path: Path, output: str) -> int:
-    """Check a data directory, a partition's directory or one .log file: every checksum, offset and index
-    entry.
+    """Verify the checksums, offsets and indexes of a data directory, a partition or one .log file.
 
-    Ends with code 7 when records or the metadata are damaged; what a broker rebuilds by itself is only
-    reported. Of the metadata it checks the checksums and the length. Only a start can tell whether that is an
-    older copy, or whether the keys open it.
+    Exits with code 7 if records or the metadata are damaged. Files that a broker rebuilds by itself are only
+    reported. For the metadata it checks the checksums and the length. Only starting the broker shows whether
+    the metadata is an older copy, or whether the keys can decrypt it.
     """
     from rivven.app.metadata_check import metadata_damage
     from rivven.log.files import OsFiles
@@ -119,14 +118,16 @@ def _files_with_progress(path: Path, progress: Progress) -> Files:
 @log.command("repair")
 @click.argument("path", type=click.Path(path_type=Path, exists=True))
 @click.option(
-    "--position", type=click.IntRange(min=0), help="Give up the batch that begins there in a .log file."
+    "--position",
+    type=click.IntRange(min=0),
+    help="Mark the batch that begins at this position of a .log file as lost.",
 )
 @click.option(
     "--log-start",
     type=click.IntRange(min=0),
-    help="Where a partition's log starts, when its checkpoint and its notes are both lost.",
+    help="The partition's log start offset, if both its checkpoint and its partition-notes file are lost.",
 )
-@click.option("--remove-cut", is_flag=True, help="Remove what recoveries have cut off and put aside.")
+@click.option("--remove-cut", is_flag=True, help="Delete the data that recovery has truncated and set aside.")
 @yes_option
 @dry_run_option
 @output_option
@@ -139,12 +140,13 @@ def repair(
     dry_run: bool,
     output: str,
 ) -> int:
-    """Give up what is damaged or missing, so that the rest is served again.
+    """Mark damaged or missing data as lost, so that the rest is served again.
 
-    PATH is a data directory, a partition's directory in it, or one .log file, which is given up as a whole
-    or, with --position, one batch of it. Shows what is lost and asks first. No record is removed: the broker
-    passes over what was given up from its next start on, and a segment that is no part of the log is renamed.
-    A write-ahead log that a crash has left is replayed. If it is damaged, PATH must be the data directory.
+    PATH is a data directory, a partition's directory in it, or one .log file. A file is marked entirely, or
+    only one batch with --position. The command shows what is lost, and asks for confirmation. No record is
+    deleted: from its next start the broker skips the marked data, and a segment that does not belong to the
+    log is renamed. A write-ahead log left by a crash is replayed. If it is damaged, PATH must be the data
+    directory.
     """
     from rivven.errors import RivvenError
     from rivven.log.files import OsFiles
@@ -350,12 +352,12 @@ def _describe_outcome(facts: dict[str, Any], *, only_replayed: bool, complete: b
 @click.argument(
     "paths", nargs=-1, required=True, type=click.Path(path_type=Path, exists=True, dir_okay=False)
 )
-@click.option("--records", is_flag=True, help="Also the records of every batch.")
+@click.option("--records", is_flag=True, help="Also print the records of every batch.")
 @output_option
 def dump(paths: tuple[Path, ...], records: bool, output: str) -> int:
-    """Print the batches of segment files (.log) in order, up to what cannot be read.
+    """Print the batches of segment files (.log) in order, up to the first unreadable one.
 
-    Batches that only the data directory's write-ahead log has are printed too.
+    Batches that exist only in the data directory's write-ahead log are printed too.
     """
     from rivven.log.files import OsFiles
     from rivven.log.offline.dump import BatchDamaged, dump_segment

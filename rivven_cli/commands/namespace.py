@@ -23,10 +23,14 @@ quota_option = click.option(
     "quotas",
     multiple=True,
     metavar="NAME=VALUE",
-    help="As topics=1000 or storage=1TiB. Repeatable.",
+    help="A quota, such as topics=1000 or storage=1TiB. Repeatable.",
 )
 remove_quota_option = click.option(
-    "--remove-quota", "removed", multiple=True, metavar="NAME", help="Repeatable."
+    "--remove-quota",
+    "removed",
+    multiple=True,
+    metavar="NAME",
+    help="The name of a quota to remove. Repeatable.",
 )
 _name_argument = click.argument("name", metavar="TENANT/NAMESPACE")
 
@@ -55,7 +59,7 @@ def namespace() -> None:
 @output_option
 @pass_session
 def create(session: CliSession, name: str, quotas: tuple[str, ...], output: str) -> None:
-    """Create a namespace. Its clients log in as USER@TENANT/NAMESPACE."""
+    """Create a namespace. Its clients authenticate as USER@TENANT/NAMESPACE."""
     from rivven_client.admin.tenants import create_namespace
 
     report_done(
@@ -96,7 +100,7 @@ def describe(session: CliSession, name: str, output: str) -> None:
 def alter(
     session: CliSession, name: str, quotas: tuple[str, ...], removed: tuple[str, ...], output: str
 ) -> None:
-    """Change the quotas of a namespace. Those that are not named stay."""
+    """Change the quotas of a namespace. Other quotas are unchanged."""
     from rivven_client.admin.tenants import namespace_parts
 
     if not quotas and not removed:
@@ -114,7 +118,7 @@ def alter(
 @output_option
 @pass_session
 def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
-    """Delete a namespace with its topics, groups, ACLs and data rules. Its sessions end."""
+    """Delete a namespace with its topics, groups, ACLs and data rules. Its sessions are closed."""
     from rivven_client.admin.tenants import END_SECONDS, namespace_parts
 
     parts = namespace_parts(name)

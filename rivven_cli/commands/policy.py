@@ -20,7 +20,7 @@ _COLUMNS = ("level", "id", "file", "line", "reason")
 
 @click.group()
 def policy() -> None:
-    """Check Cedar policies, and show those in force."""
+    """Check Cedar policies, and show the active ones."""
 
 
 @policy.command("check")
@@ -45,7 +45,7 @@ def check(
 ) -> int:
     """Read, validate and lint the *.cedar files of DIRECTORY as a broker would.
 
-    Ends with code 1 when a broker would refuse them. Warnings are shown and refuse nothing.
+    Exits with code 1 if a broker would reject them. Warnings do not affect the exit code.
     """
     from rivven.core.plugin_lookup import how_to_install
     from rivven.rights.cedar.cedarpy_wrapper import CedarMissing
@@ -104,7 +104,7 @@ def schema(output: str) -> None:
 @output_option
 @pass_session
 def list_(session: CliSession, output: str) -> None:
-    """List the policies in force, with where each is written (needs Describe on the cluster)."""
+    """List the active policies and where each is defined (needs Describe on the cluster)."""
     rows = list(rest.list_policies(session.admin))
     show_rows(output, rows, ("id", "effect", "file", "line"))
 

@@ -30,36 +30,38 @@ DEFAULT_MECHANISM = "SCRAM-SHA-512"
 
 @click.group()
 def profile() -> None:
-    """Keep addresses and logins under names, for --profile NAME."""
+    """Store addresses and credentials as named profiles, for --profile NAME."""
 
 
 @profile.command("create")
 @click.argument("name")
 @click.option("--bootstrap-server", "servers", metavar="HOST:PORT", help="The brokers, separated by commas.")
-@click.option("--user", metavar="NAME", help="Log in as this user; the password is asked for.")
+@click.option("--user", metavar="NAME", help="Authenticate as this user; prompts for the password.")
 @click.option(
     "--password-file",
     type=click.Path(path_type=Path, dir_okay=False, allow_dash=True),
     metavar="FILE",
-    help="A file that holds the password and stays; - takes it from standard input.",
+    help="A password file, which the profile refers to; - reads the password from standard input.",
 )
 @click.option("--password-env", metavar="NAME", help="An environment variable that holds the password.")
 @click.option(
     "--token-file",
     type=click.Path(path_type=Path, exists=True, dir_okay=False),
     metavar="FILE",
-    help="Log in with the JWT in this file, which may rotate, such as a service account's token.",
+    help="Authenticate with the JWT in this file, which may rotate, such as a service account's token.",
 )
 @click.option("--tls/--no-tls", default=None, help="Whether to encrypt; on with a user or a certificate.")
-@click.option("--ca", type=_FILE, metavar="FILE", help="The authority that signed the brokers' certificates.")
+@click.option("--ca", type=_FILE, metavar="FILE", help="The CA that signed the brokers' certificates.")
 @click.option("--certificate", "cert", type=_FILE, metavar="FILE", help="The client certificate.")
-@click.option("--key", type=_FILE, metavar="FILE", help="Its key.")
+@click.option("--key", type=_FILE, metavar="FILE", help="The private key of the client certificate.")
 @click.option(
     "--admin-url", metavar="URL", help="The Admin API. The broker is asked for it, unless this is ''."
 )
-@click.option("--from", "source", type=_FILE, metavar="FILE", help="Begin with what a properties file says.")
 @click.option(
-    "--set", "others", multiple=True, metavar="NAME=VALUE", help="A setting in librdkafka's name; repeatable."
+    "--from", "source", type=_FILE, metavar="FILE", help="Start from the settings of a properties file."
+)
+@click.option(
+    "--set", "others", multiple=True, metavar="NAME=VALUE", help="A librdkafka setting; repeatable."
 )
 @click.option("--use", is_flag=True, help="Make it the default profile.")
 @click.option("--replace", is_flag=True, help="Replace a profile of this name.")
@@ -165,7 +167,7 @@ def use_(name: str, output: str) -> None:
 @dry_run_option
 @output_option
 def delete(name: str, yes: bool, dry_run: bool, output: str) -> None:
-    """Delete a profile, and the secrets that `create` has stored for it. Files that you named stay."""
+    """Delete a profile, and the secrets that `create` has stored for it. Your own files are kept."""
     from rivven_client.stored_profiles import delete_profile
 
     path = _require_profile_file(name)

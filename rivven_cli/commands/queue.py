@@ -32,7 +32,7 @@ def queue() -> None:
     "settings",
     multiple=True,
     metavar="NAME=VALUE",
-    help="A setting of the topic NAME, as retention.ms=90d; repeatable.",
+    help="A setting of the topic NAME, such as retention.ms=90d; repeatable.",
 )
 @click.option(
     "--refuse-masked",

@@ -27,7 +27,9 @@ DEFAULT = "<default>"
 """The entity name of the default quota, which applies to every entity that has no quota of its own."""
 
 _ENTITY = (
-    click.option("--user", metavar="NAME", help="A user; <default> is every user without its own."),
+    click.option(
+        "--user", metavar="NAME", help="A user; <default> applies to users without their own quota."
+    ),
     click.option("--client-id", metavar="NAME", help="A client id; may go with --user."),
     click.option("--ip", metavar="ADDRESS", help="An address (for connection_creation_rate)."),
     click.option("--topic", metavar="NAME", help="A topic (for the byte rates)."),
@@ -43,7 +45,7 @@ def entity_options(command: Any) -> Any:
 
 @click.group()
 def quota() -> None:
-    """Alter, list and delete quotas. Whoever is above one is throttled, never refused."""
+    """Alter, list and delete quotas. A client that exceeds one is throttled, not rejected."""
 
 
 @quota.command("alter")

@@ -98,7 +98,7 @@ def list_(session: CliSession, groupings: bool, output: str) -> None:
 @output_option
 @pass_session
 def grant(session: CliSession, role: str, members: tuple[str, ...], output: str) -> None:
-    """Give users and groups a role: rivven rbac grant role:shipping user:bob."""
+    """Grant a role to users and groups: rivven rbac grant role:shipping user:bob."""
     api = _api(session)
     for member in members:
         api.assign(role, member)
@@ -112,7 +112,7 @@ def grant(session: CliSession, role: str, members: tuple[str, ...], output: str)
 @output_option
 @pass_session
 def revoke(session: CliSession, role: str, members: tuple[str, ...], dry_run: bool, output: str) -> None:
-    """Take a role from users and groups. Their next request is decided anew."""
+    """Revoke a role from users and groups. This applies from their next request."""
     api = _api(session, dry_run=dry_run)
     for member in members:
         api.unassign(role, member)
@@ -135,5 +135,5 @@ def revoke(session: CliSession, role: str, members: tuple[str, ...], dry_run: bo
 @output_option
 @pass_session
 def whoami(session: CliSession, output: str) -> None:
-    """Show whom the broker takes you for, and in which tenant and namespace."""
+    """Show your authenticated principal, tenant and namespace."""
     show_one(output, rest.whoami(session.admin))

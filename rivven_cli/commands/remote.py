@@ -52,12 +52,16 @@ def remote() -> None:
 
 @remote.command()
 @click.option(
-    "--config", "path", type=_FILE, metavar="FILE", help="Ask the bucket of this file, and no node."
+    "--config",
+    "path",
+    type=_FILE,
+    metavar="FILE",
+    help="Query the bucket of this configuration file instead of a node.",
 )
 @output_option
 @pass_session
 def status(session: CliSession, path: Path | None, output: str) -> None:
-    """Say how old the backup is, and which KEKs a restore needs."""
+    """Show how old the backup is, and which KEKs a restore needs."""
     if path is None:
         from rivven_client.admin.remote_storage import ANSWER_SECONDS
 
@@ -133,7 +137,14 @@ def verify(session: CliSession, topic: str | None, quick: bool, output: str) -> 
 
 
 @click.command()
-@click.option("--config", "path", type=_FILE, metavar="FILE", required=True, help="The founding node's file.")
+@click.option(
+    "--config",
+    "path",
+    type=_FILE,
+    metavar="FILE",
+    required=True,
+    help="The configuration file of the new cluster's first node.",
+)
 @data_dir_option
 @click.option(
     "--keyring",
@@ -144,7 +155,9 @@ def verify(session: CliSession, topic: str | None, quick: bool, output: str) -> 
     help="The keyring of another old node; repeatable.",
 )
 @click.option("--without", multiple=True, metavar="TOPIC", help="Leave a topic out; repeatable.")
-@click.option("--force", is_flag=True, help="Go on although the old cluster still writes, and fence it.")
+@click.option(
+    "--force", is_flag=True, help="Continue even if the old cluster is still writing, and fence it."
+)
 @dry_run_option
 @output_option
 def restore(
@@ -156,7 +169,7 @@ def restore(
     dry_run: bool,
     output: str,
 ) -> None:
-    """Fill an empty data directory from the backup in the bucket, to found the cluster again."""
+    """Fill an empty data directory from the backup in the bucket, to recreate the cluster."""
     from rivven.features.tiered_storage.backup import restore
 
     config = load_config_and_data_dir(path, data_dir)

@@ -29,7 +29,7 @@ from rivven_cli.unit_options import Instant, print_parsed_time
 
 @click.group()
 def revocation() -> None:
-    """Revoke certificates and JWTs, list revocations, take them back."""
+    """Revoke certificates and JWTs; list and delete revocations."""
 
 
 @revocation.command("create")
@@ -45,13 +45,15 @@ def revocation() -> None:
 @click.option(
     "--subject", metavar="NAME", help="JWTs of this sub or user; needs --issuer and --issued-before."
 )
-@click.option("--issuer", metavar="NAME", help="The authority's name in any spelling, or the JWT's issuer.")
+@click.option("--issuer", metavar="NAME", help="The CA's name in any spelling, or the JWT's issuer.")
 @click.option(
     "--issued-before", type=Instant(), help="JWTs issued before this time: now, 1h (ago), or a date."
 )
-@click.option("--reason", default="", metavar="TEXT", help="For people and the log.")
+@click.option("--reason", default="", metavar="TEXT", help="A comment, which is also logged.")
 @click.option(
-    "--forget-after", type=Instant(ahead=True), help="When it has ended by itself: a time, or 90d from now."
+    "--forget-after",
+    type=Instant(ahead=True),
+    help="When the credential expires and the revocation can be dropped: a time, or 90d from now.",
 )
 @dry_run_option
 @output_option
@@ -70,7 +72,7 @@ def create(
     dry_run: bool,
     output: str,
 ) -> None:
-    """Revoke one credential; sessions that rest on it end within a second."""
+    """Revoke one credential. Sessions that use it are closed within a second."""
     from rivven_cli.access_removal import AccessChange
     from rivven_client.admin.revocations import create_revocation
 
@@ -159,7 +161,7 @@ class _RevocationEffect:
 @output_option
 @pass_session
 def list_(session: CliSession, output: str) -> None:
-    """Certificates and JWTs that no longer count."""
+    """List revoked certificates and JWTs."""
     from rivven_client.admin.revocations import list_revocations
 
     entries = list_revocations(session.admin)
@@ -175,7 +177,7 @@ def list_(session: CliSession, output: str) -> None:
 @output_option
 @pass_session
 def delete(session: CliSession, key: str, yes: bool, dry_run: bool, output: str) -> None:
-    """Take a revocation back."""
+    """Delete a revocation, so that the credential is accepted again."""
     from rivven_client.admin.revocations import delete_revocation
 
     if dry_run:

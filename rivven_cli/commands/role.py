@@ -42,7 +42,7 @@ _description = click.option("--description", default="", metavar="TEXT", help="W
 
 @click.group()
 def role() -> None:
-    """Create roles, and give them to users and groups. Built-in: admin, producer, consumer, readonly."""
+    """Create roles, and grant them to users and groups. Built-in: admin, producer, consumer, readonly."""
 
 
 @role.command("create")
@@ -50,7 +50,13 @@ def role() -> None:
 @_permissions
 @_description
 @click.option("--replace", "replace_", is_flag=True, help="Change the role if it exists.")
-@click.option("--grant", "members", multiple=True, metavar="user:NAME", help="Who gets it; repeatable.")
+@click.option(
+    "--grant",
+    "members",
+    multiple=True,
+    metavar="user:NAME",
+    help="A user or group to grant it to; repeatable.",
+)
 @output_option
 @pass_session
 def create(
@@ -115,7 +121,7 @@ def describe(session: CliSession, name: str, output: str) -> None:
 @output_option
 @pass_session
 def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
-    """Delete a role; nobody has it any more."""
+    """Delete a role, and revoke it from all users and groups."""
     if dry_run:
         source = rest.get_role(session.admin, name)["source"]
         if source != "metadata":
@@ -148,7 +154,7 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
 @output_option
 @pass_session
 def grant(session: CliSession, name: str, members: tuple[str, ...], output: str) -> None:
-    """Give users and groups a role."""
+    """Grant a role to users and groups."""
     changed = _add_members(session, name, members)
     report_done(output, f"granted {name} to {', '.join(changed) or 'nobody new'}", {"granted": changed})
 
@@ -185,7 +191,7 @@ def _add_members(session: CliSession, name: str, members: tuple[str, ...]) -> li
 @output_option
 @pass_session
 def revoke(session: CliSession, name: str, members: tuple[str, ...], dry_run: bool, output: str) -> None:
-    """Take a role from users and groups. Their connections stay; their next request is decided anew."""
+    """Revoke a role from users and groups. This applies from their next request; connections stay open."""
     members = tuple(_stored_member(session, name, member) for member in members)
     if dry_run:
         with _translating_conflicts():

@@ -42,7 +42,7 @@ ready_file_option = click.option(
     "--ready-file",
     type=click.Path(path_type=Path, dir_okay=False),
     metavar="FILE",
-    help="Written once clients are served.",
+    help="A file that is written once the broker serves clients.",
 )
 processes_option = click.option(
     "--processes",
@@ -55,13 +55,15 @@ processes_option = click.option(
 @click.group(invoke_without_command=True)
 @_config
 @click.option(
-    "--dev", is_flag=True, help="Development: certificates, user and client files are made below ./data/dev."
+    "--dev",
+    is_flag=True,
+    help="Development mode: creates certificates, a user and client files in ./data/dev.",
 )
 @click.option(
     "--port",
     type=click.IntRange(0, 65535),
     metavar="N",
-    help="With --dev: another port than 9092; 0 takes a free one.",
+    help="With --dev: the port to use instead of 9092; 0 picks a free one.",
 )
 @data_dir_option
 @ready_file_option
@@ -200,12 +202,12 @@ def init(config_path: Path | None, data_dir: Path | None, admin: str, output: st
 @server.command("reset-password")
 @_config
 @data_dir_option
-@click.option("--user", metavar="NAME", required=True, help="Whose password is lost.")
+@click.option("--user", metavar="NAME", required=True, help="The user whose password is reset.")
 @output_option
 def reset_password(config_path: Path | None, data_dir: Path | None, user: str, output: str) -> int:
     """Give a user of a stopped broker a new password and show it once.
 
-    Without --config it is about the development server of this directory.
+    Without --config it applies to the development server in this directory.
     """
     gc.disable()
     config = _configuration(config_path, config_path is None, data_dir)
@@ -224,14 +226,14 @@ def reset_password(config_path: Path | None, data_dir: Path | None, user: str, o
     type=click.IntRange(1, 2**31 - 1),
     required=True,
     metavar="N",
-    help="The process of `rivven server`.",
+    help="The process id of `rivven server`.",
 )
 @output_option
 def reload(pid: int, output: str) -> None:
-    """Send SIGHUP to a broker on this Linux machine, and fail if it refuses a certificate or another file.
+    """Send SIGHUP to a broker on this Linux machine, and fail if it rejects a certificate or another file.
 
-    It names the changed keys that need a restart, and fails if the configuration would not start.
-    `systemctl reload rivven` runs this. A broker that has a terminal stops on that signal.
+    It names the changed keys that need a restart, and fails if the configuration would not start. `systemctl
+    reload rivven` runs this. A broker that has a terminal stops on that signal.
     """
     from rivven.app.reload_result import request_reload
 
@@ -289,7 +291,7 @@ def _report_reload(found: ReloadAnswer, pid: int, output: str) -> None:
 )
 @output_option
 def health(pid: int, output: str) -> None:
-    """Fail unless the broker of this container has started and is alive: the image's health check."""
+    """Check that this container's broker has started and is alive. This is the image's health check."""
     from rivven_cli.container_health import check_health
 
     health_file = os.environ.get("RIVVEN_HEALTH_FILE")

@@ -19,7 +19,7 @@ _COLUMNS = ("id", "principal", "mechanism", "listener", "address", "client_id", 
 
 @click.group()
 def session() -> None:
-    """List and end the sessions of clients."""
+    """List and close the sessions of clients."""
 
 
 @session.command("list")
@@ -27,7 +27,7 @@ def session() -> None:
 @output_option
 @pass_session
 def list_(session: CliSession, principal: str | None, output: str) -> None:
-    """List who is connected, how they authenticated and until when."""
+    """List who is connected, how they authenticated, and when their sessions expire."""
     everywhere = LiveSessions(session)
     rows = [
         _row(live) for live in everywhere.fetch() if principal is None or _matches_filter(live, principal)
@@ -46,8 +46,10 @@ def list_(session: CliSession, principal: str | None, output: str) -> None:
 def delete(
     session: CliSession, ids: tuple[str, ...], principal: str | None, yes: bool, dry_run: bool, output: str
 ) -> None:
-    """End sessions; answers in flight leave first. The client may connect again: to keep it out, disable the
-    user or revoke its token or certificate."""
+    """Close sessions, after sending the responses in flight.
+
+    The client may reconnect. To prevent that, disable the user, or revoke its token or certificate.
+    """
     from rivven_client.failures import ClientFailed, FailureKind
 
     if bool(ids) == (principal is not None):

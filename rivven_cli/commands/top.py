@@ -42,16 +42,16 @@ OUTAGE_S = 60.0
     type=Time("s", 0.2, 3600),
     default=2.0,
     show_default=True,
-    help="How long one look is from the next.",
+    help="The refresh interval.",
 )
-@click.option("--count", "-n", type=click.IntRange(1), help="End after this many views.")
+@click.option("--count", "-n", type=click.IntRange(1), help="Exit after this many refreshes.")
 @click.option("--internal", is_flag=True, help="Also topics whose name starts with __.")
 @output_option
 @pass_session
 def top(session: CliSession, interval: float, count: int | None, internal: bool, output: str) -> None:
-    """Show the busiest topics, groups with their lag, and who is connected; q ends it.
+    """Show the busiest topics, groups with their lag, and who is connected; q quits.
 
-    Connections are known to Rivven's Admin API only. With -o json each view is one line.
+    Connections are shown only with Rivven's Admin API. With -o json each refresh is one line.
     """
     views = partial(_poll_views, session, interval, count, internal)
     if output != "table":

@@ -72,7 +72,7 @@ def topic() -> None:
     "settings",
     multiple=True,
     metavar="NAME=VALUE",
-    help="As retention.ms=7d or segment.bytes=1GiB; repeatable.",
+    help="A setting, such as retention.ms=7d or segment.bytes=1GiB; repeatable.",
 )
 @click.option("--dry-run", "validate_only", is_flag=True, help="Only check whether it could be created.")
 @output_option
@@ -87,7 +87,7 @@ def create(
     validate_only: bool,
     output: str,
 ) -> None:
-    """Create topics with the same settings. One that is refused does not stop the others."""
+    """Create topics with the same settings. If one fails, the others are still created."""
     from rivven_client.admin.topics import create_topic
 
     config = convert_setting_units(parse_name_values(settings, "--set"))
@@ -122,7 +122,7 @@ def create(
 
 @topic.command("list")
 @click.option("--internal", is_flag=True, help="Also topics whose name starts with __.")
-@click.option("--deleted", is_flag=True, help="The deleted topics that can be restored, and no others.")
+@click.option("--deleted", is_flag=True, help="List only the deleted topics that can be restored.")
 @output_option
 @pass_session
 def list_(session: CliSession, internal: bool, deleted: bool, output: str) -> None:
@@ -213,7 +213,7 @@ def _count_or_auto(context: click.Context, option: click.Parameter, text: str | 
     help="Set a topic setting; repeatable.",
 )
 @click.option(
-    "--unset", "removed", multiple=True, metavar="NAME", help="Go back to the broker's default; repeatable."
+    "--unset", "removed", multiple=True, metavar="NAME", help="Reset to the broker's default; repeatable."
 )
 @click.option(
     "--replication-factor",
@@ -235,7 +235,7 @@ def alter(
     dry_run: bool,
     output: str,
 ) -> None:
-    """Change a topic's settings or its number of replicas; what is not named stays."""
+    """Change a topic's settings or its replication factor. Other settings are unchanged."""
     from rivven_client.admin.topics import alter_topic
 
     changes = convert_setting_units(parse_name_values(settings, "--set"))
@@ -344,14 +344,18 @@ def delete(session: CliSession, names: tuple[str, ...], yes: bool, dry_run: bool
 @click.argument("name")
 @click.option("--as", "new_name", metavar="NEW", help="Its new name; the old one if not given.")
 @_id_option
-@click.option("--allow-new-readers", is_flag=True, help="Also if somebody gains access. For administrators.")
+@click.option(
+    "--allow-new-readers",
+    is_flag=True,
+    help="Restore even if somebody gains access by it. For administrators.",
+)
 @dry_run_option
 @output_option
 @pass_session
 def restore(
     session: CliSession, /, name: str, new_name: str | None, topic_id: str | None, **options: Any
 ) -> None:
-    """Bring back a deleted topic during its grace period, with its records, settings and group offsets."""
+    """Restore a deleted topic during its grace period, with its records, settings and group offsets."""
     from rivven_cli import topic_restore
 
     topic_restore.restore(session, name, new_name, topic_id, **options)
@@ -367,7 +371,7 @@ def restore(
 def purge(
     session: CliSession, name: str, topic_id: str | None, yes: bool, dry_run: bool, output: str
 ) -> None:
-    """End the grace period of the deleted topics of this name. A topic that has the name now stays."""
+    """Permanently remove the deleted topics of this name. A current topic of that name is not affected."""
     from rivven_client.admin.deleted_topics import purge_topic
 
     if dry_run:
@@ -400,9 +404,9 @@ def _warn_of_readers(session: CliSession, names: tuple[str, ...]) -> None:
 @click.option(
     "--before",
     type=Instant(),
-    help="Those before a time: 7d (ago), or 2026-01-31T12:00, in UTC unless a zone follows.",
+    help="Delete the records before a time: 7d (ago), or 2026-01-31T12:00, in UTC unless a zone follows.",
 )
-@click.option("--all", "everything", is_flag=True, help="All records that there are now.")
+@click.option("--all", "everything", is_flag=True, help="Delete all current records.")
 @click.option(
     "--partition",
     "-p",
@@ -410,7 +414,7 @@ def _warn_of_readers(session: CliSession, names: tuple[str, ...]) -> None:
     type=click.IntRange(0),
     multiple=True,
     metavar="N",
-    help="Only there; repeatable.",
+    help="Only this partition; repeatable.",
 )
 @yes_option
 @dry_run_option
@@ -488,7 +492,7 @@ def add_partitions(session: CliSession, name: str, total: int, dry_run: bool, ou
     "--unmask",
     multiple=True,
     metavar="RULE",
-    help="A rule that does not mask the topic for that namespace. You must hold unmask on it.",
+    help="A rule that does not mask the topic for that namespace. You need the unmask permission on it.",
 )
 @output_option
 @pass_session
@@ -532,7 +536,7 @@ def exports(session: CliSession, output: str) -> None:
 @output_option
 @pass_session
 def import_(session: CliSession, source: str, alias: str | None, output: str) -> None:
-    """Give a topic that is exported to this namespace a name in it."""
+    """Import a topic that another namespace has exported to this one."""
     made = rest.create_import(session.admin, source, alias)
     report_done(output, f"{source} is imported as {made['alias']}", made)
 

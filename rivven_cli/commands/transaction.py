@@ -85,8 +85,10 @@ def abort(session: CliSession, name: str, yes: bool, dry_run: bool, output: str)
 
 @transaction.command("delete")
 @click.argument("name", metavar="[ID]", required=False)
-@click.option("--prefix", help="Instead of one id, all that begin like this.")
-@click.option("--unused-for", type=DURATION_MS, help="With --prefix: only ids this long unused: 30m, 2d.")
+@click.option("--prefix", help="Instead of one id, all ids with this prefix.")
+@click.option(
+    "--unused-for", type=DURATION_MS, help="With --prefix: only ids that were unused for this long: 30m, 2d."
+)
 @yes_option
 @dry_run_option
 @output_option

@@ -37,13 +37,16 @@ GENERATED_ITERATIONS = 8_192  # 256 random bits need no slow hash, and clients p
 ALL_LOGINS = ("password", "token", "exchanged")
 """The credentials by which a local user has sessions."""
 
-generate_option = click.option("--generate", is_flag=True, help="Make a random password and show it once.")
+generate_option = click.option(
+    "--generate", is_flag=True, help="Generate a random password and show it once."
+)
 mechanism_option = click.option(
     "--mechanism",
     "mechanisms",
     multiple=True,
     type=click.Choice(MECHANISMS, case_sensitive=False),
-    help="Repeatable; both by default. An old password is removed from the other.",
+    help="A SCRAM mechanism; repeatable, both by default. The old password of an omitted mechanism is "
+    "removed.",
 )
 iterations_option = click.option(
     "--iterations",
@@ -78,7 +81,7 @@ def create(
     replace_: bool,
     output: str,
 ) -> None:
-    """Create a user, and name the ACLs and roles that already apply. Without any, it may do nothing."""
+    """Create a user, and list the ACLs and roles that already apply. Without any, it has no permissions."""
     name = plain_name(session, "User", name)
     groups = _plain_group_names(session, groups)
     password = _password(password_file, generate)
@@ -127,7 +130,7 @@ def passwd(
     dry_run: bool,
     output: str,
 ) -> None:
-    """Give a user a new password; its sessions end."""
+    """Change a user's password, and close its sessions."""
     name = existing_user(session, name)
     password = _password(password_file, generate or (dry_run and password_file is None))
     if not _exists(session, name):
@@ -148,7 +151,7 @@ def passwd(
 @output_option
 @pass_session
 def list_(session: CliSession, output: str) -> None:
-    """List users and the mechanisms they can log in with."""
+    """List users and their authentication mechanisms."""
     from rivven_client.admin.security import list_users
 
     rows = [
@@ -168,7 +171,7 @@ def list_(session: CliSession, output: str) -> None:
 @output_option
 @pass_session
 def describe(session: CliSession, name: str, output: str) -> None:
-    """Show a user: enabled or not, super user or not, groups, roles of the users file, mechanisms."""
+    """Show a user's state, super user status, groups, roles from the users file, and mechanisms."""
     name = existing_user(session, name)
     show_one(output, rest.get_user(session.admin, name))
 
@@ -178,7 +181,7 @@ def describe(session: CliSession, name: str, output: str) -> None:
 @output_option
 @pass_session
 def enable(session: CliSession, name: str, output: str) -> None:
-    """Let a disabled user log in again."""
+    """Enable a disabled user."""
     name = existing_user(session, name)
     report_done(output, f"user {name} enabled", _alter(session, name, {"enabled": True}))
 
@@ -189,7 +192,7 @@ def enable(session: CliSession, name: str, output: str) -> None:
 @output_option
 @pass_session
 def disable(session: CliSession, name: str, dry_run: bool, output: str) -> None:
-    """Keep a user out without deleting it; its sessions end, and its tokens are revoked."""
+    """Disable a user without deleting it. Its sessions are closed, and its tokens are revoked."""
     name = existing_user(session, name)
     if dry_run:
         _dry_run(session, name, {"enabled": False})
@@ -210,8 +213,10 @@ def disable(session: CliSession, name: str, dry_run: bool, output: str) -> None:
 @output_option
 @pass_session
 def demote(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
-    """Make a super user one like others: ACLs and roles then say what it may do. Those that
-    authorization.super_users names stay what they are."""
+    """Turn a super user into an ordinary user, to whom ACLs and roles apply.
+
+    Users that are listed in authorization.super_users remain super users.
+    """
     name = existing_user(session, name)
     if dry_run:
         _dry_run(session, name, {"super_user": False})
@@ -226,15 +231,20 @@ def demote(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
 
 @user.command("groups")
 @click.argument("name")
-@click.option("--add", multiple=True, metavar="GROUP", help="Repeatable.")
-@click.option("--remove", multiple=True, metavar="GROUP", help="Repeatable; sessions of the user end.")
+@click.option("--add", multiple=True, metavar="GROUP", help="A group to add. Repeatable.")
+@click.option(
+    "--remove",
+    multiple=True,
+    metavar="GROUP",
+    help="A group to remove. Repeatable; closes the user's sessions.",
+)
 @dry_run_option
 @output_option
 @pass_session
 def groups(
     session: CliSession, name: str, add: tuple[str, ...], remove: tuple[str, ...], dry_run: bool, output: str
 ) -> None:
-    """Change the groups of a user. Its sessions end, and clients log in again."""
+    """Change the groups of a user. Its sessions are closed, and clients authenticate again."""
     name = existing_user(session, name)
     add = _plain_group_names(session, add)
     # An older version may have stored a group with its prefix.
@@ -267,7 +277,7 @@ def groups(
 @output_option
 @pass_session
 def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
-    """Delete a user; its sessions, tokens and roles end. ACLs that name it stay; see `rivven acl delete`."""
+    """Delete a user with its sessions, tokens and role grants. Its ACLs are kept; see `rivven acl delete`."""
     name = existing_user(session, name)
     if dry_run:
         from rivven_client.admin import dry_runs

@@ -60,7 +60,7 @@ def _read(file: Path, limit: int) -> bytes:
 @click.argument("name", type=_FILE)
 @output_option
 def keygen(name: Path, output: str) -> None:
-    """Make a vendor's keys NAME.key and NAME.pub. No file is overwritten."""
+    """Generate a vendor's keys NAME.key and NAME.pub. No file is overwritten."""
     from rivven_shared import wasm_signatures as signatures
 
     private, key_file, public_file = os.urandom(32), Path(f"{name}.key"), Path(f"{name}.pub")
@@ -124,7 +124,7 @@ def sign(
 
 @wasm.command("trust")
 @click.argument("file", type=_FILE)
-@click.option("--name", help="For people; by default the file's name.")
+@click.option("--name", help="A display name; by default the file's name.")
 @output_option
 @pass_session
 def trust(session: CliSession, file: Path, name: str | None, output: str) -> None:
@@ -210,7 +210,9 @@ def delete(session: CliSession, name: str, version: int, dry_run: bool, output: 
 @wasm.command("revoke")
 @click.argument("module")
 @click.option("--version", type=_VERSION, help="Only this version; by default all that were imported.")
-@click.option("--reason", default="", metavar="TEXT", help="For people and the audit trail.")
+@click.option(
+    "--reason", default="", metavar="TEXT", help="A comment, which is also recorded in the audit trail."
+)
 @click.option("-y", "--yes", is_flag=True, help="Do not ask before revoking several versions.")
 @dry_run_option
 @output_option
@@ -218,7 +220,7 @@ def delete(session: CliSession, name: str, version: int, dry_run: bool, output: 
 def revoke(
     session: CliSession, module: str, version: int | None, reason: str, yes: bool, dry_run: bool, output: str
 ) -> None:
-    """Revoke a module for ever, under any name. MODULE is its name or its SHA-256."""
+    """Revoke a module permanently, under any name. MODULE is its name or its SHA-256."""
     from rivven_client.admin.wasm import digests_of
 
     is_digest = version is None and re.fullmatch("[0-9a-fA-F]{64}", module)

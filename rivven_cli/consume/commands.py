@@ -45,13 +45,15 @@ _NO_IDS: Ids = {}
     help="Read as a member of this group, and commit what was shown.",
 )
 @click.option("--partition", "-p", type=click.IntRange(0), help="Read only this partition.")
-@click.option("--count", "-n", type=click.IntRange(1), help="End after this many records.")
+@click.option("--count", "-n", type=click.IntRange(1), help="Exit after this many records.")
 @click.option(
-    "--exit-at-end", is_flag=True, help="End at the records that exist now, or at an open transaction."
+    "--exit-at-end",
+    is_flag=True,
+    help="Exit after the last record that exists now, or at an open transaction.",
 )
 @click.option("--follow", is_flag=True, help="Wait for new records (the default without --exit-at-end).")
 @click.option(
-    "--grep", metavar="PATTERN", help="Only records whose value or key has this regular expression."
+    "--grep", metavar="PATTERN", help="Only records whose value or key matches this regular expression."
 )
 @click.option(
     "--format",
@@ -92,7 +94,7 @@ def consume(
     context: str,
     output: str,
 ) -> None:
-    """Show the records of TOPICS: from now on, unless told where to start."""
+    """Print the records of TOPICS. By default only new records are shown."""
     if sum((from_beginning, offset is not None, since is not None)) > 1:
         raise click.UsageError("--from-beginning, --offset and --since exclude each other.")
     if follow and exit_at_end:

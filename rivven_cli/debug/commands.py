@@ -42,10 +42,10 @@ def debug() -> None:
 @output_option
 @pass_session
 def bundle(session: CliSession, file: str | None, nodes: tuple[int, ...], output: str) -> None:
-    """Write one archive of all nodes for whoever helps you.
+    """Write a support archive that covers all nodes.
 
-    It has versions, configuration, status, metrics, recent log lines and stalls, but no secret and no record.
-    A node that does not answer is named in it.
+    It contains versions, configuration, status, metrics, recent log lines and stalls, but no secrets and no
+    records. It lists the nodes that did not respond.
     """
     from rivven_cli.debug.bundle import check_target, gather, write
     from rivven_cli.debug.nodes import DebugNodes
@@ -84,7 +84,7 @@ def list_(session: CliSession, nodes: tuple[int, ...], output: str) -> None:
     "--for",
     "duration_ms",
     type=Time("ms", 1, whole=True, bare=False),
-    help="Fall back after this time, such as 10m. By default the level lasts until a restart.",
+    help="Revert after this time, such as 10m. By default the level lasts until a restart.",
 )
 @_node_option
 @output_option
@@ -110,7 +110,7 @@ def alter(
 @output_option
 @pass_session
 def reset(session: CliSession, loggers: tuple[str, ...], nodes: tuple[int, ...], output: str) -> None:
-    """Take changes back, by default of all loggers on all nodes."""
+    """Reset changed log levels, by default of all loggers on all nodes."""
     _change_and_show_levels(session, nodes, {"level": None, "loggers": loggers}, loggers or ("root",), output)
 
 

@@ -58,15 +58,15 @@ _CURES = {
 @output_option
 @pass_session
 def doctor(session: CliSession, topic: str | None, output: str) -> int:
-    """Find out what keeps a client from working, and the cure.
+    """Diagnose why a client does not work, and show how to fix it.
 
-    Tries name, port, TLS, login, metadata, the brokers that the metadata names, a record there and back, and
-    the clocks. The record goes to a topic made and removed for it, or to --topic. It also tries the
-    rights on the file's group.id and transactional.id, without disturbing the clients that use them.
+    It checks the host name, port, TLS, authentication, metadata, the advertised brokers, the round trip of a
+    record, and the clocks. The record goes to a temporary topic, or to --topic. It also checks the
+    permissions for the file's group.id and transactional.id, without disturbing the clients that use them.
 
-    For an administrator it also shows how long each node's syncs take, says when a disk is the limit, and
-    searches the audit trail for live tokens. Each node also checks whether it would start again, and
-    whether it runs its configuration.
+    For an administrator it also shows each node's sync latency, reports when a disk is the bottleneck, and
+    searches the audit trail for valid tokens. Each node also checks whether it would start again, and whether
+    it runs the configuration in its file.
     """
     connection = session.connection
     ids, profile = session.client_ids(), connection.profile

@@ -117,7 +117,7 @@ def list_orders(session: CliSession, output: str) -> None:
 @output_option
 @pass_session
 def describe(session: CliSession, order: str, wait: bool, output: str) -> int:
-    """Show an order's progress, and for whom it waits.
+    """Show an order's progress, and what it is waiting for.
 
     With --wait the exit code is 0 only for a complete order, and 9 for one that needs tombstones.
     """
@@ -161,13 +161,17 @@ def describe(session: CliSession, order: str, wait: bool, output: str) -> int:
 
 @erase.command("cancel")
 @_order_argument
-@click.option("--abandon", is_flag=True, help="End an order that has started. What is gone stays gone.")
+@click.option(
+    "--abandon",
+    is_flag=True,
+    help="Stop an order that has started. Records that are already erased are not restored.",
+)
 @yes_option
 @dry_run_option
 @output_option
 @pass_session
 def cancel(session: CliSession, order: str, abandon: bool, yes: bool, dry_run: bool, output: str) -> None:
-    """Cancel an order during its wait."""
+    """Cancel an order during its waiting period."""
     if dry_run:
         rest.cancel_erasure(session.admin.dry_run(), order, abandon)
         report_dry_run(output, f"cancel order {order}", {"id": order})
@@ -200,10 +204,10 @@ def tombstones(
     output: str,
     **selectors: Any,
 ) -> int:
-    """After an order's wait, delete its keys in compacted topics.
+    """After an order's waiting period, delete its keys in compacted topics.
 
-    A key that has got a newer value stays, unless you name the people again and that value matches too.
-    The command may be interrupted, and repeated. The exit code is 9 if a topic still lacks its tombstones.
+    A key that has a newer value is kept, unless you name the people again and that value matches too. The
+    command may be interrupted and repeated. The exit code is 9 if a topic still lacks its tombstones.
     """
     from rivven_client.erasure.tombstones import TombstoneRun
 
@@ -303,7 +307,7 @@ def export_public_key(session: CliSession, output: str) -> None:
 )
 @output_option
 def verify(file: Path, public_key: Path, output: str) -> None:
-    """Check an order's certificate, without a broker. Ends with code 16 when it proves nothing."""
+    """Verify an order's certificate, without a broker. Exits with code 16 if it is not valid."""
     from rivven.keys.shredding import certificate as certificates
 
     with file.open("rb") as opened:

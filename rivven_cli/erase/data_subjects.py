@@ -65,7 +65,7 @@ _OPTIONS = (
         "--keyring",
         type=click.Path(path_type=Path, exists=True, dir_okay=False),
         metavar="FILE",
-        help="The keyring that opens sealed payloads.",
+        help="The keyring that decrypts encrypted payloads.",
     ),
     click.option(
         "--context", default="", metavar="NAME", help="The context of the registry that has the schemas."

@@ -80,8 +80,9 @@ def reapply(
 ) -> int:
     """After a restore, erase the records of certificates again.
 
-    A CERTIFICATE is a file, or a folder with *.json files at any depth. Only records that are proved to be
-    the same are ordered, with their dead letters. Ends with code 9 when others may be back too.
+    A CERTIFICATE is a file, or a folder with *.json files at any depth. Only records that are proven to be
+    the same are erased, with their dead letters. Exits with code 9 if the restore may have brought back other
+    erased records too.
     """
     from rivven_client.erasure.calls import submit_repeated_orders
     from rivven_client.erasure.certificate_check import CertificateCheck

@@ -41,11 +41,11 @@ if TYPE_CHECKING:
     type=click.Choice(("stop", "keep", "erase")),
     default="stop",
     show_default=True,
-    help="What becomes of records that cannot be searched.",
+    help="What to do with records that cannot be searched.",
 )
 @click.option("--dead-letters/--no-dead-letters", default=True, help="Search dead-letter topics too.")
 @click.option("--ticket", default="", metavar="TEXT", help="Your reference, which the certificate shows.")
-@click.option("--even-if-empty", is_flag=True, help="Place an order although nothing matches.")
+@click.option("--even-if-empty", is_flag=True, help="Place an order even if nothing matches.")
 @click.option("--show-matches", is_flag=True, help="List the offsets of the matches, and of near misses.")
 @yes_option
 @dry_run_option
@@ -70,7 +70,7 @@ def records(
     """Find people's records, show them, and order their erasure.
 
     A record matches if any option does, and each may be repeated. An ID of @FILE is a list with one on each
-    line, and @- reads it from standard input. The search runs here: the broker gets only offsets.
+    line, and @- reads it from standard input. The search runs on this machine: the broker gets only offsets.
     """
     from rivven_client.erasure.search import RecordSearch
 

@@ -86,7 +86,7 @@ _signing = click.option(
 
 @click.group()
 def keys() -> None:
-    """Keys of encrypted storage: make, list, rotate, rewrap, re-encrypt, shred."""
+    """Manage the keys of encrypted storage: create, list, rotate, rewrap, re-encrypt, shred."""
 
 
 keys.add_command(passphrase)
@@ -104,10 +104,10 @@ keys.add_command(passphrase)
 @data_dir_option
 @output_option
 def init(config_path: Path, data_dir: Path | None, output: str) -> None:
-    """Make the keys of a stopped broker: keyring, key store and the data directory's encryption.key.
+    """Create the keys of a stopped broker: keyring, key store and the data directory's encryption.key.
 
-    Nothing that exists is replaced: where there are keys already it refuses. A broker that starts with
-    encryption on does the same by itself.
+    It replaces nothing, and fails if keys already exist. A broker that starts with encryption enabled does
+    the same by itself.
     """
     config = load_config_and_data_dir(config_path, data_dir)
     from rivven.app.first_key_setup import make_keys
@@ -124,7 +124,7 @@ def init(config_path: Path, data_dir: Path | None, output: str) -> None:
 
 
 @keys.command("list")
-@click.option("--topics", is_flag=True, help="Topics and their keys instead.")
+@click.option("--topics", is_flag=True, help="List topics and their keys instead.")
 @output_option
 @pass_session
 def list_(session: CliSession, topics: bool, output: str) -> None:
@@ -152,23 +152,25 @@ def list_(session: CliSession, topics: bool, output: str) -> None:
 
 
 @keys.command("rotate")
-@click.option("--key", "name", default="", metavar="NAME", help="A key by its name; the configured one else.")
+@click.option(
+    "--key", "name", default="", metavar="NAME", help="The name of the key; by default the configured one."
+)
 @click.option(
     "--signing",
     type=click.Choice(SIGNERS, case_sensitive=False),
-    help="The signing key of audit log or certificates.",
+    help="Rotate the signing key of the audit log or of erasure certificates.",
 )
 @click.option(
     "--secret",
     type=click.Choice(SECRETS, case_sensitive=False),
-    help="A secret of the broker, encrypted or not.",
+    help="Rotate a secret of the broker. This also works without encryption.",
 )
 @output_option
 @pass_session
 def rotate(session: CliSession, name: str, signing: str | None, secret: str | None, output: str) -> None:
-    """Make a new key-encryption key, and say when it takes effect.
+    """Create a new key-encryption key, and show when it takes effect.
 
-    With key_source file, --key with a new name makes a key for topics to name in encryption.key.
+    With key_source file, --key with a new name creates a key that topics can select with encryption.key.
     """
     if sum(map(bool, (name, signing, secret))) > 1:
         raise click.UsageError("--key, --signing and --secret exclude each other.")
@@ -211,15 +213,19 @@ keys.add_command(move)
 
 @keys.command("reencrypt")
 @click.option("--topic", metavar="NAME", shell_complete=topics, help="The topic.")
-@click.option("--plain", is_flag=True, help="Every encrypted topic with plain data, the broker's own too.")
+@click.option(
+    "--plain",
+    is_flag=True,
+    help="Every encrypted topic that still has plaintext data, including internal topics.",
+)
 @click.option("--wait/--no-wait", "follow", default=False, help="Show the progress until it is finished.")
 @output_option
 @pass_session
 def reencrypt(session: CliSession, topic: str | None, plain: bool, follow: bool, output: str) -> int:
-    """Rewrite a topic under a new topic key, in the background; also what was stored in plain.
+    """Re-encrypt a topic, including its plaintext data, with a new topic key in the background.
 
-    It goes on after a restart of the broker. `--wait` on a topic that is being re-encrypted starts nothing
-    anew.
+    The work continues after a restart of the broker. If the topic is already being re-encrypted, `--wait`
+    only waits.
     """
     if plain == (topic is not None):
         raise click.UsageError("Give either --topic or --plain.")
@@ -242,10 +248,10 @@ def reencrypt(session: CliSession, topic: str | None, plain: bool, follow: bool,
 @output_option
 @pass_session
 def start_over(session: CliSession, topic: str, yes: bool, dry_run: bool, output: str) -> None:
-    """Give a topic whose keys are lost new ones, so that it can be written again.
+    """Create new keys for a topic whose keys are lost, so that it can be written again.
 
-    Without its keys a topic takes and gives nothing: they may be in another copy of the key store. This gives
-    up what was sealed under them.
+    Without its keys a topic cannot be read or written. First look for them in other copies of the key store:
+    this command abandons all data that was encrypted with them.
     """
     if dry_run:
         rest.start_over(session.admin.dry_run(), topic)
@@ -262,7 +268,7 @@ def start_over(session: CliSession, topic: str, yes: bool, dry_run: bool, output
     "--accept-plaintext-history",
     "accept",
     is_flag=True,
-    help="Although some of it was stored unencrypted, where this does not reach.",
+    help="Continue even if some data was stored unencrypted. Shredding does not protect that data.",
 )
 @click.option(
     "--certificate",
@@ -281,8 +287,8 @@ def shred(
     """Delete a topic and destroy its keys, so that no copy of the data directory can be read again.
 
     Everything else is wrapped under a fresh key-encryption key, and the older ones are destroyed at the
-    provider: backups of the key store from before are of no use afterwards. Each deleted topic of that name
-    that is still kept gets a certificate of its own, which is written beside the first.
+    provider: earlier backups of the key store become unusable. Each deleted topic of that name that is still
+    kept gets a certificate of its own, which is written beside the first.
     """
     body = {"topic": topic, "accept_plaintext_history": accept}
     target = require_unused_path(file or Path(f"erasure-{topic}.json"))
@@ -339,7 +345,7 @@ def certificate(session: CliSession, id_: str, file: Path, output: str) -> None:
 )
 @output_option
 def verify_certificate(file: Path, public_key: Path, output: str) -> None:
-    """Check an erasure certificate, without a broker. Ends with code 16 when it proves nothing."""
+    """Verify an erasure certificate, without a broker. Exits with code 16 if it is not valid."""
     from rivven.keys.shredding.certificate import CERTIFICATE_BYTES_MAX, CertificateRefused, verify_with_parts
 
     try:
@@ -387,7 +393,7 @@ def verify_certificate(file: Path, public_key: Path, output: str) -> None:
 
 @keys.command("export-public-key")
 @_signing
-@click.option("--key-id", metavar="ID", help="An older key; the present one else.")
+@click.option("--key-id", metavar="ID", help="The id of an older key; by default the current key.")
 @output_option
 @pass_session
 def export_public_key(session: CliSession, signing: str, key_id: str | None, output: str) -> None:

@@ -23,11 +23,11 @@ NodeMove = dict[str, Any]
 @output_option
 @pass_session
 def move(session: CliSession, dry_run: bool, output: str) -> int:
-    """Move the keys to another key provider, while the broker serves; no record is rewritten.
+    """Move the keys to another key provider, while the broker runs; no record is rewritten.
 
     First name the new provider in each node's configuration file, and put the old one's settings under
-    storage.encryption.previous. No restart is needed. Ends with code 9 while a node, an erasure or the backup
-    in the bucket still needs the old provider; run it again then.
+    storage.encryption.previous. No restart is needed. Exits with code 9 while a node, an erasure or the
+    backup in the bucket still needs the old provider; in that case, run it again later.
     """
     admin = session.admin_with_timeout(MOVE_SECONDS)
     result = rest.move_keys(admin.dry_run() if dry_run else admin)

@@ -25,7 +25,9 @@ BACKUPS = (
 
 
 @click.command("passphrase")
-@click.option("--remove", is_flag=True, help="Leave the keyring unsealed. The setting must be gone.")
+@click.option(
+    "--remove", is_flag=True, help="Leave the keyring without a passphrase. Remove the setting first."
+)
 @click.option(
     "--config",
     "config_path",
@@ -53,9 +55,9 @@ def passphrase(
 ) -> None:
     """Set, change or remove the keyring's passphrase, to match storage.encryption.file.passphrase.
 
-    First put the new passphrase where that setting points. Every running node then reads its configuration
-    anew, and needs no old passphrase. A stopped broker does need it, and --config. Keep the old passphrase
-    until the command has succeeded.
+    First put the new passphrase where that setting points. Every running node then rereads its configuration,
+    and does not need the old passphrase. A stopped broker needs the old passphrase and --config. Keep the old
+    passphrase until the command has succeeded.
     """
     if config_path is not None:
         keyrings = _seal_stopped_broker(config_path, data_dir, old_file, remove)

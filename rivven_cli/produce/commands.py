@@ -67,12 +67,12 @@ if TYPE_CHECKING:
 )
 @click.option("--tombstone", is_flag=True, help="Write one record with --key and no value.")
 @click.option("--encode", is_flag=True, help="Values are JSON: encode them by the schema of TOPIC-value.")
-@click.option("--subject", metavar="NAME", help="The same by the schema of this subject.")
+@click.option("--subject", metavar="NAME", help="Encode values by the schema of this subject.")
 @click.option(
     "--schema-version", type=click.IntRange(1), help="The version for values; by default the latest."
 )
 @click.option("--encode-keys", is_flag=True, help="Keys are JSON: encode them by the schema of TOPIC-key.")
-@click.option("--key-subject", metavar="NAME", help="The same by the schema of this subject.")
+@click.option("--key-subject", metavar="NAME", help="Encode values by the schema of this subject.")
 @click.option(
     "--context", default="", metavar="NAME", help="The context of the registry that has the schemas."
 )

@@ -50,13 +50,13 @@ _FORMATS = (*FORMATS, "csv", "parquet")
 @click.option(
     "--file",
     type=click.Path(dir_okay=False, readable=False, path_type=Path),
-    help="Write to this file, which appears or is replaced only when the result is whole.",
+    help="Write to this file, which appears or is replaced only when the result is complete.",
 )
 @click.option(
     "-o",
     "--output",
     type=click.Choice(_FORMATS, case_sensitive=False),
-    help="Output format. The default is the ending of --file, or else table.",
+    help="Output format. By default it follows the extension of --file, or else is table.",
 )
 @pass_session
 def query(

@@ -103,10 +103,13 @@ _file_option = click.option(
     "-f", "--file", type=click.File("rb"), required=True, help="A YAML file, or - for stdin."
 )
 _revision_option = click.option(
-    "--revision", type=click.IntRange(0), metavar="N", help="Only if this revision is in force."
+    "--revision", type=click.IntRange(0), metavar="N", help="Only if this revision is the current one."
 )
 _lift_option = click.option(
-    "--lift", multiple=True, metavar="RULE", help="This mask is meant to be lifted, or * for all; repeatable."
+    "--lift",
+    multiple=True,
+    metavar="RULE",
+    help="Confirm that this mask is to be removed, or * for all; repeatable.",
 )
 
 _Send = Callable[[int | None, Sequence[str], bool], dict[str, Any]]
@@ -194,7 +197,7 @@ def apply(session: CliSession, /, file: BinaryIO, output: str, **options: Any) -
 @output_option
 @pass_session
 def create(session: CliSession, /, file: BinaryIO, output: str, **options: Any) -> None:
-    """Add the rules of a file, or replace those of the same names. The other rules stay."""
+    """Add the rules of a file, or replace those of the same names. Other rules are unchanged."""
     from rivven_client.admin.data_rules import patch_rules
 
     with _rules_in(file) as documents:
@@ -208,7 +211,7 @@ def create(session: CliSession, /, file: BinaryIO, output: str, **options: Any) 
 @output_option
 @pass_session
 def delete(session: CliSession, /, names: tuple[str, ...], output: str, **options: Any) -> None:
-    """Delete rules by name, which lifts their masks. The other rules stay."""
+    """Delete rules by name, which removes their masks. Other rules are unchanged."""
     from rivven_client.admin.data_rules import patch_rules
 
     _change(session, output, partial(patch_rules, session.admin, (), names), **options)
@@ -249,18 +252,24 @@ def history(session: CliSession, output: str) -> None:
 @output_option
 @pass_session
 def rollback(session: CliSession, /, revision: int, output: str, **options: Any) -> None:
-    """Put the rules of an earlier revision in force. What was masked on write stays masked."""
+    """Restore the rules of an earlier revision. Records that were masked on write stay masked."""
     from rivven_client.admin.data_rules import roll_back
 
     _change(session, output, partial(roll_back, session.admin, revision), **options)
 
 
 @rules.command("test")
-@click.option("-f", "--file", type=click.File("rb"), help="Rules in YAML; by default those in force.")
-@click.option("--topic", required=True, help="The topic whose newest records are tried.")
+@click.option("-f", "--file", type=click.File("rb"), help="Rules in YAML; by default the current rules.")
+@click.option("--topic", required=True, help="The topic whose newest records are tested.")
 @click.option("--as", "as_", metavar="user:NAME", help="The reader; by default one who may unmask nothing.")
 @click.option("--value", "values", multiple=True, help="Try this value instead of stored ones; repeatable.")
-@click.option("--limit", type=click.IntRange(1, 100), default=10, show_default=True, help="Stored records.")
+@click.option(
+    "--limit",
+    type=click.IntRange(1, 100),
+    default=10,
+    show_default=True,
+    help="The number of stored records to test.",
+)
 @output_option
 @pass_session
 def test(

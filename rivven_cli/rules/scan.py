@@ -15,7 +15,7 @@ _COLUMNS = ("field", "pattern", "severity", "count")
 
 @click.command("scan")
 @click.argument("topic")
-@click.option("--resume", default="", metavar="PLACE", help="Go on where an interrupted scan has stopped.")
+@click.option("--resume", default="", metavar="PLACE", help="Resume an interrupted scan.")
 @output_option
 @pass_session
 def scan(session: CliSession, topic: str, resume: str, output: str) -> None:

@@ -48,8 +48,8 @@ LEVELS = (
 MODES = ("READWRITE", "READONLY", "READONLY_OVERRIDE", "IMPORT")
 
 context_option = click.option("--context", default="", metavar="NAME", help="Act in this context.")
-deleted_option = click.option("--deleted", is_flag=True, help="Include what is deleted, but not for good.")
-reset_option = click.option("--reset", is_flag=True, help="Remove the setting, so that the default holds.")
+deleted_option = click.option("--deleted", is_flag=True, help="Include soft-deleted subjects and versions.")
+reset_option = click.option("--reset", is_flag=True, help="Remove the setting, so that the default applies.")
 
 
 def _file_options(command: Command) -> Command:
@@ -60,7 +60,7 @@ def _file_options(command: Command) -> Command:
             "--type",
             "type_",
             type=click.Choice(["avro", "protobuf", "json"], case_sensitive=False),
-            help="By default the file's ending says it: .avsc, .proto or .json.",
+            help="By default it follows the file's extension: .avsc, .proto or .json.",
         ),
         click.option(
             "--reference",
@@ -85,7 +85,7 @@ schema.add_command(import_)
 
 
 @schema.command("list")
-@click.option("--prefix", default="", metavar="TEXT", help="Only subjects that begin so.")
+@click.option("--prefix", default="", metavar="TEXT", help="Only subjects with this prefix.")
 @deleted_option
 @context_option
 @output_option
@@ -203,7 +203,7 @@ def check(
     context: str,
     output: str,
 ) -> None:
-    """Say whether SUBJECT would take FILE, and change nothing. Exits with 16 if it would not."""
+    """Check whether FILE could be added to SUBJECT, without changing anything. Exits with code 16 if not."""
     subject = _qualified_subject(context, subject)
     body = _request_body(session, subject, file, type_, references)
     reasons = session.registry.incompatibilities(subject, body, version, normalize=normalize)
@@ -276,7 +276,7 @@ def diff(
 @schema.command()
 @click.argument("subject")
 @click.option("--version", type=click.IntRange(1), help="Only this version.")
-@click.option("--permanent", is_flag=True, help="Also forget the ids: their records cannot be decoded again.")
+@click.option("--permanent", is_flag=True, help="Also delete the ids: their records cannot be decoded again.")
 @context_option
 @yes_option
 @dry_run_option
@@ -345,7 +345,7 @@ def compatibility(
 @schema.command()
 @click.argument("subject", required=False)
 @click.option("--set", "wanted", type=click.Choice(MODES, case_sensitive=False), help="The new mode.")
-@click.option("--force", is_flag=True, help="Allow IMPORT although there are schemas already.")
+@click.option("--force", is_flag=True, help="Allow IMPORT even if schemas already exist.")
 @reset_option
 @context_option
 @output_option

@@ -24,13 +24,11 @@ _FILE = click.Path(exists=True, dir_okay=False)
 
 
 @click.command("import")
-@click.option(
-    "--from", "url", required=True, metavar="URL", help="The other registry, as its clients name it."
-)
+@click.option("--from", "url", required=True, metavar="URL", help="The URL of the other registry.")
 @click.option("--from-user", metavar="NAME", help="A user or API key of the other registry.")
 @click.option("--from-password-file", type=_SECRET, help="Its password or secret (- is standard input).")
 @click.option("--from-token-file", type=_SECRET, help="A bearer token instead (- is standard input).")
-@click.option("--from-ca", type=_FILE, help="The authority of its certificate, if the system lacks it.")
+@click.option("--from-ca", type=_FILE, help="The CA of its certificate, if the system does not trust it.")
 @click.option("--from-certificate", type=_FILE, help="A client certificate with its key, as PEM.")
 @click.option("--keep-settings", is_flag=True, help="Where settings differ, keep those of this registry.")
 @click.option("--dry-run", is_flag=True, help="Compare the registries, and change nothing.")

@@ -44,21 +44,25 @@ _network_option = click.option(
     "networks",
     multiple=True,
     metavar="CIDR",
-    help="Its clients come only from here. Repeatable.",
+    help="Allow its clients only from this network. Repeatable.",
 )
 _region_option = click.option(
-    "--region", "regions", multiple=True, metavar="NAME", help="Its data may be only here. Repeatable."
+    "--region",
+    "regions",
+    multiple=True,
+    metavar="NAME",
+    help="Allow its data only in this region. Repeatable.",
 )
 _rotation_option = click.option(
     "--key-rotation-days", type=Time("d", whole=True), help="How often its key is rotated."
 )
-_display_name_option = click.option("--display-name", metavar="TEXT", help="What people call it.")
+_display_name_option = click.option("--display-name", metavar="TEXT", help="The tenant's display name.")
 _audit_days_option = click.option(
     "--audit-days", type=Time("d", 1, whole=True), help="How long its own audit trail is kept."
 )
 _audit_bytes_option = click.option("--audit-bytes", type=Size(1), help="How large that trail may grow.")
 _invite_option = click.option(
-    "--invite", is_flag=True, help="Print a token with which the tenant makes its administrator itself."
+    "--invite", is_flag=True, help="Print a token with which the tenant creates its own administrator."
 )
 
 
@@ -171,7 +175,7 @@ def describe(session: CliSession, name: str, output: str) -> None:
 @output_option
 @pass_session
 def usage(session: CliSession, name: str, output: str) -> None:
-    """Show what a tenant, or TENANT/NAMESPACE, uses in the whole cluster, beside its quotas."""
+    """Show the cluster-wide usage and the quotas of a tenant, or of TENANT/NAMESPACE."""
     from rivven_client.admin.tenants import usage_of
 
     found = usage_of(session.admin, name)
@@ -221,7 +225,7 @@ def alter(
     audit_bytes: int | None,
     output: str,
 ) -> None:
-    """Change a tenant's quotas, networks, regions or the limits of its trail. What is not named stays."""
+    """Change a tenant's quotas, networks, regions or audit limits. Other settings are unchanged."""
     if networks and any_network:
         raise click.UsageError("--network and --any-network exclude each other.")
     if regions and any_region:
@@ -247,7 +251,7 @@ def alter(
 @output_option
 @pass_session
 def suspend(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
-    """Keep all of a tenant's clients out. Their sessions end, and its data stays."""
+    """Block all of a tenant's clients. Their sessions are closed, and its data is kept."""
     if dry_run:
         rest.suspend_tenant(session.admin.dry_run(), name)
         report_dry_run(output, f"suspend tenant {name}, and end its sessions", {"name": name})
@@ -261,7 +265,7 @@ def suspend(session: CliSession, name: str, yes: bool, dry_run: bool, output: st
 @output_option
 @pass_session
 def resume(session: CliSession, name: str, output: str) -> None:
-    """Let a suspended tenant's clients in again."""
+    """Allow a suspended tenant's clients to connect again."""
     report_done(output, f"tenant {name} resumed", rest.resume_tenant(session.admin, name))
 
 
@@ -275,9 +279,9 @@ def resume(session: CliSession, name: str, output: str) -> None:
 def recover_admin(
     session: CliSession, /, name: str, invite: bool, yes: bool, output: str, **admins: Any
 ) -> None:
-    """Give a tenant an administrator again. The tenant's own audit trail shows that you did.
+    """Restore a tenant's administrator. This is recorded in the tenant's own audit trail.
 
-    The user is made, or is enabled and gets a new password.
+    The user is created, or is enabled and gets a new password.
     """
     _confirm_on_a_terminal(f"Make a way into tenant {name}?", yes)
     _set_administrators(
@@ -302,7 +306,7 @@ def recover_admin(
 @output_option
 @pass_session
 def initialize(session: CliSession, /, name: str, invitation_file: Path, output: str, **admins: Any) -> None:
-    """Use an invitation to make your tenant's first administrator. It needs no other login."""
+    """Use an invitation to create your tenant's first administrator. It needs no other credentials."""
     from rivven_client.admin.tenants import initialize_tenant
 
     token, connection = read_password(invitation_file).strip(), session.connection
@@ -313,7 +317,11 @@ def initialize(session: CliSession, /, name: str, invitation_file: Path, output:
 
 @tenant.command("rotate-key")
 @click.argument("name")
-@click.option("--now", is_flag=True, help="Drop the earlier keys at once. Their tokens and sessions end.")
+@click.option(
+    "--now",
+    is_flag=True,
+    help="Drop the earlier keys at once. Their tokens become invalid, and their sessions are closed.",
+)
 @dry_run_option
 @output_option
 @pass_session
@@ -346,9 +354,9 @@ tenant.add_command(issuer)
 @output_option
 @pass_session
 def erase(session: CliSession, name: str, file: Path | None, yes: bool, dry_run: bool, output: str) -> None:
-    """Delete a tenant and destroy its key, so that no backup opens its records any more.
+    """Delete a tenant and destroy its key, so that its records cannot be decrypted from any backup.
 
-    Its offsets, users and rules are only deleted. An erasure that has begun goes on after a crash.
+    Its offsets, users and rules are only deleted. An erasure that has begun continues after a crash.
     """
     from rivven_cli.erasure_certificates import require_unused_path, save_certificate
     from rivven_client.admin.tenants import END_SECONDS
@@ -375,7 +383,7 @@ def erase(session: CliSession, name: str, file: Path | None, yes: bool, dry_run:
 @output_option
 @pass_session
 def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
-    """Delete a tenant with all that it has. Unlike `erase`, this leaves its backups readable."""
+    """Delete a tenant with all its resources. Unlike `erase`, this leaves its backups readable."""
     from rivven_client.admin.tenants import END_SECONDS
 
     if dry_run:

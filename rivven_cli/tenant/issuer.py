@@ -34,9 +34,17 @@ def issuer() -> None:
 @click.option("--jwks-url", metavar="URL", help="The key set, in place of discovery.")
 @click.option("--subject-claim", metavar="CLAIM", help="The claim that names the user; sub by default.")
 @click.option("--groups-claim", metavar="CLAIM", help="The claim with the user's groups.")
-@click.option("--group-role", "roles", multiple=True, metavar="GROUP=ROLE", help="Repeatable.")
-@click.option("--prefix", metavar="TEXT", help="Put before its names; required with more than one issuer.")
-@click.option("--group-prefix", metavar="TEXT", help="Put before its groups; --prefix by default.")
+@click.option(
+    "--group-role",
+    "roles",
+    multiple=True,
+    metavar="GROUP=ROLE",
+    help="Map a group of the provider to a role. Repeatable.",
+)
+@click.option(
+    "--prefix", metavar="TEXT", help="A prefix for its user names; required with more than one issuer."
+)
+@click.option("--group-prefix", metavar="TEXT", help="A prefix for its group names; --prefix by default.")
 @click.option("--algorithm", "algorithms", multiple=True, help="RS256 and ES256 by default. Repeatable.")
 @click.option("--token-type", "token_types", multiple=True, help="JWT and at+jwt by default. Repeatable.")
 @click.option("--clock-skew-secs", type=Time("s", whole=True), help="30s by default.")
@@ -46,7 +54,7 @@ def issuer() -> None:
     "ca_file",
     type=click.Path(path_type=Path, dir_okay=False, exists=True),
     metavar="FILE",
-    help="The authorities of the provider's server. The file's content is sent.",
+    help="The CA certificates of the provider's server. The file's content is sent.",
 )
 @output_option
 @pass_session
@@ -88,7 +96,7 @@ def list_(session: CliSession, tenant: str, output: str) -> None:
 @output_option
 @pass_session
 def delete(session: CliSession, tenant: str, url: str, yes: bool, dry_run: bool, output: str) -> None:
-    """Stop trusting an identity provider. Its sessions and the tokens made with it end."""
+    """Stop trusting an identity provider. Its sessions and the tokens created with it are revoked."""
     if dry_run:
         rest.delete_issuer(session.admin.dry_run(), tenant, url)
         report_dry_run(output, f"delete issuer {url}, and end its sessions", {"issuer": url})

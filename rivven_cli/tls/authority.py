@@ -51,48 +51,48 @@ _dir = click.option(
     default="pki",
     show_default=True,
     type=click.Path(path_type=Path, file_okay=False),
-    help="Where the authority lies: ca.crt and ca.key.",
+    help="The directory of the CA: ca.crt and ca.key.",
 )
 _ca = click.option(
     "--ca",
     "ca_path",
     type=click.Path(path_type=Path, dir_okay=False),
     metavar="FILE",
-    help="Another authority than DIR/ca.crt; its intermediates stand behind it.",
+    help="A CA certificate instead of DIR/ca.crt, followed in the file by its intermediates.",
 )
 _ca_key = click.option(
     "--ca-key",
     "ca_key_path",
     type=click.Path(path_type=Path, dir_okay=False),
     metavar="FILE",
-    help="Its key, instead of DIR/ca.key.",
+    help="The CA's key, instead of DIR/ca.key.",
 )
 _passphrase = click.option(
     "--passphrase-file",
     type=click.Path(path_type=Path, dir_okay=False),
     metavar="FILE",
-    help="The passphrase of the authority's key; asked for otherwise where there is one.",
+    help="The passphrase of the CA's key. Without this option, the command prompts if the key has one.",
 )
 _key_type = click.option(
     "--key-type",
     type=click.Choice(KEY_KINDS, case_sensitive=False),
     default=KEY_KINDS[0],
     show_default=True,
-    help="Kind of key.",
+    help="The key type.",
 )
-_force = click.option("--force", is_flag=True, help="Replace files that are there.")
+_force = click.option("--force", is_flag=True, help="Overwrite existing files.")
 
 
 @click.command("init-ca")
 @_dir
-@click.option("--cn", "common_name", required=True, metavar="NAME", help="What the authority is called.")
+@click.option("--cn", "common_name", required=True, metavar="NAME", help="The CA's common name.")
 @click.option("--valid-for", default="3650d", show_default=True, type=DURATION_DAYS, help="At most 7300d.")
 @click.option(
     "--permit",
     "permits",
     multiple=True,
     metavar="NAME",
-    help="Vouch for these names only: dns:example.com (and below), ip:10.0.0.0/8; repeatable.",
+    help="Restrict the CA to these names: dns:example.com (with subdomains), ip:10.0.0.0/8; repeatable.",
 )
 @_key_type
 @click.option("--ask-passphrase", is_flag=True, help="Ask for a passphrase that protects the key.")
@@ -115,9 +115,9 @@ def init_ca(
     force: bool,
     output: str,
 ) -> None:
-    """Make a certificate authority: its certificate for everybody, its key for nobody but you.
+    """Create a certificate authority (CA): a public certificate and a private key.
 
-    Keep ca.key away from brokers: nothing but `rivven tls issue`, `renew` and `crl` reads it.
+    Keep ca.key away from brokers: only `rivven tls issue`, `renew` and `crl` read it.
     """
 
     if ask_passphrase and passphrase_file is not None:
@@ -145,21 +145,21 @@ def init_ca(
 @_dir
 @_ca
 @_ca_key
-@click.option("--cn", "common_name", required=True, metavar="NAME", help="Whom the certificate names.")
+@click.option("--cn", "common_name", required=True, metavar="NAME", help="The certificate's common name.")
 @click.option(
     "--san",
     "names",
     multiple=True,
     metavar="NAME",
-    help="A name clients look for: dns:HOST, ip:ADDRESS or uri:URI; repeatable. A server without any gets "
-    "its --cn.",
+    help="A subject alternative name: dns:HOST, ip:ADDRESS or uri:URI; repeatable. A server without any "
+    "gets its --cn.",
 )
 @click.option(
     "--profile",
     type=click.Choice(PROFILES, case_sensitive=False),
     default="server",
     show_default=True,
-    help="node is both.",
+    help="The certificate's usage; node means both server and client.",
 )
 @click.option(
     "--valid-for",
@@ -170,9 +170,12 @@ def init_ca(
 )
 @_key_type
 @click.option(
-    "--out", type=click.Path(path_type=Path, file_okay=False), metavar="DIR", help="Instead of DIR."
+    "--out",
+    type=click.Path(path_type=Path, file_okay=False),
+    metavar="DIR",
+    help="The output directory, instead of DIR.",
 )
-@click.option("--name", metavar="NAME", help="Names of the files, instead of the --cn.")
+@click.option("--name", metavar="NAME", help="The base name of the files, instead of the --cn.")
 @_passphrase
 @_force
 @output_option
@@ -191,11 +194,11 @@ def issue(
     force: bool,
     output: str,
 ) -> None:
-    """Make a key and its certificate, signed by the authority, for a broker or for a client.
+    """Create a key and its certificate, signed by the CA, for a broker or for a client.
 
     With --force it replaces a pair, and warns of each name that is dropped; `rivven tls renew` keeps them. A
-    running broker takes the new pair over without a restart. Replaced files keep their owner, and root gives
-    new ones to the owner of their folder.
+    running broker loads the new pair without a restart. Replaced files keep their owner, and new files that
+    root creates get the owner of their directory.
     """
 
     stem = name or common_name
@@ -234,13 +237,13 @@ def issue(
     "key_path",
     type=click.Path(path_type=Path, dir_okay=False),
     metavar="FILE",
-    help="The certificate's key, if it is not CERT with the ending .key.",
+    help="The certificate's key, if it is not CERT with the extension .key.",
 )
-@click.option("--keep-key", is_flag=True, help="Make no new key. The key's file need not be here.")
+@click.option("--keep-key", is_flag=True, help="Keep the current key. Its file need not be on this machine.")
 @click.option(
     "--key-type",
     type=click.Choice(KEY_KINDS, case_sensitive=False),
-    help="Kind of the new key, instead of the present kind.",
+    help="The type of the new key, instead of the current type.",
 )
 @click.option(
     "--key-passphrase-file",
@@ -248,8 +251,8 @@ def issue(
     metavar="FILE",
     help="The passphrase of the certificate's key, which also protects the new key.",
 )
-@click.option("--valid-for", type=DURATION_DAYS, help="From 24h to 397d, instead of the present lifetime.")
-@click.option("--change-ca", is_flag=True, help="Renew a certificate that another authority has issued.")
+@click.option("--valid-for", type=DURATION_DAYS, help="From 24h to 397d, instead of the current lifetime.")
+@click.option("--change-ca", is_flag=True, help="Renew a certificate that another CA has issued.")
 @_passphrase
 @output_option
 def renew(
@@ -266,10 +269,10 @@ def renew(
     passphrase_file: Path | None,
     output: str,
 ) -> None:
-    """Replace a certificate and its key by new ones with the same names, usage, kind of key and lifetime.
+    """Replace a certificate and its key by new ones with the same names, usage, key type and lifetime.
 
-    The certificate may have expired. A running broker takes the new pair over without a restart. The old
-    certificate stays valid until it ends or is revoked.
+    The certificate may have expired. A running broker loads the new pair without a restart. The old
+    certificate stays valid until it expires or is revoked.
     """
     from rivven.tls.x509_names import general_name_text
 
@@ -316,7 +319,7 @@ def renew(
     "--out",
     type=click.Path(path_type=Path, dir_okay=False),
     metavar="FILE",
-    help="The list, kept where it is there; DIR/ca.crl otherwise.",
+    help="The CRL file; by default DIR/ca.crl. Its existing entries are kept.",
 )
 @click.option(
     "--revoke",
@@ -324,12 +327,12 @@ def renew(
     multiple=True,
     type=click.Path(path_type=Path, dir_okay=False),
     metavar="CERT",
-    help="Add this certificate of the authority; repeatable.",
+    help="Revoke this certificate of the CA; repeatable.",
 )
 @click.option(
     "--reason",
     type=click.Choice(tuple(REASONS), case_sensitive=False),
-    help="Why; told to everybody who reads the list.",
+    help="The revocation reason, which is published in the CRL.",
 )
 @click.option(
     "--retire",
@@ -337,10 +340,14 @@ def renew(
     multiple=True,
     type=click.Path(path_type=Path, dir_okay=False),
     metavar="CA_CERT",
-    help="Take the list of this other authority out of the file, and put its certificate there; repeatable.",
+    help="Replace the CRL of this other CA in the file by its certificate; repeatable.",
 )
 @click.option(
-    "--valid-for", default="30d", show_default=True, type=DURATION_DAYS, help="Make a new one before."
+    "--valid-for",
+    default="30d",
+    show_default=True,
+    type=DURATION_DAYS,
+    help="The time until the CRL expires. Sign it again before then.",
 )
 @_passphrase
 @dry_run_option
@@ -358,10 +365,10 @@ def crl(
     dry_run: bool,
     output: str,
 ) -> None:
-    """Make the authority's list of revoked certificates, or sign it anew with more of them.
+    """Create the CA's certificate revocation list (CRL), or add certificates and sign it again.
 
-    A list counts for --valid-for only: brokers refuse every certificate of an authority whose list is too
-    old, unless they are told otherwise.
+    A CRL expires after --valid-for. By default, brokers reject every certificate of a CA whose CRL has
+    expired.
     """
 
     from rivven.core.private_files import write_for_service

@@ -19,7 +19,7 @@ from rivven_cli.tls.files import expiry, inspect, verify_config
 
 @click.group()
 def tls() -> None:
-    """Certificates."""
+    """Create, inspect and verify certificates."""
 
 
 for command in (init_ca, issue, renew, crl, inspect, expiry, verify_config):
@@ -38,9 +38,9 @@ for command in (init_ca, issue, renew, crl, inspect, expiry, verify_config):
 @click.option("--rule", "rules", multiple=True, metavar="RULE", help="Try this rule instead; repeatable.")
 @output_option
 def principal_test(certificate: Path, config_file: Path | None, rules: tuple[str, ...], output: str) -> None:
-    """Show which principal a client certificate names, and the rule that made it.
+    """Show the principal that a client certificate maps to, and the rule that matched.
 
-    Without --config and --rule the principal is the whole distinguished name, as in Kafka.
+    Without --config and --rule the principal is the full distinguished name, as in Kafka.
     """
     from rivven.identity.certificates import read_certificate
     from rivven.identity.principal_rules import MappedName, RuleError, name_mapping

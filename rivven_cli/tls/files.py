@@ -31,9 +31,10 @@ _files = click.argument(
 @_files
 @output_option
 def inspect(files: tuple[Path, ...], output: str) -> None:
-    """Show every certificate and every list of revoked certificates of PEM files.
+    """Show every certificate and CRL in PEM files.
 
-    `problems` are what strict verifiers (Python 3.13, Go, OpenSSL's X509_STRICT) refuse a certificate for.
+    `problems` lists the reasons for which strict verifiers (Python 3.13, Go, OpenSSL's X509_STRICT) reject a
+    certificate.
     """
     from rivven.tls.inspection import (
         CertificateFileError,
@@ -70,14 +71,16 @@ def inspect(files: tuple[Path, ...], output: str) -> None:
     default="30d",
     show_default=True,
     type=DURATION_DAYS,
-    help="Exit with 1 when a certificate ends within this time (24h, 30d). If given, it holds for CRLs too.",
+    help="Exit with 1 if a certificate expires within this time (24h, 30d). If given, it applies to CRLs "
+    "too.",
 )
 @output_option
 def expiry(files: tuple[Path, ...], within: float, output: str) -> int:
-    """When every certificate and CRL of PEM files ends: whole chains and bundles, the first to end first.
+    """Show when each certificate and CRL in PEM files expires, the earliest first.
 
-    Exits with 1 when one has ended, ends within --expires-within or is not valid yet, for monitoring. By
-    default a CRL counts from the last eighth of its lifetime, because it is signed anew every few days.
+    Entire chains and bundles are checked. For monitoring, it exits with code 1 if one has expired, expires
+    within --expires-within or is not valid yet. By default a CRL is reported in the last eighth of its
+    lifetime, because CRLs are signed again every few days.
     """
     from rivven.tls.config_verification import crl_notice_period
     from rivven.tls.inspection import CertificateFileError, certificate_facts, revocation_list_facts
@@ -128,7 +131,7 @@ def _dates(begins: datetime, ends: datetime, within: float) -> dict[str, object]
     "trust",
     type=click.Path(path_type=Path, dir_okay=False),
     metavar="FILE",
-    help="Whom clients trust: connect to every listener's certificate as a strict client would.",
+    help="The CA that clients trust. Verifies every listener's certificate as a strict client would.",
 )
 @click.option(
     "--expires-within",
@@ -136,14 +139,15 @@ def _dates(begins: datetime, ends: datetime, within: float) -> dict[str, object]
     default="30d",
     show_default=True,
     type=DURATION_DAYS,
-    help="Warn of what ends within this time.",
+    help="Warn about anything that expires within this time.",
 )
 @output_option
 def verify_config(file: Path, trust: Path | None, within: float, output: str) -> int:
-    """Judge every certificate, key, bundle and list of revoked certificates that configuration FILE names.
+    """Verify every certificate, key, bundle and CRL that the configuration FILE names.
 
-    Pairs, chains, dates, purposes, names against advertised addresses. Exits with 3 when the broker would not
-    start, or clients would refuse it; warnings alone exit with 0.
+    It checks key pairs, chains, dates and purposes, and compares names with the advertised addresses. Exits
+    with code 3 if the broker would not start or clients would reject it, and with 0 if there are only
+    warnings.
     """
     span = timedelta(days=within)
     config = load_config(file, False)

@@ -44,12 +44,16 @@ transform.add_command(try_module)
     required=True,
     multiple=True,
     metavar="TOPIC",
-    help="What it writes; repeatable.",
+    help="A topic that it writes; repeatable.",
 )
 @click.option("--module", metavar="NAME", help="The imported module; by default NAME.")
-@click.option("--version", type=click.IntRange(1), metavar="N", help="Of the module; by default the highest.")
 @click.option(
-    "--on-error", type=click.Choice(["stop", "dead_letter"]), help="For a record that traps; by default stop."
+    "--version", type=click.IntRange(1), metavar="N", help="The module's version; by default the highest."
+)
+@click.option(
+    "--on-error",
+    type=click.Choice(["stop", "dead_letter"]),
+    help="What to do if the module traps on a record; by default stop.",
 )
 @click.option("--dead-letter", metavar="TOPIC", help="Where such a record goes. Implies dead_letter.")
 @click.option("--start", type=click.Choice(["earliest", "latest"]), help="Where a new transform begins.")
@@ -58,14 +62,18 @@ transform.add_command(try_module)
     type=click.Choice(["murmur2", "crc32"]),
     help="How keys are placed. A transform keeps its own; a new name gets murmur2, as Java clients.",
 )
-@click.option("--fuel", type=click.IntRange(1), metavar="N", help="For each record; by default 20000000.")
-@click.option("--memory", "memory_bytes", type=Size(1), help="Of the guest; by default 64MiB.")
-@click.option("--max-output", "output_bytes", type=Size(1), help="For each batch; by default 32MiB.")
-@click.option("--time", "timeout_ms", type=DURATION_MS, help="For each batch; by default 10s.")
+@click.option(
+    "--fuel", type=click.IntRange(1), metavar="N", help="The fuel limit per record; by default 20000000."
+)
+@click.option("--memory", "memory_bytes", type=Size(1), help="The module's memory limit; by default 64MiB.")
+@click.option(
+    "--max-output", "output_bytes", type=Size(1), help="The output limit per batch; by default 32MiB."
+)
+@click.option("--time", "timeout_ms", type=DURATION_MS, help="The time limit per batch; by default 10s.")
 @click.option("-o", "form", type=click.Choice(FORMATS), default="table", help="Output format.")
 @pass_session
 def create(session: CliSession, /, name: str, form: str, **options: Any) -> None:
-    """Deploy the transform NAME, or replace it. It has at most your rights, as they are at each moment."""
+    """Deploy the transform NAME, or replace it. It never has more than your current permissions."""
     if options["dead_letter"]:
         options["on_error"] = options["on_error"] or "dead_letter"
     body = {key: value for key, value in options.items() if value is not None}
@@ -110,7 +118,7 @@ def logs(session: CliSession, name: str, output: str) -> None:
 @output_option
 @pass_session
 def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
-    """Delete the transform NAME. Its topics and its group's offsets stay."""
+    """Delete the transform NAME. Its topics and its group's offsets are kept."""
     if dry_run:
         rest.delete_transform(session.admin.dry_run(), name)
         report_dry_run(output, f"delete the transform {name}", {"name": name})

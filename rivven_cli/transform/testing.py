@@ -30,7 +30,11 @@ _FILE = click.Path(path_type=Path, exists=True, dir_okay=False)
 @click.option("--json", "as_json", is_flag=True, help="Each line is a record as `consume -o json` prints it.")
 @click.option("--key-separator", metavar="TEXT", help="Split each line into key and value at its first TEXT.")
 @click.option(
-    "--input-topic", "input_topic", default="input", metavar="TOPIC", help="The name that MODULE sees."
+    "--input-topic",
+    "input_topic",
+    default="input",
+    metavar="TOPIC",
+    help="The input topic name that MODULE sees.",
 )
 @click.option(
     "--output-topic",
@@ -38,7 +42,7 @@ _FILE = click.Path(path_type=Path, exists=True, dir_okay=False)
     multiple=True,
     default=["output"],
     metavar="TOPIC",
-    help="The same; repeatable.",
+    help="An output topic name that MODULE sees; repeatable.",
 )
 @click.option("--fuel", type=click.IntRange(1), help="As for `create`.")
 @click.option("--memory", "memory_bytes", type=Size(1, 2**32), help="As for `create`.")
