@@ -67,7 +67,7 @@ def test_console_merges_the_audit_trails_and_names_missing_nodes(cluster, tmp_pa
         console.run(
             f'import("./api.js").then((api) => api.send("DELETE", "/v1/roles/{names[0]}", {{}})) && 0'
         )
-        console.sees("Node 3 has not heard of this change")
+        console.sees("Node 3 has not confirmed this change")
         cluster.until(lambda: web_of(cluster[1]).post("/v1/cluster/nodes/3/replace", {}).status == 204)
         console.go("audit?text=paged-")
         console.sees("The trail of node 3 is missing until", "its disk was replaced. It was not saved.")

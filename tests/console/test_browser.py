@@ -264,7 +264,7 @@ def test_console_manages_quotas_and_transactions(console, kafka, broker):
             event["resource"] == f"transactional-id:{HOSTILE}" and event["event_type"] == "records_delete"
         ),
     )
-    console.click("Also without an open transaction")
+    console.click("Include ids without an open transaction")
     console.sees("CompleteAbort")
     assert not console.run("window.hacked")
 

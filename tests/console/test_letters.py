@@ -267,6 +267,6 @@ def test_dead_letters_are_read_and_redriven_in_a_browser(broker, kafka, admin, t
         console.submit("Send back")
         console.sees("The run is complete Sent 2")
         console.submit("Close")
-        console.sees("No dead letter waits")
+        console.sees("No dead letters are waiting")
         assert not console.errors
     assert kafka.values(name, 2) == kafka.values(name)[:2]

@@ -197,7 +197,7 @@ def test_hanging_sso_provider_blocks_only_its_own_logins(broker, provider, monke
 def test_sso_login_and_logout_work_in_a_browser(broker, provider, tmp_path):
     with Console(tmp_path, broker.pki.certificate) as console:
         console.open(f"{broker.console_url}?state=forged&error=Call+this+number")
-        console.sees("This login was not begun in this tab", "Log in with Acme ID")
+        console.sees("This login was not started in this tab", "Log in with Acme ID")
         assert "number" not in console.text()
         provider.back = {"error": "access_denied", "error_description": HOSTILE}
         console.screen(360)

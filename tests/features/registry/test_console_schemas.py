@@ -435,7 +435,7 @@ def test_console_schema_and_rule_pages_render_in_a_browser_without_errors(broker
         ),
         "subjects": ("subjects", "orders-value AVRO 2 2 BACKWARD", "PROTOBUF"),
         "subject": ("subject?name=orders-value&version=2&against=1", '+ "name": "note",', "Changes from 1"),
-        "rules": ("rules", "cards MaskField orders", "2 in force", "added pii", "changed cards"),
+        "rules": ("rules", "cards MaskField orders", "2 current", "added pii", "changed cards"),
         "findings": ("findings", "notes /text credit_card"),
     }
     with Console(tmp_path, broker.pki.certificate) as console:

@@ -189,7 +189,9 @@ def test_console_creates_a_tenant_and_a_namespace_in_a_browser(broker, acme, tmp
             console.go(page)
             console.sees(text)
             assert not [
-                word for word in ("zeta", "of-root", "@acme", "do not cover") if word in console.text()
+                word
+                for word in ("zeta", "of-root", "@acme", "do not have permission")
+                if word in console.text()
             ], page
 
         console.log_in(Account("nora@nova/default", password))

@@ -35,7 +35,7 @@ export function retention(settings) {
   const value = Object.fromEntries(settings.map(({ name, value }) => [name, value]));
   const [policy, ms, bytes] = [value["cleanup.policy"], +value["retention.ms"], +value["retention.bytes"]];
   const limits = policy.includes("delete") ? [ms >= 0 && duration(ms), bytes >= 0 && size(bytes)] : [];
-  return [policy.includes("compact") && "compacted", ...limits].filter(Boolean).join(", ") || "for ever";
+  return [policy.includes("compact") && "compacted", ...limits].filter(Boolean).join(", ") || "forever";
 }
 
 export const messageCount = ({ start, end }) => (start == null || end == null ? UNKNOWN : count(end - start));

@@ -11,7 +11,7 @@ export const usedPart = ({ total, free }) => (total > 0 ? 1 - free / total : 0);
 export const percent = (part) => `${Math.round(part * 100)}%`;
 export const diskLimits = { high: DISK_WARNING, low: DISK_WARNING, optimum: 0 };
 
-// With two racks, no placement bears the loss of either.
+// With two racks, no placement tolerates the loss of either.
 const isMisplaced = ({ nodes, weak_racks }) => weak_racks.length > 0 && new Set(nodes.filter(({ rack, draining }) => rack && !draining).map(({ rack }) => rack)).size >= 3;
 
 const isSound = (cluster) => cluster.whole && cluster.shared_addresses.length === 0 && !isMisplaced(cluster);
@@ -33,7 +33,7 @@ export async function clusterHealth(cluster) {
 const healthFigures = ({ nodes, clustered, bears_losses, partitions, under_replicated }, isHealthy) => ({
   Health: isHealthy ? "Healthy" : "Degraded",
   "Nodes up": `${nodes.filter((node) => node.state === "up").length} of ${nodes.length}`,
-  ...(clustered && bears_losses != null && { "Losses it bears": count(bears_losses) }),
+  ...(clustered && bears_losses != null && { "Failures tolerated": count(bears_losses) }),
   Partitions: count(partitions),
   "Under-replicated": count(under_replicated.count),
 });
@@ -63,15 +63,15 @@ function troubles(cluster) {
   return [
     !cluster.quorum && notice("bad", `There is no quorum at node ${cluster.node_id}. Nothing can be changed here, and this page may be outdated. Try another node.`),
     absent.length > 0 && notice("bad", `Not up: node ${absent.join(", ")}.`),
-    cluster.nodes.filter((node) => node.disk_full).map((node) => notice("bad", `The disk of node ${node.id} is full. It takes no records.`)),
+    cluster.nodes.filter((node) => node.disk_full).map((node) => notice("bad", `The disk of node ${node.id} is full. It accepts no records.`)),
     cluster.nodes.filter(({ disk }) => disk === "hanging").map(({ id }) => notice("bad", `The disk of node ${id} hangs.`)),
     cluster.nodes.filter(({ disk }) => disk === "slow").map(({ id, sync_ms }) => notice("warn", `The disk of node ${id} is slow. A sync takes ${count(sync_ms)} ms.`)),
     cluster.shared_addresses.map(sharedAddress),
     cluster.weak_racks.map(weakRack),
     affected("bad", "Without a leader", cluster.offline),
     affected("warn", "Under-replicated", cluster.under_replicated),
-    affected("warn", "Moves that wait for a node", cluster.stalled),
-    affected("", "Topics that bear fewer losses than the cluster", cluster.bear_fewer),
+    affected("warn", "Moves waiting for a node", cluster.stalled),
+    affected("", "Topics that tolerate fewer failures than the cluster", cluster.bear_fewer),
     affected("", "Moving", cluster.moving),
     cluster.balance?.state === "blocked" && notice("warn", `Automatic balancing is blocked: ${cluster.balance.reason}`),
   ];

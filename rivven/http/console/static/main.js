@@ -7,8 +7,8 @@ import { failure } from "./views.js";
 const MENU = {
   Cluster: { overview: "Overview", brokers: "Brokers", bridges: "Bridges", quotas: "Quotas" },
   Data: { topics: "Topics", groups: "Consumer groups", transactions: "Transactions", subjects: "Schemas", sources: "Sources", transforms: "Transforms" },
-  Access: { users: "Users", tokens: "Tokens", acls: "ACLs", roles: "Roles", rights: "Effective rights", denials: "Why denied?" },
-  Security: { rules: "Rules on data", findings: "PII findings", sessions: "Sessions", audit: "Audit trail", expiry: "Expiry", keys: "Keys", revocations: "Revocations" },
+  Access: { users: "Users", tokens: "Tokens", acls: "ACLs", roles: "Roles", rights: "Effective permissions", denials: "Why denied?" },
+  Security: { rules: "Data rules", findings: "PII findings", sessions: "Sessions", audit: "Audit trail", expiry: "Expiry", keys: "Keys", revocations: "Revocations" },
   Tenancy: { tenants: "Tenants", namespaces: "Namespaces", usage: "Usage" },
 };
 const TITLES = new Map(Object.values(MENU).flatMap(Object.entries));
@@ -130,7 +130,7 @@ addEventListener("hashchange", navigate);
 addEventListener("session-ended", () => showLogin("Your session has ended. Log in again."));
 // A toast would be gone too soon, or be replaced by that of the change itself.
 addEventListener("unheard", ({ detail: nodes }) => {
-  const warning = notice("warn", `Node ${nodes} has not heard of this change. If it runs but is cut off, it still accepts what was revoked.`);
+  const warning = notice("warn", `Node ${nodes} has not confirmed this change. If it is running but unreachable, it still accepts what was revoked.`);
   app.querySelector("main > .unheard")?.remove();
   warning.classList.add("unheard");
   app.querySelector("main").prepend(warning);

@@ -25,7 +25,7 @@ export async function resume(query, loggedIn) {
     return offered && begin(offered);
   }
   // Anybody can write a link, so its text is shown only if it has this tab's state.
-  if (!ours) throw new Problem(401, { detail: "this login was not begun in this tab; begin again" });
+  if (!ours) throw new Problem(401, { detail: "this login was not started in this tab; try again" });
   sessionStorage.removeItem(PENDING);
   if (query.has("error")) {
     const text = [query.get("error"), query.get("error_description")].filter(Boolean).join(": ");

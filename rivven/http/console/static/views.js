@@ -8,7 +8,7 @@ export const PAGE_ROWS = 50;
 export function failure(error) {
   if (error.status === undefined) reportError(error);
   if (error.status !== 403) return notice("bad", error.message);
-  return notice("warn", "Your rights do not cover this. ", link("See what you may do", "rights"), ".");
+  return notice("warn", "You do not have permission for this. ", link("See your permissions", "rights"), ".");
 }
 
 // Replace the content, and keep the focus on the same control of the same row.
@@ -67,7 +67,7 @@ export function list(load, columns, empty, page) {
       before.length > 0 && button("Previous", () => turnTo(before.slice(0, -1))),
       next != null && button("Next", () => turnTo([...before, next])),
     ];
-    const none = next == null ? empty : "Nothing so far. Next searches further.";
+    const none = next == null ? empty : "No matches so far. Click Next to continue the search.";
     const drawn = table(columns, items, none);
     if (page) sortBy(drawn, columns, page, element.restart);
     return [above, drawn, buttons.some(Boolean) && h("div.pager", {}, muted(place), buttons)];

@@ -7,7 +7,7 @@ export function addRule({ principal, resource, action, pattern, host = "*" } = {
   const hint = pattern ? "The exact name, or * for all." : "A * at the end makes it a prefix.";
   const fields = [
     choice("Effect", "permission", ["allow", "deny"]),
-    field("Who", "principal", { required: true, value: principal, placeholder: "user:alice or group:staff" }),
+    field("Principal", "principal", { required: true, value: principal, placeholder: "user:alice or group:staff" }),
     actionChoice(action),
     field("Resource", "resource", { required: true, value: resource, placeholder: "topic:orders", hint }),
     field("From address", "host", { required: true, value: host, hint: "An address, a range such as 10.0.0.0/8, or *." }),
@@ -25,7 +25,7 @@ async function warnOfOtherSources({ principal, operation, resource, pattern, hos
     const left = operations.filter((each) => each.allowed).map((each) => `${each.operation} (${each.reason})`);
     if (left.length > 0) toast(`${principal} may still ${left.join(", ")}.`, "warn");
   } catch (error) {
-    toast(`Other sources of this right were not checked: ${error.message}`, "warn");
+    toast(`Other sources of this permission were not checked: ${error.message}`, "warn");
   }
 }
 
@@ -40,7 +40,7 @@ function remove(shown) {
 
 export default function acls(page) {
   const rows = list((part) => get("/acls", { ...part, text: page.query.text }), [
-    ["Who", ({ principal }) => link(principal, "rights", { principal })],
+    ["Principal", ({ principal }) => link(principal, "rights", { principal })],
     ["Effect", (rule) => badge(rule.permission, rule.permission === "allow" ? "good" : "bad"), "short"],
     ["Operation", (rule) => rule.operation],
     ["Resource", (rule) => [code(rule.resource), " ", rule.pattern === "prefixed" && badge("prefix")]],
@@ -48,7 +48,7 @@ export default function acls(page) {
     page.mayAlter && ["Actions", (rule) => rows.button("Remove", () => remove(rule)), "buttons"],
   ], "No ACLs to show.");
   return [
-    heading("ACLs", "An ACL that denies wins over all that allow.", page.mayAlter && rows.button("New ACL", addRule, "primary")),
+    heading("ACLs", "A deny ACL overrides all allow ACLs.", page.mayAlter && rows.button("New ACL", addRule, "primary")),
     filters(page, rows, searchField(page, "Principal, resource or operation")),
     rows,
   ];

@@ -7,7 +7,7 @@ import { whyLink } from "./denials.js";
 import { principalOf } from "./rights.js";
 
 // The type of every change has an underscore, as in topic_create.
-const TYPES = [["", "Changes and denials"], ["*", "All"], ["*_*", "Changes"], ["authentication", "Logins"], ["authorization", "Decisions"], ["session", "Ends of sessions"]];
+const TYPES = [["", "Changes and denials"], ["*", "All"], ["*_*", "Changes"], ["authentication", "Authentication"], ["authorization", "Authorization"], ["session", "Closed sessions"]];
 const TONES = { success: "good", allowed: "good", denied: "bad", failure: "bad", intent: "" };
 
 async function verification(node, ofTenant) {
@@ -90,7 +90,7 @@ export default function audit(page) {
   const rows = list(load, [
     ["Time", ({ event }) => button(time(event.timestamp), () => open(event), "link.row"), "short"],
     me.nodes.length > 1 && ["Node", ({ event, node }) => event.node ?? node, "short"],
-    ["Who", ({ event }) => [event.principal, event.details?.operator && " (operator)"].filter(Boolean).join("")],
+    ["Principal", ({ event }) => [event.principal, event.details?.operator && " (operator)"].filter(Boolean).join("")],
     ofTenant && ["Namespace", ({ event }) => event.namespace, "short"],
     ["Event", ({ event }) => event.event_type, "short"],
     ["Action", ({ event }) => event.action, "short"],
@@ -99,11 +99,11 @@ export default function audit(page) {
   ], "No events match. Under Events, All shows more.");
   const verify = () => fill(verdict, view(async () => [await verifications(await chosen(), ofTenant), await former({ node: query.node })]));
   return [
-    heading("Audit trail", "Who did what, and who was refused. The lines are chained and signed.", button("Verify", verify, "primary")),
+    heading("Audit trail", "Who did what, and who was denied. The lines are chained and signed.", button("Verify", verify, "primary")),
     verdict,
     filters(page, rows, !ofTenant && me.nodes.length > 1 && choice("Node", "node", [["", "All"], ...me.nodes], query.node),
       searchField(page, "Any text"),
-      field("Who", "principal", { value: query.principal, placeholder: "user:alice" }),
+      field("Principal", "principal", { value: query.principal, placeholder: "user:alice" }),
       choice("Events", "event_type", TYPES, query.event_type),
       choice("Result", "result", [["", "All"], ...Object.keys(TONES)], query.result),
       field("Before", "until", { type: "datetime-local", value: query.until })),

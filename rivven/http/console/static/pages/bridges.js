@@ -33,5 +33,5 @@ export default function bridges(page) {
     ["Problems", ({ problems }) => problems.slice(0, PROBLEMS_SHOWN).map((text) => detail(text))],
   ], "No bridges to show. Create one with rivven bridge create.");
   page.every(5, rows.reload);
-  return [heading("Bridges", "They copy topics from other clusters. rivven bridge describe shows their lag and all problems."), rows];
+  return [heading("Bridges", "Bridges copy topics from other clusters. rivven bridge describe shows their lag and all problems."), rows];
 }

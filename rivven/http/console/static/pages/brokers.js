@@ -18,11 +18,11 @@ async function overview() {
     table([
       ["Node", (node) => node.id],
       ["State", (node) => badge(node.state, { up: "good", down: "bad" }[node.state] ?? "warn")],
-      clustered && ["Duties", (node) => badges(duties(node).filter(Boolean))],
+      clustered && ["Roles", (node) => badges(duties(node).filter(Boolean))],
       clustered && ["Address", (node) => [Object.values(node.clients).map((address) => [code(address), " "]), detail(`peers: ${node.address}`)]],
       nodes.some((node) => node.rack) && ["Rack", (node) => node.rack],
       ["Version", (node) => node.version],
-      ["Leads", (node) => count(node.leads), "number"],
+      ["Leaders", (node) => count(node.leads), "number"],
       ["Replicas", (node) => count(node.copies), "number"],
     ], nodes),
   ];

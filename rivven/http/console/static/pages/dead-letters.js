@@ -30,7 +30,7 @@ async function sendAll(request, progress) {
 async function redrive(group, { source, writable }) {
   const fields = [
     choice("Topic", "topic", writable),
-    checkbox("Pass over letters that are doubtful or cannot be sent back, for good (--skip)", "skip"),
+    checkbox("Permanently skip letters that are doubtful or cannot be sent back (--skip)", "skip"),
     checkbox("Send doubtful letters too, even if their records may have been erased (--force)", "force"),
   ];
   const asked = await ask("Send dead letters back", fields, "Preview", async ({ topic, skip, force }) => {
@@ -79,7 +79,7 @@ export default function deadLetters(page) {
     ["Job", job],
     ["Deliveries", ({ deliveries }) => deliveries ?? UNKNOWN],
     ["Why it failed", why],
-  ], "No dead letter waits to be sent back.");
+  ], "No dead letters are waiting to be sent back.");
   const sendButton = rows.button("Send back", () => redrive(group, answer), "primary");
   sendButton.hidden = true;
   return [heading("Dead letters", ["The failed jobs of ", link(group, "group", { name: group }), " that are not yet sent back, oldest first."], sendButton), rows];

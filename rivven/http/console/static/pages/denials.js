@@ -53,7 +53,7 @@ function adviceFor({ advice, disabled }) {
     detail(title), denials.map((denial) => h("p", {}, denial.rule || denial.reason)), detail(note || warning), remedies.length > 0 && copyable(remedies[0].command),
   ];
   const all = choices(advice).map(told);
-  return [disabled && badge("Disabled", "bad"), advice.remedies.length ? h("details", {}, h("summary", {}, "A right is missing"), all) : all];
+  return [disabled && badge("Disabled", "bad"), advice.remedies.length ? h("details", {}, h("summary", {}, "A permission is missing"), all) : all];
 }
 
 function recent(me) {
@@ -65,13 +65,13 @@ function recent(me) {
   // The form asks the rules of this namespace, which have not decided for another one, the tenant or its isolation.
   const askable = ({ realm, advice }) => (!realm || realm === me.namespace) && advice.verdicts.length > 0;
   return list(load, [
-    ["Who", (denial) => [denial.principal, detail([denial.realm, denial.address].filter(Boolean).join(", "))]],
+    ["Principal", (denial) => [denial.principal, detail([denial.realm, denial.address].filter(Boolean).join(", "))]],
     ["Action", (denial) => denial.action, "short"],
     ["Resource", (denial) => code(denial.resource)],
     ["Advice", adviceFor],
     ["Last", (denial) => when(denial.last_at_ms), "short"],
     ["Explanation", (denial) => askable(denial) && whyLink({ ...denial, client_ip: denial.address, details: details(denial) }), "buttons"],
-  ], "Nothing was denied lately.");
+  ], "No recent denials.");
 }
 
 export default function denials(page) {
@@ -84,11 +84,11 @@ export default function denials(page) {
   const more = { address: "Address", listener: "Listener", mechanism: "Mechanism", client_id: "Client id" };
   const given = [...Object.keys(more), "groups"].map((name) => query[name]).filter(Boolean);
   const question = form("toolbar", explain,
-    seesOthers && field("Who", "principal", { value: query.principal, placeholder: me.principal }),
+    seesOthers && field("Principal", "principal", { value: query.principal, placeholder: me.principal }),
     actionChoice(query.action, "erase"),
     field("Resource", "resource", { type: "search", required: true, value: query.resource, placeholder: "topic:orders" }),
     submit("Explain"),
-    h("details", {}, h("summary", {}, given.length ? "Circumstances of the request (set)" : "Circumstances of the request"),
+    h("details", {}, h("summary", {}, given.length ? "Request context (set)" : "Request context"),
       h("div.toolbar", {},
         Object.entries(more).map(([name, label]) => field(label, name, { value: query[name] })),
         seesOthers && field("Groups", "groups", { rows: 1, value: query.groups }))));
@@ -104,7 +104,7 @@ export default function denials(page) {
     ]);
   });
   return [
-    heading("Why denied?", "What decides a request today, and what would allow it."),
+    heading("Why denied?", "Why a request is allowed or denied now, and what would allow it."),
     question,
     explanation,
     section("Recent denials", recent(me)),

@@ -12,7 +12,7 @@ async function tokens(after) {
 }
 
 const KINDS = {
-  certificate: "Certificate", authority: "Authority", crl: "Revocation list", vault_token: "Vault token", kek: "Key to be deleted",
+  certificate: "Certificate", authority: "CA", crl: "Revocation list", vault_token: "Vault token", kek: "Key to be deleted",
   api_token: "Token", tenant_certificate: "Tenant's certificate", tenant_token: "Tenant's token",
 };
 
@@ -26,7 +26,7 @@ async function keys(node) {
   const answer = await get("/v1/keys").catch(nullOn(501));
   return (answer?.keys ?? []).filter((key) => key.current).map(({ name, key_id, created_at_ms: created }) => {
     const end = days && created != null ? created + days * DAY : Infinity;
-    const effect = end < Infinity ? "The broker rotates it." : "It is rotated only by hand.";
+    const effect = end < Infinity ? "The broker rotates it." : "It is only rotated manually.";
     return { kind: "Encryption key", name: link(name || "default", "keys"), of: key_id, end, effect };
   });
 }
@@ -61,9 +61,9 @@ export default function expiry({ me }) {
   const rows = list((part) => all.then(({ rows, above }) => ({ ...slice(rows, part), above })), [
     ["Name", (row) => [row.name, detail(row.of)]],
     ["Kind", (row) => row.kind, "short"],
-    ["Ends", urgency, "short"],
+    ["Expires", urgency, "short"],
     ["Date", (row) => row.end < Infinity && time(row.end), "short"],
     ["Note", (row) => muted(row.effect)],
   ], "Nothing that you may see expires.");
-  return [heading("Expiry", "Certificates, keys and tokens. What ends first comes first."), rows];
+  return [heading("Expiry", "Certificates, keys and tokens, sorted by expiry date."), rows];
 }

@@ -26,7 +26,7 @@ export default async function keys() {
     ["Wrapped by", (topic) => code(topic.keks.join(", "))],
     ["Topic keys", (topic) => count(topic.topic_keys), "number"],
     ["Encrypted", (topic) => size(topic.bytes), "number"],
-    ["Plain", (topic) => size(topic.plain_bytes), "number"],
+    ["Unencrypted", (topic) => size(topic.plain_bytes), "number"],
   ], "No topics.");
   return [
     title,
@@ -34,7 +34,7 @@ export default async function keys() {
       Provider: answer.provider,
       Encrypted: size(answer.keys.reduce((sum, key) => sum + key.bytes, 0)),
       "Under current keys": `${count(answer.newest_percent)}%`,
-      Plain: size(answer.plain_bytes),
+      Unencrypted: size(answer.plain_bytes),
     }),
     answer.running && notice("warn", `${answer.running.topic} is being shredded. ${answer.running.problem}`),
     table([

@@ -101,7 +101,7 @@ async function exportRows({ route, topic, wanted, rows }, extension) {
     if ((length += text.length) > EXPORT_CHARACTERS_MAX) throw new Problem(413, { detail: "these messages are too large for a browser; use rivven consume" });
   }
   download(`${topic.name}.${extension}`, [head, ...rows.map((row) => lines.get(place(row)) ?? "")]);
-  const flaws = [cut > 0 && ` Cut short: ${count(cut)}.`, lines.size < rows.length && ` Gone meanwhile: ${count(rows.length - lines.size)}.`].filter(Boolean);
+  const flaws = [cut > 0 && ` Truncated: ${count(cut)}.`, lines.size < rows.length && ` No longer available: ${count(rows.length - lines.size)}.`].filter(Boolean);
   toast(`Exported ${counted(lines.size, "message")}.${flaws.join("")}`, flaws.length ? "warn" : "good");
 }
 

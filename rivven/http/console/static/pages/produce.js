@@ -68,7 +68,7 @@ function headerFields(given) {
   const element = h("fieldset", { "aria-label": "Headers" }, h("div", {}, add));
   function addRow(name = "", value = "") {
     const remove = button("Remove", () => (row.remove(), add.focus()));
-    const row = h("div.fields", {}, field("Header", "header", { required: true, value: name }), field("Its value", "header_value", { value }), remove);
+    const row = h("div.fields", {}, field("Header", "header", { required: true, value: name }), field("Header value", "header_value", { value }), remove);
     row.read = () => [...row.querySelectorAll("input")].map((input, at) => (at && value === null && !input.value ? null : input.value));
     add.parentElement.before(row);
     return row;

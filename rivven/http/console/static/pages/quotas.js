@@ -8,11 +8,11 @@ const bytes = (value) => `${size(value)}/s`;
 const perSecond = (value) => `${count(value)}/s`;
 // For each quota its title, how its value is written, and an example.
 const QUOTAS = {
-  producer_byte_rate: ["Produce", bytes, "Bytes a second, such as 10MiB"],
-  consumer_byte_rate: ["Consume", bytes, "Bytes a second, such as 10MiB"],
+  producer_byte_rate: ["Produce", bytes, "Bytes per second, such as 10MiB"],
+  consumer_byte_rate: ["Consume", bytes, "Bytes per second, such as 10MiB"],
   request_percentage: ["Request time", (value) => `${count(value)}%`, "Percent of a node's time"],
-  controller_mutation_rate: ["Partition changes", perSecond, "Created or deleted a second"],
-  connection_creation_rate: ["New connections", perSecond, "Connections a second"],
+  controller_mutation_rate: ["Partition changes", perSecond, "Created or deleted per second"],
+  connection_creation_rate: ["New connections", perSecond, "Connections per second"],
 };
 const NAMES = Object.keys(QUOTAS);
 const TYPES = { user: "User", "client-id": "Client id", topic: "Topic", ip: "Address" };
@@ -52,7 +52,7 @@ function edit({ entity, values }) {
 // The row may be older than the last change, so all quotas go, and not only those that it shows.
 function remove({ entity }) {
   const none = Object.fromEntries(quotasOf(Object.keys(entity)).map((name) => [name, null]));
-  return confirm("Remove these quotas?", `The limits of ${described(entity)} are lifted. A default may then apply.`, "Remove", () => save(entity, none));
+  return confirm("Remove these quotas?", `The limits of ${described(entity)} are removed. A default may then apply.`, "Remove", () => save(entity, none));
 }
 
 export default function quotas(page) {
@@ -63,7 +63,7 @@ export default function quotas(page) {
     mayAlter && ["Actions", (row) => [rows.button("Edit", () => edit(row)), rows.button("Remove", () => remove(row))], "buttons"],
   ], "No quotas to show.");
   return [
-    heading("Quotas", "A client that exceeds a limit is slowed down. Each node applies the limits by itself.", mayAlter && rows.button("New quota", () => create(page.me), "primary")),
+    heading("Quotas", "A client that exceeds a limit is throttled. Each node applies the limits by itself.", mayAlter && rows.button("New quota", () => create(page.me), "primary")),
     filters(page, rows, searchField(page, "User, client id, topic or address")),
     rows,
   ];

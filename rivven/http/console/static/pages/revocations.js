@@ -8,5 +8,5 @@ export default function revocations() {
   const warned = ({ warning }) => warning && [" ", badge("may match nothing", "warn"), detail(warning)];
   const reason = ["Reason", (entry) => [entry.reason || muted(UNKNOWN), warned(entry)]];
   const rows = list((part) => get("/v1/revocations", part), [...texts, reason, ["Revoked", (entry) => when(entry.revoked_at_ms), "short"]], "No revocations.");
-  return [heading("Revocations", "Certificates and JWTs that no longer count."), rows];
+  return [heading("Revocations", "Certificates and JWTs that are no longer accepted."), rows];
 }

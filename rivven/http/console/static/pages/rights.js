@@ -10,9 +10,9 @@ export default function rights(page) {
     const answer = await get("/v1/authz/permissions", { principal: principalOf(page.query.principal) });
     const listed = (names) => (names.length ? badges(names) : muted("none"));
     const above = [
-      facts({ Who: answer.principal, Groups: listed(answer.groups), Roles: listed(answer.roles), "Limited to": answer.scope && badges(answer.scope) }),
-      answer.not_listed.length > 0 && notice("warn", `These decide too, but cannot be listed: ${answer.not_listed.join(", ")}.`),
-      !answer.complete && notice("warn", "There are more rights than can be listed."),
+      facts({ Principal: answer.principal, Groups: listed(answer.groups), Roles: listed(answer.roles), "Limited to": answer.scope && badges(answer.scope) }),
+      answer.not_listed.length > 0 && notice("warn", `These also apply, but cannot be listed: ${answer.not_listed.join(", ")}.`),
+      !answer.complete && notice("warn", "There are more permissions than can be listed."),
     ];
     return { ...slice(answer.effects, part), above };
   }
@@ -27,9 +27,9 @@ export default function rights(page) {
     page.remember(values);
     return rows.restart();
   };
-  const who = field("Who", "principal", { type: "search", value: page.query.principal, placeholder: "user:alice or group:staff" });
+  const who = field("Principal", "principal", { type: "search", value: page.query.principal, placeholder: "user:alice or group:staff" });
   return [
-    heading("Effective rights", "What somebody may do, from all ACLs, roles and groups together."),
+    heading("Effective permissions", "The combined permissions of a user or group, from all ACLs, roles and groups."),
     page.me.may.includes("DESCRIBE") && form("toolbar", lookUp, who, submit("Show")),
     rows,
   ];

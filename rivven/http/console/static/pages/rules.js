@@ -38,14 +38,14 @@ export default async function rules() {
     ["Settings", (rule) => (spelled(rule).length ? spelled(rule).map((line) => h("div", {}, code(line))) : muted("the defaults"))],
   ], "No rules. Apply some with rivven rules apply -f rules.yaml.");
   const earlier = list(async (part) => slice(history, part), [
-    ["Revision", (row) => [button(row.revision, () => showChanges(row), "link.row"), row.revision === revision && [" ", badge("in force", "accent")]], "short"],
+    ["Revision", (row) => [button(row.revision, () => showChanges(row), "link.row"), row.revision === revision && [" ", badge("current", "accent")]], "short"],
     ["Changed", (row) => when(row.at_ms), "short"],
     ["By", (row) => row.principal],
     ["Rules", (row) => count(row.rules), "number"],
     ["Changes", changed],
   ], "Nothing has been changed yet.");
   return [
-    heading("Rules on data", "What is checked and masked in records. Open a revision to see what it has changed."),
+    heading("Data rules", "What is checked and masked in records. Open a revision to see what it has changed."),
     inForce,
     section("History", earlier),
   ];

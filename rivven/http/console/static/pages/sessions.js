@@ -16,14 +16,14 @@ export default function sessions(page) {
     return { ...answer, items: answer.items.map((session) => ({ ...session, node })) };
   }
   const rows = list(load, [
-    ["Who", ({ principal, realm, id, node }) => [
+    ["Principal", ({ principal, realm, id, node }) => [
       realm ? `${principal.replace(/^User:/, "")}@${realm}` : link(principal.replace(/^User:/, ""), "rights", { principal }), " ",
       id === me.session && node === me.node && badge("you", "accent"),
       detail(`session ${id}`),
     ]],
     ["Client", (session) => [session.client_id, session.client_software !== session.client_id && detail(session.client_software)]],
     ["From", (session) => [session.address, detail(`on ${session.listener}`)]],
-    ["Login", (session) => [session.credential, detail(session.mechanism)]],
+    ["Authentication", (session) => [session.credential, detail(session.mechanism)]],
     ["Connected", (session) => when(session.connected_at_ms), "short"],
     ["Expires", (session) => when(session.expires_at_ms), "short"],
     page.mayAlter && ["Actions", (session) => rows.button("End", () => end(session)), "buttons"],

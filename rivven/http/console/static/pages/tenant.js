@@ -12,7 +12,7 @@ export default async function tenant({ query: { name } }) {
   const edit = () => ask(`Edit ${name}`, [quotasField(found.quotas), field("Networks", "networks", { value: found.networks.join(" ") }),
     field("Regions", "regions", { value: found.regions.join(" ") })], "Save",
     ({ quotas, networks, regions }) => send("PATCH", route, { quotas: quotaChanges(quotas, found.quotas), networks: words(networks), regions: words(regions) }));
-  const suspend = () => confirm(`Suspend ${name}?`, "Its sessions end, and its data stays.", "Suspend", () => send("POST", `${route}/suspend`));
+  const suspend = () => confirm(`Suspend ${name}?`, "Its sessions are closed, and its data is kept.", "Suspend", () => send("POST", `${route}/suspend`));
   const toggle = found.state === "active" ? change("Suspend", suspend) : change("Resume", () => send("POST", `${route}/resume`));
   const [rows, create] = namespaceList(name, true);
   return [

@@ -15,9 +15,9 @@ async function revealed(made) {
 function create() {
   const fields = [
     field("Name", "name", { required: true }),
-    field("Owner", "owner", { placeholder: "Yourself", hint: "The user as whom the token acts." }),
+    field("Owner", "owner", { placeholder: "Yourself", hint: "The user that the token acts as." }),
     field("Days until it expires", "days", { type: "number", min: 1, value: 30, required: true }),
-    field("Scope", "scope", { rows: 2, placeholder: "topic:orders-*:produce", hint: "One on each line. Without any, it may do what its owner may." }),
+    field("Scope", "scope", { rows: 2, placeholder: "topic:orders-*:produce", hint: "One on each line. Without a scope, it has all of its owner's permissions." }),
     field("Networks", "networks", { placeholder: "Everywhere", hint: "For example 10.0.0.0/8." }),
   ];
   const save = ({ name, owner, days, scope, networks }) => send("POST", "/v1/tokens", {
@@ -37,7 +37,7 @@ function rotate({ id, name }) {
 }
 
 const revoke = ({ id, name }) =>
-  confirm(`Revoke ${name}?`, "Its sessions end. This cannot be undone.", "Revoke", () => send("DELETE", path`/v1/tokens/${id}`));
+  confirm(`Revoke ${name}?`, "Its sessions are closed. This cannot be undone.", "Revoke", () => send("DELETE", path`/v1/tokens/${id}`));
 
 export default function tokens(page) {
   const { me } = page;
@@ -56,7 +56,7 @@ export default function tokens(page) {
     ["Last used", (token) => [when(token.last_used_at_ms), detail(token.last_used_from)], "short"],
     me.manages_tokens && ["Actions", (token) => token.managed && token.state === "active" && actions(token), "buttons"],
   ], "No tokens to show.");
-  const summary = "A token lets a program act as its owner, with the same rights or fewer.";
+  const summary = "A token lets a program act as its owner, with the same permissions or fewer.";
   return [
     heading("Tokens", summary, me.manages_tokens && rows.button("New token", create, "primary")),
     filters(page, rows, field("Creator", "creator", { value: page.query.creator ?? "", placeholder: "Anybody" })),

@@ -51,7 +51,7 @@ async function trim(topic, route) {
     ["New first offset", (row) => count(row.to), "number"],
   ]);
   const total = counted(items.reduce((sum, row) => sum + row.to - row.from, 0), "message");
-  return ask(`Delete ${total} of ${topic.name}?`, [h("p", {}, "This cannot be undone. What arrives from now on stays."), preview], "Delete", async () => {
+  return ask(`Delete ${total} of ${topic.name}?`, [h("p", {}, "This cannot be undone. Messages that arrive from now on are kept."), preview], "Delete", async () => {
     await send("DELETE", `${route}/messages`, { offsets: Object.fromEntries(items.map((row) => [row.partition, row.to])) });
     toast("The messages are deleted.");
   }, "danger");
@@ -59,7 +59,7 @@ async function trim(topic, route) {
 
 function grow(topic, route) {
   const hint = "Partitions cannot be removed again. Keys will go to other partitions than before.";
-  const total = field("Partitions in all", "partitions", { type: "number", min: topic.partitions + 1, value: topic.partitions + 1, required: true, hint });
+  const total = field("Total partitions", "partitions", { type: "number", min: topic.partitions + 1, value: topic.partitions + 1, required: true, hint });
   return ask("Add partitions", total, "Add", (values) => send("PUT", `${route}/partitions`, values));
 }
 

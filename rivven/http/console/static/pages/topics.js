@@ -27,8 +27,8 @@ function create() {
       optional("In-sync replicas for a write", "min.insync.replicas", { type: "number", min: 1 })),
     choice("Cleanup", "cleanup.policy", POLICIES),
     h("div.fields", {},
-      optional("Keep for", "retention.ms", { hint: "12h, 7d, or -1 for ever" }),
-      optional("Keep in each partition", "retention.bytes", { hint: "10GiB, or -1 for all" }),
+      optional("Keep for", "retention.ms", { hint: "12h, 7d, or -1 for no limit" }),
+      optional("Keep in each partition", "retention.bytes", { hint: "10GiB, or -1 for no limit" }),
       optional("Largest batch", "max.message.bytes", { hint: "512KiB, 8MiB" })),
     field("Further settings", "further", { rows: 2, placeholder: "segment.ms=1d", hint: "One on each line." }),
   ];
@@ -41,7 +41,7 @@ function create() {
 const restore = ({ topic, id }) =>
   ask(`Restore ${topic}?`, [
     field("Name", "name", { required: true, value: topic }),
-    checkbox("Also if somebody gains access (administrators only)", "widen"),
+    checkbox("Restore even if somebody gains access (administrators only)", "widen"),
   ], "Restore", async ({ name, widen }) => {
     await send("POST", path`/v1/deleted-topics/${topic}/restore`, { id, name, ...(widen && { allow_new_readers: true }) });
     location.hash = href("topic", { name });

@@ -8,7 +8,7 @@ const TOPICS_SHOWN = 5;
 const TONES = { Ongoing: "accent", CompleteCommit: "good", Empty: "" };
 
 function abort({ id }) {
-  const text = `What ${id} has written in this transaction is discarded. Its producer is fenced, and has to start anew.`;
+  const text = `What ${id} has written in this transaction is discarded. Its producer is fenced, and has to start again.`;
   return confirm("Abort this transaction?", text, "Abort", () => send("POST", "/transactions/abort", { id }));
 }
 
@@ -35,7 +35,7 @@ export default function transactions(page) {
   page.every(5, rows.reload);
   return [
     heading("Transactions", "An open transaction holds back the consumers that read only what is committed."),
-    filters(page, rows, searchField(page, "Part of an id"), checkbox("Also without an open transaction", "all", query.all)),
+    filters(page, rows, searchField(page, "Part of an id"), checkbox("Include ids without an open transaction", "all", query.all)),
     rows,
   ];
 }

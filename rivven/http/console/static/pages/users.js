@@ -16,7 +16,7 @@ async function warned(changed) {
 
 async function revealed(made) {
   if (made?.password) await showSecret(`Password of ${made.user.name}`, made.password);
-  if (made) await showLines(`These rights already apply to ${made.user.name}`, made.rights);
+  if (made) await showLines(`These permissions already apply to ${made.user.name}`, made.rights);
   return warned(made);
 }
 
@@ -40,7 +40,7 @@ function replacePassword({ name }) {
 }
 
 async function remove({ name }) {
-  const deleted = await confirm(`Delete ${name}?`, "The user's sessions, tokens and roles end. ACLs that name it stay.", "Delete", async () => {
+  const deleted = await confirm(`Delete ${name}?`, "The user's sessions, tokens and role grants are removed. ACLs that name it are kept.", "Delete", async () => {
     const { references } = await get(path`/v1/users/${name}/rights`);
     await send("DELETE", path`/v1/users/${name}`);
     return references;
@@ -62,5 +62,5 @@ export default function users(page) {
     ["Mechanisms", (user) => muted(Object.keys(user.mechanisms).join(", "))],
     page.mayAlter && ["Actions", (user) => (user.source === "file" ? muted("in the users file") : actions(user)), "buttons"],
   ], "No users.");
-  return [heading("Users", "Open a user to see their effective rights.", page.mayAlter && rows.button("New user", create, "primary")), rows];
+  return [heading("Users", "Open a user to see their effective permissions.", page.mayAlter && rows.button("New user", create, "primary")), rows];
 }
