@@ -23,8 +23,8 @@ listeners:
     # Address and port to listen on; port 0 lets the system choose. Every bind takes `:PORT` for all
     # addresses of IPv4 and IPv6.
     bind: 127.0.0.1:9092
-    # Address told to clients; needed when bind covers all addresses. If it begins with `{namespace}.`,
-    # the server name of TLS (SNI) selects a tenant's namespace.
+    # Address advertised to clients; needed when bind covers all addresses. If it begins with
+    # `{namespace}.`, the server name of TLS (SNI) selects a tenant's namespace.
     # advertised: broker.example.com:9092
     # The only namespace that clients reach here, as tenant/namespace.
     # namespace: acme/prod
@@ -53,7 +53,7 @@ listeners:
 #   # former_region: eu-centrl-1
 #   # Limits the regions of buckets and bridges. Without it, only tenants' regions apply.
 #   data_residency:
-#     # Whether a bucket, or the other end of a bridge, may lie in another region.
+#     # Whether a bucket, or the other end of a bridge, may be in another region.
 #     allow_cross_region: false
 #     # Regions that allow_cross_region permits, including the cluster's own; empty: all.
 #     allowed_regions: []
@@ -61,17 +61,17 @@ listeners:
 #   listener:
 #     # Address and port to listen on for other nodes.
 #     bind: 127.0.0.1:9393
-#     # Address told to other nodes; needed when bind covers all addresses.
+#     # Address advertised to other nodes; needed when bind covers all addresses.
 #     # advertised: broker-2.example.com:9393
-#   # Nodes talk over TCP, always with TLS 1.3.
+#   # Nodes communicate over TCP, always with TLS 1.3.
 #   transport: tcp
 #   # Reference to the secret that all nodes share: file:PATH or env:NAME. Changes to this key or its file
 #   # need no restart.
 #   secret: env:RIVVEN_CLUSTER_SECRET
 #   # A second secret that other nodes may use during a rotation. Changes need no restart.
 #   # accepted_secret: file:/etc/rivven/next-cluster-secret
-#   # A certificate for node-ID.peers.rivven.internal from your own authority, instead of the one made
-#   # from the secret.
+#   # A certificate for node-ID.peers.rivven.internal from your own CA, instead of the one derived from
+#   # the secret.
 #   # tls: {cert_path: ..., key_path: ..., ca_path: ...}
 #   # Cluster listeners of existing nodes, for a node that is not a member yet.
 #   # join: [broker-1.example.com:9393]
@@ -88,7 +88,7 @@ listeners:
 #   isolated: serve
 #   # How many nodes vote on the metadata: 3 or 5.
 #   voters: 3
-#   # A node that is silent for this long loses its leaderships.
+#   # A node that does not respond for this long loses its leaderships.
 #   session_timeout_secs: 5
 #   # With auto, the controller rebuilds a lost node's replicas, and moves replicas onto new nodes and off
 #   # full disks. The controller's settings apply, so give all nodes the same. One of: off, auto.
@@ -118,7 +118,7 @@ processes:
   peer_port: null
   # With key_source kms, vault or pkcs11: one provider key per additional process.
   keys: []
-  # What `keys` was, while storage.encryption.previous names kms, vault or pkcs11.
+  # The previous value of `keys`, while storage.encryption.previous names kms, vault or pkcs11.
   previous_keys: []
 
 # Settings shared by the listeners.
@@ -155,20 +155,20 @@ server:
 
 # Authentication.
 auth:
-  # SASL mechanisms of listeners that name none themselves; one name or a list.
+  # SASL mechanisms of listeners that do not set their own; one name or a list.
   mechanism: [SCRAM-SHA-256, SCRAM-SHA-512]
   # YAML file of users (password_hash or password_file, roles, groups, enabled); reloaded when it
   # changes.
   # users_file: /etc/rivven/users.yaml
-  # How long the tokens and memberships of a user or role that has left its file are only suspended,
-  # before they end for good.
+  # How long the tokens and memberships of a user or role that was removed from its file stay suspended,
+  # before they are permanently revoked.
   removal_grace_secs: 300
   # SCRAM-SHA-256 and SCRAM-SHA-512.
   scram:
     # Hash rounds when the broker hashes a user-chosen password. Clients compute them at every connection:
-    # 600,000 take about 0.6 s. Generated passwords get 8,192.
+    # 600,000 rounds take about 0.6 s. Generated passwords get 8,192.
     iterations: 600000
-    # The fewest hash rounds AlterUserScramCredentials (API 51) may store.
+    # The minimum number of hash rounds that AlterUserScramCredentials may store.
     min_iterations: 4096
     # Parameters of fake SCRAM challenges for unknown users, chosen by a keyed hash of the name. The
     # defaults match Rivven, Kafka's tools and librdkafka; add any others your credentials use.
@@ -180,7 +180,7 @@ auth:
     # A YAML file with more issuers under the key issuers, reloaded when it changes. Removing an issuer
     # closes its users' connections.
     issuers_file: null
-    # Lets pods log in with the tokens of their service accounts.
+    # Lets pods authenticate with their service account tokens.
     # kubernetes: {audiences: ...}
   # The principal that a client certificate names.
   mtls_mapping:
@@ -193,12 +193,12 @@ auth:
     prefix: ""
   # Client certificates.
   mtls:
-    # Refused certificates: sha256:FINGERPRINT, or serial:NUMBER, also with issuer:NAME.
+    # Rejected certificates: sha256:FINGERPRINT, or serial:NUMBER, also with issuer:NAME.
     denied: []
-    # A file of refused certificates, one a line; changes also apply to open connections.
+    # A file of rejected certificates, one per line; changes also apply to open connections.
     denied_file: null
 
-# Authorisation.
+# Authorization.
 authorization:
   # Authorizers consulted; any denial wins.
   authorizers: [acl, rbac]
@@ -207,7 +207,7 @@ authorization:
   # Roles, for the authorizer `rbac`.
   rbac:
     # A roles file (rbac.yaml): roles, and their users and groups. Reloaded when it changes; if it is
-    # invalid, the previous roles stay.
+    # invalid, the previous roles stay in use.
     file: null
   # Whether a resource without any ACL is open to every authenticated user.
   allow_everyone_if_no_acl_found: false
@@ -232,7 +232,7 @@ authorization:
     # The shadow policy's roles; the live ones by default.
     rbac:
       # A roles file (rbac.yaml): roles, and their users and groups. Reloaded when it changes; if it is
-      # invalid, the previous roles stay.
+      # invalid, the previous roles stay in use.
       file: null
     # The shadow Cedar policies; the live ones by default.
     cedar:
@@ -253,9 +253,9 @@ tenants:
   # broker's defaults and existing topics are not checked.
   topic_limits: {}
 
-# Rules on data.
+# Data rules.
 data_governance:
-  # Refuse a data rule change that unmasks fields, unless the request names each such mask (--lift).
+  # Reject a data rule change that unmasks fields, unless the request names each such mask (--lift).
   protect_masks: false
   # Detection of personal data.
   pii_detection:
@@ -272,7 +272,7 @@ audit:
   enabled: true
   # The audit log; audit/audit.log in the data directory by default.
   log_path: null
-  # One JSON object a line.
+  # One JSON object per line.
   format: json
   # Event types recorded; starts, stops and the audit log's own events always are.
   events: [authentication, authorization, session, lifecycle, data_rule, residency, topic_create, topic_delete, topic_alter, records_delete, config_change, acl_change, user_change, token_change, role_change, policy_change, key_change, session_change, group_change, quota_change, cluster_change, schema_change, transform_change, bridge_change]
@@ -284,26 +284,26 @@ audit:
   overflow: count
   # Events that may wait for an output.
   queue_events: 10000
-  # The longest time login and authorisation events stay unsynced; administrative changes always wait
-  # for fsync.
+  # The longest time authentication and authorization events stay unsynced; administrative changes
+  # always wait for fsync.
   fsync_interval_ms: 1000
-  # When a file is full.
+  # When an audit file is rotated.
   rotation:
     # Size at which the log rotates.
     max_bytes: 104857600
     # Age at which the log rotates.
     max_age_hours: 24
     # Whether closed files are compressed, which 0.5.0 cannot read. By default they are, except on a
-    # single node whose trail 0.5.0 or older began. A cluster waits for level 10.
+    # single node whose trail was created by 0.5.0 or older. A cluster waits for level 10.
     compress: null
-  # When a full file is removed.
+  # When a rotated file is removed.
   retention:
     # Old files kept; null: all.
     max_files: null
     # Retention from a file's last line; null: no limit.
     max_age_days: 365
     # Size of all files, at least 16MiB; null: no limit. auto is a tenth of the data volume, or half of
-    # another volume; and no limit for a trail that 0.5.0 or older began.
+    # another volume; and no limit for a trail created by 0.5.0 or older.
     max_bytes: auto
   # Audit destinations; only the file if empty.
   output: []
@@ -330,8 +330,8 @@ storage:
     data_keys_max: 4096
     # How long an unused data key stays cached.
     data_key_lifetime_secs: 3600
-    # Memory for the newest batches of all topics, in plain. It is part of limits.response_memory_bytes,
-    # and at most a quarter of that.
+    # Memory for the newest batches of all topics, unencrypted. It is part of
+    # limits.response_memory_bytes, and at most a quarter of that.
     hot_tail_bytes: 67108864
     # Speed of re-encryption in the background.
     reencrypt_bytes_per_second: 50000000
@@ -382,9 +382,9 @@ storage:
       ca_path: null
       # Timeout of a Vault call.
       timeout_secs: 5
-      # How to log in.
+      # How to authenticate to Vault.
       auth:
-        # How to log in. One of: token, approle, kubernetes.
+        # How to authenticate to Vault. One of: token, approle, kubernetes.
         method: token
         # A token, as file:PATH or env:NAME.
         token: null
@@ -412,9 +412,9 @@ storage:
       timeout_secs: 5
     # Settings of an installed key provider.
     options: {}
-    # What the provider calls the keys that topics and tenants name, where that differs.
+    # Maps the key names of topics and tenants to the provider's key names, where they differ.
     key_names: {}
-    # The provider that still opens older keys, until `rivven keys move` is done.
+    # The provider that still decrypts older keys, until `rivven keys move` is done.
     # previous: {key_source: ...}
   # The bucket for tiered storage and backups.
   # remote: {bucket: ...}
@@ -432,11 +432,11 @@ limits:
   max_connections: 10000
   # Connections from one address. An IPv6 /64 may have eight times as many.
   max_connections_per_ip: 1000
-  # Time a client has from connecting to being authenticated.
+  # The time that a client has to authenticate after connecting.
   connection_timeout_secs: 30
   # Time a TLS handshake or a PROXY header may take.
   handshake_timeout_secs: 10
-  # A connection silent for this long is closed.
+  # A connection that is idle for this long is closed.
   idle_timeout_secs: 600
   # Default of the topic setting max.message.bytes: the largest record batch.
   max_message_size: 1048588
@@ -444,7 +444,7 @@ limits:
   max_batch_size: 104857600
   # Maximum key bytes; every batch is then decoded.
   max_key_size: null
-  # Kafka requests a second from one address; more are delayed.
+  # Kafka requests per second from one address; more are delayed.
   rate_limit_per_ip: null
   # Memory for requests in flight; connections wait when it is used up.
   request_memory_bytes: 268435456
@@ -452,10 +452,10 @@ limits:
   response_memory_bytes: 268435456
   # Memory for the key indexes of topics used as caches, 160 bytes a key.
   cache_memory_bytes: 268435456
-  # Requests of one connection worked on at the same time.
+  # Requests of one connection that are processed concurrently.
   requests_in_flight_per_connection: 64
 
-# Rates of requests.
+# Request rate limits.
 rate_limiting:
   # Whether rate limits are enforced.
   enabled: true
@@ -500,22 +500,22 @@ security:
 
 # Broker settings by their Kafka names.
 broker:
-  # Whether a Metadata request creates an unknown topic, if the client asks and is authorised.
+  # Whether a Metadata request creates an unknown topic, if the client asks and is authorized.
   # auto.create.topics.enable: true
-  # How long one or two machines wait before they delete anything because the clock has leaped ahead.
-  # Accepts: 0 to 604800000.
+  # How long one or two machines pause deletions after the clock has jumped forward. Accepts: 0 to
+  # 604800000.
   # clock.leap.hold.ms: 3600000
   # Default of the topic setting compression.type. Accepts: one of uncompressed, zstd, lz4, snappy,
   # gzip, producer.
   # compression.type: producer
-  # How long the answer to a failed authentication is held back before the connection is closed.
+  # How long the response to a failed authentication is delayed before the connection is closed.
   # Accepts: 0 to 10000.
   # connection.failed.authentication.delay.ms: 100
   # The longest SASL session before a client must authenticate again (KIP-368), or up to a tenth less;
   # 0: no limit. Accepts: at least 0.
   # connections.max.reauth.ms: 0
-  # Replicas of a topic created without a factor; set it alike on all nodes. Not set: 3 in a cluster of
-  # three or more nodes, else 1. Accepts: 1 to 100.
+  # Replicas of a topic created without a factor; use the same value on all nodes. Not set: 3 in a
+  # cluster of three or more nodes, else 1. Accepts: 1 to 100.
   # default.replication.factor:
   # How long a token is valid after CreateDelegationToken or RenewDelegationToken. Accepts: 1 to
   # 316224000000.
@@ -527,7 +527,7 @@ broker:
   # delete.topic.enable: true
   # How long a deleted topic can be restored; 0 deletes it at once. Accepts: 0 to 31536000000.
   # delete.topic.grace.ms: 0
-  # How long an order to erase records is visible and can be cancelled, before it starts. Accepts: 0 to
+  # How long an erasure order is visible and can be cancelled, before it starts. Accepts: 0 to
   # 31536000000.
   # erasure.wait.ms: 86400000
   # Whether a share group's missing dead-letter topic is created for its first dead letter.
@@ -537,29 +537,29 @@ broker:
   # errors.deadletterqueue.topic.name.prefix: dlq.
   # The largest Fetch response. Accepts: at least 1024.
   # fetch.max.bytes: 57671680
-  # The least time between assignments of a KIP-848 group; 1000 in Kafka. Accepts: at least 0.
+  # The minimum time between assignments of a KIP-848 group; 1000 in Kafka. Accepts: at least 0.
   # group.consumer.assignment.interval.ms: 0
   # The assignors that KIP-848 consumers may ask for. The first is the default. Accepts: any of uniform,
   # range.
   # group.consumer.assignors: uniform,range
   # The time between the heartbeats of a member of a KIP-848 group. Accepts: at least 1.
   # group.consumer.heartbeat.interval.ms: 5000
-  # The greatest consumer.assignment.interval.ms of a group. Accepts: at least 0.
+  # The maximum consumer.assignment.interval.ms of a group. Accepts: at least 0.
   # group.consumer.max.assignment.interval.ms: 15000
-  # The greatest consumer.heartbeat.interval.ms of a group. Accepts: at least 1.
+  # The maximum consumer.heartbeat.interval.ms of a group. Accepts: at least 1.
   # group.consumer.max.heartbeat.interval.ms: 15000
-  # The greatest consumer.session.timeout.ms of a group. Accepts: at least 1.
+  # The maximum consumer.session.timeout.ms of a group. Accepts: at least 1.
   # group.consumer.max.session.timeout.ms: 60000
-  # Members one KIP-848 group may have; Kafka has no bound here. Accepts: at least 1.
+  # The maximum number of members of a KIP-848 group; Kafka has no limit here. Accepts: at least 1.
   # group.consumer.max.size: 10000
   # Whether a group with members may change to the KIP-848 protocol (upgrade) and back (downgrade).
   # Accepts: one of bidirectional, upgrade, downgrade, disabled.
   # group.consumer.migration.policy: bidirectional
-  # The least consumer.assignment.interval.ms of a group. Accepts: at least 0.
+  # The minimum consumer.assignment.interval.ms of a group. Accepts: at least 0.
   # group.consumer.min.assignment.interval.ms: 0
-  # The least consumer.heartbeat.interval.ms of a group. Accepts: at least 1.
+  # The minimum consumer.heartbeat.interval.ms of a group. Accepts: at least 1.
   # group.consumer.min.heartbeat.interval.ms: 5000
-  # The least consumer.session.timeout.ms of a group. Accepts: at least 1.
+  # The minimum consumer.session.timeout.ms of a group. Accepts: at least 1.
   # group.consumer.min.session.timeout.ms: 45000
   # A member of a KIP-848 group is removed after this time without a heartbeat. Accepts: at least 1.
   # group.consumer.session.timeout.ms: 45000
@@ -568,7 +568,7 @@ broker:
   # group.initial.rebalance.delay.ms: 3000
   # The longest session timeout a group member may ask for. Accepts: at least 1.
   # group.max.session.timeout.ms: 1800000
-  # Members one group may have; Kafka has no bound here. Accepts: at least 1.
+  # The maximum number of members of a group; Kafka has no limit here. Accepts: at least 1.
   # group.max.size: 10000
   # Memory for the members of all groups that a broker coordinates, with subscriptions and assignments.
   # Accepts: at least 1.
@@ -578,31 +578,31 @@ broker:
   # Memory for the groups that a broker coordinates and their offsets. An offset counts as 300 bytes.
   # Accepts: at least 1.
   # group.offsets.max.bytes: 268435456
-  # The least time between assignments of a share group; 1000 in Kafka. Accepts: at least 0.
+  # The minimum time between assignments of a share group; 1000 in Kafka. Accepts: at least 0.
   # group.share.assignment.interval.ms: 0
   # How often a share group delivers a record before it archives the record. Accepts: 2 to 10.
   # group.share.delivery.count.limit: 5
   # The time between the heartbeats of a member of a share group. Accepts: at least 1.
   # group.share.heartbeat.interval.ms: 5000
-  # The greatest share.assignment.interval.ms of a group. Accepts: at least 0.
+  # The maximum share.assignment.interval.ms of a group. Accepts: at least 0.
   # group.share.max.assignment.interval.ms: 15000
-  # The greatest share.heartbeat.interval.ms of a group. Accepts: at least 1.
+  # The maximum share.heartbeat.interval.ms of a group. Accepts: at least 1.
   # group.share.max.heartbeat.interval.ms: 15000
-  # The greatest share.record.lock.duration.ms of a group. Accepts: at least 1.
+  # The maximum share.record.lock.duration.ms of a group. Accepts: at least 1.
   # group.share.max.record.lock.duration.ms: 60000
-  # The greatest share.session.timeout.ms of a group. Accepts: at least 1.
+  # The maximum share.session.timeout.ms of a group. Accepts: at least 1.
   # group.share.max.session.timeout.ms: 60000
   # Share sessions on one broker. Accepts: at least 1.
   # group.share.max.share.sessions: 2000
-  # Members one share group may have. Accepts: 1 to 1000.
+  # The maximum number of members of a share group. Accepts: 1 to 1000.
   # group.share.max.size: 200
-  # The least share.assignment.interval.ms of a group. Accepts: at least 0.
+  # The minimum share.assignment.interval.ms of a group. Accepts: at least 0.
   # group.share.min.assignment.interval.ms: 0
-  # The least share.heartbeat.interval.ms of a group. Accepts: at least 1.
+  # The minimum share.heartbeat.interval.ms of a group. Accepts: at least 1.
   # group.share.min.heartbeat.interval.ms: 5000
-  # The least share.record.lock.duration.ms of a group. Accepts: at least 1.
+  # The minimum share.record.lock.duration.ms of a group. Accepts: at least 1.
   # group.share.min.record.lock.duration.ms: 15000
-  # The least share.session.timeout.ms of a group. Accepts: at least 1.
+  # The minimum share.session.timeout.ms of a group. Accepts: at least 1.
   # group.share.min.session.timeout.ms: 45000
   # Records of a partition that a share group may have in flight. Accepts: 100 to 10000.
   # group.share.partition.max.record.locks: 2000
@@ -610,28 +610,27 @@ broker:
   # group.share.record.lock.duration.ms: 30000
   # A member of a share group is removed after this time without a heartbeat. Accepts: at least 1.
   # group.share.session.timeout.ms: 45000
-  # The least time between assignments of a streams group; 1000 in Kafka. Accepts: at least 0.
+  # The minimum time between assignments of a streams group; 1000 in Kafka. Accepts: at least 0.
   # group.streams.assignment.interval.ms: 0
   # The time between the heartbeats of a member of a streams group. Accepts: at least 1.
   # group.streams.heartbeat.interval.ms: 5000
-  # How long an empty streams group waits for more members before it hands out tasks. Accepts: at least
-  # 0.
+  # How long an empty streams group waits for more members before it assigns tasks. Accepts: at least 0.
   # group.streams.initial.rebalance.delay.ms: 3000
-  # The greatest streams.assignment.interval.ms of a group. Accepts: at least 0.
+  # The maximum streams.assignment.interval.ms of a group. Accepts: at least 0.
   # group.streams.max.assignment.interval.ms: 15000
-  # The greatest streams.heartbeat.interval.ms of a group. Accepts: at least 1.
+  # The maximum streams.heartbeat.interval.ms of a group. Accepts: at least 1.
   # group.streams.max.heartbeat.interval.ms: 15000
-  # The greatest streams.session.timeout.ms of a group. Accepts: at least 1.
+  # The maximum streams.session.timeout.ms of a group. Accepts: at least 1.
   # group.streams.max.session.timeout.ms: 60000
-  # Members one streams group may have; Kafka has no bound here. Accepts: 1 to 2000.
+  # The maximum number of members of a streams group; Kafka has no limit here. Accepts: 1 to 2000.
   # group.streams.max.size: 1000
-  # The greatest streams.num.standby.replicas of a group. Accepts: 0 to 10.
+  # The maximum streams.num.standby.replicas of a group. Accepts: 0 to 10.
   # group.streams.max.standby.replicas: 2
-  # The least streams.assignment.interval.ms of a group. Accepts: at least 0.
+  # The minimum streams.assignment.interval.ms of a group. Accepts: at least 0.
   # group.streams.min.assignment.interval.ms: 0
-  # The least streams.heartbeat.interval.ms of a group. Accepts: at least 1.
+  # The minimum streams.heartbeat.interval.ms of a group. Accepts: at least 1.
   # group.streams.min.heartbeat.interval.ms: 5000
-  # The least streams.session.timeout.ms of a group. Accepts: at least 1.
+  # The minimum streams.session.timeout.ms of a group. Accepts: at least 1.
   # group.streams.min.session.timeout.ms: 45000
   # Standby replicas of each Kafka Streams task's state. Accepts: at least 0.
   # group.streams.num.standby.replicas: 0
@@ -651,8 +650,8 @@ broker:
   # log.cleaner.min.compaction.lag.ms: 0
   # Default of the topic setting cleanup.policy. Accepts: any of compact, delete.
   # log.cleanup.policy: delete
-  # Free space below which Produce is refused while reads, deletes and offset commits go on. Accepts: at
-  # least 0.
+  # Free space below which Produce is refused while reads, deletes and offset commits continue. Accepts:
+  # at least 0.
   # log.dir.reserve.bytes: 268435456
   # Default of the topic setting flush.messages. Accepts: at least 1.
   # log.flush.interval.messages: 1
@@ -670,7 +669,7 @@ broker:
   # log.preallocate: false
   # Default of the topic setting retention.bytes. Accepts: at least -1.
   # log.retention.bytes: -1
-  # Time between two searches for segments to delete. Accepts: at least 1.
+  # Time between checks for segments to delete. Accepts: at least 1.
   # log.retention.check.interval.ms: 300000
   # Retention in hours; used unless log.retention.ms or log.retention.minutes is set.
   # log.retention.hours: 168
@@ -690,7 +689,7 @@ broker:
   # log.segment.delete.delay.ms: 60000
   # Sync one write-ahead log of 128 MiB instead of each partition, while many get small batches.
   # log.wal.enable: true
-  # New connections a second, over all listeners; more wait to be accepted. Accepts: at least 1.
+  # New connections per second, over all listeners; more wait to be accepted. Accepts: at least 1.
   # max.connection.creation.rate: 2147483647
   # Idempotent producers remembered per partition; the one idle for longest is forgotten first. Accepts:
   # at least 1.
@@ -699,15 +698,15 @@ broker:
   # min.insync.replicas: 1
   # Partitions of a topic created without a count. Accepts: 1 to 10000.
   # num.partitions: 1
-  # The longest text a consumer may store with a committed offset. Accepts: 0 to 32767.
+  # The longest metadata string a consumer may store with a committed offset. Accepts: 0 to 32767.
   # offset.metadata.max.bytes: 4096
-  # Time between two searches for expired offsets. Accepts: at least 1.
+  # Time between checks for expired offsets. Accepts: at least 1.
   # offsets.retention.check.interval.ms: 600000
   # How long offsets are kept after their group became empty. Accepts: at least 1.
   # offsets.retention.minutes: 10080
   # Partitions of __consumer_offsets; fixed when the data directory is first used. Accepts: 1 to 1000.
   # offsets.topic.num.partitions: 50
-  # Time between two searches for expired producers. Accepts: at least 1.
+  # Time between checks for expired producers. Accepts: at least 1.
   # producer.id.expiration.check.interval.ms: 600000
   # How long the state of an idle idempotent producer is kept. Accepts: at least 1.
   # producer.id.expiration.ms: 86400000
@@ -746,17 +745,17 @@ admin:
   # tls: {cert_path: ..., key_path: ...}
   # Networks whose addresses may connect here; empty allows all.
   allowed_cidrs: []
-  # Networks of the HTTP proxies whose forwarded_header is believed, here and on the registry's port.
+  # Networks of the HTTP proxies whose forwarded_header is trusted, here and on the registry's port.
   trusted_proxies: []
   # The header to which the proxies add their client's address. The other one is ignored. One of:
   # x-forwarded-for, forwarded.
   forwarded_header: x-forwarded-for
-  # Whether the HTTP ports have no TLS because the proxies have it. They then refuse every peer outside
-  # trusted_proxies.
+  # Whether the HTTP ports have no TLS because the proxies terminate it. They then refuse every peer
+  # outside trusted_proxies.
   tls_ends_at_proxy: false
   # The Admin API's URL at a proxy or load balancer, such as https://ops.example.com/rivven.
   public_url: null
-  # The URL that leads to this very node, for commands that ask every node; {node} stands for its id. By
+  # The URL of this particular node, for commands that query every node; {node} stands for its id. By
   # default the first listener's advertised host with the port of bind.
   advertised_url: null
 
@@ -794,7 +793,7 @@ client_metrics:
 
 # Logs.
 logging:
-  # One JSON object a line, or text. One of: json, human.
+  # One JSON object per line, or text. One of: json, human.
   format: json
   # The lowest severity logged. One of: debug, info, warning, error.
   level: info

@@ -1,5 +1,5 @@
-# The manual is docs/operate/kubernetes.md. values.schema.json refuses every other key. An empty value means the default that
-# stands beside it, so that the chart can tell what you have set.
+# The manual is docs/operate/kubernetes.md. values.schema.json rejects unknown keys. An empty value means the default that
+# is noted beside it, so that the chart can tell what you have set.
 
 replicaCount: 1
 # `cluster` can grow and shrink. `standalone` is one broker without a cluster. By default a release keeps the layout that it has.
@@ -13,7 +13,7 @@ commonLabels: {} # For all objects and pods, but not for claims.
 # True: the services select by the label rivven.io/broker-of, and not only by app.kubernetes.io/name. It is the default when Helm
 # installs a release. Set it for a new release under a tool that only renders, and for any other once all pods have the label.
 strictSelectors: null
-# The chart takes imageRegistry, imagePullSecrets, storageClass and defaultStorageClass from `global`, except those listed here.
+# The chart reads imageRegistry, imagePullSecrets, storageClass and defaultStorageClass from `global`, except those listed here.
 ignoreGlobal: []
 
 image:
@@ -36,19 +36,19 @@ persistence:
 storage:
   size: 20Gi
   className: ""
-# The volume for the keys of encrypted topics.
+# The volume for the encryption keys of topics.
 keys:
-  enabled: null # A new release has one, unless `config` names a key directory. Others stay as they are.
+  enabled: null # A new release has one, unless `config` names a key directory. Existing releases are unchanged.
   size: "" # 1Gi
-  storageClass: "" # That of the data.
+  storageClass: "" # By default that of the data volume.
 
-# What is not named here is generated once.
+# Secrets that are not given here are generated once.
 tls:
   existingSecret: "" # With tls.crt, tls.key and ca.crt.
   certManager:
     enabled: false
-    issuerRef: {} # An authority of the release's own. Another issuer must write ca.crt.
-  extraNames: [] # Further host names, for the certificate and the Admin API.
+    issuerRef: {} # By default the release gets its own CA. Any other issuer must write ca.crt.
+  extraNames: [] # Additional host names, for the certificate and the Admin API.
 admin:
   existingSecret: "" # With the `password` of the user admin.
 users:
@@ -59,7 +59,7 @@ remote:
   existingSecret: "" # With `access_key_id` and `secret_access_key` for the bucket of config.storage.remote.
 
 listeners:
-  # True: the chart's ports take IPv6 as well as IPv4, which needs an image of 0.6.0 or newer. It is the default for a new
+  # True: the chart's ports accept IPv6 as well as IPv4, which needs an image of 0.6.0 or newer. It is the default for a new
   # release whose image has such a version as its tag, and no digest.
   ipv6: null
   internal:
@@ -71,7 +71,7 @@ listeners:
     port: null # 9095 for LoadBalancer. For NodePort 31092, and one more for each further pod.
     annotations: {} # $(POD_NAME) stands for the name of the pod.
     sourceRanges: [] # With LoadBalancer, the networks that may connect. By default all may.
-# The service NAME, where clients inside Kubernetes begin. It has the Admin API too.
+# The service NAME, the bootstrap address for clients inside Kubernetes. It also serves the Admin API.
 service:
   type: ""
   annotations: {}
@@ -80,30 +80,30 @@ networkPolicy:
   dnsServers: [] # Where port 53 may be reached, as the `to` of an egress rule. By default on any host.
   extraIngress: []
   extraEgress: [] # For an identity provider, a key service, a bucket or a collector.
-# Pods log in with the tokens of their service accounts: see docs/secure/identity-providers.md.
+# Pods authenticate with their service account tokens: see docs/secure/identity-providers.md.
 serviceAccountLogins:
   enabled: false
-  audience: "" # NAME.NAMESPACE.svc, so that a token for this release is of no use at another.
-  apiServerEgress: [] # Rules that lead to the API server. By default the brokers may reach the ports 443, 6443 and 8443 of any host.
+  audience: "" # NAME.NAMESPACE.svc, so that a token for this release is not valid for another.
+  apiServerEgress: [] # Egress rules for the API server. By default the brokers may reach the ports 443, 6443 and 8443 of any host.
 
-# Each node of a cluster takes its zone as its rack, if Kubernetes tells it (1.35 does).
+# Each node of a cluster uses its zone as its rack, if Kubernetes provides it (1.35 does).
 rack:
-  enabled: null # True also insists on that version, and on an even spread over the zones.
-podAntiAffinity: "" # `hard` is one node to a machine, and the default. With `soft`, nodes may share one.
-topologySpreadConstraints: [] # Over zones.
+  enabled: null # True also requires that version, and an even spread over the zones.
+podAntiAffinity: "" # `hard`, the default, allows one node per machine. With `soft`, nodes may share one.
+topologySpreadConstraints: [] # By default pods are spread over zones.
 podDisruptionBudget:
-  enabled: null # With more than one node.
+  enabled: null # By default enabled with more than one node.
   maxUnavailable: null # 1
   minAvailable: null
 drain:
-  enabled: null # True: a job drains and removes the nodes that a lower replicaCount ends.
-  timeoutSeconds: null # 3600. Give Helm as much with --timeout.
+  enabled: null # True: a job drains and removes the nodes that a lower replicaCount leaves out.
+  timeoutSeconds: null # 3600. Give Helm at least as long with --timeout.
 
 serviceMonitor:
   enabled: false
   labels: {}
   interval: "" # 15s
-  prometheusNamespace: "" # monitoring. The network policy lets it in.
+  prometheusNamespace: "" # monitoring. The network policy allows traffic from it.
   existingSecret: "" # With `username` and `password`.
 # The alerts of docs/reference/alerts.md. They cover every broker that a Prometheus scrapes, so enable them in one release.
 prometheusRule:
@@ -122,7 +122,7 @@ serviceAccount:
   create: null # True.
   name: "" # NAME, or `default` if the chart creates none.
   annotations: {}
-# These are passed to the pod. Variables that make a process load code, such as LD_PRELOAD, are refused.
+# These are passed to the pod. Variables that make a process load code, such as LD_PRELOAD, are rejected.
 podAnnotations: {}
 podLabels: {}
 podSecurityContext: {}
@@ -141,6 +141,6 @@ initContainers: []
 # For example, `cluster: {region: eu-central-1}` names the region, also of a standalone broker.
 config: {}
 configCheck:
-  enabled: null # True: before an install or upgrade, a job has the image check `config` and the variables.
+  enabled: null # True: before an install or upgrade, a job checks `config` and the variables with the image.
 restartCheck:
-  enabled: null # True while a pod is ready: a job stops an upgrade if a broker says that it would not start again.
+  enabled: null # True while a pod is ready: a job stops an upgrade if a broker reports that it would not start again.

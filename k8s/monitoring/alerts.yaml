@@ -14,37 +14,37 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: A broker cannot be scraped.
-          # What to do: Read its log and [exit code](docs/reference/cli.md#exit-codes). If it runs, Prometheus's page of targets
+          # What to do: Read its log and [exit code](docs/reference/cli.md#exit-codes). If it runs, Prometheus's Targets page
           # has the reason.
         - alert: RivvenNoQuorum
           expr: rivven_cluster_has_leader == 0 or rivven_cluster_leased == 0
           for: 1m
           labels: {severity: critical}
           annotations:
-            summary: A node reaches no majority of the voters.
-          # What to do: Start the missing nodes or mend the network; else see [a lost
+            summary: A node cannot reach a majority of the voters.
+          # What to do: Start the missing nodes or fix the network; otherwise see [a lost
           # majority](docs/operate/cluster-runbooks.md#a-lost-majority).
         - alert: RivvenNodeMissing
           expr: rivven_cluster_nodes_alive < rivven_cluster_nodes
           for: 5m
           labels: {severity: warning}
           annotations:
-            summary: A node of the cluster does not serve.
-          # What to do: `rivven cluster status` names it. Stop no other node meanwhile.
+            summary: A node of the cluster is not serving.
+          # What to do: `rivven cluster status` names it. Do not stop another node meanwhile.
         - alert: RivvenClockWrong
           expr: abs(rivven_clock_skew_seconds) > 10 or increase(rivven_clock_leaps_total[15m]) > 0
           for: 1m
           labels: {severity: warning}
           annotations:
-            summary: A node's clock has leaped, or is more than ten seconds from the others.
-          # What to do: `rivven cluster status` names the node. Mend its time service.
+            summary: A node's clock has jumped, or differs from the others by more than ten seconds.
+          # What to do: `rivven cluster status` names the node. Fix its time synchronization.
         - alert: RivvenExpiryHeld
           expr: rivven_clock_expiry_held > 0
           for: 1m
           labels: {severity: critical}
           annotations:
-            summary: Deletion by age is held back, because the time is in doubt.
-          # What to do: Set the clock before a single node's hold ends, or [release the
+            summary: Time-based deletion is paused, because the clock may be wrong.
+          # What to do: Set the clock before a single node's pause ends, or [release the
           # deletions](docs/operate/clocks.md#when-a-clock-is-wrong).
         - alert: RivvenPartitionsWithoutLeader
           expr: rivven_cluster_partitions_without_leader > 0
@@ -58,7 +58,7 @@ spec:
           for: 1m
           labels: {severity: critical}
           annotations:
-            summary: Some partitions have too few in-sync replicas to take writes.
+            summary: Some partitions have too few in-sync replicas to accept writes.
           # What to do: Bring back the nodes that `rivven cluster status` names.
         - alert: RivvenPartitionsUnderReplicated
           expr: rivven_partitions_under_replicated > 0
@@ -80,7 +80,7 @@ spec:
           for: 10m
           labels: {severity: warning}
           annotations:
-            summary: Less than a fifth of the room for records is free.
+            summary: Less than a fifth of the space for records is free.
           # What to do: Enlarge the volume or shorten retention.
         - alert: RivvenDiskFull
           expr: rivven_disk_free_bytes < 512 * 1024 * 1024
@@ -123,7 +123,7 @@ spec:
           for: 1m
           labels: {severity: critical}
           annotations:
-            summary: A bridge has stopped a partition, because its source was truncated, deleted or made anew, or sends what cannot be stored.
+            summary: A bridge has stopped a partition, because its source was truncated, deleted or recreated, or sends data that cannot be stored.
           # What to do: See [go on after a stop](docs/operate/bridges.md#go-on-after-a-stop).
         - alert: RivvenBridgeSkips
           expr: rivven_bridge_skipped > 0
@@ -131,14 +131,14 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: A topic or group matches a bridge, but is not copied.
-          # What to do: `rivven bridge describe` says why. Mend that, or narrow the patterns with `rivven bridge alter`.
+          # What to do: `rivven bridge describe` says why. Fix that, or narrow the patterns with `rivven bridge alter`.
         - alert: RivvenBridgeSourceDown
           expr: rivven_bridge_source_up == 0
           for: 2m
           labels: {severity: critical}
           annotations:
-            summary: The source of a bridge does not answer, or refuses it.
-          # What to do: The log says whether the address, the certificate, the login or the consent fails. Mirrors can still be
+            summary: The source of a bridge is unreachable, or rejects the bridge.
+          # What to do: The log says whether the address, the certificate, authentication or the consent fails. Mirrors can still be
           # read.
         - alert: RivvenSourceDown
           # A stopped source is tried again, and may be up for a moment each time.
@@ -155,35 +155,35 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: A PostgreSQL source is more than five minutes behind its database.
-          # What to do: `rivven source list` shows whether it takes a snapshot or waits. Watch the database's disk.
+          # What to do: `rivven source list` shows whether it is taking a snapshot or waiting. Watch the database's disk.
         - alert: RivvenConnectionsRefused
           expr: rate(rivven_connections_refused_total[5m]) > 0
           for: 10m
           labels: {severity: warning}
           annotations:
-            summary: A limit keeps turning connections away.
-          # What to do: Look for a client that leaks connections; else raise `limits.max_connections` or the limit of open files.
+            summary: A limit keeps rejecting connections.
+          # What to do: Look for a client that leaks connections; otherwise raise `limits.max_connections` or the limit of open files.
         - alert: RivvenRequestsFailing
           # The series appears with the first failure, which increase() would miss.
           expr: rivven_requests_failed_total > 0 unless rivven_requests_failed_total == rivven_requests_failed_total offset 15m
           for: 1m
           labels: {severity: warning}
           annotations:
-            summary: A request ended in an unexpected error.
-          # What to do: This is a fault of the broker. Report the traceback from its log.
+            summary: A request failed with an unexpected error.
+          # What to do: This is a bug in the broker. Report the traceback from its log.
         - alert: RivvenLoginsFailing
           expr: rate(rivven_authentication_failures_total[5m]) > 0.2
           for: 10m
           labels: {severity: warning}
           annotations:
-            summary: More than 12 logins a minute fail.
+            summary: More than 12 authentication attempts per minute fail.
           # What to do: The [audit trail](docs/secure/audit.md) has their addresses.
         - alert: RivvenCertificateExpiring
           expr: rivven_tls_expiry_days < 14
           for: 10m
           labels: {severity: warning}
           annotations:
-            summary: A certificate ends within 14 days.
+            summary: A certificate expires within 14 days.
           # What to do: [Rotate it](docs/secure/tls.md#runbook-rotate-a-server-certificate), or find out why cert-manager does
           # not.
         - alert: RivvenExpiring
@@ -191,7 +191,7 @@ spec:
           for: 1m
           labels: {severity: warning}
           annotations:
-            summary: A CRL, the Vault token, an API token in use or a tenant's certificate ends soon, or has ended.
+            summary: A CRL, the Vault token, an API token in use or a tenant's certificate expires soon, or has expired.
           # What to do: `rivven doctor` names it. [Replace it](docs/operate/expiry.md#replace-what-is-due) before then.
         - alert: RivvenKeyAwaitsDeletion
           expr: rivven_expiry_due{kind="kek"} > 0
@@ -206,7 +206,7 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: Do not restart this broker, because it would not start again.
-          # What to do: `rivven cluster check-restart` says why. [Mend it](docs/operate/restarts.md#mend-it) while the
+          # What to do: `rivven cluster check-restart` says why. [Fix it](docs/operate/restarts.md#mend-it) while the
           # broker runs.
         - alert: RivvenRestartNeedsProvider
           expr: rivven_restart_verdict{verdict="unreachable"} > 0
@@ -214,7 +214,7 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: The key provider is unreachable, and a restart would have to wait for it.
-          # What to do: Bring the provider back, and restart no broker meanwhile. No key is known to be lost.
+          # What to do: Bring the provider back, and do not restart a broker meanwhile. No key is known to be lost.
         - alert: RivvenRestartUnchecked
           expr: rivven_restart_verdict{verdict="unknown"} > 0
           for: 15m
@@ -227,29 +227,29 @@ spec:
           for: 5m
           labels: {severity: warning}
           annotations:
-            summary: A changed file or secret was refused, and its old content still counts.
-          # What to do: Mend the file before the next start. `rivven cluster status` and the log say what is wrong.
+            summary: A changed file or secret was rejected, and its old content is still in use.
+          # What to do: Fix the file before the next start. `rivven cluster status` and the log say what is wrong.
         - alert: RivvenAuditOutputFailing
           expr: rivven_audit_output_healthy == 0
           for: 2m
           labels: {severity: critical}
           annotations:
-            summary: An output of the audit trail takes no lines.
-          # What to do: Mend the output. If it is [required](docs/secure/audit.md), changes are refused meanwhile.
+            summary: An output of the audit trail cannot be written.
+          # What to do: Fix the output. If it is [required](docs/secure/audit.md), changes are refused meanwhile.
         - alert: RivvenAuditTrailFillsDisk
           expr: rivven_audit_space_low > 0
           for: 15m
           labels: {severity: warning}
           annotations:
             summary: The audit trail is going to fill its volume.
-          # What to do: [Bound and compress it](docs/secure/audit.md#bound-its-size). `rivven doctor` says how long there is.
+          # What to do: [Limit and compress it](docs/secure/audit.md#bound-its-size). `rivven doctor` shows how much time is left.
         - alert: RivvenAuditShareLow
           expr: rivven_audit_share_used_ratio >= 0.5
           for: 5m
           labels: {severity: warning}
           annotations:
             summary: A user's share of an audit trail runs low, and its changes will be refused.
-          # What to do: `rivven doctor` names the user. Stop its changes, or [raise the bound](docs/reference/audit-size.md#a-share-runs-low).
+          # What to do: `rivven doctor` names the user. Stop its changes, or [raise the limit](docs/reference/audit-size.md#a-share-runs-low).
         - alert: RivvenKeysUnavailable
           expr: rivven_topics_without_keys > 0
           for: 2m
@@ -276,15 +276,15 @@ spec:
           expr: rivven_erasure_orders_waiting > 0
           labels: {severity: warning}
           annotations:
-            summary: An order to erase records waits, and can still be cancelled.
+            summary: An erasure order is waiting, and can still be cancelled.
           # What to do: `rivven erase list` shows who has ordered it. Cancel it if nobody knows its ticket.
         - alert: RivvenRemoteFault
           expr: rivven_remote_faults > 0
           for: 2m
           labels: {severity: critical}
           annotations:
-            summary: The bucket refuses, is out of reach, or has lost or changed an object.
-          # What to do: The label `reason` names [the fault](docs/reference/bucket.md#faults), and the log the remedy, at "remote
+            summary: The bucket rejects requests, is unreachable, or has lost or changed an object.
+          # What to do: The label `reason` names [the fault](docs/reference/bucket.md#faults), and the log has the fix, at "remote
           # storage:". Watch the disk.
         - alert: RivvenBackupIsOld
           expr: rivven_remote_backup_age_seconds > 2 * rivven_remote_backup_interval_seconds + 30
@@ -319,6 +319,6 @@ spec:
           for: 5m
           labels: {severity: warning}
           annotations:
-            summary: A rule on data matches far fewer values per record than it did during the last day.
+            summary: A data rule matches far fewer values per record than it did during the last day.
           # What to do: A producer may have renamed a masked field. `rivven rules test --topic TOPIC` names the fields that select
           # nothing.

@@ -87,7 +87,7 @@ class AdminConfig(Strict):
     )
     trusted_proxies: TrustedProxies = Field(
         default=[],
-        description="Networks of the HTTP proxies whose forwarded_header is believed, here and on the "
+        description="Networks of the HTTP proxies whose forwarded_header is trusted, here and on the "
         "registry's port.",
     )
     forwarded_header: Literal["x-forwarded-for", "forwarded"] = Field(
@@ -96,8 +96,8 @@ class AdminConfig(Strict):
     )
     tls_ends_at_proxy: bool = Field(
         default=False,
-        description="Whether the HTTP ports have no TLS because the proxies have it. They then refuse every "
-        "peer outside trusted_proxies.",
+        description="Whether the HTTP ports have no TLS because the proxies terminate it. They then refuse "
+        "every peer outside trusted_proxies.",
     )
     public_url: Text | None = Field(
         default=None,
@@ -105,8 +105,8 @@ class AdminConfig(Strict):
     )
     advertised_url: Text | None = Field(
         default=None,
-        description="The URL that leads to this very node, for commands that ask every node; {node} stands "
-        "for its id. By default the first listener's advertised host with the port of bind.",
+        description="The URL of this particular node, for commands that query every node; {node} stands for "
+        "its id. By default the first listener's advertised host with the port of bind.",
     )
 
     @property

@@ -114,7 +114,8 @@ class AuditRotation(Strict):
     compress: bool | None = Field(
         default=None,
         description="Whether closed files are compressed, which 0.5.0 cannot read. By default they are, "
-        "except on a single node whose trail 0.5.0 or older began. A cluster waits for level 10.",
+        "except on a single node whose trail was created by 0.5.0 or older. A cluster waits for "
+        "level 10.",
     )
 
 
@@ -128,7 +129,7 @@ class AuditRetention(Strict):
     max_bytes: int | Literal["auto"] | None = Field(
         default="auto",
         description="Size of all files, at least 16MiB; null: no limit. auto is a tenth of the data volume, "
-        "or half of another volume; and no limit for a trail that 0.5.0 or older began.",
+        "or half of another volume; and no limit for a trail created by 0.5.0 or older.",
     )
 
     @field_validator("max_bytes", mode="before")
@@ -151,7 +152,7 @@ class AuditConfig(Strict):
     log_path: FilePath | None = Field(
         default=None, description="The audit log; audit/audit.log in the data directory by default."
     )
-    format: Literal["json"] = Field(default="json", description="One JSON object a line.")
+    format: Literal["json"] = Field(default="json", description="One JSON object per line.")
     events: list[str] = Field(
         default=list(EVENT_NAMES),
         max_length=len(EVENT_NAMES),
@@ -176,11 +177,11 @@ class AuditConfig(Strict):
         default=1000,
         ge=0,
         le=60_000,
-        description="The longest time login and authorisation events stay unsynced; administrative changes "
-        "always wait for fsync.",
+        description="The longest time authentication and authorization events stay unsynced; administrative "
+        "changes always wait for fsync.",
     )
-    rotation: AuditRotation = Field(default=AuditRotation(), description="When a file is full.")
-    retention: AuditRetention = Field(default=AuditRetention(), description="When a full file is removed.")
+    rotation: AuditRotation = Field(default=AuditRotation(), description="When an audit file is rotated.")
+    retention: AuditRetention = Field(default=AuditRetention(), description="When a rotated file is removed.")
     output: list[AuditOutput] = Field(
         default=[], max_length=OUTPUTS_MAX, description="Audit destinations; only the file if empty."
     )

@@ -30,13 +30,13 @@ class ScramConfig(Strict):
         ge=ITERATIONS_MIN,
         le=ITERATIONS_MAX,
         description="Hash rounds when the broker hashes a user-chosen password. Clients compute them at "
-        "every connection: 600,000 take about 0.6 s. Generated passwords get 8,192.",
+        "every connection: 600,000 rounds take about 0.6 s. Generated passwords get 8,192.",
     )
     min_iterations: int = Field(
         default=ITERATIONS_MIN,
         ge=ITERATIONS_MIN,
         le=ITERATIONS_MAX,
-        description="The fewest hash rounds AlterUserScramCredentials (API 51) may store.",
+        description="The minimum number of hash rounds that AlterUserScramCredentials may store.",
     )
     decoy_shapes: list[DecoyShape] = Field(
         default=[
@@ -61,7 +61,7 @@ class AuthConfig(Strict):
         default=["SCRAM-SHA-256", "SCRAM-SHA-512"],
         min_length=1,
         max_length=8,
-        description="SASL mechanisms of listeners that name none themselves; one name or a list.",
+        description="SASL mechanisms of listeners that do not set their own; one name or a list.",
     )
     users_file: FilePath | None = Field(
         default=None,
@@ -72,8 +72,8 @@ class AuthConfig(Strict):
         default=300,
         ge=1,
         le=604_800,
-        description="How long the tokens and memberships of a user or role that has left its file are only "
-        "suspended, before they end for good.",
+        description="How long the tokens and memberships of a user or role that was removed from its file "
+        "stay suspended, before they are permanently revoked.",
     )
     scram: ScramConfig = Field(default=ScramConfig(), description="SCRAM-SHA-256 and SCRAM-SHA-512.")
     oidc: OidcConfig = Field(default=OidcConfig(), description="Tokens of identity providers.")

@@ -75,16 +75,16 @@ def _group_session_settings(kind: str, whose: str) -> list[Setting]:
             45_000,
             f"A member of {whose} is removed after this time without a heartbeat.",
         ),
-        ("min.session.timeout.ms", 45_000, f"The least {kind}.session.timeout.ms of a group."),
-        ("max.session.timeout.ms", 60_000, f"The greatest {kind}.session.timeout.ms of a group."),
+        ("min.session.timeout.ms", 45_000, f"The minimum {kind}.session.timeout.ms of a group."),
+        ("max.session.timeout.ms", 60_000, f"The maximum {kind}.session.timeout.ms of a group."),
         ("heartbeat.interval.ms", 5_000, f"The time between the heartbeats of a member of {whose}."),
-        ("min.heartbeat.interval.ms", 5_000, f"The least {kind}.heartbeat.interval.ms of a group."),
-        ("max.heartbeat.interval.ms", 15_000, f"The greatest {kind}.heartbeat.interval.ms of a group."),
+        ("min.heartbeat.interval.ms", 5_000, f"The minimum {kind}.heartbeat.interval.ms of a group."),
+        ("max.heartbeat.interval.ms", 15_000, f"The maximum {kind}.heartbeat.interval.ms of a group."),
     )
     intervals = (
-        ("assignment.interval.ms", 0, f"The least time between assignments of {whose}; 1000 in Kafka."),
-        ("min.assignment.interval.ms", 0, f"The least {kind}.assignment.interval.ms of a group."),
-        ("max.assignment.interval.ms", 15_000, f"The greatest {kind}.assignment.interval.ms of a group."),
+        ("assignment.interval.ms", 0, f"The minimum time between assignments of {whose}; 1000 in Kafka."),
+        ("min.assignment.interval.ms", 0, f"The minimum {kind}.assignment.interval.ms of a group."),
+        ("max.assignment.interval.ms", 15_000, f"The maximum {kind}.assignment.interval.ms of a group."),
     )
     return [
         _static_setting(f"group.{kind}.{name}", SettingKind.INT, ms, doc, minimum=minimum)
@@ -166,7 +166,7 @@ _GROUPS = (
         "offset.metadata.max.bytes",
         SettingKind.INT,
         4096,
-        "The longest text a consumer may store with a committed offset.",
+        "The longest metadata string a consumer may store with a committed offset.",
         minimum=0,
         maximum=32_767,
     ),
@@ -181,7 +181,7 @@ _GROUPS = (
         "offsets.retention.check.interval.ms",
         SettingKind.LONG,
         600_000,
-        "Time between two searches for expired offsets.",
+        "Time between checks for expired offsets.",
         minimum=1,
     ),
     _static_setting(
@@ -211,7 +211,7 @@ _GROUPS = (
         "group.max.size",
         SettingKind.INT,
         10_000,
-        "Members one group may have; Kafka has no bound here.",
+        "The maximum number of members of a group; Kafka has no limit here.",
         minimum=1,
     ),
     *_group_session_settings("consumer", "a KIP-848 group"),
@@ -220,7 +220,7 @@ _GROUPS = (
         "group.consumer.max.size",
         SettingKind.INT,
         10_000,
-        "Members one KIP-848 group may have; Kafka has no bound here.",
+        "The maximum number of members of a KIP-848 group; Kafka has no limit here.",
         minimum=1,
     ),
     Setting(
@@ -248,7 +248,7 @@ _STREAMS_GROUPS = (
         "group.streams.max.size",
         SettingKind.INT,
         1_000,
-        "Members one streams group may have; Kafka has no bound here.",
+        "The maximum number of members of a streams group; Kafka has no limit here.",
         minimum=1,
         maximum=2_000,
     ),
@@ -263,7 +263,7 @@ _STREAMS_GROUPS = (
         "group.streams.max.standby.replicas",
         SettingKind.INT,
         2,
-        "The greatest streams.num.standby.replicas of a group.",
+        "The maximum streams.num.standby.replicas of a group.",
         minimum=0,
         maximum=10,
     ),
@@ -271,7 +271,7 @@ _STREAMS_GROUPS = (
         "group.streams.initial.rebalance.delay.ms",
         SettingKind.INT,
         3_000,
-        "How long an empty streams group waits for more members before it hands out tasks.",
+        "How long an empty streams group waits for more members before it assigns tasks.",
         minimum=0,
     ),
 )
@@ -305,14 +305,14 @@ _SHARE_GROUPS = (
         "group.share.min.record.lock.duration.ms",
         SettingKind.INT,
         15_000,
-        "The least share.record.lock.duration.ms of a group.",
+        "The minimum share.record.lock.duration.ms of a group.",
         minimum=1,
     ),
     _static_setting(
         "group.share.max.record.lock.duration.ms",
         SettingKind.INT,
         60_000,
-        "The greatest share.record.lock.duration.ms of a group.",
+        "The maximum share.record.lock.duration.ms of a group.",
         minimum=1,
     ),
     # Limit (Share groups): deliveries of a record. Refusal: the record is not delivered again.
@@ -338,7 +338,7 @@ _SHARE_GROUPS = (
         "group.share.max.size",
         SettingKind.INT,
         200,
-        "Members one share group may have.",
+        "The maximum number of members of a share group.",
         minimum=1,
         maximum=1_000,
     ),
@@ -369,7 +369,7 @@ _LOG = (
         "producer.id.expiration.check.interval.ms",
         SettingKind.INT,
         600_000,
-        "Time between two searches for expired producers.",
+        "Time between checks for expired producers.",
         minimum=1,
     ),
     _static_setting(
@@ -383,7 +383,7 @@ _LOG = (
         "log.dir.reserve.bytes",
         SettingKind.LONG,
         268_435_456,
-        "Free space below which Produce is refused while reads, deletes and offset commits go on.",
+        "Free space below which Produce is refused while reads, deletes and offset commits continue.",
         minimum=0,
     ),
     _static_setting(
@@ -396,7 +396,7 @@ _LOG = (
         "log.retention.check.interval.ms",
         SettingKind.LONG,
         300_000,
-        "Time between two searches for segments to delete.",
+        "Time between checks for segments to delete.",
         minimum=1,
     ),
     _static_setting(
@@ -445,7 +445,8 @@ _NETWORK = (
         minimum=1024,
         file_key="limits.max_batch_size",
     ),
-    # Limit (Requests and connections): a request before login, in bytes. Refusal: the connection is closed.
+    # Limit (Requests and connections): a request before authentication, in bytes. Refusal: the connection is
+    # closed.
     _static_setting(
         "sasl.server.max.receive.size",
         SettingKind.INT,
@@ -468,24 +469,25 @@ _NETWORK = (
         "fetch.max.bytes", SettingKind.INT, 57_671_680, "The largest Fetch response.", minimum=1024
     ),
     # Pool (Connections and requests): connections, each with at most one delayed request. Refusal: the
-    # connection is closed; for a principal over its share, after the login. Setting: limits.max_connections.
-    # Share: nine tenths; clients that do not log in may take all. Kept in: identity.connection_admission.
+    # connection is closed; for a principal over its share, after authentication.
+    # Setting: limits.max_connections. Share: nine tenths; unauthenticated clients may take all.
+    # Kept in: identity.connection_admission.
     _static_setting(
         "max.connections",
         SettingKind.INT,
         10_000,
-        "Connections open at the same time, over all listeners.",
+        "The maximum number of open connections, over all listeners.",
         minimum=1,
         file_key="limits.max_connections",
     ),
     # Pool (Connections and requests): connections from one address. Refusal: the connection is closed; for a
-    # principal over its share, after the login. Setting: limits.max_connections_per_ip. Share: nine tenths;
-    # clients that do not log in may take all. Kept in: identity.connection_admission.
+    # principal over its share, after authentication. Setting: limits.max_connections_per_ip.
+    # Share: nine tenths; unauthenticated clients may take all. Kept in: identity.connection_admission.
     _static_setting(
         "max.connections.per.ip",
         SettingKind.INT,
         1_000,
-        "Connections open at the same time from one address.",
+        "The maximum number of open connections from one address.",
         minimum=1,
         file_key="limits.max_connections_per_ip",
     ),
@@ -493,14 +495,14 @@ _NETWORK = (
         "max.connection.creation.rate",
         SettingKind.INT,
         INT_MAX,
-        "New connections a second, over all listeners; more wait to be accepted.",
+        "New connections per second, over all listeners; more wait to be accepted.",
         minimum=1,
     ),
     _static_setting(
         "connections.max.idle.ms",
         SettingKind.LONG,
         600_000,
-        "A connection silent for this long is closed.",
+        "A connection that is idle for this long is closed.",
         minimum=1000,
         file_key="limits.idle_timeout_secs",
     ),
@@ -508,7 +510,7 @@ _NETWORK = (
         "connection.failed.authentication.delay.ms",
         SettingKind.INT,
         100,
-        "How long the answer to a failed authentication is held back before the connection is closed.",
+        "How long the response to a failed authentication is delayed before the connection is closed.",
         minimum=0,
         maximum=10_000,
     ),
@@ -527,7 +529,7 @@ _TOPICS = (
         "auto.create.topics.enable",
         SettingKind.BOOLEAN,
         True,
-        "Whether a Metadata request creates an unknown topic, if the client asks and is authorised.",
+        "Whether a Metadata request creates an unknown topic, if the client asks and is authorized.",
     ),
     _static_setting(
         "num.partitions",
@@ -541,8 +543,8 @@ _TOPICS = (
         "default.replication.factor",
         SettingKind.INT,
         None,
-        "Replicas of a topic created without a factor; set it alike on all nodes. Not set: 3 in a cluster "
-        "of three or more nodes, else 1.",
+        "Replicas of a topic created without a factor; use the same value on all nodes. Not set: 3 in a "
+        "cluster of three or more nodes, else 1.",
         minimum=1,
         maximum=100,
     ),
@@ -551,7 +553,7 @@ _TOPICS = (
         "clock.leap.hold.ms",
         SettingKind.LONG,
         3_600_000,
-        "How long one or two machines wait before they delete anything because the clock has leaped ahead.",
+        "How long one or two machines pause deletions after the clock has jumped forward.",
         minimum=0,
         maximum=7 * 24 * 3600 * 1000,
     ),
@@ -567,7 +569,7 @@ _TOPICS = (
         "erasure.wait.ms",
         SettingKind.LONG,
         86_400_000,
-        "How long an order to erase records is visible and can be cancelled, before it starts.",
+        "How long an erasure order is visible and can be cancelled, before it starts.",
         minimum=0,
         maximum=365 * 24 * 3600 * 1000,
     ),

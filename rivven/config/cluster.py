@@ -27,7 +27,7 @@ class PeerListenerConfig(Strict):
 
     bind: BindAddress = Field(description="Address and port to listen on for other nodes.")
     advertised: HostPort | None = Field(
-        default=None, description="Address told to other nodes; needed when bind covers all addresses."
+        default=None, description="Address advertised to other nodes; needed when bind covers all addresses."
     )
 
     @model_validator(mode="after")
@@ -47,7 +47,9 @@ class ClusterConfig(RegionConfig):
     """How this node finds the others and proves that it belongs to them."""
 
     listener: PeerListenerConfig = Field(description="Where the other nodes connect.")
-    transport: Literal["tcp"] = Field(default="tcp", description="Nodes talk over TCP, always with TLS 1.3.")
+    transport: Literal["tcp"] = Field(
+        default="tcp", description="Nodes communicate over TCP, always with TLS 1.3."
+    )
     secret: SecretReference = Field(
         default=SecretReference(f"env:{SECRET_VARIABLE}"),
         description="Reference to the secret that all nodes share: file:PATH or env:NAME. Changes to this "
@@ -59,8 +61,8 @@ class ClusterConfig(RegionConfig):
     )
     tls: PeerTlsConfig | None = Field(
         default=None,
-        description="A certificate for node-ID.peers.rivven.internal from your own authority, "
-        "instead of the one made from the secret.",
+        description="A certificate for node-ID.peers.rivven.internal from your own CA, instead of the one "
+        "derived from the secret.",
     )
     join: list[HostPort] = Field(
         default=[],
@@ -87,7 +89,10 @@ class ClusterConfig(RegionConfig):
     )
     voters: Literal[3, 5] = Field(default=3, description="How many nodes vote on the metadata: 3 or 5.")
     session_timeout_secs: float = Field(
-        default=5.0, ge=1, le=300, description="A node that is silent for this long loses its leaderships."
+        default=5.0,
+        ge=1,
+        le=300,
+        description="A node that does not respond for this long loses its leaderships.",
     )
 
     @field_validator("transport", mode="before")

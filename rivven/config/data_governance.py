@@ -121,7 +121,7 @@ class DataGovernanceConfig(Strict):
 
     protect_masks: bool = Field(
         default=False,
-        description="Refuse a data rule change that unmasks fields, unless the request names each such mask "
+        description="Reject a data rule change that unmasks fields, unless the request names each such mask "
         "(--lift).",
     )
     pii_detection: PiiDetectionConfig = Field(

@@ -33,13 +33,13 @@ class LimitsConfig(Strict):
         description="Connections from one address. An IPv6 /64 may have eight times as many.",
     )
     connection_timeout_secs: Seconds = Field(
-        default=30.0, description="Time a client has from connecting to being authenticated."
+        default=30.0, description="The time that a client has to authenticate after connecting."
     )
     handshake_timeout_secs: Seconds = Field(
         default=10.0, description="Time a TLS handshake or a PROXY header may take."
     )
     idle_timeout_secs: Seconds = Field(
-        default=600.0, ge=1, description="A connection silent for this long is closed."
+        default=600.0, ge=1, description="A connection that is idle for this long is closed."
     )
     max_message_size: int = Field(
         default=_kafka_default("message.max.bytes"),
@@ -60,7 +60,7 @@ class LimitsConfig(Strict):
         default=None,
         ge=1,
         le=INT_MAX,
-        description="Kafka requests a second from one address; more are delayed.",
+        description="Kafka requests per second from one address; more are delayed.",
     )
     request_memory_bytes: int = Field(
         default=_kafka_default("queued.max.request.bytes"),
@@ -84,7 +84,7 @@ class LimitsConfig(Strict):
     one principal, in bytes. Refusal: the oldest keys are forgotten, and a get that may have missed one is
     refused (422). Setting: limits.cache_memory_bytes. Share: nine tenths. Kept in: features.caches.index."""
     requests_in_flight_per_connection: int = Field(
-        default=64, ge=1, le=10_000, description="Requests of one connection worked on at the same time."
+        default=64, ge=1, le=10_000, description="Requests of one connection that are processed concurrently."
     )
     """Limit (Requests and connections): requests in flight on a connection. Refusal: the connection is not
     read. Setting: limits.requests_in_flight_per_connection."""

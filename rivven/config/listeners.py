@@ -45,8 +45,8 @@ class ListenerConfig(Strict):
     )
     advertised: HostPort | None = Field(
         default=None,
-        description="Address told to clients; needed when bind covers all addresses. If it "
-        "begins with `{namespace}.`, the server name of TLS (SNI) selects a tenant's namespace.",
+        description="Address advertised to clients; needed when bind covers all addresses. If it begins "
+        "with `{namespace}.`, the server name of TLS (SNI) selects a tenant's namespace.",
     )
     namespace: str | None = Field(
         default=None, description="The only namespace that clients reach here, as tenant/namespace."

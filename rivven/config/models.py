@@ -108,7 +108,7 @@ class MetricsConfig(Strict):
 class LoggingConfig(Strict):
     """What the broker writes to standard error."""
 
-    format: Literal["json", "human"] = Field(default="json", description="One JSON object a line, or text.")
+    format: Literal["json", "human"] = Field(default="json", description="One JSON object per line, or text.")
     level: Literal["debug", "info", "warning", "error"] = Field(
         default="info", description="The lowest severity logged."
     )
@@ -135,15 +135,15 @@ class Config(Strict):
     processes: ProcessesConfig = Field(default=ProcessesConfig(), description="Uses more than one core.")
     server: ServerConfig = Field(default=ServerConfig(), description="Settings shared by the listeners.")
     auth: AuthConfig = Field(default=AuthConfig(), description="Authentication.")
-    authorization: AuthorizationConfig = Field(default=AuthorizationConfig(), description="Authorisation.")
+    authorization: AuthorizationConfig = Field(default=AuthorizationConfig(), description="Authorization.")
     tenants: TenantsConfig = Field(default=TenantsConfig(), description="Settings for all tenants.")
-    data_governance: DataGovernanceConfig = Field(
-        default=DataGovernanceConfig(), description="Rules on data."
-    )
+    data_governance: DataGovernanceConfig = Field(default=DataGovernanceConfig(), description="Data rules.")
     audit: AuditConfig = Field(default=AuditConfig(), description="The audit trail.")
     storage: StorageConfig = Field(default=StorageConfig(), description="Storage and encryption.")
     limits: LimitsConfig = Field(default=LimitsConfig(), description="Resource limits.")
-    rate_limiting: RateLimitingConfig = Field(default=RateLimitingConfig(), description="Rates of requests.")
+    rate_limiting: RateLimitingConfig = Field(
+        default=RateLimitingConfig(), description="Request rate limits."
+    )
     validation: ValidationConfig = Field(default=ValidationConfig(), description="Topic and record limits.")
     security: SecurityConfig = Field(default=SecurityConfig(), description="Network access to all listeners.")
     broker_overrides: dict[str, str] = Field(

@@ -56,9 +56,9 @@ class MtlsConfig(Strict):
     denied: list[Annotated[str, Field(min_length=1, max_length=TEXT_MAX)]] = Field(
         default=[],
         max_length=DENIED_MAX,
-        description="Refused certificates: sha256:FINGERPRINT, or serial:NUMBER, also with issuer:NAME.",
+        description="Rejected certificates: sha256:FINGERPRINT, or serial:NUMBER, also with issuer:NAME.",
     )
     denied_file: FilePath | None = Field(
         default=None,
-        description="A file of refused certificates, one a line; changes also apply to open connections.",
+        description="A file of rejected certificates, one per line; changes also apply to open connections.",
     )

@@ -92,8 +92,8 @@ class OidcIssuerConfig(Strict):
     )
     token_path: FilePath | None = Field(
         default=None,
-        description="A file with the broker's bearer token, for a provider that wants one for its keys. It "
-        "goes only to the host and port of jwks_url, or else of the discovery document.",
+        description="A file with the broker's bearer token, for a provider that requires one for its keys. "
+        "It goes only to the host and port of jwks_url, or else of the discovery document.",
     )
     jwks_refresh_secs: int = Field(
         default=300, ge=10, le=86_400, description="How often the JWKS is fetched."
@@ -140,7 +140,10 @@ class KubernetesLoginsConfig(Strict):
         max_length=NAMES_MAX,
         description="Accepted values of the token's aud claim; not those of the API server.",
     )
-    api_server: Text = Field(default="https://kubernetes.default.svc", description="It has the keys.")
+    api_server: Text = Field(
+        default="https://kubernetes.default.svc",
+        description="The Kubernetes API server, which provides the signing keys.",
+    )
     token_path: FilePath = Field(
         default=_OF_THE_POD / "token",
         description="The broker's own token, which names the issuer and goes only to api_server.",
@@ -190,7 +193,7 @@ class OidcConfig(Strict):
         "an issuer closes its users' connections.",
     )
     kubernetes: KubernetesLoginsConfig | None = Field(
-        default=None, description="Lets pods log in with the tokens of their service accounts."
+        default=None, description="Lets pods authenticate with their service account tokens."
     )
 
     @property

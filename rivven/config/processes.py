@@ -50,5 +50,6 @@ class ProcessesConfig(Strict):
     previous_keys: list[Text] = Field(
         default=[],
         max_length=PROCESSES_MAX - 1,
-        description="What `keys` was, while storage.encryption.previous names kms, vault or pkcs11.",
+        description="The previous value of `keys`, while storage.encryption.previous names kms, vault or "
+        "pkcs11.",
     )

@@ -48,8 +48,8 @@ def ipv4_form(text: str) -> str | None:
 class RateConfig(Strict):
     """A rate of requests."""
 
-    requests_per_second: int = Field(ge=1, le=INT_MAX, description="Requests a second, on average.")
-    burst: int = Field(default=1, ge=1, le=INT_MAX, description="Requests that may come at once.")
+    requests_per_second: int = Field(ge=1, le=INT_MAX, description="Requests per second, on average.")
+    burst: int = Field(default=1, ge=1, le=INT_MAX, description="Requests allowed in a burst.")
 
 
 class RateLimitingConfig(Strict):

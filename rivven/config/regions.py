@@ -17,7 +17,7 @@ class ResidencyConfig(Strict):
 
     allow_cross_region: bool = Field(
         default=False,
-        description="Whether a bucket, or the other end of a bridge, may lie in another region.",
+        description="Whether a bucket, or the other end of a bridge, may be in another region.",
     )
     allowed_regions: list[Region] = Field(
         default=[],

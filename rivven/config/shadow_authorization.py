@@ -8,7 +8,7 @@ from rivven.config.value_types import FilePath, Strict
 from rivven_shared.names.principals import USER, split_principal
 
 SUPER_USERS_MAX = 100  # looked up on every decision, shown in every start-up report
-"""Limit (Configuration): super users of the shadow authorisation. Refusal: exit code 3; the error names file
+"""Limit (Configuration): super users of the shadow authorization. Refusal: exit code 3; the error names file
 and key. Setting: authorization.shadow.super_users."""
 
 
@@ -27,7 +27,7 @@ class RbacConfig(Strict):
     file: FilePath | None = Field(
         default=None,
         description="A roles file (rbac.yaml): roles, and their users and groups. Reloaded when it changes; "
-        "if it is invalid, the previous roles stay.",
+        "if it is invalid, the previous roles stay in use.",
     )
 
 

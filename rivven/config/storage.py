@@ -127,7 +127,9 @@ _GIVEN = frozenset[str]().union(*_AUTH_FIELDS.values())
 class VaultAuthConfig(Strict):
     """How the broker logs in to Vault or OpenBao."""
 
-    method: Literal["token", "approle", "kubernetes"] = Field(default="token", description="How to log in.")
+    method: Literal["token", "approle", "kubernetes"] = Field(
+        default="token", description="How to authenticate to Vault."
+    )
     token: SecretReference | None = Field(default=None, description="A token, as file:PATH or env:NAME.")
     role_id: Text | None = Field(default=None, description="For approle, the role's id.")
     secret_id: SecretReference | None = Field(
@@ -166,7 +168,7 @@ class VaultConfig(Strict):
         default=None, description="CAs trusted for Vault; the system's by default."
     )
     timeout_secs: Seconds = Field(default=5.0, description="Timeout of a Vault call.")
-    auth: VaultAuthConfig = Field(default=VaultAuthConfig(), description="How to log in.")
+    auth: VaultAuthConfig = Field(default=VaultAuthConfig(), description="How to authenticate to Vault.")
 
     @field_validator("address")
     @classmethod
@@ -235,7 +237,7 @@ def provider_location(config: EncryptionConfig | PreviousProviderConfig) -> str:
 class PreviousProviderConfig(Strict):
     """The key provider that the broker moves away from. It wraps no new key."""
 
-    key_source: Text = Field(description="As storage.encryption.key_source was.")
+    key_source: Text = Field(description="The previous value of storage.encryption.key_source.")
     file: KeyringConfig = Field(default=KeyringConfig(), description="For key_source: file.")
     kms: KmsConfig = Field(default=KmsConfig(), description="For key_source: kms.")
     vault: VaultConfig = Field(default=VaultConfig(), description="For key_source: vault.")
@@ -285,7 +287,7 @@ class EncryptionConfig(Strict):
         default=67_108_864,
         ge=0,
         le=1 << 40,
-        description="Memory for the newest batches of all topics, in plain. It is part of "
+        description="Memory for the newest batches of all topics, unencrypted. It is part of "
         "limits.response_memory_bytes, and at most a quarter of that.",
     )
     """Pool (Connections and requests): memory for the newest batches, shared by topics, in bytes.
@@ -303,11 +305,12 @@ class EncryptionConfig(Strict):
     )
     key_names: dict[Text, Text] = Field(
         default={},
-        description="What the provider calls the keys that topics and tenants name, where that differs.",
+        description="Maps the key names of topics and tenants to the provider's key names, where they "
+        "differ.",
     )
     previous: PreviousProviderConfig | None = Field(
         default=None,
-        description="The provider that still opens older keys, until `rivven keys move` is done.",
+        description="The provider that still decrypts older keys, until `rivven keys move` is done.",
     )
 
     def with_previous_provider(self) -> EncryptionConfig | None:

@@ -141,7 +141,7 @@ TOPIC_SETTINGS: dict[str, Setting] = settings_by_name(
         default=3_600_000,
         minimum=0,
         synonym="log.message.timestamp.after.max.ms",
-        doc="How far a record's timestamp may lie in the future (message.timestamp.type=CreateTime).",
+        doc="How far a record's timestamp may be in the future (message.timestamp.type=CreateTime).",
     ),
     Setting(
         name="message.timestamp.before.max.ms",
@@ -149,7 +149,7 @@ TOPIC_SETTINGS: dict[str, Setting] = settings_by_name(
         default=LONG_MAX,
         minimum=0,
         synonym="log.message.timestamp.before.max.ms",
-        doc="How far a record's timestamp may lie in the past (message.timestamp.type=CreateTime); a limit "
+        doc="How far a record's timestamp may be in the past (message.timestamp.type=CreateTime); a limit "
         "makes the broker decode every batch.",
     ),
     Setting(

@@ -24,7 +24,7 @@ _log = get_logger("rivven.http")
 
 CONNECTIONS_MAX = 32  # scrapers and probes; more is a mistake or an attack
 """Pool (Admin API and console): connections of the metrics listener. Refusal: the oldest idle connection is
-closed. Share: none: nobody logs in there."""
+closed. Share: none: it has no authentication."""
 
 KEEP_ALIVE_SECONDS = 15  # A time beyond the usual scrape interval would only hold sockets.
 

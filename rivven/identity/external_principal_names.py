@@ -17,14 +17,14 @@ from rivven.types import ANONYMOUS
 NAME_CHARACTERS_MAX = 255
 """Longest name of a user or group, with its prefix. Access rules and the audit log must hold it.
 
-Limit (Logins): name from a JWT or certificate, in characters. Refusal: `SASL_AUTHENTICATION_FAILED` (58);
-401.
+Limit (Authentication): name from a JWT or certificate, in characters. Refusal:
+`SASL_AUTHENTICATION_FAILED` (58); 401.
 """
 
 GROUPS_MAX = 200
 """The most groups of one login, because every authorization decision may check each group.
 
-Limit (Logins): groups in a JWT. Refusal: `SASL_AUTHENTICATION_FAILED` (58); 401.
+Limit (Authentication): groups in a JWT. Refusal: `SASL_AUTHENTICATION_FAILED` (58); 401.
 """
 
 RESERVED = frozenset({"*", ANONYMOUS.name})

@@ -18,7 +18,7 @@ from rivven.text import truncate_text
 TOKEN_CHARACTERS_MAX = 16_384
 """The length limit of a JWT, which is enough for hundreds of groups. Longer ones are not parsed.
 
-Limit (Logins): JWT, in characters. Refusal: `SASL_AUTHENTICATION_FAILED` (58); 401.
+Limit (Authentication): JWT, in characters. Refusal: `SASL_AUTHENTICATION_FAILED` (58); 401.
 """
 
 SHOWN_MAX = 64

@@ -42,7 +42,7 @@ WAITING_MAX = 256
 """The total queue limit, a minute of work at 600,000 rounds. Longer waits exceed the login deadline.
 
 Pool (Workers): password checks that wait for one of two threads. Refusal: `REQUEST_TIMED_OUT` (7); 503.
-Share: nobody has logged in yet; addresses and names take turns. Kept in: identity.password_check_queue.
+Share: nobody is authenticated yet; addresses and names take turns. Kept in: identity.password_check_queue.
 """
 
 REMEMBERED_S = 60.0

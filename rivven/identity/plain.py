@@ -22,7 +22,7 @@ from rivven.identity.authenticator_services import AuthenticationServices, Passw
 MESSAGE_BYTES_MAX = 16_384
 """The size limit of a PLAIN message. It fits any API token, and the longest name and password.
 
-Limit (Logins): message of PLAIN, in bytes. Refusal: `SASL_AUTHENTICATION_FAILED` (58).
+Limit (Authentication): message of PLAIN, in bytes. Refusal: `SASL_AUTHENTICATION_FAILED` (58).
 """
 
 

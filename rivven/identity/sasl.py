@@ -42,7 +42,7 @@ must not come back at the same time for ever."""
 TOKENS_MAX = 16
 """The most tokens in one SASL exchange, to stop a peer that never finishes. SCRAM and OAUTHBEARER need 2.
 
-Limit (Logins): messages of one login. Refusal: `SASL_AUTHENTICATION_FAILED` (58).
+Limit (Authentication): messages of one authentication. Refusal: `SASL_AUTHENTICATION_FAILED` (58).
 """
 
 TOKEN_BYTES_MAX = 65_536

@@ -36,7 +36,7 @@ LOGIN, ALIVE, REQUEST, ANSWER, FAILED, UNSERVED, RETIRE = range(7)
 """The kinds of frames. docs/internals/formats.md describes them."""
 
 LOGIN_FRAME_BYTES_MAX: Final = 64 << 10
-"""Limit (Between nodes): frame of a peer login, in bytes. Refusal: the connection is closed."""
+"""Limit (Between nodes): frame of peer authentication, in bytes. Refusal: the connection is closed."""
 
 GREET_FRAME_BYTES_MAX: Final = 1 << 20
 """Limit (Between nodes): frame of a non-member, in bytes. Refusal: the connection is closed."""

@@ -15,15 +15,15 @@ from rivven.server.listener import ACCEPT_PAUSE_S
 
 NON_MEMBERS_MAX: Final = 128
 """Pool (Peers): peer connections of nodes that are not cluster members. Refusal: the connection is closed.
-Share: nobody has logged in yet; each address has a fixed limit. Kept in: peers.listener."""
+Share: nobody is authenticated yet; each address has a fixed limit. Kept in: peers.listener."""
 
 NON_MEMBERS_PER_ADDRESS_MAX: Final = 32
 """Limit (Between nodes): peer connections of non-members from one address. Refusal: the connection is
 closed."""
 
 LOGIN_SECONDS_MAX: Final = 5
-"""Limit (Between nodes): time for a peer's TLS handshake and login, in seconds. Refusal: the connection is
-closed."""
+"""Limit (Between nodes): time for a peer's TLS handshake and authentication, in seconds. Refusal: the
+connection is closed."""
 
 GREET_SECONDS: Final = 60
 

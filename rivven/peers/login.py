@@ -31,7 +31,7 @@ CLOCK_OFFSET_SECONDS_MAX = 300
 """The largest clock difference at which two nodes accept each other's login. A node judges credentials by its
 own clock until it hears from a majority, so that clock must be roughly right.
 
-Limit (Between nodes): clock skew between two nodes, in seconds. Refusal: the login fails.
+Limit (Between nodes): clock skew between two nodes, in seconds. Refusal: authentication fails.
 """
 
 NONCE_BYTES = MAC_BYTES = 32

@@ -39,7 +39,7 @@ Limit (Users, ACLs and quotas): hash rounds of a credential. Refusal: `UNACCEPTA
 MESSAGE_BYTES_MAX: Final = 8192
 """Longest message parsed: a delegation token id and two nonces are far below it.
 
-Limit (Logins): message of SCRAM, in bytes. Refusal: `SASL_AUTHENTICATION_FAILED` (58).
+Limit (Authentication): message of SCRAM, in bytes. Refusal: `SASL_AUTHENTICATION_FAILED` (58).
 """
 
 _EXTENSION: Final = re.compile(r"[A-Za-z]+")

@@ -16,7 +16,7 @@ class BridgeMetrics(Registry):
             self._gauge(f"rivven_bridge_{name}", doc, ("bridge",))
             for name, doc in (
                 ("paused", "1 while the bridge is paused."),
-                ("source_up", "1 while the source of the bridge answers and consents."),
+                ("source_up", "1 while the source of the bridge responds and the consent is valid."),
                 ("lag_records", "Offsets at the source that are not copied yet, as last measured."),
                 ("stopped_partitions", "Partitions that are stopped, or that their leaders fail to copy."),
                 ("skipped", "Topics and groups that match the bridge, but cannot follow the source."),

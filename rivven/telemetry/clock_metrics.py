@@ -23,8 +23,9 @@ class ClockMetrics(Registry):
             "How far this machine's clock is ahead of the majority's, or of the other of two machines.",
         )
         self._leaps = self._sampled_counter(
-            "rivven_clock_leaps_total", "Times that this machine's clock has leaped by more than ten seconds."
+            "rivven_clock_leaps_total", "Times that this machine's clock has jumped by more than ten seconds."
         )
         self._held = self._gauge(
-            "rivven_clock_expiry_held", "1 while deletion by age is held back, because the time is in doubt."
+            "rivven_clock_expiry_held",
+            "1 while time-based deletion is paused, because the clock may be wrong.",
         )

@@ -42,10 +42,10 @@ class ControlMetrics(Registry):
         ).labelled()
         self._snapshot_bytes = self._read_gauge(
             "rivven_metadata_snapshot_bytes",
-            "The size of the newest one; 0 if there was none since the start.",
+            "The size of the newest metadata snapshot; 0 if there was none since the start.",
         )
         self._leader_changes = self._sampled_counter(
-            "rivven_metadata_leader_changes_total", "Elections of a controller that this node has learnt of."
+            "rivven_metadata_leader_changes_total", "Controller elections that this node has seen."
         )
         self._sync_lag = self._gauge(
             "rivven_metadata_sync_lag_seconds",
@@ -56,7 +56,7 @@ class ControlMetrics(Registry):
         )
         self._admin_seconds = self._histogram(
             "rivven_admin_request_seconds",
-            "Time from the head of a request to the Admin API to its answer, with the login.",
+            "Time from the headers of an Admin API request to its response, including authentication.",
             ("route",),
             ADMIN_BUCKETS,
         )

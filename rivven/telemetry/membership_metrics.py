@@ -29,7 +29,7 @@ class MembershipMetrics(Registry):
         self._membership = {name: self._gauge(f"rivven_cluster_{name}", doc) for name, doc in _GAUGES.items()}
         self.balance_moves = self._counter(
             "rivven_cluster_balance_moves_total",
-            "Moves that `cluster.balance: auto` has begun while this node was the controller.",
+            "Moves that `cluster.balance: auto` has started while this node was the controller.",
             ("reason",),
         )
         self.balance_held = self._gauge(

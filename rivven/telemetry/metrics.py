@@ -196,7 +196,7 @@ class Metrics(
         self._open = self._gauge("rivven_connections", "Connections open now.", listener)
         self._accepted = self._counter("rivven_connections_accepted_total", "Connections accepted.", listener)
         self._refused = self._counter(
-            "rivven_connections_refused_total", "Connections turned away by a limit.", listener
+            "rivven_connections_refused_total", "Connections rejected by a limit.", listener
         )
         self.received_bytes = self._counter("rivven_received_bytes_total", "Bytes from clients.").labelled()
         self.sent_bytes = self._counter("rivven_sent_bytes_total", "Bytes to clients.").labelled()
@@ -204,7 +204,7 @@ class Metrics(
             "rivven_request_memory_bytes", "Memory held by requests in flight."
         ).labelled()
         self._response_memory = self._gauge(
-            "rivven_response_memory_bytes", "Memory held by answers in flight."
+            "rivven_response_memory_bytes", "Memory held by responses in flight."
         ).labelled()
         self._hot_tail = self._gauge(
             "rivven_hot_tail_bytes", "Memory held by the newest batches, for consumers at the tail."
@@ -212,15 +212,15 @@ class Metrics(
 
     def _define_requests(self) -> None:
         self._latency = self._histogram(
-            "rivven_request_seconds", "Time from a request's last byte to its answer.", ("api",)
+            "rivven_request_seconds", "Time from a request's last byte to its response.", ("api",)
         )
         self._failed = self._counter(
-            "rivven_requests_failed_total", "Requests ended by an unexpected error.", ("api",)
+            "rivven_requests_failed_total", "Requests that failed with an unexpected error.", ("api",)
         )
         self._by_key: dict[int, Histogram] = {}
         self._paths = self._counter(
             "rivven_request_paths_total",
-            "Produce and Fetch requests, by path: fast (recognised by their bytes) or general (decoded).",
+            "Produce and Fetch requests, by path: fast (recognized by their bytes) or general (decoded).",
             ("api", "path"),
         )
         self._by_path: dict[tuple[int, RequestPath], Counter] = {}
@@ -239,11 +239,13 @@ class Metrics(
         )
         self._throttled = self._counter(
             "rivven_requests_throttled_total",
-            "Requests whose clients had to be silent, by quota.",
+            "Requests whose clients were throttled, by quota.",
             ("quota",),
         )
         self._throttled_seconds = self._counter(
-            "rivven_throttled_seconds_total", "Seconds clients were told to be silent, by quota.", ("quota",)
+            "rivven_throttled_seconds_total",
+            "Seconds for which clients were throttled, by quota.",
+            ("quota",),
         )
         self._client_pushes = self._counter(
             "rivven_client_metrics_pushes_total",
@@ -257,12 +259,12 @@ class Metrics(
         )
         self._ruled = self._counter(
             "rivven_rule_records_total",
-            "Records that rules on data withheld from a reader, refused, or warned of.",
+            "Records that data rules withheld from a reader, rejected, or warned about.",
             ("result",),
         )
         self._rule_seen = self._counter(
             "rivven_rule_seen_records_total",
-            "Records that a rule on data has seen. The rules of all tenants count together as `*`.",
+            "Records that a data rule has seen. The rules of all tenants count together as `*`.",
             ("topic", "rule"),
         )
         self._rule_matches = self._counter(
@@ -272,7 +274,9 @@ class Metrics(
         )
         self._rule_series: OrderedDict[tuple[str, str], None] = OrderedDict()
         self._denied = self._counter(
-            "rivven_requests_denied_total", "Requests with something refused by authorisation.", ("api",)
+            "rivven_requests_denied_total",
+            "Requests that authorization denied in whole or in part.",
+            ("api",),
         )
 
     def _define_loop(self) -> None:

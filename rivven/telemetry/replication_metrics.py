@@ -43,9 +43,10 @@ class ReplicationMetrics(Registry):
             "rivven_replicated_bytes_total", "Bytes of batches that this node copied from leaders."
         ).labelled()
         self.replica_renewals = self._counter(
-            "rivven_replica_renewals_total", "Replicas begun anew after damage or falling too far behind."
+            "rivven_replica_renewals_total",
+            "Replicas that were rebuilt after damage or falling too far behind.",
         ).labelled()
         self.unclean_lost_records = self._counter(
             "rivven_unclean_lost_records_total",
-            "Records that this node knew as committed, and gave up after an unclean election.",
+            "Committed records that this node truncated after an unclean election.",
         ).labelled()

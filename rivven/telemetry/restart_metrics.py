@@ -26,11 +26,12 @@ class RestartMetrics(Registry):
     def _define_restart(self) -> None:
         self._changes_refused = self._read_gauge(
             "rivven_changes_refused",
-            "Faults for which a changed secret, certificate, list or policy is refused. The old one counts.",
+            "Errors for which a changed secret, certificate, CRL or policy is rejected. The old one stays "
+            "in use.",
         )
         self._restart_verdict = self._gauge(
             "rivven_restart_verdict",
-            "1 for the latest answer to whether this broker would start again: would_start, would_fail,"
-            " unreachable (a key provider) or unknown.",
+            "1 for the latest result of the check whether this broker would start again: would_start, "
+            "would_fail, unreachable (a key provider) or unknown.",
             ("verdict",),
         )

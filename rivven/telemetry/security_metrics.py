@@ -163,11 +163,12 @@ class SecurityMetrics(Registry):
 
     def _define_users(self) -> None:
         self._users_file_refused = self._gauge(
-            "rivven_users_file_refused", "1 while the users file on disk is refused and an older one counts."
+            "rivven_users_file_refused",
+            "1 while the users file on disk is rejected and an older one stays in use.",
         ).labelled()
         self._followed_files = self._gauge(
             "rivven_followed_file_refused",
-            "1 while the file that a setting names is refused and its last good content counts.",
+            "1 while the file that a setting names is rejected and its last valid content stays in use.",
             ("setting",),
         )
         self._passwords_waiting = self._gauge(
@@ -177,13 +178,13 @@ class SecurityMetrics(Registry):
             "rivven_password_derivations_total", "Key derivations for passwords of PLAIN and Basic."
         )
         self._passwords_refused = self._read_counter(
-            "rivven_passwords_refused_total", "Passwords turned away because too many were waiting."
+            "rivven_passwords_refused_total", "Passwords rejected because too many were waiting."
         )
 
     def _define_tls(self) -> None:
         self._tls_reloads = self._counter(
             "rivven_tls_reloads_total",
-            "Changed certificates, keys, authorities and revocation lists: put in force, or refused.",
+            "Changed certificates, keys, CAs and CRLs: loaded, or rejected.",
             ("section", "outcome"),
         )
         self._tls_handshakes = self._counter(
@@ -192,32 +193,37 @@ class SecurityMetrics(Registry):
             ("listener", "engine"),
         )
         self._tls_refused = self._gauge(
-            "rivven_tls_refused", "1 while TLS files on disk are refused and older ones count.", ("section",)
+            "rivven_tls_refused",
+            "1 while TLS files on disk are rejected and older ones stay in use.",
+            ("section",),
         )
         self._chain_days = self._gauge(
             "rivven_tls_expiry_days",
-            "Days until the earliest certificate of a file in force ends; negative: since it has.",
+            "Days until the first certificate of a file in use expires; negative once it has expired.",
             ("file",),
         )
         self._crl_days = self._gauge(
-            "rivven_tls_crl_days", "Days until the first revocation list of a file runs out.", ("file",)
+            "rivven_tls_crl_days", "Days until the first CRL of a file expires.", ("file",)
         )
         self._expiry_days = self._gauge(
             "rivven_expiry_days",
-            "Days until the first certificate, CRL, token or key of a setting ends; negative: since it has.",
+            "Days until the first certificate, CRL, token or key of a setting expires; negative once it has "
+            "expired.",
             ("kind", "name"),
         )
         self._expiry_due = self._gauge(
-            "rivven_expiry_due", "How many of them end soon for their kind, or have ended.", ("kind", "name")
+            "rivven_expiry_due",
+            "Certificates, CRLs, tokens and keys that expire soon for their kind, or have expired.",
+            ("kind", "name"),
         )
 
     def _define_policies(self) -> None:
-        self._policies = self._gauge("rivven_policies", "Cedar policies in force.").labelled()
+        self._policies = self._gauge("rivven_policies", "Active Cedar policies.").labelled()
         self._policies_loaded = self._gauge(
-            "rivven_policy_last_success_timestamp_seconds", "When policies last came into force; 0: never."
+            "rivven_policy_last_success_timestamp_seconds", "When policies were last loaded; 0: never."
         ).labelled()
         self._policy_failures = self._counter(
-            "rivven_policy_reload_failures_total", "Changed policies that were refused."
+            "rivven_policy_reload_failures_total", "Changed policies that were rejected."
         ).labelled()
         self._shadow = self._counter(
             "rivven_shadow_decisions_total",
@@ -236,16 +242,16 @@ class SecurityMetrics(Registry):
             "rivven_audit_dropped_total", "Audit events counted instead of recorded."
         ).labelled()
         self._audit_backlog = self._gauge(
-            "rivven_audit_backlog", "Audit events that a required output has not taken yet."
+            "rivven_audit_backlog", "Audit events that a required output has not accepted yet."
         ).labelled()
         self._audit_bytes = self._gauge("rivven_audit_bytes", "Size of the audit files.").labelled()
         self._audit_bound = self._gauge(
-            "rivven_audit_limit_bytes", "Bound on the size of the audit files; 0 without one."
+            "rivven_audit_limit_bytes", "Limit on the size of the audit files; 0 without one."
         ).labelled()
         self._audit_space_low = self._gauge(
             "rivven_audit_space_low",
             "1 if the audit files would fill their volume within 90 days, or take a quarter of the data "
-            "volume without a bound.",
+            "volume without a limit.",
         ).labelled()
         self._audit_share = self._gauge(
             "rivven_audit_share_used_ratio",
@@ -261,5 +267,5 @@ class SecurityMetrics(Registry):
             "rivven_audit_output_missed_total", "Lines an audit output did not get.", ("output",)
         )
         self._audit_healthy = self._gauge(
-            "rivven_audit_output_healthy", "Whether an audit output took the last lines.", ("output",)
+            "rivven_audit_output_healthy", "Whether an audit output accepted the last lines.", ("output",)
         )

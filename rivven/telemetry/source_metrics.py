@@ -22,8 +22,11 @@ class SourceMetrics(Registry):
                 ("lag_bytes", "Bytes of the database's log that the source has not confirmed."),
                 ("lag_seconds", "The age of the oldest part of the log that the source has not confirmed."),
                 ("snapshot_rows", "Rows that a running snapshot has read from its current table."),
-                ("snapshot_estimated_rows", "Rows of that table, by the database's statistics."),
-                ("snapshot_tables_left", "Tables that follow it in the same snapshot."),
+                (
+                    "snapshot_estimated_rows",
+                    "Rows of the snapshot's current table, according to the database's statistics.",
+                ),
+                ("snapshot_tables_left", "Tables that the running snapshot has not started yet."),
             )
         ]
 

@@ -18,18 +18,18 @@ COMMIT_FILES_BUCKETS = (1, 2, 5, 10, 20, 50, 100, 200, 500, 1000)
 KEK_STATES = ("enabled", "disabled", "pending-destruction", "destroyed", "missing", "previous", "unknown")
 
 COMPACTION_TOTALS = {
-    "passes": ("rivven_compaction_passes_total", "Compaction passes that ran to their end."),
+    "passes": ("rivven_compaction_passes_total", "Compaction passes that completed."),
     "failures": ("rivven_compaction_failures_total", "Compaction passes that failed."),
     "bytes_read": ("rivven_compaction_read_bytes_total", "Bytes of segments that compaction read."),
     "bytes_written": ("rivven_compaction_written_bytes_total", "Bytes of segments that compaction wrote."),
     "records_removed": ("rivven_compaction_removed_records_total", "Records that compaction removed."),
     "unreadable_batches": (
         "rivven_unparseable_batches_total",
-        "Batches with a right checksum whose records compaction could not parse; they are kept.",
+        "Batches with a valid checksum whose records compaction could not parse; they are kept.",
     ),
     "uncleanable_partitions": (
         "rivven_uncleanable_partitions",
-        "Partitions that compaction leaves alone until restart because their data is damaged.",
+        "Partitions that compaction skips until restart because their data is damaged.",
     ),
 }
 """The fields of the compactor's totals and the metrics that show them."""
@@ -193,10 +193,10 @@ class StorageMetrics(Registry):
             "rivven_wal_bytes", "Bytes of the write-ahead log, which is 0 while there is none."
         )
         self.recovery_cuts = self._counter(
-            "rivven_recovery_cuts_total", "Partitions whose incomplete tail recovery cut."
+            "rivven_recovery_cuts_total", "Partitions whose incomplete tail was truncated by recovery."
         ).labelled()
         self.recovery_cut_bytes = self._counter(
-            "rivven_recovery_cut_bytes_total", "Bytes recovery cut and kept in side files."
+            "rivven_recovery_cut_bytes_total", "Bytes that recovery truncated and kept in side files."
         ).labelled()
         self._partitions = self._gauge("rivven_partitions", "Partitions on this node.").labelled()
         self._offline = self._gauge(
@@ -221,11 +221,12 @@ class StorageMetrics(Registry):
     def _define_keys(self) -> None:
         self._provider_calls = self._sampled_counter(
             "rivven_key_provider_calls_total",
-            "Calls of the key provider; an outcome other than ok says whether trying again may help.",
+            "Calls of the key provider; an outcome other than ok says whether a retry may help.",
             ("operation", "outcome"),
         )
         self._waiting_topics = self._read_gauge(
-            "rivven_topics_without_keys", "Topics that are offline because their keys could not be had yet."
+            "rivven_topics_without_keys",
+            "Topics that are offline because their keys could not be fetched yet.",
         )
         self._data_keys = self._read_gauge("rivven_data_keys", "Keys of segments in memory.")
         self._keks = self._gauge("rivven_keks", "Key-encryption keys, by state.", ("state",))
@@ -246,25 +247,27 @@ class StorageMetrics(Registry):
         self._erasing = self._read_gauge("rivven_erasures_running", "1 while a topic is being shredded.")
         self._erasing_waits = self._read_gauge(
             "rivven_erasures_waiting",
-            "1 while shredding comes no further and is tried again; `rivven keys list` says why.",
+            "1 while shredding is stalled and being retried; `rivven keys list` says why.",
         )
         self._pending_erasures = self._read_gauge(
             "rivven_erasures_pending", "Erasure certificates that wait for the provider to destroy keys."
         )
         self._called_off_erasures = self._read_gauge(
             "rivven_erasures_called_off",
-            "Those among them that waiting does not complete; `rivven keys certificates` says why.",
+            "Pending erasure certificates that will not complete by waiting; `rivven keys certificates` "
+            "says why.",
         )
 
     def _define_remote(self) -> None:
         self._remote_faults = self._gauge(
-            "rivven_remote_faults", "What is wrong with the bucket now; the log names each.", ("reason",)
+            "rivven_remote_faults", "Current faults of the bucket; the log names each.", ("reason",)
         )
         self._uploaded = self._read_counter(
             "rivven_remote_uploaded_bytes_total", "Bytes of records that this node has put into the bucket."
         )
         self._to_upload = self._read_gauge(
-            "rivven_remote_waiting_bytes", "Bytes of the partitions that it leads that are not uploaded yet."
+            "rivven_remote_waiting_bytes",
+            "Bytes of the partitions that this node leads that are not uploaded yet.",
         )
         self._backup_age = self._gauge(
             "rivven_remote_backup_age_seconds",
@@ -280,7 +283,7 @@ class StorageMetrics(Registry):
     def _define_compaction(self) -> None:
         self._worker_start_failures = self._counter(
             "rivven_worker_start_failures_total",
-            "Worker processes that could not start; compaction and look-ups by time need them.",
+            "Worker processes that could not start; compaction and lookups by time need them.",
         ).labelled()
         self._checked = self._read_counter(
             "rivven_checked_bytes_total", "Bytes of segments that the background check has read."

@@ -36,7 +36,9 @@ class TopicMetrics(Registry):
             self._sampled_counter(
                 f"{name}_produced_bytes_total", "Bytes that clients and bridges appended.", labels
             ),
-            self._sampled_counter(f"{name}_produced_records_total", "Records that they appended.", labels),
+            self._sampled_counter(
+                f"{name}_produced_records_total", "Records that clients and bridges appended.", labels
+            ),
             self._sampled_counter(
                 f"{name}_fetched_bytes_total", "Bytes of fetches and share fetches.", labels
             ),

@@ -10,9 +10,9 @@ _GAUGES = {
     "ids": ("rivven_transactional_ids", "Transactional ids that this node coordinates."),
     "open": ("rivven_transactions_open", "Transactions that are ongoing or wait for their markers."),
     "oldest": ("rivven_transaction_oldest_seconds", "The age of the oldest open transaction."),
-    "id_bytes": ("rivven_transactional_ids_bytes", "What is used of `transactional.ids.max.bytes`."),
-    "member_bytes": ("rivven_group_members_bytes", "What is used of `group.members.max.bytes`."),
-    "offset_bytes": ("rivven_group_offsets_bytes", "What is used of `group.offsets.max.bytes`."),
+    "id_bytes": ("rivven_transactional_ids_bytes", "The used part of `transactional.ids.max.bytes`."),
+    "member_bytes": ("rivven_group_members_bytes", "The used part of `group.members.max.bytes`."),
+    "offset_bytes": ("rivven_group_offsets_bytes", "The used part of `group.offsets.max.bytes`."),
     "offset_bytes_max": ("rivven_group_offsets_max_bytes", "The value of `group.offsets.max.bytes`."),
 }
 
@@ -54,7 +54,9 @@ class TransactionMetrics(Registry):
             LOAD_BUCKETS,
         )
         self._shard_load_records = self._counter(
-            "rivven_coordinator_load_records_total", "Records that those loads have read.", ("topic",)
+            "rivven_coordinator_load_records_total",
+            "Records read while loading groups and transactions.",
+            ("topic",),
         )
         self._transactions_ended = self._counter(
             "rivven_transactions_total", "Transactions that have ended in a commit or an abort.", ("result",)

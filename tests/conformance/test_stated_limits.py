@@ -219,7 +219,7 @@ FILES: dict[str, Callable[[int], dict[str, Any]]] = {
     "one certificate mapping rule or deny-list entry": lambda most: {
         "auth": {"mtls": {"denied": ["s" * most]}}
     },
-    "super users of the shadow authorisation": lambda most: {
+    "super users of the shadow authorization": lambda most: {
         "authorization": {"shadow": {"super_users": [f"User:u{item}" for item in range(most)]}}
     },
     "variants of fake SCRAM challenges for unknown users": lambda most: {

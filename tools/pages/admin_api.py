@@ -15,34 +15,35 @@ _HEAD = """\
 This page is made from the document that a running broker serves at `/openapi.json`: `python
 tools/write_admin_docs.py` writes it, a test checks that it is up to date.
 
-It manages over HTTPS: [topics](../use/topics.md#over-https), tokens, users, roles, policies, sessions,
-revocations, quotas, audit, keys. The `rivven` command uses it; so may you. There is one with `rivven server
---dev` (127.0.0.1:9094) and wherever the configuration file has a section `admin`;
-`data/dev/admin.properties` says where it is in development.
+The Admin API manages [topics](../use/topics.md#over-https), tokens, users, roles, policies, sessions,
+revocations, quotas, the audit trail and keys over HTTPS. The `rivven` command uses it, and so can your
+programs. It is served by `rivven server --dev` (127.0.0.1:9094), and if the configuration has an `admin`
+section. In development, `data/dev/admin.properties` has its address.
 
 ```sh
 curl --cacert data/dev/ca.crt --user admin https://localhost:9094/v1/whoami
 ```
 
-## Who may come
+## Authentication
 
-| way in | how |
+| credential | how to send it |
 |---|---|
-| user and password | `Authorization: Basic ...`; an API token may stand in the password's place |
+| user and password | `Authorization: Basic ...`; an API token may replace the password |
 | API token, or a JWT of a configured identity provider | `Authorization: Bearer ...` |
 | client certificate | with `admin.tls.client_auth`, mapped to a principal as on a listener |
 
-A header wins over a certificate. Passwords and tokens are taken over TLS only; the listener without TLS
-that `insecure: true` allows takes none and treats everybody as `User:ANONYMOUS`. Every request proves
-who sends it: the cookie of the [console](../operate/console.md) counts for nothing here.
-Whatever is wrong, the answer is the same 401, as
-late as the back-off of the address says. What a caller may do is decided by the same ACLs, roles and
-policies as for Kafka's requests. The permission is in the table, and is asked for before the body is read.
-In policies and in the audit trail, the listener's name is `admin`.
-Every change is in the audit trail before and after it is made, and is refused
-where it cannot be (503).
+A header takes precedence over a certificate. Passwords and tokens are accepted only over TLS. The listener
+without TLS that `insecure: true` allows accepts none, and treats every caller as `User:ANONYMOUS`. Every
+request is authenticated by itself: the cookie of the [console](../operate/console.md) is not accepted here.
+Every authentication failure gets the same 401, delayed by the back-off of the client's address.
 
-## Requests and answers
+Requests are authorized by the same ACLs, roles and policies as Kafka requests. The table of routes lists
+the required permission, which is checked before the body is read.
+In policies and in the audit trail, the listener's name is `admin`.
+Every change is recorded in the audit trail before and after it is made.
+If it cannot be recorded, it is refused with 503.
+
+## Requests and responses
 
 - JSON in UTF-8; `Content-Type: application/json` on everything but GET; unknown
   fields and query parameters are refused. Below `/v1/tenants/`, a request without a body needs no type
@@ -50,18 +51,18 @@ where it cannot be (503).
 - `Host` must be a name of the Admin API (`admin.names`, the host of `admin.bind`, the advertised hosts
   of listeners), else 421; probes may use any. An `Origin` of another site is refused. There is no CORS.
 - Errors are problem documents (RFC 9457, `application/problem+json`) with `title`, `status`, `detail`,
-  a stable [`code`](#error-codes), and where it fits `facts`, `error` (Kafka's name) and `fields`.
+  a stable [`code`](#error-codes), and where applicable `facts`, `error` (Kafka's name) and `fields`.
 - Lists take `?limit=` (100 by default) and `?after=`, the `next` of the page before; `next` is null
   at the end.
 - Names in paths are percent-encoded, also `/` as `%2F`.
-- [Limits](limits.md) has the bounds of requests and connections. Where connections are
-  at their bound, a new one pushes out the oldest that has not logged in.
-- A request that two programs could read differently ends the connection: a length beside chunks, two lengths,
-  two hosts.
+- [Limits](limits.md) lists the limits on requests and connections. At the connection limit,
+  a new connection replaces the oldest one that has not authenticated.
+- An ambiguous request closes the connection: one with both a length and chunks, two lengths
+  or two hosts.
 
-`/livez`, `/healthz`, `/readyz` and `/syncedz` say yes or no to everybody; `/metrics` needs a permission here.
-The listener of the section `metrics` stays beside it: without a password, and therefore on a loopback
-address only.
+`/livez`, `/healthz`, `/readyz` and `/syncedz` need no authentication; `/metrics` needs a permission here.
+The listener of the `metrics` section is separate. It has no authentication, and therefore listens only on
+a loopback address.
 
 A route that "has a dry run" is also served with `/dry-run` before its path, as in
 `DELETE /dry-run/v1/tenants/acme`. The broker then changes nothing, and answers with 204 or with the refusal.
@@ -69,7 +70,7 @@ Other routes, and older nodes, answer with 404.
 
 ## Error codes
 
-Let programs decide by a problem's `code`. Its `detail` is for people, and may be reworded in any release.
+Programs should check a problem's `code`. Its `detail` is for people, and may be reworded in any release.
 Nodes of 0.5.0 and earlier send no `code`.
 
 | `code` | status | meaning | `facts` |
@@ -77,7 +78,7 @@ Nodes of 0.5.0 and earlier send no `code`.
 | `NO_SUCH_ROUTE` | 404 | the node has no such path, perhaps because it is older | |
 | `METHOD_NOT_ALLOWED` | 405 | the path exists, but not with this method | |
 | `INVALID_FIELDS` | 422 | see `fields`, each with the `code` `UNKNOWN_FIELD` or `INVALID_VALUE` | |
-| `RIGHT_MISSING` | 403 | the caller lacks a right that the answer may name | `operation`, `resource` |
+| `RIGHT_MISSING` | 403 | the caller lacks a permission that the error may name | `operation`, `resource` |
 | `ERASURE_NOT_ALLOWED` | 422 | the topic lacks `erasure.enable=true` | `topic` |
 | `NO_BUCKET` | 404 | the node has no `storage.remote` | |
 | `NETWORK_NOT_ALLOWED` | 403 | the client of a proxy is outside the allowed networks | |
@@ -92,7 +93,7 @@ and `error`.
 Routes that are marked "tenants too" serve [a tenant's principals](../secure/tenant-rights.md).
 All others answer them with 403.
 
-- The plain path means the tenant or namespace of the login.
+- The plain path means the tenant or namespace that the caller authenticated in.
 - `/v1/tenants/{tenant}` or `/v1/tenants/{tenant}/namespaces/{namespace}` in the place of `/v1` names one.
   The OpenAPI document lists these paths as `x-rivven-other-paths`.
 - "The cluster" is then that tenant or namespace. For users, tokens and revocations it is always the tenant.
@@ -102,7 +103,7 @@ All others answer them with 403.
 ## In a cluster
 
 - A node without a quorum answers from the metadata that it has. A change waits for an election,
-  and then gets 503 with the error `NOT_CONTROLLER`: nothing was done, so ask another node.
+  and then gets 503 with the error `NOT_CONTROLLER`: nothing was changed, so try another node.
   After `REQUEST_TIMED_OUT` the change may have been made.
 - With the header `Rivven-Quorum: required`, such a node gives that 503 at once, also for a GET.
 - With `Rivven-Keep-Alive: optional`, a node answers with `Connection: close` while more than half of its
@@ -112,10 +113,9 @@ All others answer them with 403.
 - With the header `Rivven-Node: 2`, any other node of a cluster answers 421 and does nothing.
 - Under `cluster.isolated: stop` it gives that 503 for all but the probes, `/metrics`, `GET /v1/cluster`
   and the routes of `/v1/metadata`.
-- The answer to a [revocation](../secure/security.md#in-a-cluster) names the nodes that have not
-  heard of it: in the header `Rivven-Unheard-Nodes: 1, 3`, and as `unheard_nodes` if it has a body.
-  Both are left out when all
-  have heard.
+- The response to a [revocation](../secure/security.md#in-a-cluster) names the nodes that have not
+  received it: in the header `Rivven-Unheard-Nodes: 1, 3`, and as `unheard_nodes` if it has a body.
+  Both are omitted when all nodes have received it.
 
 ## Routes
 

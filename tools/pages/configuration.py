@@ -105,8 +105,8 @@ restart. The broker records the removal, and removes the oldest files without co
 them, copy the files `audit.log.0*` elsewhere beforehand.
 
 On a completely full disk, consumers can still fetch, but new topics, new partitions and offset commits are
-refused. The audit log records the first 500 logins and authorisation decisions, and only counts later ones.
-With `audit.overflow: block` it records all of them, until the space in `disk-reserve` is used up.
+refused. The audit log records the first 500 authentication and authorization events, and only counts later
+ones. With `audit.overflow: block` it records all of them, until the space in `disk-reserve` is used up.
 
 After a full disk, Produce works again once the broker has refilled `disk-reserve` and another 1 MiB is free.
 A restart is unnecessary but harmless. A full disk alone does not make `/readyz` fail. A failed fsync does,

@@ -62,7 +62,7 @@ AREAS: Final = {
         "Admin API",
         "Console",
         "Keys of encrypted storage",
-        "Logins",
+        "Authentication",
         "Between nodes",
         "Configuration",
         "Files read while running",
@@ -73,7 +73,7 @@ AREAS: Final = {
 NINE_TENTHS: Final = "nine tenths"
 WITHOUT_SHARE: Final = (
     "none: only administrators add to it",
-    "none: nobody logs in there",
+    "none: it has no authentication",
     "none: only writers of that partition add to it, and the log stores no principal",
 )
 """The only reasons why a pool may have no share."""
@@ -202,7 +202,7 @@ def limits_page() -> str:
             "A pool is a resource that all users share. A principal may hold at most nine times the amount "
             "that stays free. So one principal gets nine tenths of a pool,",
             "the next one nine tenths of the rest, and small users still find room. All clients "
-            "that do not log in are one principal.",
+            "that do not authenticate are one principal.",
             "",
             "| area | pool | bound | setting | share of a principal | refusal |",
             "|---|---|---|---|---|---|",

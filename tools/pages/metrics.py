@@ -26,7 +26,7 @@ def metrics_page() -> str:
             "- `/metrics`: the Prometheus text format 0.0.4, or OpenMetrics 1.0.0 when the Accept "
             "header asks for it.",
             "  Besides the table below, `process_*`: memory, descriptors and processor time of the process.",
-            "- `/livez`: 503 after a failed sync, which only a restart cures, and 200 otherwise.",
+            "- `/livez`: 503 after a failed sync, which only a restart fixes, and 200 otherwise.",
             "- `/healthz`: 200 and a JSON object while the log is online, 503 when it is not.",
             "- `/readyz`: 200 while clients are served, 503 before, while stopping and after a failed sync.",
             "",

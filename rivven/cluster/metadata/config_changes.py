@@ -55,7 +55,7 @@ REFUSED = {
                 "streams.num.warmup.replicas",
                 "streams.task.offset.interval.ms",
             ),
-            "the assignor makes no warm-up tasks",
+            "the assignor creates no warm-up tasks",
         ),
     },
 }

@@ -79,7 +79,8 @@ _SINCE_DEAD_LETTERS = settings_by_name(
         name=DEAD_LETTER_TOPIC,
         type=SettingKind.STRING,
         default="",
-        doc="The topic for the records that a share group rejects or gives up; empty for none.",
+        doc="The topic for the records that a share group rejects, or that reach the delivery limit; empty "
+        "for none.",
         maximum=249,
     ),
     Setting(

@@ -29,9 +29,9 @@ def _fixed_setting(name: str, kind: SettingKind, value: SettingValue, doc: str) 
     return Setting(name=name, type=kind, default=value, doc=f"{doc} No other value is supported.")
 
 
-_NO_RECOMPRESSION: Final = "The level at which the broker recompresses: that of the library."
+_NO_RECOMPRESSION: Final = "The compression level when the broker recompresses: the library's default."
 
-_NO_COPY_LAG: Final = "Uploads to the bucket are not held back."
+_NO_COPY_LAG: Final = "Uploads to the bucket are not delayed."
 
 _FIXED_OF_KAFKA_4_4: Final = settings_by_name(
     _fixed_setting(
@@ -51,7 +51,7 @@ FIXED: Final[dict[str, Setting]] = settings_by_name(
     *_FIXED_OF_KAFKA_4_4.values(),
     _fixed_setting("segment.index.bytes", SettingKind.INT, 10_485_760, "Indexes grow as their segment does."),
     _fixed_setting(
-        "segment.jitter.ms", SettingKind.LONG, 0, "Segments are closed at their age, not earlier by chance."
+        "segment.jitter.ms", SettingKind.LONG, 0, "Segments are rolled at their age, without random jitter."
     ),
 )
 """Kafka's topic settings that this broker accepts only with their default value."""
@@ -75,7 +75,7 @@ THROTTLE_RATES: Final[dict[str, Setting]] = settings_by_name(
             type=SettingKind.LONG,
             default=None,
             minimum=0,
-            doc=f"Bytes a second that a node {verb} for throttled replicas that are not in sync.",
+            doc=f"Bytes per second that a node {verb} for throttled replicas that are not in sync.",
         )
         for side, verb in (("follower", "receives"), ("leader", "sends"))
     )
@@ -126,7 +126,7 @@ ERASING: Final[dict[str, Setting]] = settings_by_name(
         name=ERASABLE,
         type=SettingKind.BOOLEAN,
         default=False,
-        doc="Whether `rivven erase` may remove single records. Turning it off holds the orders that wait.",
+        doc="Whether `rivven erase` may remove single records. Turning it off suspends the waiting orders.",
     )
 )
 

@@ -289,13 +289,13 @@ def routes(metadata: MetadataService, service: Callable[[], BridgeService], regi
         ),
         see(
             f"{one}/promotion", handler=own.promotion_effects, response=PromotionEffectsInfo,
-            query=PromotionQuery, summary="What a promotion by the caller would mean for queues",
+            query=PromotionQuery, summary="Preview the effect on queues of a promotion by the caller",
             permission=Permission(Operation.ALTER),  # It tells groups' settings, as a dry run's refusal does.
         ),
         change("create")(
             "POST", "/v1/bridges", handler=own.create, request=BridgeRequest, status=201,
             target="cluster", names=_new_bridge_resource,
-            summary="Try a source, and create a bridge from it",
+            summary="Test a source, and create a bridge from it",
         ),
         change("export")(
             "POST", "/v1/bridge-exports", handler=own.access, request=SourceAccessRequest,
@@ -310,12 +310,12 @@ def routes(metadata: MetadataService, service: Callable[[], BridgeService], regi
         change("pause")("POST", f"{one}/pause", handler=own.pause, summary="Stop copying"),
         change("resume")(
             "POST", f"{one}/resume", handler=own.resume, request=BridgeResumption, optional_body=True,
-            summary="Go on copying, and try stopped partitions again",
+            summary="Resume copying, and retry stopped partitions",
         ),
         change("promote")(
             "POST", f"{one}/promote", handler=own.promote, request=BridgePromotion,
             optional_body=True, status=202, response=BridgePromotionInfo,
-            summary="Begin to make the mirrors writable; the bridge's state tells the outcome",
+            summary="Start making the mirrors writable; the bridge's state shows the outcome",
             has_dry_run=True,
         ),
         change("delete")(

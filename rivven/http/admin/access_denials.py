@@ -246,7 +246,7 @@ def routes(services: AdminServices, explainer: Explainer) -> list[AnyRoute]:
             Reach.NAMESPACE,
             Filter("any user about himself, describe on the cluster about others"),
             DenialRoutes(services, explainer).listing,
-            "What was lately refused, and what would allow it",
+            "Recent denials, and what would allow them",
             DenialsAnswer,
             query=DenialsQuery,
             in_realms=True,

@@ -403,14 +403,14 @@ def routes(services: AuditServices, trails: Callable[[], TenantTrailAccess]) -> 
         _trail_route(
             "/v1/audit/name-digest",
             partial(_name_digest, services),
-            "What the trail has instead of an unknown user's name; needs Alter",
+            "The digest that the trail records for an unknown user's name; needs Alter",
             NameDigest,
             query=NameQuery,
         ),
         _trail_route(
             "/v1/audit/exposed-tokens",
             partial(_list_exposed_tokens, services, trails),
-            "Live tokens that older versions wrote into this node's trail, or a tenant's; needs Alter",
+            "Valid tokens that older versions wrote into this node's trail, or a tenant's; needs Alter",
             ExposedTokens,
             query=ExposedQuery,
         ),
@@ -439,7 +439,7 @@ def routes(services: AuditServices, trails: Callable[[], TenantTrailAccess]) -> 
             Reach.OPERATOR,
             Permission(Operation.DESCRIBE),
             partial(_get_trail_head, services),
-            "Where the audit chain stands, and whether its outputs work",
+            "The head of the audit chain, and whether its outputs work",
             HeadInfo,
         ),
         _trail_route(

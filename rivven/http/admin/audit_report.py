@@ -280,8 +280,8 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             Reach.TENANT,
             may_describe,
             partial(_get_trail_coverage, services),
-            "Record the waiting counts, and say how far the trail of this node or of a tenant is complete"
-            "; a tenant needs Alter",
+            "Record the pending counts, and report how far the trail of this node or of a tenant is "
+            "complete; a tenant needs Alter",
             TrailCoverage,
             in_realms=True,
         ),
@@ -301,7 +301,7 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             Reach.TENANT,
             may_describe,
             partial(_list_grants, services),
-            "What gives access in the root or in a tenant, in the words of the trail; a tenant needs Alter",
+            "The grants of the root or of a tenant, named as in the audit trail; a tenant needs Alter",
             Listing[GrantInfo],
             query=PageQuery,
             in_realms=True,
@@ -312,8 +312,8 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             Reach.TENANT,
             may_describe,
             partial(_list_needed_rights, services),
-            "The denials and stored settings that hang on the rights of the root or of a tenant"
-            "; a tenant needs Alter",
+            "The denials and stored settings that depend on the permissions of the root or of a tenant; a "
+            "tenant needs Alter",
             Listing[NeedInfo],
             query=PageQuery,
             in_realms=True,

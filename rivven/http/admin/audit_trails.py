@@ -78,7 +78,7 @@ def routes(metadata: MetadataService) -> list[AnyRoute]:
             Reach.OPERATOR,
             Permission(Operation.ALTER),
             note_copy,
-            "Note that a node's audit trail was saved",
+            "Record that a node's audit trail was saved",
             None,
             request=SavedTrail,
             status=204,

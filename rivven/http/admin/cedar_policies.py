@@ -52,7 +52,7 @@ def routes(chain: AuthorizerChain, names: NameSource) -> list[AnyRoute]:
             Reach.OPERATOR,
             Permission(Operation.DESCRIBE),
             listing,
-            "Cedar policies in force; none where Cedar does not decide",
+            "The active Cedar policies; none if Cedar is not an authorizer",
             Listing[PolicyInfo],
             query=PageQuery,
         ),

@@ -83,7 +83,7 @@ def routes(sessions: Sessions) -> list[AnyRoute]:
             Reach.NAMESPACE,
             Permission(Operation.ALTER),
             kill,
-            "End a session; answers in flight leave first",
+            "Close a session, after sending the responses in flight",
             status=204,
             audited="session_change",
             target="session:{id}",

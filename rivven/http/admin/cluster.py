@@ -343,9 +343,14 @@ def routes(
     changes = _Changes(metadata, membership, unclean)
     of_nodes: list[tuple[str, type, type[Trial], str]] = [
         ("admit", AdmitNode, NodeAdmission, "Approve a node that waits to join"),
-        ("drain", DrainNode, Draining, "Move everything off a node, or stop doing so"),
-        ("remove", RemoveNode, NodeLoss, "Take a node out of the cluster"),
-        ("replace", ReplaceNode, NodeLoss, "Give up the disk of a node, so that it can join again"),
+        ("drain", DrainNode, Draining, "Drain a node, or undo the drain"),
+        ("remove", RemoveNode, NodeLoss, "Remove a node from the cluster"),
+        (
+            "replace",
+            ReplaceNode,
+            NodeLoss,
+            "Declare the disk of a node lost, so that the node can join again",
+        ),
     ]
     planning = Filter("describe on the cluster and on every topic")
     return [
@@ -366,21 +371,27 @@ def routes(
             Reach.NAMESPACE,
             Permission(Operation.DESCRIBE),
             changes.unheard,
-            "The nodes that have not heard of all changes so far",
+            "The nodes that have not received all changes so far",
             Unheard,
             in_realms=True,
         ),
-        _change_route("upgrade", changes.upgrade, "Raise the level to what all nodes know", Trial, Levels),
+        _change_route(
+            "upgrade",
+            changes.upgrade,
+            "Raise the cluster level to the newest that all nodes support",
+            Trial,
+            Levels,
+        ),
         Route(
             "GET",
             "/v1/cluster/rebalance",
             Reach.OPERATOR,
             planning,
             changes.plan,
-            "Plan moves that level the nodes",
+            "Plan moves that balance the nodes",
             JSON,
         ),
-        _change_route("rebalance", changes.move, "Begin some moves of a plan", Moves, None),
+        _change_route("rebalance", changes.move, "Start some moves of a plan", Moves, None),
         _change_route("elections", changes.elect, "Elect leaders of partitions", Election, Elected),
         _change_route(
             "topics/{topic}/replicas",

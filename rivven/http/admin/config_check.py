@@ -73,7 +73,7 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             Reach.OPERATOR,
             Permission(Operation.DESCRIBE),
             check,
-            "Refused files, changes that wait for a restart, and settings in which nodes differ",
+            "Rejected files, changes that wait for a restart, and settings in which nodes differ",
             ConfigCheck,
         )
     ]

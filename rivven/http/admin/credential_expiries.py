@@ -88,7 +88,7 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             Reach.OPERATOR,
             Permission(Operation.DESCRIBE),
             report,
-            "When certificates, CRLs, tokens and keys end, on every node",
+            "When certificates, CRLs, tokens and keys expire, on every node",
             ExpiryReport,
         )
     ]

@@ -106,7 +106,7 @@ def routes(needs_keys: NeedsKeys) -> list[AnyRoute]:
             Reach.OPERATOR,
             Permission(Operation.ALTER),
             partial(_shred_unless_denied, shred),
-            "Delete a topic and destroy its keys for ever; the answer is the erasure certificate",
+            "Delete a topic and permanently destroy its keys; the response is the erasure certificate",
             JSON,
             request=ShredRequest,
             audited="key_change",

@@ -50,7 +50,7 @@ def route(needs_keys: NeedsKeys) -> AnyRoute:
         Reach.OPERATOR,
         Permission(Operation.ALTER),
         take_over,
-        "Seal every node's keyring with the passphrase that its configuration names now",
+        "Encrypt every node's keyring with the passphrase that its configuration names now",
         KeyringsInfo,
         request=PassphraseRequest,
         audited="key_change",

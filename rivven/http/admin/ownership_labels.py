@@ -70,7 +70,7 @@ def routes(metadata: MetadataService) -> list[AnyRoute]:
 
     # Listing needs Alter too: labels name topics and tenants, which Describe on the cluster does not show.
     reach, alter = Reach.NAMESPACE, Permission(Operation.ALTER)
-    summary = "What the named sets of rivven apply have made"
+    summary = "What the named sets of rivven apply have created"
     return [
         Route("GET", "/v1/marks", reach, alter, listing, summary, Listing[MarkInfo], query=PageQuery),
         Route(
@@ -79,7 +79,7 @@ def routes(metadata: MetadataService) -> list[AnyRoute]:
             reach,
             alter,
             step,
-            "Note one step of rivven apply",
+            "Record one step of rivven apply",
             MarkStepDone,
             MarkStepRequest,
             audited="config_change",

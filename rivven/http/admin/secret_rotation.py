@@ -31,8 +31,8 @@ def routes(service: SecretService) -> list[AnyRoute]:
             Reach.OPERATOR,
             Permission(Operation.ALTER),
             rotate,
-            "Make token-hash, scram-decoy, token-signing, mask-token, wasm-signing, bridge-sealing or"
-            " record-erasure anew",
+            "Rotate token-hash, scram-decoy, token-signing, mask-token, wasm-signing, bridge-sealing or "
+            "record-erasure",
             RotatedSecretInfo,
             status=201,
             audited="key_change",

@@ -165,7 +165,7 @@ def routes(services: AdminServices) -> list[AnyRoute]:
         ),
         row(
             "DELETE", "/v1/sources/{name}", permission=Filter(f"alter on the cluster, or write {its_id}"),
-            handler=handlers.forget, summary="Forget the last report of a retired source", status=204,
+            handler=handlers.forget, summary="Delete the last report of a retired source", status=204,
             audited="transform_change", target="source:{name}", has_dry_run=True,
         ),
         row(

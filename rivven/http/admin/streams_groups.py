@@ -95,7 +95,7 @@ def routes(groups: GroupCoordinator) -> list[AnyRoute]:
             Reach.DATA,
             Permission(Operation.DESCRIBE, ResourceType.GROUP, "{id}"),
             describe,
-            "The members and tasks of a streams group; only its coordinator answers",
+            "The members and tasks of a streams group; only its coordinator responds",
             StreamsGroupDetails,
             in_realms=True,
         ),

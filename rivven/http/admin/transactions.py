@@ -177,7 +177,7 @@ def _build_routes(
             Reach.DATA,
             Permission(Operation.DESCRIBE, _KIND, "{id}"),
             describe,
-            "A transactional id; only its coordinator answers",
+            "A transactional id; only its coordinator responds",
             TransactionDetails,
         ),
         Route(

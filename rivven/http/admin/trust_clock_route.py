@@ -68,7 +68,7 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             Reach.OPERATOR,
             Permission(Operation.ALTER),
             trust,
-            "Go by one node's clock, so that deletion by age goes on",
+            "Trust one node's clock, so that time-based deletion resumes",
             TrustedClock,
             request=ClockTrust,
             audited="cluster_change",

@@ -46,16 +46,16 @@ TICKET_SECONDS = 600
 USED_TICKETS_MAX = 4_096
 """The most used tickets remembered. Forgetting one is harmless: the provider takes a code only once.
 
-Limit (Logins): finished sign-ons that a node remembers. Refusal: the oldest is forgotten.
+Limit (Authentication): finished sign-ons that a node remembers. Refusal: the oldest is forgotten.
 """
 
 CALLS_MAX = 16
 """The most logins that may wait for the provider, since anybody can begin one.
 
-Limit (Logins): single sign-ons that wait for the provider. Refusal: 429.
+Limit (Authentication): single sign-ons that wait for the provider. Refusal: 429.
 """
 CALLS_PER_HOST_MAX = 8
-"""Limit (Logins): waiting single sign-ons from one address. Refusal: 429."""
+"""Limit (Authentication): waiting single sign-ons from one address. Refusal: 429."""
 
 DISCOVERY_SECONDS, RETRY_SECONDS = 300.0, 2.0
 

@@ -52,7 +52,7 @@ NO_POOLS = {
 }
 """Bounds that are named like a pool, and why no principal needs a share of them."""
 
-WITHOUT_PRINCIPALS = {"Logins", "Between nodes", "Configuration", "Files read while running"}
+WITHOUT_PRINCIPALS = {"Authentication", "Between nodes", "Configuration", "Files read while running"}
 ONE_THING = re.compile(r"\b(a|an|one)\b")
 EVERYTHING = re.compile(r"\b(of|in|on) (all|(a|the) (broker|node|cluster))\b(?!'s metadata)")
 

@@ -33,7 +33,7 @@ def routes(root: MetadataService, feature: DataRulesFeature, root_explainer: Exp
             Reach.NAMESPACE,
             Permission(Operation.ALTER),
             dry_run,
-            "Show what a reader would see under rules on data; nothing changes",
+            "Show what a reader would see under data rules; nothing changes",
             RulesTried,
             TrialRequest,
             audited="policy_change",

@@ -186,7 +186,8 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             "DELETE",
             path + "/{issuer}",
             handler=delete,
-            summary="Stop trusting an identity provider; its sessions and the tokens made with it end",
+            summary="Stop trusting an identity provider; its sessions and the tokens created with it are "
+            "revoked",
             status=204,
             target="issuer:{issuer}",
             has_dry_run=True,

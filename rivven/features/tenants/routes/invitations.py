@@ -62,7 +62,7 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             Reach.OPEN,
             Open("the invitation is the login"),
             initialize,
-            "Make a tenant's first administrator, with its invitation as the Bearer token",
+            "Create a tenant's first administrator, with its invitation as the Bearer token",
             WayIn,
             request=Initialization,
             audited="user_change",

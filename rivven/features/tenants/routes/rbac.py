@@ -219,7 +219,7 @@ def routes(realms: LiveRealms) -> list[AnyRoute]:
         ),
         grouping("POST", groupings, handler=assign, summary="Assign a role"),
         grouping(
-            "DELETE", groupings, handler=unassign, summary="Take a role", revokes=True, has_dry_run=True
+            "DELETE", groupings, handler=unassign, summary="Revoke a role", revokes=True, has_dry_run=True
         ),
     ]
 

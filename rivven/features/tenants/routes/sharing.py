@@ -166,7 +166,8 @@ def _export_routes() -> list[AnyRoute]:
             Reach.NAMESPACE,
             Permission(Operation.ALTER),
             _export_topic,
-            "Let another namespace import a topic; it also takes read on it, and unmask on each lifted rule",
+            "Let another namespace import a topic; this also needs read on it, and unmask on each lifted "
+            "rule",
             ExportInfo,
             ExportRequest,
             status=201,
@@ -215,7 +216,7 @@ def _import_routes() -> list[AnyRoute]:
             Reach.NAMESPACE,
             Permission(Operation.ALTER),
             _import_topic,
-            "Give a topic that is exported to this namespace a name in it",
+            "Import a topic that is exported to this namespace",
             ImportInfo,
             ImportRequest,
             status=201,

@@ -53,12 +53,12 @@ def routes(services: AdminServices, feature: TransformsFeature) -> list[AnyRoute
         ),
         audited(
             "PUT", one, permission=manage, handler=lambda call: service().deploy(call), revokes=True,
-            summary="Deploy a transform, which then has at most your rights",
+            summary="Deploy a transform, which then has at most your permissions",
             request=DeploymentRequest, response=TransformInfo,
         ),
         audited(
             "DELETE", one, permission=manage, handler=lambda call: service().delete(call), revokes=True,
-            summary="Delete a transform; its sessions end", status=204, has_dry_run=True,
+            summary="Delete a transform; its sessions are closed", status=204, has_dry_run=True,
         ),
         row(
             "GET", f"{one}/logs", handler=lambda call: service().logs(call), response=TransformLogs,
@@ -72,12 +72,12 @@ def routes(services: AdminServices, feature: TransformsFeature) -> list[AnyRoute
         ),
         audited(
             "POST", f"{one}/credential", permission=run, handler=lambda call: service().credential(call),
-            summary="For a runner: the token with which a deployment logs in",
+            summary="For a runner: the token with which a deployment authenticates",
             request=AboutDeployment, response=TransformCredential,
         ),
         audited(
             "POST", f"{one}/reports", permission=run, handler=lambda call: service().report(call), status=204,
-            summary="For a runner: what became of a deployment", request=RunnerReport,
+            summary="For a runner: report the state of a deployment", request=RunnerReport,
         ),
         asking(
             f"{one}/logs", handler=lambda call: service().keep_logs(call), status=204,

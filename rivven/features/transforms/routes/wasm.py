@@ -238,7 +238,7 @@ def routes(root: MetadataService, feature: TransformsFeature) -> list[AnyRoute]:
             "POST",
             revocations,
             on.revoke,
-            "Revoke a module for ever",
+            "Revoke a module permanently",
             request=WasmRevocationRequest,
             response=WasmRevocationInfo,
             names=_revoked_module,
