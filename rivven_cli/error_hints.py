@@ -107,7 +107,7 @@ def _explain_command_hint(profile: Profile, need: Need) -> str:
 def login_hint(profile: Profile) -> str:
     """Returns a hint on what to check after the broker has refused this profile's login."""
     settings = profile.settings
-    if profile.admin_token or settings.get("sasl.username") == "token":
+    if profile.admin_token or profile.login_token or settings.get("sasl.username") == "token":
         return "check that the API token is whole, and has neither ended nor been revoked"
     if "OAUTHBEARER" not in (settings.get(key, "").upper() for key in ("sasl.mechanism", "sasl.mechanisms")):
         return FailureKind.AUTHENTICATION.value

@@ -85,6 +85,15 @@ class CliSession:
             self._admin.unheard = self.unheard
         return self._admin
 
+    def discover_admin(self) -> AdminApi:
+        """Returns the Admin API, and asks the broker for its address if the profile has none, as a Kafka
+        client's file does not. Raises ProfileError or ClientFailed."""
+        if not self._find_profile().admin_url:
+            from rivven_client.admin.discovery import find_admin_url
+
+            self.admin_url = find_admin_url(self._stored_profile(), self.timeout_s)
+        return self.admin
+
     @property
     def registry(self) -> RegistryApi:
         """The schema registry of the chosen profile; raises ProfileError or ClientFailed."""
@@ -103,7 +112,9 @@ class CliSession:
             found = self._find_profile()
         except ProfileError:
             return False
-        return bool(found.admin_token) or "@" in str(found.settings.get("sasl.username", ""))
+        return bool(found.admin_token or found.login_token) or "@" in str(
+            found.settings.get("sasl.username", "")
+        )
 
     def client_ids(self) -> dict[str, str]:
         """The profile's `group.id` and `transactional.id`, also those of a Java application's file."""

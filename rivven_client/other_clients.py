@@ -9,8 +9,8 @@ from typing import Any
 from rivven_client.credentials import TLS
 from rivven_client.profile import Profile, ProfileError
 from rivven_client.tls_handshake import tls_context
+from rivven_shared.token_text import PREFIX
 
-TOKEN_BEGIN = "rvn_"  # noqa: S105
 _REGISTRY = "confluent-registry"
 _TLS_FILES = ("ssl.ca.location", "ssl.certificate.location", "ssl.key.location", "ssl.key.password")
 
@@ -55,8 +55,8 @@ def _registry_settings(profile: Profile) -> dict[str, Any]:
     found |= {name: settings[name] for name in _TLS_FILES if name in settings}
     if profile.admin_ca:
         found["ssl.ca.location"] = profile.admin_ca
-    if profile.admin_token:
-        found["basic.auth.user.info"] = f"token:{profile.admin_token}"
+    if token := profile.admin_token or profile.login_token:
+        found["basic.auth.user.info"] = f"token:{token}"
     elif "sasl.password" in settings:
         found["basic.auth.user.info"] = f"{settings.get('sasl.username', '')}:{settings['sasl.password']}"
     elif _protocol(settings).startswith("SASL_"):
@@ -81,7 +81,7 @@ def _rivven_arguments(settings: Mapping[str, str]) -> dict[str, Any]:
     if _protocol(settings).startswith("SASL_"):
         mechanism = settings.get("sasl.mechanism", settings.get("sasl.mechanisms", ""))
         password = settings.get("sasl.password", "")
-        if mechanism == "PLAIN" and password.startswith(TOKEN_BEGIN):
+        if mechanism == "PLAIN" and password.startswith(PREFIX):
             found["token"] = password
         elif mechanism.startswith("SCRAM"):
             found["auth"] = settings.get("sasl.username", ""), password

@@ -19,6 +19,7 @@ from urllib.parse import unquote
 
 from rivven_shared.file_owners import why_failed
 from rivven_shared.secret_text import password_in
+from rivven_shared.token_text import PREFIX, token_of_scram_login
 
 FILE_BYTES_MAX = 1_048_576  # a client file has ten lines; stops a wrong path from filling memory
 DEV_PROPERTIES = Path("data/dev/client.properties")
@@ -107,14 +108,19 @@ class Profile:
         return (user, realm) if user and _REALM.fullmatch(realm) else (name, "")
 
     @property
-    def _mechanism(self) -> str:
+    def mechanism(self) -> str:
+        """The SASL mechanism, or "" if none is set."""
         return next(filter(None, map(self.settings.get, _MECHANISMS)), "")
 
     @property
+    def login_token(self) -> str:
+        """The text of the API token that is the Kafka login, by PLAIN or by SCRAM; "" for other logins."""
+        user, password = self.settings.get("sasl.username", ""), self.settings.get("sasl.password", "")
+        return password if password.startswith(PREFIX) else token_of_scram_login(user, password)
+
+    @property
     def _uses_password(self) -> bool:
-        return "sasl.username" in self.settings and not self.settings.get("sasl.password", "").startswith(
-            "rvn_"
-        )
+        return "sasl.username" in self.settings and not self.login_token
 
     def in_realm(self, tenant: str | None, namespace: str | None) -> Profile:
         """Returns a profile with the same login that acts in its whole tenant, or in a namespace such as
@@ -135,7 +141,7 @@ class Profile:
         if not _REALM.fullmatch(realm) or "/" in (tenant or ""):
             raise ProfileError(f"{realm!r} is not the name of a tenant or namespace")
         settings = dict(self.settings)
-        if self._mechanism == "OAUTHBEARER":
+        if self.mechanism == "OAUTHBEARER":
             given = settings.get("sasl.oauthbearer.extensions", "").split(",")
             kept = [each for each in given if each and not each.strip().startswith("namespace=")]
             settings["sasl.oauthbearer.extensions"] = ",".join([*kept, f"namespace={realm}"])
@@ -146,7 +152,7 @@ class Profile:
     def check_realm(self) -> None:
         """Raises ProfileError if this kind of login cannot connect over Kafka's protocol to the tenant or
         namespace that was chosen (`realm`)."""
-        if self.realm and self._mechanism != "OAUTHBEARER" and not self._uses_password:
+        if self.realm and self.mechanism != "OAUTHBEARER" and not self._uses_password:
             raise ProfileError(
                 f"only a login by password or JWT can choose the tenant or namespace {self.realm}; this "
                 "login is bound to its own namespace"
@@ -232,7 +238,7 @@ def _profile(name: str, settings: dict[str, str]) -> Profile:
         if key not in _ADMIN
     }
     found = Profile(name, kafka, settings.get("admin.url", ""), settings.get("admin.token", ""))
-    if not kafka.get(TOKEN_URL, "").startswith("file:") or found._mechanism != "OAUTHBEARER":
+    if not kafka.get(TOKEN_URL, "").startswith("file:") or found.mechanism != "OAUTHBEARER":
         return found
     if kafka.get("security.protocol", "").upper() != "SASL_SSL":
         raise ProfileError(f"{name}: a token is sent in clear text, so security.protocol must be SASL_SSL")

@@ -24,7 +24,6 @@ from rivven.identity.authenticator import (
 )
 from rivven.identity.authenticator_services import AuthenticationServices
 from rivven.identity.decoy_credentials import NAME_SHOWN_MAX
-from rivven.identity.token_format import TOKEN_USER, is_token_id
 from rivven.identity.tokens import TokenAuthentication
 from rivven.protocol.exceptions import ScramError
 from rivven.protocol.scram import (
@@ -38,6 +37,7 @@ from rivven.protocol.scram import (
     verify_client_final,
 )
 from rivven.text import HIDDEN
+from rivven_shared.token_text import TOKEN_USER, is_token_id
 
 NONCE_BYTES = 24
 """The size of the server's SCRAM nonce: 192 random bits, which are 32 characters on the wire."""

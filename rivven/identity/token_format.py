@@ -12,18 +12,22 @@ from __future__ import annotations
 
 import hmac
 import re
-import zlib
 from base64 import b32encode, b64encode
 from dataclasses import dataclass, field
 
 from rivven.identity.authenticator import Entropy
 from rivven.protocol.scram import ScramMechanism, ScramVerifier, derive_verifier
+from rivven_shared.token_text import (
+    CHECKSUM_LENGTH,
+    DIGITS,
+    ID_LENGTH,
+    PREFIX,
+    SECRET_BYTES,
+    SECRET_LENGTH,
+    checksum_of,
+    format_token,
+)
 
-PREFIX = "rvn_"
-TOKEN_USER = "rivven-token:"  # noqa: S105 - a name
-"""This prefix plus a token id, as a SCRAM user name, means ``tokenauth=true``, which librdkafka lacks."""
-
-SECRET_BYTES = 32
 KEY_BYTES = 32
 
 HASH_KEYS_MAX = 16
@@ -36,16 +40,13 @@ no slow hash, and clients pay for each iteration.
 
 SALT_BYTES = 32
 
-_ID_BYTES, _ID_LENGTH = 10, 16
-_SECRET_LENGTH, _CHECKSUM_LENGTH = 43, 6
-_DIGITS = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
-_VALUES = {digit: value for value, digit in enumerate(_DIGITS)}
+_ID_BYTES = 10
+_VALUES = {digit: value for value, digit in enumerate(DIGITS)}
 _FORM = re.compile(
-    rf"rvn_([a-z2-7]{{{_ID_LENGTH}}})([0-9A-Za-z]{{{_SECRET_LENGTH}}})([0-9A-Za-z]{{{_CHECKSUM_LENGTH}}})"
+    rf"rvn_([a-z2-7]{{{ID_LENGTH}}})([0-9A-Za-z]{{{SECRET_LENGTH}}})([0-9A-Za-z]{{{CHECKSUM_LENGTH}}})"
 )
-_ID = re.compile(rf"[a-z2-7]{{{_ID_LENGTH}}}")
 
-TEXT_LENGTH = len(PREFIX) + _ID_LENGTH + _SECRET_LENGTH + _CHECKSUM_LENGTH
+TEXT_LENGTH = len(PREFIX) + ID_LENGTH + SECRET_LENGTH + CHECKSUM_LENGTH
 
 
 class MalformedToken(ValueError):
@@ -75,15 +76,10 @@ def looks_like_token(text: str) -> bool:
     return text.startswith(PREFIX)
 
 
-def is_token_id(text: str) -> bool:
-    """Whether a text has the form of a token's id."""
-    return _ID.fullmatch(text) is not None
-
-
 def extract_secret(text: str) -> bytes | None:
     """The secret of a token's text that may lack its checksum; None if a part of the secret is missing."""
-    digits = text[len(PREFIX) + _ID_LENGTH :][:_SECRET_LENGTH]
-    if len(digits) < _SECRET_LENGTH or not set(digits) <= _VALUES.keys():
+    digits = text[len(PREFIX) + ID_LENGTH :][:SECRET_LENGTH]
+    if len(digits) < SECRET_LENGTH or not set(digits) <= _VALUES.keys():
         return None
     return (_decode_base62(digits) % (1 << (8 * SECRET_BYTES))).to_bytes(SECRET_BYTES)
 
@@ -91,16 +87,6 @@ def extract_secret(text: str) -> bytes | None:
 def new_token(entropy: Entropy) -> NewToken:
     """Generates a random id and secret for a new API token."""
     return NewToken(b32encode(entropy(_ID_BYTES)).decode().lower(), entropy(SECRET_BYTES))
-
-
-def format_token(token_id: str, secret: bytes) -> str:
-    """Returns an API token's text, as clients send it. Raises ValueError for an id or a secret of the wrong
-    size.
-    """
-    if not is_token_id(token_id) or len(secret) != SECRET_BYTES:
-        raise ValueError("an API token must have an id of 16 characters and a secret of 32 bytes")
-    body = PREFIX + token_id + _base62(int.from_bytes(secret), _SECRET_LENGTH)
-    return body + _checksum(body)
 
 
 def parse_token(text: str) -> tuple[str, bytes]:
@@ -112,7 +98,7 @@ def parse_token(text: str) -> tuple[str, bytes]:
     match = _FORM.fullmatch(text)
     if match is None:
         raise MalformedToken("the API token contains an invalid character")
-    if not hmac.compare_digest(_checksum(text[:-_CHECKSUM_LENGTH]), match[3]):
+    if not hmac.compare_digest(checksum_of(text[:-CHECKSUM_LENGTH]), match[3]):
         raise MalformedToken("the checksum does not match: the token was mistyped")
     value = _decode_base62(match[2])
     if value >= 1 << (8 * SECRET_BYTES):
@@ -194,20 +180,8 @@ def token_verifiers(secret: bytes, salt: bytes) -> tuple[ScramVerifier, ...]:
     return tuple(derive_verifier(mechanism, password, salt, SCRAM_ITERATIONS) for mechanism in ScramMechanism)
 
 
-def _checksum(body: str) -> str:
-    return _base62(zlib.crc32(body.encode("ascii")), _CHECKSUM_LENGTH)
-
-
-def _base62(value: int, length: int) -> str:
-    digits = []
-    for _ in range(length):
-        value, digit = divmod(value, len(_DIGITS))
-        digits.append(_DIGITS[digit])
-    return "".join(reversed(digits))
-
-
 def _decode_base62(digits: str) -> int:
     value = 0
     for digit in digits:
-        value = value * len(_DIGITS) + _VALUES[digit]
+        value = value * len(DIGITS) + _VALUES[digit]
     return value

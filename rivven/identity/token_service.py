@@ -27,19 +27,13 @@ from rivven.cluster.metadata.tokens import (
 from rivven.core.time_slices import time_slice_owner
 from rivven.errors import InvalidRequest
 from rivven.identity.authenticator import NO_CREDENTIAL, TRANSFORM, Credential, Entropy
-from rivven.identity.token_format import (
-    SALT_BYTES,
-    SECRET_BYTES,
-    NewToken,
-    TokenHashKeys,
-    new_token,
-    token_verifiers,
-)
+from rivven.identity.token_format import SALT_BYTES, NewToken, TokenHashKeys, new_token, token_verifiers
 from rivven.identity.token_last_use import TokenUses
 from rivven.identity.token_owners import TokenOwners
 from rivven.rights.authorizer import Subject
 from rivven.rights.request_access import Access
 from rivven.types import ANONYMOUS, Consent, Operation, Principal, ResourceType
+from rivven_shared.token_text import SECRET_BYTES
 
 TOKENS_A_TURN = 500
 """Tokens filtered per time slice when listing. Each may cost two authorization decisions, 5 µs."""

@@ -19,7 +19,6 @@ from rivven.identity.token_format import (
     SCRAM_ITERATIONS,
     MalformedToken,
     TokenHashKeys,
-    is_token_id,
     parse_token,
 )
 from rivven.identity.users import Users, group_change
@@ -27,6 +26,7 @@ from rivven.protocol.scram import ScramMechanism, ScramVerifier
 from rivven.rights.authorizer import Subject, canonical_host
 from rivven.text import truncate_text
 from rivven.types import Consent, GroupSets, Principal, Revocable
+from rivven_shared.token_text import is_token_id
 
 DECOY_SHAPES = (VerifierShape(SCRAM_ITERATIONS, SALT_BYTES),)
 """The iteration count and salt length of the decoy SCRAM verifiers for unknown token ids. One pair suffices,

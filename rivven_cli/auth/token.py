@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any
 
 import click
 
 from rivven.text import hide_secrets, token_id_in
 from rivven_cli.access_removal import AccessChange
+from rivven_cli.client_file import ClientFile, client_file_options, reserving
 from rivven_cli.exit_codes import CommandFailed, Exit
 from rivven_cli.output import (
     confirm,
@@ -25,6 +27,7 @@ from rivven_cli.session import CliSession, pass_session
 from rivven_cli.unit_options import DURATION_MS
 from rivven_client.admin import rest
 from rivven_shared.token_scopes import has_all_rights_of_owner
+from rivven_shared.token_text import TOKEN_USER
 
 _COLUMNS = ("id", "name", "owner", "state", "scope", "expires", "last_used", "last_used_from", "creator")
 _NAMED = 5
@@ -59,6 +62,7 @@ def token() -> None:
     metavar="CIDR",
     help="A network from which it may be used. Repeatable.",
 )
+@client_file_options
 @output_option
 @pass_session
 def create(
@@ -68,17 +72,22 @@ def create(
     owner: str | None,
     scope: tuple[str, ...],
     cidrs: tuple[str, ...],
+    client_file: Path | None,
+    client_format: str | None,
     output: str,
 ) -> None:
-    """Create a token, and show its secret once."""
+    """Create a token, and show its secret once or write it to a client file."""
     body: dict[str, Any] = {"name": name, "ttl_ms": ttl, "allowed_cidrs": list(cidrs)}
     if owner is not None:
         body["owner"] = _principal(owner)
     if scope:
         body["scope"] = list(scope)
-    answer = rest.create_token(session.admin, body=body)
-    of_broker = f"warning: {answer['warning']}" if answer.get("warning") else ""
-    _show_secret(output, answer, _warning_of_scope(answer["info"]) or of_broker)
+    with reserving(session, client_file, client_format) as file:
+        if file is not None:
+            file.check_token()
+        answer = rest.create_token(session.admin, body=body)
+        of_broker = f"warning: {answer['warning']}" if answer.get("warning") else ""
+        _hand_over_secret(output, answer, file, _warning_of_scope(answer["info"]) or of_broker)
 
 
 def _warning_of_scope(info: dict[str, Any]) -> str:
@@ -174,7 +183,7 @@ def rotate(session: CliSession, token_: str, overlap: int, dry_run: bool, output
             output, f"give up the secret of token {found['name']} ({found['id']})", {"id": found["id"]}
         )
         return
-    _show_secret(output, rest.rotate_token(session.admin, found["id"], body=body))
+    _hand_over_secret(output, rest.rotate_token(session.admin, found["id"], body=body))
 
 
 def _active_tokens(session: CliSession) -> list[dict[str, Any]]:
@@ -207,17 +216,25 @@ def _find_token(active: list[dict[str, Any]], wanted: str) -> dict[str, Any]:
     return chosen
 
 
-def _show_secret(output: str, answer: dict[str, Any], warning: str = "") -> None:
+def _hand_over_secret(
+    output: str, answer: dict[str, Any], file: ClientFile | None = None, warning: str = ""
+) -> None:
+    """Shows a token with its secret. A table leaves out a secret that is written to `file`."""
     info = answer["info"]
     facts = {
         "id": info["id"],
         "name": info["name"],
         "owner": info["owner"],
         "expires": _time(info["expires_at_ms"]),
-        "token": answer["token"],
-        "kafka_user": f"rivven-token:{info['id']}",
-        "kafka_password": answer["kafka_password"],
     }
+    if file is not None:
+        file.set_token(info["id"], answer["token"], answer["kafka_password"])
+        if file.write():
+            facts["client_file"] = str(file.path)
+    if output != "table" or "client_file" not in facts:
+        facts["token"] = answer["token"]
+        facts["kafka_user"] = TOKEN_USER + info["id"]
+        facts["kafka_password"] = answer["kafka_password"]
     if info["old_secret_until_ms"] is not None:
         facts["old_secret_until"] = _time(info["old_secret_until_ms"])
     if output != "table" and "unheard_nodes" in answer:
@@ -226,7 +243,8 @@ def _show_secret(output: str, answer: dict[str, Any], warning: str = "") -> None
         facts["warning"] = warning
     show_one(output, facts)
     if output == "table":
-        click.echo(_HOW_TO_LOG_IN, err=True)
+        if "token" in facts:
+            click.echo(_HOW_TO_LOG_IN, err=True)
         if warning:
             warn(warning)
 

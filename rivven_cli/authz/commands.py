@@ -56,7 +56,7 @@ def denials(session: CliSession, principal: str | None, since: str, by_address: 
         query["principal"] = normalize_principal(
             session, principal if split_principal(principal)[0] else f"user:{principal}"
         )
-    answer = rest.denials(session.admin, query=query)
+    answer = rest.denials(session.discover_admin(), query=query)
     if output != "table":
         show_one(output, answer)
     elif answer["items"]:
@@ -158,7 +158,7 @@ def explain(
         "token_id": token_id and token_id_in(token_id),
     }
     query += [(name, value) for name, value in given.items() if value is not None]
-    answer = rest.explain(session.admin, query=query)
+    answer = rest.explain(session.discover_admin(), query=query)
     if output == "table":
         _print_explanation(answer)
     else:
@@ -176,7 +176,7 @@ def who_can(session: CliSession, action: str, resource: str, from_address: str |
     query = {"action": action, "resource": resource}
     if from_address is not None:
         query["address"] = from_address
-    answer = rest.who_can(session.admin, query=query)
+    answer = rest.who_can(session.discover_admin(), query=query)
     if output == "table":
         show_rows(output, answer["holders"], ("principal", "decided_by", "rule"))
         if not answer["complete"]:
@@ -192,7 +192,7 @@ def who_can(session: CliSession, action: str, resource: str, from_address: str |
 def describe(session: CliSession, principal: str | None, output: str) -> None:
     """List the ACLs, roles and policies that apply to a user or group; by default to you."""
     query = {} if principal is None else {"principal": normalize_principal(session, principal)}
-    answer = rest.permissions(session.admin, query=query)
+    answer = rest.permissions(session.discover_admin(), query=query)
     if output != "table":
         show_one(output, answer)
         return

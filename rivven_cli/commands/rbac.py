@@ -136,4 +136,4 @@ def revoke(session: CliSession, role: str, members: tuple[str, ...], dry_run: bo
 @pass_session
 def whoami(session: CliSession, output: str) -> None:
     """Show your authenticated principal, tenant and namespace."""
-    show_one(output, rest.whoami(session.admin))
+    show_one(output, rest.whoami(session.discover_admin()))

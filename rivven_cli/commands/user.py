@@ -10,6 +10,7 @@ from typing import Any
 import click
 
 from rivven_cli.access_removal import AccessChange, sources_in
+from rivven_cli.client_file import ClientFile, client_file_options, reserving
 from rivven_cli.exit_codes import CommandFailed, Exit, from_client_failure
 from rivven_cli.known_names import existing_user, plain_name
 from rivven_cli.output import (
@@ -68,6 +69,7 @@ def user() -> None:
 @iterations_option
 @click.option("--group", "groups", multiple=True, metavar="GROUP", help="Add the user to it. Repeatable.")
 @click.option("--replace", "replace_", is_flag=True, help="Give an existing user a new password.")
+@client_file_options
 @output_option
 @pass_session
 def create(
@@ -79,35 +81,41 @@ def create(
     iterations: int | None,
     groups: tuple[str, ...],
     replace_: bool,
+    client_file: Path | None,
+    client_format: str | None,
     output: str,
 ) -> None:
     """Create a user, and list the ACLs and roles that already apply. Without any, it has no permissions."""
     name = plain_name(session, "User", name)
     groups = _plain_group_names(session, groups)
-    password = _password(password_file, generate)
-    exists = _exists(session, name)
-    if exists and not replace_:
-        raise CommandFailed(
-            f"user {name} exists already", "add --replace to give it a new password", Exit.EXISTS
-        )
-    if groups:
-        _check_admin_api(session)
-    effect = AccessChange(session)
-    with _replacing_password(session, effect, name, password) if exists else nullcontext():
-        facts = _store_credentials(session, name, password, generate, mechanisms, iterations)
-    try:
+    with reserving(session, client_file, client_format) as file:
+        password = _password(password_file, generate)
+        exists = _exists(session, name)
+        if exists and not replace_:
+            raise CommandFailed(
+                f"user {name} exists already", "add --replace to give it a new password", Exit.EXISTS
+            )
         if groups:
-            facts["groups"] = _alter(session, name, {"add_groups": list(groups)})["groups"]
-    except ClientFailed as failure:
-        # The user already exists, and this is the only chance to show a generated password.
-        effect.report(output, f"user {name} created, in no group", facts)
-        added = " ".join(f"--add {group}" for group in groups)
-        raise CommandFailed(
-            f"the groups of user {name} are not set: {failure.reason}",
-            f"rivven user groups {name} {added}",
-            from_client_failure(failure).code,
-        ) from None
-    effect.report(output, f"user {name} created", facts)
+            _check_admin_api(session)
+        if file is not None:
+            file.set_user(name, password, mechanisms or MECHANISMS)
+        effect = AccessChange(session)
+        with _replacing_password(session, effect, name, password) if exists else nullcontext():
+            facts = _store_credentials(session, name, password, generate, mechanisms, iterations)
+            written = _write_client_file(file, facts, output)
+        try:
+            if groups:
+                facts["groups"] = _alter(session, name, {"add_groups": list(groups)})["groups"]
+        except ClientFailed as failure:
+            # The user already exists, and this is the only chance to show a generated password.
+            effect.report(output, f"user {name} created, in no group{written}", facts)
+            added = " ".join(f"--add {group}" for group in groups)
+            raise CommandFailed(
+                f"the groups of user {name} are not set: {failure.reason}",
+                f"rivven user groups {name} {added}",
+                from_client_failure(failure).code,
+            ) from None
+        effect.report(output, f"user {name} created{written}", facts)
     _warn_of_rights(session, name, with_tokens=not exists)
 
 
@@ -362,6 +370,16 @@ def _store_credentials(
         warn(f"user {name} can no longer log in with {other}, which had the old password")
     facts: dict[str, Any] = {"user": name, "mechanisms": list(chosen)}
     return {**facts, "password": password} if generate else facts
+
+
+def _write_client_file(file: ClientFile | None, facts: dict[str, Any], output: str) -> str:
+    """Writes the file, and notes it in `facts`. Returns the words that the command's message gets for it."""
+    if file is None or not file.write():
+        return ""
+    facts["client_file"] = str(file.path)
+    if output == "table":  # The terminal need not see what the file has.
+        facts.pop("password", None)
+    return f"; its client file is {file.path}"
 
 
 def _warn_of_rights(session: CliSession, name: str, *, with_tokens: bool) -> None:

@@ -39,6 +39,11 @@ def find_admin_url(profile: Profile, timeout_s: float) -> str:
     return found
 
 
+def with_admin_url(profile: Profile, timeout_s: float) -> Profile:
+    """Returns the profile with the Admin API's URL, discovered if it has none. Raises ClientFailed."""
+    return profile if profile.admin_url else replace(profile, admin_url=find_admin_url(profile, timeout_s))
+
+
 def _url_with_host(url: str, host: str) -> str:
     _addresses(url)  # Raises ClientFailed for a malformed port.
     parts = urlsplit(url if "://" in url else f"//{url}")

@@ -33,6 +33,7 @@ from rivven_client.error_texts import (
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, NoQuorum, OutcomeUnknown, Unavailable
 from rivven_client.profile import Profile
+from rivven_shared.token_text import token_of_scram_login
 
 if TYPE_CHECKING:
     from rivven_client.admin.transport import HttpReply
@@ -482,6 +483,8 @@ class AdminApi:
         if not user or not password:
             jwt = jwt_of(profile, timeout_s)
             return {} if jwt is None else {"Authorization": f"Bearer {jwt}"}
+        if token := token_of_scram_login(user, password):  # The Admin API takes only a token's text.
+            return {"Authorization": f"Bearer {token}"}
         return {"Authorization": "Basic " + b64encode(f"{user}:{password}".encode()).decode()}
 
 

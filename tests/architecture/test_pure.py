@@ -19,6 +19,7 @@ PURE = (
     "rivven_client.payloads.format",
     "rivven_shared.erasure_caveats",
     "rivven_shared.errors",
+    "rivven_shared.token_text",
     "rivven_keys.keyring",
     "rivven_keys.provider",
     "rivven.errors",

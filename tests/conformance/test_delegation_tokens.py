@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 from rivven.errors import ErrorCode as E
-from rivven.identity.token_format import format_token
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.testing.canary import leaks
 from rivven.types import Operation, ResourceType
+from rivven_shared.token_text import format_token
 from tests.conformance.client import Client, now_ms
 from tests.conformance.delegation import (
     MECHANISMS,

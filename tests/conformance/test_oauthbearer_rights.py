@@ -11,9 +11,9 @@ import pytest
 import yaml
 
 from rivven.errors import ErrorCode
-from rivven.identity.token_format import format_token
 from rivven.protocol.api import ApiKey
 from rivven.protocol.messages import CreateDelegationTokenRequest, SaslHandshakeRequest
+from rivven_shared.token_text import format_token
 from tests.conformance.bearer import (
     LISTENER,
     MECHANISM,

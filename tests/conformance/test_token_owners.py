@@ -8,10 +8,10 @@ import time
 import pytest
 
 from rivven.errors import ErrorCode
-from rivven.identity.token_format import format_token
 from rivven.protocol.api import ApiKey
 from rivven.protocol.messages import CreateDelegationTokenRequest, SaslHandshakeRequest
 from rivven.types import Operation, ResourceType
+from rivven_shared.token_text import format_token
 from tests.cli.in_process import run_command
 from tests.conformance.bearer import LISTENER, MECHANISM, login, message, put
 from tests.conformance.client import Client, batch, fresh

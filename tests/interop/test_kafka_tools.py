@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.cli.in_process import Terminal
 from tests.interop.programs import TOOLS, JavaPrograms
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
@@ -54,6 +55,17 @@ def test_kafka_topics_tool_creates_alters_describes_and_deletes_a_topic(run: Run
     assert "cleanup.policy=compact" in described
     run("kafka-topics", "--delete", "--topic", name)
     assert name not in run("kafka-topics", "--list").split()
+
+
+@pytest.mark.parametrize("create", ["user create {} --generate", "auth token create --name {}"])
+def test_kafka_topics_tool_connects_with_the_java_file_of_a_new_user_or_token(
+    java: JavaPrograms, broker: ShippedBroker, name: str, tmp_path: Path, create: str
+) -> None:
+    file = tmp_path / "java.properties"
+    Terminal(broker)(f"{create.format(name)} --client-file {file} --client-format java")
+    where = ["--bootstrap-server", broker.connection().bootstrap, "--command-config", str(file)]
+    done = java.tool(TOOLS["kafka-topics"], "--list", *where)
+    assert done.returncode == 0, done.stdout + done.stderr
 
 
 def test_kafka_configs_tool_sets_and_resets_broker_log_levels(run: Run, broker: ShippedBroker) -> None:

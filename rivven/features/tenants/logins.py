@@ -33,12 +33,13 @@ from rivven.identity.certificates import CertificateAuthentication
 from rivven.identity.decoy_credentials import VerifierShape, shown_name
 from rivven.identity.jwt_verifier import Finish, Verdict
 from rivven.identity.principal_rules import Unmapped
-from rivven.identity.token_format import MalformedToken, is_token_id, parse_token
+from rivven.identity.token_format import MalformedToken, parse_token
 from rivven.identity.tokens import TokenAuthentication, in_ranges
 from rivven.identity.users import Users
 from rivven.protocol.namespaces import tenant_of
 from rivven.protocol.scram import ScramMechanism, ScramVerifier
 from rivven.types import Principal
+from rivven_shared.token_text import is_token_id
 
 TOKENS_REMEMBERED = 10_000
 """The size of the cache from token id to tenant, which saves a search through all tenants."""

@@ -62,11 +62,11 @@ from rivven.http.console.consumers import Consumers
 from rivven.http.relay.console_node_calls import ReadPrinted
 from rivven.http.relay.in_process_client import partitions_of
 from rivven.identity.authenticator import TRANSFORM
-from rivven.identity.token_format import TOKEN_USER
 from rivven.identity.token_service import TokenTerms
 from rivven.rights import cluster_right_shortcuts
 from rivven.text import truncate_text
 from rivven.types import ANONYMOUS, Operation, Principal, ResourceType
+from rivven_shared.token_text import TOKEN_USER
 
 CREDENTIAL_MS = 600_000
 """The longest time that a transform's token stays valid after its runner's last poll."""

@@ -17,8 +17,9 @@ from rivven.cluster.metadata.tokens import Tokens
 from rivven.core.time_slices import current_time_slice
 from rivven.http.admin.routes import AdminRequest, Input
 from rivven.http.admin.services import AuditServices, TenantTrailAccess
-from rivven.identity.token_format import PREFIX, extract_secret
+from rivven.identity.token_format import extract_secret
 from rivven.text import token_id_in
+from rivven_shared.token_text import PREFIX
 
 _EVENTS_AT_ONCE = 1_000
 _DANGEROUS_CHARACTERS = 40

@@ -12,12 +12,12 @@ import pytest
 from confluent_kafka import Producer
 
 from rivven.errors import ErrorCode as E
-from rivven.identity.token_format import format_token
 from rivven.protocol import messages as m
 from rivven.protocol import scram
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, ResourceType
 from rivven_client.admin.http import path
+from rivven_shared.token_text import format_token
 from tests.conformance.client import Client, batch, fresh, produce_request
 from tests.conformance.delegation import delete_user, expire, logged_in, made, seen
 from tests.conformance.web import web_of

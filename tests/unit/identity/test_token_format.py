@@ -17,14 +17,13 @@ from rivven.identity.token_format import (
     NewToken,
     TokenHashKey,
     TokenHashKeys,
-    format_token,
-    is_token_id,
     looks_like_token,
     new_token,
     parse_token,
     token_verifiers,
 )
 from rivven.protocol.scram import ScramMechanism
+from rivven_shared.token_text import checksum_of, format_token, is_token_id
 
 ID = "abcdefghijkl2345"
 
@@ -69,10 +68,8 @@ def test_text_that_is_no_token_is_refused_without_being_quoted(text: str) -> Non
 
 def test_token_secret_above_256_bits_is_refused() -> None:
     body = "rvn_" + ID + "z" * 43
-    from rivven.identity.token_format import _checksum
-
     with pytest.raises(MalformedToken, match="range"):
-        parse_token(body + _checksum(body))
+        parse_token(body + checksum_of(body))
 
 
 def test_token_formatting_refuses_parts_of_the_wrong_size() -> None:
