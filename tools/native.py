@@ -30,7 +30,14 @@ COMPILED = "rivven/records/native.abi3.so"
 OLDEST_PYTHON = "cp311"
 OLDEST_GLIBC = 17
 SAMPLES = ("config/production.yaml", "deploy/rivven.service")
-RAFT_SOURCES = ("*.toml", "Cargo.lock", "*.pyi", "src/*.rs")
+RAFT_SOURCES = (
+    "*.toml",
+    "Cargo.lock",
+    "*.pyi",
+    "src/*.rs",
+    "protobuf-build/Cargo.toml",
+    "protobuf-build/src/*.rs",
+)
 
 
 def compile_native(source: str, target: str) -> bool:

@@ -92,6 +92,9 @@ def test_raft_engine_install_hint_points_to_the_source_that_the_broker_came_from
         carried = Path(engine_source(package, origin)).relative_to(tmp_path)
         with wheel.open(str(carried)) as stream, zipfile.ZipFile(stream) as source:
             assert {"native/Cargo.lock", "native/pyproject.toml", "native/src/lib.rs"} <= {*source.namelist()}
+            assert {f"native/protobuf-build/{name}" for name in ("Cargo.toml", "src/lib.rs")} <= {
+                *source.namelist()
+            }
 
 
 def test_wheel_ships_py_typed_markers_for_all_packages(wheel: zipfile.ZipFile) -> None:
