@@ -150,7 +150,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     has_engine = importlib.util.find_spec("rivven_raft") is not None
     for item in items:
         if not has_engine and item.get_closest_marker("cluster"):
-            item.add_marker(pytest.mark.skip("the Raft engine is not built (it needs cargo 1.85 or newer)"))
+            item.add_marker(pytest.mark.skip("the Raft engine is not built; `make test` says why"))
         function = item.nodeid.partition("[")[0]
         for mark in ("slow", "nightly"):
             if function in seen and item.get_closest_marker(f"{mark}_variants"):

@@ -51,10 +51,19 @@ INCLUDES = {
     "docs": ["docs"],
 }
 
-# The targets that also get the Raft engine, each with its set of packages. Only `cluster` fails without it.
+# The targets that also get the Raft engine, each with its set of packages. See `prepare_engine`.
 WITH_ENGINE = {"cluster": "run", "test": "dev", "optimised": "dev"}
 ENGINE_LOCK = "requirements/engine.lock"
-ENGINE_SOURCES = ("native/*.toml", "native/Cargo.lock", "native/*.pyi", "native/src/*.rs")
+ENGINE_SOURCES = (
+    "native/*.toml",
+    "native/Cargo.lock",
+    "native/*.pyi",
+    "native/src/*.rs",
+    "native/protobuf-build/Cargo.toml",
+    "native/protobuf-build/src/*.rs",
+)
+# .ci/run sets the first, and CI services set the second.
+CI_VARIABLES = ("RIVVEN_REQUIRE_INTEROP", "CI")
 RUST_MIN = (1, 85)
 NO_CARGO = (
     "the Raft engine needs cargo %d.%d or newer (rustup; on Debian 12 `apt-get install cargo-web`)" % RUST_MIN
@@ -70,6 +79,14 @@ SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 # In an environment while something is being installed into it.
 UNFINISHED = ".rivven-unfinished"
+
+
+class EngineBuildFailed(SystemExit):
+    """Unless it is caught, the program exits with this message and without a traceback."""
+
+    def __init__(self, reason):
+        SystemExit.__init__(self, "rivven: %s" % reason)
+        self.reason = reason
 
 
 def fail(line):
@@ -127,6 +144,11 @@ def has_cargo():
     except (OSError, subprocess.CalledProcessError):
         return False
     return tuple(map(int, re.findall(rb"\d+", said)[:2])) >= RUST_MIN
+
+
+def is_ci():
+    """Whether tests must fail rather than be skipped."""
+    return any(os.environ.get(name, "").lower() not in ("", "0", "false") for name in CI_VARIABLES)
 
 
 class Progress(object):
@@ -249,7 +271,10 @@ class Environment(object):
         return missing
 
     def engine_wheel(self, optimised=True):
-        """The path of the engine's wheel, or None without cargo. It is built once for all environments."""
+        """The path of the engine's wheel, or None without cargo. It is built once for all environments.
+
+        Raises EngineBuildFailed.
+        """
         kept = engine_folder(optimised)
         if not os.path.isdir(kept):
             if not has_cargo():
@@ -259,13 +284,15 @@ class Environment(object):
                 "rivven: building the Raft engine once, about %d minutes on two cores" % minutes, flush=True
             )
             if self._install_lock(ENGINE_LOCK, "--only-binary=:all:"):
-                fail("installing %s failed; the lines above say why" % ENGINE_LOCK)
+                raise EngineBuildFailed("installing %s failed (the lines above say why)" % ENGINE_LOCK)
             maturin = os.path.join(self.directory, "bin", "maturin")
             options = ["--release"] if optimised else []
             options += ["--locked", "--quiet", "--manifest-path", "native/Cargo.toml"]
             shutil.rmtree(kept + ".new", ignore_errors=True)
             if run([maturin, "build", *options, "--interpreter", self.python, "--out", kept + ".new"]):
-                fail("building native/ failed; it needs cargo and a C compiler, and the lines above say more")
+                raise EngineBuildFailed(
+                    "the Raft engine did not build (it needs a C compiler, and the lines above say more)"
+                )
             os.rename(kept + ".new", kept)
         return os.path.join(kept, os.listdir(kept)[0])
 
@@ -275,6 +302,17 @@ class Environment(object):
         if wheel and self._pip("--quiet", "install", "--no-index", "--no-deps", "--force-reinstall", wheel):
             fail("installing the Raft engine failed; the lines above say why")
         return wheel is not None
+
+    def remove_outdated_engine(self):
+        """Uninstall what an earlier run installed, because tests must not pass on an engine of other sources.
+
+        An engine that the user has installed has no stamp, and stays.
+        """
+        stamp = self._path(".rivven-engine")
+        if os.path.exists(stamp):
+            if self._pip("--quiet", "uninstall", "--yes", "rivven-raft"):
+                fail("removing the outdated Raft engine failed; the lines above say why")
+            os.remove(stamp)
 
     def remove_former(self):
         """Before ours is installed: both bring the command `rivven`, and the one that goes takes it along."""
@@ -372,18 +410,26 @@ def prepare(target, environment):
 
 
 def prepare_engine(target, environment):
-    """Add the Raft engine as native/ has it now."""
+    """Add the Raft engine as native/ has it now.
+
+    Outside CI, the target `test` continues without it, and so does `optimised` where there is no cargo.
+    """
     optimised = target != "test"
     wanted = os.path.basename(engine_folder(optimised))
     if environment.is_current("engine", wanted):
         return
     with alone():
-        if environment.install_engine(optimised):
-            environment.stamp("engine", wanted)
-        elif target == "cluster":
-            fail(NO_CARGO)
-        else:
-            print("rivven: %s; what needs a cluster is skipped" % NO_CARGO, flush=True)
+        try:
+            if environment.install_engine(optimised):
+                environment.stamp("engine", wanted)
+                return
+            reason, is_optional = NO_CARGO, target != "cluster"
+        except EngineBuildFailed as failure:
+            reason, is_optional = failure.reason, target == "test"
+        if is_ci() or not is_optional:
+            fail(reason)
+        environment.remove_outdated_engine()
+        print("rivven: %s; what needs a cluster is skipped" % reason, flush=True)
 
 
 def interrupt(number, _frame):

@@ -106,6 +106,9 @@ class Workshop:
         monkeypatch.setattr(environment, "SIGNALS", ())
         monkeypatch.setattr(environment, "prepare", lambda target, made: None)
         monkeypatch.setenv("PATH", f"{root}/bin", prepend=":")
+        for name in environment.CI_VARIABLES:
+            monkeypatch.delenv(name, raising=False)
+        self.maturin = 'for out; do :; done; mkdir -p "$out"; touch "$out/e.whl"'
 
     def program(self, name: str, script: str) -> None:
         path = self.root / name
@@ -116,7 +119,7 @@ class Workshop:
     def calls(self, target: str, directory: str = "one", cargo: str = "echo cargo 1.100.0") -> str:
         self.program("bin/cargo", cargo)
         self.program(f"{directory}/bin/python", "")
-        self.program(f"{directory}/bin/maturin", 'for out; do :; done; mkdir -p "$out"; touch "$out/e.whl"')
+        self.program(f"{directory}/bin/maturin", self.maturin)
         (self.root / "calls").write_text("")
         self.environment.main([target, directory])
         return (self.root / "calls").read_text()
@@ -158,6 +161,37 @@ def test_without_a_recent_cargo_tests_still_run_but_make_cluster_fails(
     assert "apt-get install cargo-web" in one_line(capsys)
 
 
+def test_make_test_skips_the_tests_of_an_engine_that_does_not_build_and_removes_the_outdated_one(
+    workshop: Workshop, capsys: pytest.CaptureFixture[str]
+) -> None:
+    workshop.calls("test")
+    (workshop.root / "native/protobuf-build/src/lib.rs").write_text("")
+    working, workshop.maturin = workshop.maturin, "exit 1"
+    assert "uninstall --yes rivven-raft" in workshop.calls("test")
+    assert re.search("did not build .* is skipped", capsys.readouterr().out)
+    workshop.maturin = working
+    assert "install --no-index" in workshop.calls("test")
+
+
+@pytest.mark.parametrize(
+    ("target", "variable"),
+    [("test", "CI"), ("test", "RIVVEN_REQUIRE_INTEROP"), ("cluster", "OTHER"), ("optimised", "OTHER")],
+)
+def test_engine_that_does_not_build_fails_ci_and_every_target_but_test(
+    workshop: Workshop,
+    target: str,
+    variable: str,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    monkeypatch.setenv(variable, "1")
+    workshop.maturin = "exit 1"
+    with pytest.raises(SystemExit) as ended:
+        workshop.calls(target)
+    assert ended.value.code == 2
+    assert "did not build" in one_line(capsys)
+
+
 def test_package_without_a_wheel_does_not_stop_make_run_from_installing_the_others(
     workshop: Workshop,
 ) -> None:
@@ -173,7 +207,9 @@ def test_package_without_a_wheel_does_not_stop_make_run_from_installing_the_othe
 
 def test_crates_come_from_crates_io_and_nothing_installs_the_raft_engine_by_name() -> None:
     crates = tomllib.loads((ROOT / "native/Cargo.lock").read_text())["package"]
-    sources = {crate["source"] for crate in crates if crate["name"] != "rivven-raft" and crate["checksum"]}
+    ours = {"rivven-raft", "protobuf-build"}  # The published protobuf-build needs protoc.
+    assert {crate["name"] for crate in crates if "source" not in crate} == ours
+    sources = {crate["source"] for crate in crates if crate["name"] not in ours and crate["checksum"]}
     assert sources == {"registry+https://github.com/rust-lang/crates.io-index"}
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     assert not re.search("rivven.raft", str([project["project"], project["dependency-groups"]]))
