@@ -23,6 +23,7 @@ _WORD = r"[\w!#$%&'*+.^`|~:\[\]-]+"
 _PAIR = re.compile(rf'({_WORD})=({_WORD}|"(?:[^"\\]|\\.)*")')
 _ELEMENT = re.compile(rf"{_PAIR.pattern}(?:; *{_PAIR.pattern})*")
 _WITH_PORT = re.compile(r"\[(?P<v6>[^\]]+)\](?::[\w.-]+)?|(?P<v4>[0-9.]+):[\w.-]+")
+_PORT = re.compile(r"[0-9]{1,5}")
 
 
 class UnknownClient(Exception):
@@ -102,7 +103,21 @@ def _address(text: str) -> str:
         raise ValueError("a zone may be any text, and means nothing on this machine")
     if found := _WITH_PORT.fullmatch(text):
         text = found["v6"] or found["v4"]
-    address = ipaddress.ip_address(text)
+    try:
+        address = ipaddress.ip_address(text)
+    except ValueError:
+        address = _without_bare_port(text)
     if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped is not None:
         return str(address.ipv4_mapped)
     return str(address)
+
+
+def _without_bare_port(text: str) -> ipaddress.IPv6Address:
+    """Parses IPv6 as Azure's Application Gateway writes it: with a port, but no brackets. Raises ValueError.
+
+    Call it only for a text that is no address as a whole: a short port may look like an address's last group.
+    """
+    host, _, port = text.rpartition(":")
+    if not _PORT.fullmatch(port) or int(port) > 65535:
+        raise ValueError("the text is neither an address nor an address with a port")
+    return ipaddress.IPv6Address(host)

@@ -56,6 +56,10 @@ closed. Share: nine tenths. Kept in: http.admin.server.
 KEEP_ALIVE_SECONDS = 65
 """The idle timeout. It outlasts a usual scrape interval: a handshake costs more than an idle connection."""
 
+PROXY_KEEP_ALIVE_SECONDS = 620
+"""The idle timeout of a trusted proxy. A proxy answers 502 if it reuses a connection while the broker closes
+it, so the proxy must close first. Google's load balancers do so after a fixed 600 seconds."""
+
 NETWORK_REFUSED = "its network is not allowed (security.ip_allowlist, admin.allowed_cidrs)"
 NOT_A_PROXY = "TLS ends at a proxy, and this peer is not among admin.trusted_proxies"
 
@@ -349,8 +353,10 @@ class AdminServer(HttpListener):
             if problem is not None:
                 self._refused(peer.host, problem)
                 return
-        answer = partial(self._answer_proxy, connection) if self._is_proxy(peer.host) else self._answer
+        is_proxy = self._is_proxy(peer.host)
+        answer = partial(self._answer_proxy, connection) if is_proxy else self._answer
+        keep_alive_s = PROXY_KEEP_ALIVE_SECONDS if is_proxy else KEEP_ALIVE_SECONDS
         try:
-            await connection.serve(answer, self._requests, KEEP_ALIVE_SECONDS)
+            await connection.serve(answer, self._requests, keep_alive_s)
         except ssl.SSLError as error:
             _log.info("closed a connection to the admin listener", host=peer.host, reason=error.reason)

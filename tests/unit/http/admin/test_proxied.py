@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 
 from rivven.api.permissions import Reach, Self_
 from rivven.http.admin import server
@@ -71,6 +71,27 @@ async def test_idle_connections_of_a_proxy_make_room_when_the_port_is_full(pki, 
             _, writer = await served.connect()
             stack.callback(writer.close)
         assert (await ask(served, "192.0.2.7")).status == 200
+
+
+async def test_idle_connection_of_a_proxy_outlasts_that_of_a_direct_peer(pki, monkeypatch):
+    monkeypatch.setattr(server, "KEEP_ALIVE_SECONDS", 0.05)
+    request = f"GET /v1/address HTTP/1.1\r\nHost: localhost\r\nAuthorization: {ALICE}\r\n\r\n".encode()
+    async with serving([ADDRESS], pki) as served, AsyncExitStack() as stack:
+        trust(served)
+        from_proxy, to_proxy = await served.connect()
+        stack.callback(to_proxy.close)
+        to_proxy.write(request)
+        await from_proxy.readuntil(b"127.0.0.1")
+
+        reader, writer = await asyncio.open_connection(
+            *served.address, ssl=served.context, server_hostname="localhost", local_addr=("127.0.0.2", 0)
+        )
+        stack.callback(writer.close)
+        writer.write(request)
+        with suppress(OSError):
+            await reader.read()
+        to_proxy.write(request)
+        assert b"HTTP/1.1 200" in await from_proxy.readuntil(b"127.0.0.1")
 
 
 async def test_direct_peers_without_a_login_cannot_keep_a_proxy_out_of_a_full_port(pki, monkeypatch):
