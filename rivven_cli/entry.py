@@ -9,12 +9,12 @@ import signal
 import sys
 import threading
 
+from rivven import NEEDS_WSL  # This import also selects the broker's own copy of the client.
+
 
 def main() -> None:
     """Run the command and exit with its code."""
     if sys.platform == "win32":  # The imports below need POSIX.
-        from rivven import NEEDS_WSL
-
         sys.exit(f"rivven: {NEEDS_WSL}")
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     codes: list[int] = []

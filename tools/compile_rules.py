@@ -4,7 +4,8 @@ The engine is the same without, only slower. A build is made in a scratch folder
 its place, so one that fails or is interrupted is never used. `rivven/rules/compiled.py` finds it.
 
 With `--beside PID`, as in `make run`, it returns at once, builds silently at the lowest priority, and gives
-up when that process ends. It uses the standard library only, because the build of a wheel calls it too.
+up when that process ends. With `--into FOLDER` it builds there, for a wheel, and prints the build's path.
+It uses the standard library only, because the build of a wheel calls it too.
 """
 
 from __future__ import annotations
@@ -168,8 +169,13 @@ def main(arguments: list[str]) -> None:
     if len(arguments) == 2 and arguments[0] == "--beside":
         with contextlib.suppress(NotCompiled, OSError):
             build_beside(int(arguments[1]))
+    elif len(arguments) == 2 and arguments[0] == "--into":
+        try:
+            print(build(ROOT, Path(arguments[1]).resolve()))
+        except (NotCompiled, OSError) as why:
+            sys.exit(f"rivven: {sys.executable} cannot compile the engine of rules: {why}")
     elif arguments:
-        sys.exit("usage: python tools/compile_rules.py [--beside PID]")
+        sys.exit("usage: python tools/compile_rules.py [--beside PID | --into FOLDER]")
     elif not current(ROOT):
         print("rivven: compiling the engine of rules, about half a minute", flush=True)
         try:

@@ -1,10 +1,11 @@
 """Compiles `rivven/records/native.c` and the engine of rules where there is a compiler, at every build.
 
-The compiled file is never needed: without it the same checks run in Python. So nothing here fails or speaks.
+The compiled file is never needed: without it the same checks run in Python. So it is skipped silently.
 An editable installation gets it beside its source, a wheel contains it and is then for one platform.
 Only a wheel gets the engine, which takes long. It serves the Python that built it; others run its source.
+RIVVEN_RULES_PYTHONS names further Pythons to compile it for, and the build fails if one of them cannot.
 RIVVEN_PURE_PYTHON=1 leaves both out, which gives the same wheel everywhere.
-Every wheel also gets the files that `rivven config` prints, and the source of the Raft engine.
+Every wheel also gets the files that `rivven config` prints, the source of the Raft engine, and the client.
 """
 
 from __future__ import annotations
@@ -38,6 +39,9 @@ RAFT_SOURCES = (
     "protobuf-build/Cargo.toml",
     "protobuf-build/src/*.rs",
 )
+CLIENT_PACKAGES = ("rivven_client", "rivven_keys", "rivven_shared")
+BUNDLED = "rivven/_bundled"
+"""Where the wheel has the client. If rivven-client owned the same files, its removal would delete them."""
 
 
 def compile_native(source: str, target: str) -> bool:
@@ -100,10 +104,11 @@ class NativeBuildHook(BuildHookInterface):  # type: ignore[type-arg]
         self._directory = tempfile.TemporaryDirectory(prefix="rivven-native-")
         included = build_data["force_include"]
         self._add_files(included)
+        self._add_client(included)
         target = os.path.join(self._directory.name, os.path.basename(COMPILED))
         if not pure and compile_native(source, target):
             included[target] = COMPILED
-            libraries = [Path(target), *self._add_engine(included)]
+            libraries = [Path(target), *self._add_engine(included), *self._add_further_engines(included)]
             build_data["pure_python"] = False
             build_data["tag"] = f"{OLDEST_PYTHON}-abi3-{platform_tag(libraries)}"
 
@@ -115,6 +120,16 @@ class NativeBuildHook(BuildHookInterface):  # type: ignore[type-arg]
             pack_raft_source(native, archive)
             included[str(archive)] = f"rivven/{archive.name}"
 
+    def _add_client(self, included: dict[str, str]) -> None:
+        """Through the .pth file, programs find this copy unless rivven-client is installed."""
+        for package in CLIENT_PACKAGES:
+            folder = Path(self.root, package)
+            for file in sorted([*folder.rglob("*.py"), folder / "py.typed"]):
+                included[str(file)] = f"{BUNDLED}/{file.relative_to(self.root)}"
+        path_file = Path(self._directory.name, "rivven_broker.pth")
+        path_file.write_text(f"{BUNDLED}\n", encoding="utf-8")
+        included[str(path_file)] = path_file.name
+
     def _add_engine(self, included: dict[str, str]) -> list[Path]:
         """Returns its libraries."""
         tool, root = self._compile_rules(), Path(self.root)
@@ -123,6 +138,19 @@ class NativeBuildHook(BuildHookInterface):  # type: ignore[type-arg]
             included[str(built)] = f"{tool['FINDING']['BUILDS']}/{built.name}"
             return list(built.glob("*.so"))
         return []
+
+    def _add_further_engines(self, included: dict[str, str]) -> list[Path]:
+        """Adds a build for each Python of RIVVEN_RULES_PYTHONS, and returns their libraries."""
+        builds, libraries = self._compile_rules()["FINDING"]["BUILDS"], []
+        for python in os.environ.get("RIVVEN_RULES_PYTHONS", "").split():
+            scratch = tempfile.mkdtemp(dir=self._directory.name)
+            command = [python, "-I", os.path.join(self.root, "tools", "compile_rules.py"), "--into", scratch]
+            built = Path(subprocess.check_output(command, text=True).strip())
+            target = f"{builds}/{built.name}"
+            if target not in included.values():  # It may be the version that runs this hook.
+                included[str(built)] = target
+                libraries += built.glob("*.so")
+        return libraries
 
     def _compile_rules(self) -> dict[str, Any]:
         return runpy.run_path(os.path.join(self.root, "tools", "compile_rules.py"))

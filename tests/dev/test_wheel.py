@@ -15,10 +15,12 @@ from pathlib import Path
 import pytest
 
 from rivven.app.raft_engine import engine_source
+from tests.architecture.tracked import tracked
 from tools.environment import Environment
 
 ROOT = Path(__file__).parents[2]
-PACKAGES = ("rivven", "rivven_cli", "rivven_client", "rivven_connect", "rivven_keys", "rivven_shared")
+PACKAGES = ("rivven", "rivven_cli", "rivven_connect")
+BUNDLED = tuple(f"rivven/_bundled/{name}" for name in ("rivven_client", "rivven_keys", "rivven_shared"))
 
 
 @pytest.fixture(scope="module")
@@ -98,7 +100,47 @@ def test_raft_engine_install_hint_points_to_the_source_that_the_broker_came_from
 
 
 def test_wheel_ships_py_typed_markers_for_all_packages(wheel: zipfile.ZipFile) -> None:
-    assert {f"{package}/py.typed" for package in PACKAGES} <= set(wheel.namelist())
+    assert {f"{package}/py.typed" for package in PACKAGES + BUNDLED} <= set(wheel.namelist())
+
+
+def test_wheel_bundles_every_tracked_file_of_the_client(wheel: zipfile.ZipFile) -> None:
+    bundled = {f"rivven/_bundled/{name}" for name in tracked()}
+    assert {name for name in bundled if name.startswith(BUNDLED)} <= set(wheel.namelist())
+
+
+@pytest.mark.slow
+def test_broker_and_client_install_together_and_each_survives_the_removal_of_the_other(
+    wheel, installed, tmp_path
+):
+    def python(*arguments):
+        done = installed("python", *arguments)
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    def pip(*arguments):
+        python("-m", "pip", "--disable-pip-version-check", *arguments)
+
+    def is_bundled(first_import):
+        """Whether a program gets the broker's copy of the client."""
+        program = f"import {first_import}, rivven_client.sync, rivven_shared; print(rivven_shared.__file__)"
+        return "_bundled" in python("-c", program)
+
+    build = [sys.executable, "-m", "hatchling", "build", "--target", "wheel", "--directory", tmp_path]
+    subprocess.run(build, cwd=ROOT / "client", check=True)
+    [client] = tmp_path.glob("rivven_client-*.whl")
+    with zipfile.ZipFile(client) as archive:
+        assert set(archive.namelist()).isdisjoint(wheel.namelist())
+    install_client = ("install", "--no-index", "--no-deps", "--no-compile", client)
+
+    pip(*install_client)
+    assert not is_bundled("sys")
+    assert is_bundled("rivven_cli.entry") and is_bundled("rivven")
+    pip("uninstall", "--yes", "rivven-client")
+    assert is_bundled("sys")
+    assert installed("rivven", "topic", "list", "--help").returncode == 0
+    pip(*install_client)
+    pip("uninstall", "--yes", "rivven-broker")
+    assert not is_bundled("sys")
 
 
 def test_wheel_contains_the_console_pages(wheel: zipfile.ZipFile) -> None:
@@ -119,4 +161,7 @@ def test_wheel_contains_the_rivven_command_and_only_the_project_packages(wheel: 
         "rivven.testing.plugin",
     ]
     folders = {name.split("/")[0] for name in wheel.namelist()}
-    assert {folder for folder in folders if not folder.endswith(".dist-info")} == set(PACKAGES)
+    assert {folder for folder in folders if not folder.endswith(".dist-info")} == {
+        *PACKAGES,
+        "rivven_broker.pth",
+    }
