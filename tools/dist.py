@@ -84,7 +84,7 @@ def install(file: Path, wheels: Path, trial: str) -> list[dict[str, Any]]:
         venv.create(directory, symlinks=True)
         python, report = directory / "bin" / "python", directory / "report.json"
         options = ("--no-compile", "--no-cache-dir", "--no-index", "--find-links", wheels, "--report", report)
-        run(*PIP, "--python", python, "install", *options, file)
+        run(*PIP, "--python", python, "install", *options, file, RIVVEN_RULES_PYTHONS="")
         run(python, "-I", "-c", trial, cwd=directory)
         return json.loads(report.read_text(encoding="utf-8"))["install"]
 
@@ -100,7 +100,8 @@ def component(package: dict[str, Any]) -> dict[str, Any]:
         "version": version,
         "hashes": [{"alg": "SHA-256", "content": digest}],
     }
-    # Our own names are not registered at the package index, so no address there may point at them.
+    # Our own names need not be registered at the package index, so no address there may point at them.
+    # The engine is a dependency only in a release that publishes it.
     return described if package["requested"] else described | {"purl": f"pkg:pypi/{name}@{version}"}
 
 
@@ -150,6 +151,7 @@ def add_engine(wheels: Path, finished: Path) -> None:
     file = finished / Path(path).name
     (finished / f"{file.name}.cdx.json").write_bytes(copy_engine(Path(path), file))
     install(file, wheels, "from rivven_raft import Node, founded; assert Node(1, founded(1, b''), 10).commit")
+    shutil.copy(file, wheels)  # A broker that is going to be published depends on it.
     print(f"rivven: {file.name} installs", flush=True)
 
 
@@ -159,13 +161,13 @@ def main(target: Path, scratch: Path) -> None:
     finished.mkdir()
     for lock in ("requirements.lock", "requirements/build.lock", "requirements/compiler.lock"):
         run(*PIP, "download", "--require-hashes", "--no-deps", "--requirement", lock, "--dest", wheels)
+    add_engine(wheels, finished)
     for source, trial in PROJECTS.items():
         for file in build_twice(source, Path(tempfile.mkdtemp(dir=scratch))):
             packages = install(file, wheels, trial)
             shutil.copy(file, finished)
             (finished / f"{file.name}.cdx.json").write_text(sbom(packages), encoding="utf-8")
             print(f"rivven: {file.name} is reproducible and installs", flush=True)
-    add_engine(wheels, finished)
     (finished / "SHA256SUMS").write_text(checksums(finished), encoding="utf-8")
     shutil.copytree(finished, target, dirs_exist_ok=True)
 

@@ -24,12 +24,12 @@ jobs:
       image: python:3.11-bookworm
       options: --init --privileged --volume /tmp --shm-size 5g
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
         with:
           fetch-depth: 0  # Tests upgrade from released commits.
           persist-credentials: false
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@f457c30a868e4760d3a6fcea5f25dc655b8edf39 # v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
@@ -37,7 +37,7 @@ jobs:
         env:
           CI_MARKS: nightly
       - if: ${{ !cancelled() }}
-        uses: actions/upload-artifact@v6
+        uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
         with:
           name: durations-${{ matrix.stage }}
           path: reports/durations

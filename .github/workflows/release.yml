@@ -63,14 +63,20 @@ jobs:
     env:
       MACHINE: ${{ matrix.machine }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
         with:
           persist-credentials: false
+
+      # Only a release that publishes the engine may name it, because anybody could take an unused name at PyPI.
+      - name: Make the broker depend on its engine
+        if: github.ref_type == 'tag' && vars.PUBLISH == 'true'
+        run: python3 tools/require_engine.py
 
       # The container has glibc 2.28, so the wheels need no newer one. Python 3.13 is that of the image.
       - name: make dist
         run: |
-          docker run --rm --volume "$PWD:/source" --workdir /source "quay.io/pypa/manylinux_2_28_$MACHINE" \
+          docker run --rm --volume "$PWD:/source" --workdir /source \
+            --env RIVVEN_RULES_PYTHONS="python3.11 python3.12 python3.14" "quay.io/pypa/manylinux_2_28_$MACHINE" \
             sh -ec 'dnf install --assumeyes cargo; make dist PYTHON=python3.13 VENV=/tmp/venv; chmod -R a+rX dist'
 
       # `make dist` leaves out what it cannot compile, and a release must not.
@@ -80,6 +86,7 @@ jobs:
           "$RUNNER_TEMP/user/bin/pip" install --only-binary=:all: \
             dist/rivven_broker-*-manylinux*.whl dist/rivven_raft-*-manylinux*.whl
           "$RUNNER_TEMP/user/bin/python" -I -c 'import rivven_raft, rivven.records.native'
+          "$RUNNER_TEMP/user/bin/python" -I -c 'from rivven.rules.engine import COMPILED; assert COMPILED'
           if [ "$GITHUB_REF_TYPE" = tag ]; then
             test "$("$RUNNER_TEMP/user/bin/rivven" version)" = "rivven ${GITHUB_REF_NAME#v}"
           fi
@@ -95,7 +102,7 @@ jobs:
             docker save --output "$RUNNER_TEMP/files/$target-$MACHINE.tar" "rivven:$target"
           done
 
-      - uses: actions/upload-artifact@v6
+      - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
         with:
           name: ${{ matrix.machine }}
           path: ${{ runner.temp }}/files
@@ -106,10 +113,10 @@ jobs:
     runs-on: macos-15
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@e797f83bcb11b83ae66e0230d6156d7c80228e7c # v6.0.0
         with:
           python-version: "3.13"
       - run: make test
@@ -121,10 +128,10 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v7
+      - uses: actions/download-artifact@37930b1c2abaa49bbe596cd826c3c89aef350131 # v7.0.0
 
       - name: Join the images of both machines
         run: |
@@ -151,14 +158,14 @@ jobs:
           fi
           gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md." ./*
 
-      - uses: actions/upload-artifact@v6
+      - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
         with:
           name: packages
           path: |
             aarch64/*.whl
             aarch64/*.tar.gz
           if-no-files-found: error
-      - uses: actions/upload-artifact@v6
+      - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
         with:
           name: images
           path: aarch64/rivven-image*.tar
@@ -180,7 +187,7 @@ jobs:
     permissions:
       id-token: write
     steps:
-      - uses: actions/download-artifact@v7
+      - uses: actions/download-artifact@37930b1c2abaa49bbe596cd826c3c89aef350131 # v7.0.0
         with:
           name: packages
           path: packages
@@ -190,7 +197,7 @@ jobs:
         run: |
           mkdir dist
           mv packages/"${PACKAGE//-/_}"-* dist/
-      - uses: pypa/gh-action-pypi-publish@release/v1
+      - uses: pypa/gh-action-pypi-publish@dc37677b2e1c63e2034f94d8a5b11f265b73ba33 # v1.14.2
 
   publish-images:
     needs: publish-packages
@@ -199,7 +206,7 @@ jobs:
     permissions:
       packages: write
     steps:
-      - uses: actions/download-artifact@v7
+      - uses: actions/download-artifact@37930b1c2abaa49bbe596cd826c3c89aef350131 # v7.0.0
         with:
           name: images
       - name: Push the images, and check that anybody can pull them

@@ -11,9 +11,12 @@ import tomllib
 
 import pytest
 import yaml
+from packaging.requirements import Requirement
 
+from rivven.app.raft_engine import ENGINE_VERSION
 from tests.architecture.source import ROOT
 from tests.deployment.programs import program, required, run
+from tools.require_engine import require_engine
 
 WORKFLOW = ROOT / ".github/workflows/release.yml"
 TAGGED = {
@@ -49,6 +52,42 @@ def test_release_builds_the_image_for_both_architectures_from_the_dist_wheels():
     assert stages == re.findall(r"FROM scratch AS (\w+)", container) == ["engine", "broker"]
     [targets] = re.findall(r"for target in (.*); do", script)
     assert sorted(targets.split()) == sorted(re.findall(r"FROM runtime AS (\w+)", container))
+
+
+def test_release_compiles_the_data_rules_for_every_supported_python():
+    script = WORKFLOW.read_text()
+    named = " ".join(re.findall(r'(?:make dist PYTHON=\S+|RIVVEN_RULES_PYTHONS="[^"]+)', script))
+    supported = re.findall(r'Python :: (3\.\d+)"', (ROOT / "pyproject.toml").read_text())
+    assert sorted(re.findall(r"python(3\.\d+)", named)) == supported
+
+
+@pytest.mark.parametrize("name", ["release.yml", "ci.yml"])
+def test_release_pins_every_action_to_a_commit(name):
+    """The jobs of ci.yml run within the release, and could replace its artifacts."""
+    jobs = yaml.safe_load(WORKFLOW.with_name(name).read_text())["jobs"].values()
+    actions = {step["uses"] for job in jobs for step in job.get("steps", ()) if "uses" in step}
+    assert actions and [each for each in actions if not re.search(r"@[0-9a-f]{40}$", each)] == []
+
+
+def test_only_a_published_broker_requires_its_engine_and_only_where_that_has_a_wheel(tmp_path):
+    build = yaml.safe_load(WORKFLOW.read_text())["jobs"]["build"]
+    steps = [step for step in build["steps"] if re.search("require_engine|make dist", step.get("run", ""))]
+    assert [step.get("if") for step in steps] == ["github.ref_type == 'tag' && vars.PUBLISH == 'true'", None]
+
+    (tmp_path / "native").symlink_to(ROOT / "native")
+    project = tmp_path / "pyproject.toml"
+    shutil.copy(ROOT / "pyproject.toml", project)
+    before = tomllib.loads(project.read_text())["project"]["dependencies"]
+    require_engine(tmp_path)
+    require_engine(tmp_path)
+    added, *others = tomllib.loads(project.read_text())["project"]["dependencies"]
+    assert others == before
+    engine = Requirement(added)
+    assert (engine.name, str(engine.specifier)) == ("rivven-raft", f"=={ENGINE_VERSION}")
+    for each in build["strategy"]["matrix"]["include"]:
+        assert engine.marker.evaluate({"sys_platform": "linux", "platform_machine": each["machine"]})
+    for system, machine in (("darwin", "arm64"), ("darwin", "x86_64"), ("linux", "ppc64le")):
+        assert not engine.marker.evaluate({"sys_platform": system, "platform_machine": machine})
 
 
 def run_step(job, directory, **variables):
