@@ -31,7 +31,7 @@ KEPT_SECONDS: Final = 86_400
 
 KEPT_BYTES_MAX: Final = 16 << 20
 """Pool (Admin API and console): recent denials that a node keeps, in bytes. Refusal: the principal's oldest
-are forgotten. Share: nine tenths. Kept in: api.denials.
+are forgotten. Share: nine tenths. Kept in: api.access_denials.
 """
 
 KEPT_PER_PRINCIPAL_MAX: Final = 200
@@ -40,7 +40,7 @@ KEPT_PER_PRINCIPAL_MAX: Final = 200
 
 LINES_MAX: Final = 200
 """Pool (Admin API and console): different denials that a node logs in a minute. Refusal: the others are only
-counted. Share: nine tenths. Kept in: api.denials.
+counted. Share: nine tenths. Kept in: api.access_denials.
 """
 
 LINES_PER_PRINCIPAL_MAX: Final = 20

@@ -45,7 +45,7 @@ WRITTEN_FIRST: Final = 10
 
 SERIES_BYTES_MAX: Final = 16 << 20
 """Pool (Connections and requests): bytes of repeated changes that the audit trail counts. Refusal: none:
-further ones are written in full. Share: nine tenths. Kept in: audit.repeated_changes.
+further ones are written in full. Share: nine tenths. Kept in: audit.repeated_change_counts.
 """
 
 ADDRESSES_SHOWN: Final = 20

@@ -27,7 +27,7 @@ KEPT_ITEMS_MAX = 10_000
 members in them. The newest change is kept whatever its size.
 
 Pool (Metadata): metadata changes kept for Admin API watches. Refusal: 410. Share: every watch reads the same
-items. Kept in: cluster.change_feed.
+items. Kept in: cluster.metadata_change_feed.
 """
 
 _HISTORY = 1 << 40

@@ -35,7 +35,7 @@ KINDS_MAX: Final = 2_000
 """The most distinct reports per period. Producers choose field names, so further reports lose their details.
 
 Pool (Workers): distinct audit events of data rules in a minute. Refusal: further events are counted together,
-without their topics. Share: nine tenths. Kept in: features.data_rules.reports.
+without their topics. Share: nine tenths. Kept in: features.data_rules.outcome_counts.
 """
 
 

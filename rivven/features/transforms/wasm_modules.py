@@ -34,7 +34,7 @@ IMPORTS_MAX = 4
 """The most concurrent module imports on a node, each held in memory. A tenant or the root gets only one.
 
 Pool (Metadata): concurrent imports of Wasm modules at a node. Refusal: the request waits. Share: one for the
-root, and one for each tenant. Kept in: features.transforms.modules.
+root, and one for each tenant. Kept in: features.transforms.wasm_modules.
 """
 
 LAST_SLOT_SECONDS_MAX = 20.0

@@ -73,7 +73,7 @@ PROCESSES_MAX = 4
 verification of the audit trail.
 
 Pool (Admin API and console): processes that search messages and the audit trail. Refusal: the job waits.
-Share: two processes, round robin. Kept in: http.relay.nodes.
+Share: two processes, round robin. Kept in: http.relay.console_node_calls.
 """
 
 AUDIT_SECONDS = 100
