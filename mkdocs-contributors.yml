@@ -19,6 +19,7 @@ nav:
   - DESIGN.md
   - internals/formats.md
   - internals/key-providers.md
+  - internals/testing.md
   - internals/benchmarks.md
   - internals/soak.md
   - internals/releases.md

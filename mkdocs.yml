@@ -144,6 +144,8 @@ nav:
       - reference/alerts.md
       - reference/cluster.md
       - reference/cluster-levels.md
+      - reference/helm-chart.md
+      - reference/proxies.md
       - reference/bridges.md
       - reference/bucket.md
       - reference/clients.md
