@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from rivven.text import shell_word
+from rivven_cli.pasted_commands import add_options, options_for_administrator
 from rivven_client.admin import rest
 from rivven_client.admin.http import AdminApi
 from rivven_client.failure_codes import FailureCode
@@ -86,7 +87,8 @@ def denial_hint(profile: Profile, timeout_s: float, needs: list[Need]) -> str:
     hint = f"{lacking[0]['principal']} lacks {_format_rights(needs)}"
     denied = [operation for each in lacking for operation in each["operations"] if not operation["allowed"]]
     if all(operation["remedies"] for operation in denied):
-        commands = " && ".join(operation["remedies"][0]["command"] for operation in denied)
+        where = options_for_administrator(profile)
+        commands = " && ".join(add_options(each["remedies"][0]["command"], where) for each in denied)
         hint += f"; an administrator grants that with `{commands}`"
     elif any(operation["denials"] for operation in denied):
         hint += "; something denies it, and no grant overrides a denial"

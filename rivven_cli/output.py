@@ -15,6 +15,7 @@ import click
 
 from rivven.text import cell, json_text, visible, yaml_text
 from rivven_cli.exit_codes import print_error
+from rivven_cli.pasted_commands import add_typed_options
 from rivven_cli.unit_options import size_text
 
 Command = TypeVar("Command", bound=Callable[..., Any])
@@ -64,9 +65,14 @@ def show_next(output: str, facts: Mapping[str, Any]) -> None:
 def report_done(output: str, message: str | list[str], facts: Mapping[str, Any]) -> None:
     """Reports a completed command: prints `message` for table output, and `facts` for JSON or YAML."""
     if output == "table":
-        click.echo("\n".join(map(visible, [message] if isinstance(message, str) else message)))
+        click.echo("\n".join(map(advice_text, [message] if isinstance(message, str) else message)))
     else:
         _print_data(output, dict(facts))
+
+
+def advice_text(line: str) -> str:
+    """Prepares a line for the terminal that may name commands, which then reach this command's broker."""
+    return visible(add_typed_options(line))
 
 
 def report_dry_run(output: str, change: str, facts: Mapping[str, Any]) -> None:
@@ -76,7 +82,7 @@ def report_dry_run(output: str, change: str, facts: Mapping[str, Any]) -> None:
 
 def warn(message: str) -> None:
     """Prints a warning to standard error."""
-    print_error(visible(f"rivven: {message}"), "WARNING")
+    print_error(f"rivven: {advice_text(message)}", "WARNING")
 
 
 def did_you_mean(typed: str, known: Iterable[str]) -> str:

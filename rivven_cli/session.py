@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 import click
 
 from rivven_cli.exit_codes import CommandFailed, from_client_failure
+from rivven_cli.pasted_commands import TYPED, add_typed_options
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
 
@@ -27,8 +28,6 @@ P = ParamSpec("P")
 Result = TypeVar("Result")
 
 TIMEOUT_S = 15.0
-_TYPED = "rivven.connection"
-"""The key of the connection options in `Context.meta`, which a command shares with its groups."""
 
 
 class CliSession:
@@ -68,6 +67,11 @@ class CliSession:
             self._connection = Connection(replace(found, settings=settings), self.timeout_s)
             self._connection.http_pools = self._http_pools
         return self._connection
+
+    @property
+    def profile(self) -> Profile:
+        """The chosen profile; raises ProfileError."""
+        return self._find_profile()
 
     @cached_property
     def _http_pools(self) -> HttpPools:
@@ -232,14 +236,14 @@ def connection_option_callback(flag: str) -> Callable[[click.Context, click.Para
 
     def callback(ctx: click.Context, _option: click.Parameter, value: Any) -> None:
         if value is not None:
-            ctx.meta.setdefault(_TYPED, {})[flag] = value
+            ctx.meta.setdefault(TYPED, {})[flag] = value
 
     return callback
 
 
 def session_of(ctx: click.Context) -> CliSession:
     """Returns a `CliSession` with the connection options that click has parsed so far."""
-    return CliSession(ctx.meta.get(_TYPED, {}))
+    return CliSession(ctx.meta.get(TYPED, {}))
 
 
 def pass_session(function: Callable[Concatenate[CliSession, P], Result]) -> Callable[P, Result]:
@@ -253,9 +257,11 @@ def pass_session(function: Callable[Concatenate[CliSession, P], Result]) -> Call
         try:
             return function(session, *arguments, **options)
         except ClientFailed as failure:
-            if hint := session.hint_for(failure, ctx):
-                raise CommandFailed(failure.reason, hint, from_client_failure(failure).code) from None
-            raise
+            failed = from_client_failure(failure)
+            failed.hint = session.hint_for(failure, ctx) or failed.hint
+        except CommandFailed as raised:
+            failed = raised
+        raise CommandFailed(add_typed_options(failed.reason), add_typed_options(failed.hint), failed.code)
 
     vars(command)["connects"] = True
     return command

@@ -27,8 +27,6 @@ ADMIN_FILE = "admin.properties"
 """The Admin API's URL has a separate file, because librdkafka refuses unknown keys."""
 AUTHORITY_FILE = "ca.crt"
 MECHANISM = "SCRAM-SHA-256"
-FOUND_BY_ITSELF = "data/dev/client.properties"
-"""The client file that the CLI finds by default, relative to its working directory."""
 
 _ADDRESS_KEY = "bootstrap.servers"
 _DEMO_DIRECTORY = "demo"
@@ -135,8 +133,7 @@ def first_start_lines(
 ) -> list[str]:
     """Returns the lines printed at the first development start. `command` invokes the CLI."""
     client, java = _display_path(directory / CLIENT_FILE), _display_path(directory / JAVA_CLIENT_FILE)
-    if client != FOUND_BY_ITSELF:
-        command = f"{command} --command-config {client}"
+    command = f"{command} --command-config {client}"  # A default profile would win over this file.
     return [
         "First start: made a certificate authority, a server certificate and a user for development.",
         "",
@@ -178,8 +175,7 @@ def console_lines(directory: Path, url: str, user: str) -> list[str]:
 def cluster_start_lines(directory: Path, bootstrap_servers: str, command: str) -> list[str]:
     """Returns the lines printed at every start of a development cluster."""
     client = _display_path(directory / CLIENT_FILE)
-    if client != "data-cluster/dev/client.properties":
-        command = f"{command} --command-config {client}"
+    command = f"{command} --command-config {client}"  # A default profile would win over this file.
     return [
         f"Development cluster on {bootstrap_servers} (SASL_SSL, {MECHANISM}).",
         f"Its login is in {client}. Kill a node to see what happens; Ctrl-C ends all.",

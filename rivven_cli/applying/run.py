@@ -20,7 +20,7 @@ from rivven_cli.applying.limits import warn_of_missing_topics
 from rivven_cli.applying.plan import ApplyPlan
 from rivven_cli.applying.resources import ApplySite, Members, PlannedChange, ResourceKey
 from rivven_cli.exit_codes import CommandFailed, Exit, from_client_failure
-from rivven_cli.output import show_one, show_rows, warn
+from rivven_cli.output import advice_text, show_one, show_rows, warn
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest
 from rivven_client.admin.http import AdminApi
@@ -276,7 +276,7 @@ def _show(plan: ApplyPlan) -> None:
 
     for change in plan.changes:
         (sign, colour), note = _SIGNS[change.action], f" ({change.note})" if change.note else ""
-        click.secho(visible(f"{sign} {plan.shown(change.key)}{note}"), fg=colour)
+        click.secho(advice_text(f"{sign} {plan.shown(change.key)}{note}"), fg=colour)
         for name, values in _row(plan, change)["fields"].items():
             old = "" if values["before"] is None else f"{text(values['before'])} -> "
             click.echo(visible(f"    {name}: {old}{text(values['after'])}"))

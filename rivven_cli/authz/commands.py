@@ -14,7 +14,8 @@ import click
 from rivven.text import duration_text, shell_word, token_id_in, visible
 from rivven_cli.authz.dry_run import replay, test
 from rivven_cli.known_names import normalize_principal, plain_name
-from rivven_cli.output import output_option, show_one, show_rows
+from rivven_cli.output import advice_text, output_option, show_one, show_rows
+from rivven_cli.pasted_commands import add_options, options_for_administrator, typed_options
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.unit_options import AuditMoment
 from rivven_client.admin import rest
@@ -61,7 +62,11 @@ def denials(session: CliSession, principal: str | None, since: str, by_address: 
         show_one(output, answer)
     elif answer["items"]:
         # Everything but the commands is a comment, and names are quoted there too.
-        click.echo("\n\n".join("\n".join(map(visible, _denial_lines(each))) for each in answer["items"]))
+        paragraphs = (
+            _denial_lines(each, _grant_options(session, _is_caller(session, each["principal"])))
+            for each in answer["items"]
+        )
+        click.echo("\n\n".join("\n".join(map(visible, lines)) for lines in paragraphs))
     else:
         click.echo(
             f"No denial in the last {duration_text(seconds * 1000)}, or since the broker's start.", err=True
@@ -74,7 +79,16 @@ def denials(session: CliSession, principal: str | None, since: str, by_address: 
         raise ClientFailed(reason, FailureKind.UNREACHABLE)
 
 
-def _denial_lines(denial: dict[str, Any]) -> Iterator[str]:
+def _is_caller(session: CliSession, principal: str) -> bool:
+    return session.logs_in_as(split_principal(principal)[1])
+
+
+def _grant_options(session: CliSession, for_caller: bool) -> list[str]:
+    """Returns the connection options of a suggested grant. Callers cannot grant what they lack themselves."""
+    return options_for_administrator(session.profile) if for_caller else typed_options()
+
+
+def _denial_lines(denial: dict[str, Any], options: list[str]) -> Iterator[str]:
     who, advice = shell_word(denial["principal"]), denial["advice"]
     where = f" in {denial['realm']}" if "realm" in denial else ""
     times = "once" if denial["count"] == 1 else f"{denial['count']} times"
@@ -98,7 +112,7 @@ def _denial_lines(denial: dict[str, Any]) -> Iterator[str]:
         for remedy in operation["remedies"][:1]:
             if purpose:
                 yield f"# To {purpose}:"
-            yield remedy["command"]
+            yield add_options(remedy["command"], options)
 
 
 def _likely_operations(operation: dict[str, Any]) -> list[tuple[str, dict[str, Any]]]:
@@ -160,7 +174,7 @@ def explain(
     query += [(name, value) for name, value in given.items() if value is not None]
     answer = rest.explain(session.discover_admin(), query=query)
     if output == "table":
-        _print_explanation(answer)
+        _print_explanation(answer, _grant_options(session, principal is None and token_id is None))
     else:
         show_one(output, answer)
 
@@ -205,21 +219,21 @@ def describe(session: CliSession, principal: str | None, output: str) -> None:
         click.echo(f"{asked} decides too and can only be asked: see `rivven authz explain`.", err=True)
 
 
-def _print_explanation(answer: dict[str, Any]) -> None:
+def _print_explanation(answer: dict[str, Any], options: list[str]) -> None:
     decision = "ALLOWED" if answer["allowed"] else "DENIED"
     question = f"{answer['principal']} {answer['action']} {answer['resource']} from {answer['address']}"
     where = f" in {answer['realm']}" if "realm" in answer else ""
     click.echo(visible(f"{decision}: {question}{where}"))
     if answer.get("disabled"):
-        click.echo("  the user is disabled, and can do nothing until `rivven user enable`")
+        click.echo(advice_text("  the user is disabled, and can do nothing until `rivven user enable`"))
     for name in ("groups", "roles", "scope"):
         if answer[name]:
             click.echo(visible(f"  {name}: {', '.join(answer[name])}"))
     for operation in answer["operations"]:
-        _print_operation(operation)
+        _print_operation(operation, options)
 
 
-def _print_operation(operation: dict[str, Any]) -> None:
+def _print_operation(operation: dict[str, Any], options: list[str]) -> None:
     """Prints why one operation is allowed or denied, and the commands that would allow it.
 
     The same is printed for the operations that a client may try next, so that one grant is not followed by
@@ -232,7 +246,7 @@ def _print_operation(operation: dict[str, Any]) -> None:
     for denial in operation["denials"]:
         click.echo(visible(f"    in the way: {denial['engine']}: {denial['reason']}"))
     for remedy in operation["remedies"]:
-        click.echo(visible(f"    would allow it: {remedy['command']}"))
+        click.echo(visible(f"    would allow it: {add_options(remedy['command'], options)}"))
     if note := operation.get("note") or operation.get("warning"):
         click.echo(visible(f"    {note}"))
     for following in operation.get("next", ()):
@@ -240,4 +254,4 @@ def _print_operation(operation: dict[str, Any]) -> None:
         for denial in following["denials"]:
             click.echo(visible(f"{lead}: in the way: {denial['engine']}: {denial['reason']}"))
         for remedy in following["remedies"]:
-            click.echo(visible(f"{lead}: {remedy['command']}"))
+            click.echo(visible(f"{lead}: {add_options(remedy['command'], options)}"))

@@ -8,9 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from rivven.text import visible
 from rivven_cli.exit_codes import CommandFailed, Exit
-from rivven_cli.output import output_option, show_one, show_rows
+from rivven_cli.output import advice_text, output_option, show_one, show_rows
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
@@ -135,7 +134,7 @@ def check_restart(session: CliSession, output: str) -> None:
     if output == "table":
         show_rows(output, nodes, ("id", "verdict"))
         for problem, step in (each for node in nodes for each in restart_objections(node)):
-            click.echo(f"\n{visible(problem)}\n  next: {visible(step)}")
+            click.echo(f"\n{advice_text(problem)}\n  next: {advice_text(step)}")
     else:
         show_one(output, {"nodes": nodes})
     if objecting := [str(node["id"]) for node in nodes if blocks_restart(node)]:

@@ -9,14 +9,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from rivven.text import visible
 from rivven_cli.cluster.clocks import clock_advice
 from rivven_cli.cluster.configuration import Problem, config_problems
 from rivven_cli.cluster.mismatched_secrets import LOCKOUT_CURE, nodes_with_other_secret
 from rivven_cli.cluster.rack_losses import has_enough_racks, rack_advice
 from rivven_cli.cluster.restarts import RestartGuard, Verdict, fetch_restart_verdicts, restart_objections
 from rivven_cli.exit_codes import CommandFailed, Exit
-from rivven_cli.output import output_option, show_one, show_rows
+from rivven_cli.output import advice_text, output_option, show_one, show_rows
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.unit_options import Time
 from rivven_client.admin import rest
@@ -171,7 +170,7 @@ def status(
     click.echo()
     show_rows(output, [_row(node, found["leader"]) for node in found["nodes"]], _COLUMNS)
     for note in notes:
-        click.echo(f"\n{visible(note['problem'])}\n  next: {visible(note['next'])}")
+        click.echo(f"\n{advice_text(note['problem'])}\n  next: {advice_text(note['next'])}")
 
 
 def _config_problems(session: CliSession, found: Status) -> list[Problem]:
@@ -333,7 +332,7 @@ def poll_status(
             )
         if reason != said and now - said_at > 5:
             said, said_at = reason, now
-            click.echo(visible(f"waiting: {reason}"), err=True)
+            click.echo(advice_text(f"waiting: {reason}"), err=True)
         time.sleep(max(POLL_SECONDS, min(now - asked, 2)))  # A large cluster is asked less often.
 
 

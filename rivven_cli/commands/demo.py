@@ -14,6 +14,7 @@ from rivven_cli.client_directory import write_directory
 from rivven_cli.exit_codes import CommandFailed, Exit
 from rivven_cli.output import output_option, report_done, warn
 from rivven_cli.passwords import generated_password
+from rivven_cli.pasted_commands import typed_options
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
 from rivven_client.administration import Admin
@@ -77,7 +78,7 @@ def demo(session: CliSession, force: bool, output: str) -> None:
         _fill_tenant(name, read_properties(files[name]), session.timeout_s)
     console = f"{operator.admin_url.partition(',')[0]}/console"
     facts = {"console": console, "logins": {name: str(file) for name, file in files.items()}}
-    report_done(output, _next_steps(files, console), facts)
+    report_done(output, _next_steps(files, console, operator), facts)
 
 
 def _development_directory(profile: Profile) -> Path | None:
@@ -170,8 +171,10 @@ def _fill_tenant(name: str, profile: Profile, timeout_s: float) -> None:
             producer.submit("orders", json.dumps({"id": number, "shop": name}))
 
 
-def _next_steps(files: dict[str, Path], console: str) -> list[str]:
+def _next_steps(files: dict[str, Path], console: str, operator: Profile) -> list[str]:
     rivven = "rivven" if shutil.which("rivven") else shlex.quote(sys.argv[0])
+    found_by = "--command-config" if Path(operator.name).is_file() else "--profile"
+    where = shlex.join(typed_options() or [found_by, operator.name])
 
     def consume(topic: str, login: str) -> str:
         file = files[login].relative_to(Path.cwd()) if Path.cwd() in files[login].parents else files[login]
@@ -183,8 +186,8 @@ def _next_steps(files: dict[str, Path], console: str) -> list[str]:
         "Two tenants, each with its own topic `orders`:",
         *(consume("orders", name) for name in TENANTS),
         "A consumer group with lag:",
-        f"    {rivven} group describe {GROUP}",
+        f"    {rivven} group describe {GROUP} {where}",
         "What erasing one visitor would remove:",
-        f"    {rivven} erase {CLICKS} --key visitor-7 --dry-run",
+        f"    {rivven} erase {CLICKS} --key visitor-7 --dry-run {where}",
         f"The console shows all of it: {console}",
     ]

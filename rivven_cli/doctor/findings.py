@@ -6,9 +6,9 @@ from dataclasses import asdict, dataclass
 
 import click
 
-from rivven.text import visible
 from rivven_cli.exit_codes import Exit
-from rivven_cli.output import show_rows
+from rivven_cli.output import advice_text, show_rows
+from rivven_cli.pasted_commands import add_typed_options
 
 OK = "ok"
 WARNING = "warning"
@@ -41,8 +41,10 @@ class CheckReport:
         self._findings.append(finding)
         if self._output == "table":
             text = ": ".join(part for part in (finding.tried, finding.found) if part)
-            line = f"{finding.check:<9} {text}" + (f" - {finding.cure}" if finding.cure else "")
-            click.echo(click.style(f"{finding.result:<8}", _COLOURS[finding.result]) + visible(line))
+            line = f"{finding.check:<9} {text}" + (
+                f" - {add_typed_options(finding.cure)}" if finding.cure else ""
+            )
+            click.echo(click.style(f"{finding.result:<8}", _COLOURS[finding.result]) + advice_text(line))
         return finding
 
     def end(self) -> int:

@@ -16,6 +16,7 @@ from rivven_cli.erase.reapply import reapply
 from rivven_cli.erase.records import reading_progress, records
 from rivven_cli.exit_codes import CommandFailed, Exit
 from rivven_cli.output import (
+    advice_text,
     confirm,
     dry_run_option,
     output_option,
@@ -84,7 +85,7 @@ def _obstacles(order: _Order) -> list[str]:
 
 def _show_lines(label: str, lines: Iterable[str]) -> None:
     for line in lines:
-        click.echo(visible(f"{label}: {line}"))
+        click.echo(advice_text(f"{label}: {line}"))
 
 
 def _order_id(_ctx: click.Context, _parameter: click.Parameter, given: str) -> str:
@@ -153,7 +154,7 @@ def describe(session: CliSession, order: str, wait: bool, output: str) -> int:
         else:
             click.echo("this node is too old to show the doubts of the search; the certificate has them")
         for line in _obstacles(found):
-            click.echo(visible(line))
+            click.echo(advice_text(line))
     if not wait or found["state"] == "complete":
         return Exit.OK
     return Exit.UNFINISHED if found["state"] == "needs_tombstones" else Exit.FAILED

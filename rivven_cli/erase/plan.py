@@ -11,9 +11,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from rivven.text import visible
 from rivven_cli.erase.data_subjects import NamedPeople
-from rivven_cli.output import show_rows, warn
+from rivven_cli.output import advice_text, show_rows, warn
 from rivven_cli.topic_restore import time_text
 
 if TYPE_CHECKING:
@@ -44,9 +43,9 @@ def show_plan(
             click.echo()
             rows = [each | {"time": time_text(each["timestamp"])} for each in facts["matches"]]
             show_rows(output, rows, ("topic", "partition", "offset", "time", "found_by"))
-            click.echo(_HOW_TO_READ)
+            click.echo(advice_text(_HOW_TO_READ))
         for line in (*_remarks(plan, facts), *_near_miss_lines(plan, in_full=show_matches)):
-            click.echo(visible(line))
+            click.echo(advice_text(line))
     elif plan.near_miss_records:
         warn(f"{plan.near_miss_records:,} records contain an identifier, and are not listed; see near_misses")
     for warning in plan.warnings:

@@ -7,10 +7,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from rivven.text import shell_word, visible
+from rivven.text import shell_word
 from rivven_cli.erase.records import describe_erasure_wait, next_steps, reading_progress
 from rivven_cli.exit_codes import CommandFailed, Exit
 from rivven_cli.output import (
+    advice_text,
     confirm,
     dry_run_option,
     output_option,
@@ -181,7 +182,7 @@ def _show_plan(plan: Reapplication, output: str) -> dict[str, Any]:
                 )
         lines += [f"ordered already: rivven erase describe {order}" for order in plan.open_orders]
         for line in dict.fromkeys(lines):
-            click.echo(visible(line))
+            click.echo(advice_text(line))
     return {
         "certificates": rows,
         "records": plan.records,

@@ -100,7 +100,7 @@ def test_commands_from_authz_denials_fix_the_denial_and_the_following_ones(
         ("produce", "transactional-id:tx"),
     ]
     assert f"# {who} was refused describe on group:billing: 2 times" in printed
-    assert rivven("authz", "denials", by=user).count("rivven acl") == 7
+    assert rivven("authz", "denials", by=user).count(" acl create ") == 7
     explained = rivven(
         "authz", "explain", "--principal", who, "--action", "list", "--resource", "group:billing"
     )

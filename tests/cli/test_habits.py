@@ -101,7 +101,7 @@ def test_cli_refusals_tell_the_user_what_to_do_next(rivven, stranger, make_topic
     topic = make_topic(max_message_bytes="2000")
     assert "2000 bytes (max.message.bytes)" in rivven("produce", topic, "x" * 3000, code=16).stderr
     assert (
-        "rivven authz explain"
+        " authz explain --action delete"
         in rivven("topic", "trim", topic, "--all", "-y", code=12, login=stranger).stderr
     )
     explain = ("authz", "explain", "--action", "delete", "--resource", f"topic:{topic}")

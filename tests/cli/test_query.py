@@ -696,7 +696,7 @@ def test_sql_query_can_access_nothing_but_topics(site, command, tmp_path):
         "FROM web-orders": "double quotes",
         "FROM web.orders": '"web.orders"',
         "FROM orders, Orders": "apart",
-        "SHOW TABLES": "rivven topic list",
+        "SHOW TABLES": " topic list`",
         "SELECT itme FROM orders": "item",
     }.items():
         assert reason in command(sql, code=Exit.USAGE)

@@ -58,7 +58,7 @@ def test_a_node_is_admitted_and_another_is_drained_and_removed(site):
     assert key in site.types("rivven cluster admit 4", code=2)
     site.types(f"rivven cluster admit 4 --fingerprint {'0' * 64}", code=16)
     site.types("rivven cluster admit 4 --dry-run")
-    assert "next: rivven cluster admit 4" in site.types("rivven cluster status")
+    assert re.search(r"next: rivven \S+ \S+ cluster admit 4", site.types("rivven cluster status"))
     site.types(approval.replace("KEY", key))
 
     assert "drain it first" in site.types("rivven cluster remove 3 --yes", code=16)
@@ -132,7 +132,7 @@ def test_runbook_for_a_lost_majority_recovers_the_cluster(site):
         site.types(f"rivven cluster recover --config {CONFIG} --yes", code=5)
         recovery, replacement = section("A lost majority")
         assert "DELETED" in site.types(recovery)
-        assert "rivven cluster replace 3" in site.types("rivven cluster status")
+        assert f"{site.profile} cluster replace 3" in site.types("rivven cluster status")
         site.types(replacement)
         site.check_records()
         assert site.web().get(f"/v1/metadata/changes?since={index + 30}").status == 410

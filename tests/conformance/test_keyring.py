@@ -66,7 +66,7 @@ def test_passphrase_is_set_rescued_and_removed(tmp_path: Path) -> None:
 
         file.write_text("the second\n")  # Nobody has the first any more.
         for refused in (("rotate",), ("rewrap",), ("shred", "--topic", topic, "--yes")):
-            assert "rivven keys passphrase" in keys(*refused, code=Exit.REFUSED)
+            assert " keys passphrase" in keys(*refused, code=Exit.REFUSED)
         topic_with_a_record(place)
         assert "leave out --config" in keys(*stopped, code=Exit.DATA_DIRECTORY)
         assert "out of the configuration" in keys("passphrase", "--remove", code=Exit.REFUSED)

@@ -359,7 +359,7 @@ class TestCommands:
         assert rivven(broker, "user", "show", name).returncode != 0, "nobody is made before that is known"
         done = rivven(broker, *create, "--group", "*")
         assert done.returncode != 0
-        assert f"rivven user groups {name} --add *" in done.stderr
+        assert f" user groups {name} --add *" in done.stderr
         assert logs_in(broker, Account(name, json.loads(done.stdout)["password"]))
 
     @pytest.mark.nightly

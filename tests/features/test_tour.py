@@ -384,7 +384,7 @@ def test_erasure_order_needs_its_right_and_can_be_cancelled_with_all_features_on
     rivven("produce members tea --key ann")
     assert "topic:members:erase" in rivven("erase members --key ann --yes", Exit.DENIED)
     rivven("role create erasers --permission topic:members:erase --grant user:admin")
-    order = rivven("erase members --key ann --yes").split("rivven erase cancel ")[1].split()[0]
+    order = rivven("erase members --key ann --yes").split(" erase cancel ")[1].split()[0]
     assert "wait is not over" in rivven(f"erase tombstones {order} --yes", Exit.REFUSED)
     assert "is cancelled" in rivven(f"erase cancel {order}")
     assert values(kafka, "members") == ["tea"]

@@ -78,7 +78,7 @@ def test_data_rules_and_unmask_grants_are_refused_until_all_nodes_are_upgraded(t
         assert rivven_as(newer, None, *role).returncode
         older.program = RIVVEN
         older.restart()
-        cluster.until(lambda: "rivven cluster upgrade" in rivven_as(newer, None, *role).stderr)
+        cluster.until(lambda: " cluster upgrade`" in rivven_as(newer, None, *role).stderr)
         cluster.until(
             lambda: f"level {LEVELS[1]}" in rivven_as(newer, None, "cluster", "upgrade", "--yes").stdout
         )

@@ -284,6 +284,6 @@ def test_value_masked_on_write_appears_in_no_file(tmp_path):
 def test_command_refused_by_a_write_rule_explains_how_to_look_up_the_rule(broker, topic):
     cover(broker, topic, "Validate")
     done = rivven_as(broker, None, "produce", topic, "junk")
-    assert done.returncode and f"rivven rules test --topic {topic} --value" in done.stderr
+    assert done.returncode and f" rules test --topic {topic} --value" in done.stderr
     tried = rivven_as(broker, None, "rules", "test", "--topic", topic, "--value", "junk")
     assert "rule the-rule: record 0, value: it is not JSON" in tried.stdout

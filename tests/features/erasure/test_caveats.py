@@ -104,7 +104,7 @@ def test_certificate_names_the_transforms_and_bridges_of_the_whole_wait(desk, ri
     admin.deploy_transform("early", module="copy", input=topic, outputs=[early])
     printed = rivven(f"erase {topic} --key ann --yes")
     assert f"search again: the topic {early}, from its beginning: the transform early" in printed
-    order = printed.split("rivven erase tombstones ")[1].split()[0]
+    order = printed.split(" erase tombstones ")[1].split()[0]
     reaches(desk, admin, order, "needs_tombstones")
 
     admin.deploy_transform("brief", module="copy", input=topic, outputs=[brief])

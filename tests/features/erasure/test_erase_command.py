@@ -72,7 +72,7 @@ def test_erase_command_from_search_to_certificate_leaves_no_trace_of_the_person(
     assert "no such topic" in rivven(f"erase {topic} --key nobody {ann}", Exit.NOT_FOUND)
     assert f"first {topic}-0@3" in rivven(f"{line} --yes", Exit.REFUSED)
     line += " --undecodable keep"
-    assert f"rivven topic alter {letters} --set erasure.enable=true" in rivven(f"{line} --yes", Exit.REFUSED)
+    assert f" topic alter {letters} --set erasure.enable=true" in rivven(f"{line} --yes", Exit.REFUSED)
     desk.admin.alter_topic(letters, ERASABLE)
     assert "1 of 2 identifiers were found\n" in rivven(f"{line} --dry-run")
     assert "Erase 4 records at once?" in rivven(line, Exit.USAGE)
@@ -124,7 +124,7 @@ def test_erase_command_writes_tombstones_only_for_listed_keys_with_matching_valu
     desk.send(topic, (ann, his), *((key, hers) for key in (ann, "aborted", "sold", "again")), ("bob", his))
     planned = rivven(f"erase {topic} --field who={ann} --yes")
     assert "hold the key until they are compacted away" in planned
-    order = planned.split("rivven erase tombstones ")[1].split()[0]
+    order = planned.split(" erase tombstones ")[1].split()[0]
     reaches(desk, order, "needs_tombstones")
     assert "erase tombstones" in rivven(f"erase describe {order} --wait", Exit.UNFINISHED)
     desk.send(topic, ("sold", his), ("again", hers), ("unlisted", {"who": "eve"}))

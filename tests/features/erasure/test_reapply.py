@@ -197,7 +197,7 @@ def test_reapply_reads_subfolders_counts_the_certificates_and_names_what_it_pass
 
 def test_reapply_needs_the_topics_consent_and_the_right_to_erase_and_then_orders_nothing(desk, rivven):
     line, before = f"erase reapply awaited.json guarded.json {KEY}", desk.admin.erasures()
-    assert "rivven topic alter guarded --set erasure.enable=true" in rivven(f"{line} --yes", Exit.REFUSED)
+    assert " topic alter guarded --set erasure.enable=true" in rivven(f"{line} --yes", Exit.REFUSED)
     assert "an order would be refused" in rivven(f"{line} --dry-run")
     desk.admin.alter_topic("guarded", ERASABLE)
     reader = user_with(desk.broker, {"topic:*": ["consume"]})
@@ -226,7 +226,7 @@ def test_reapply_follows_a_topics_id_to_another_name_and_spares_a_new_topic_of_t
 
 def test_reapply_twice_places_one_order_and_a_compacted_topic_gets_its_tombstones(desk, rivven):
     printed = rivven(f"erase reapply state.json {KEY} --yes")
-    order = printed.split("rivven erase tombstones ")[1].split()[0]
+    order = printed.split(" erase tombstones ")[1].split()[0]
     again = rivven(f"erase reapply state.json {KEY} --yes -o json")
     assert (again["orders"], again["open_orders"], again["certificates"][0]["ordered"]) == ([], [order], 1)
     certificate_after(desk.admin, {"id": order})

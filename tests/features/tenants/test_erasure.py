@@ -182,7 +182,7 @@ def test_tenant_without_encryption_can_be_deleted_but_not_cryptographically_eras
         tenant = make_tenant(broker, "acme")
         filled(tenant)
         refused = rivven_as(broker, None, "tenant", "erase", "acme", "--yes", cwd=tmp_path)
-        assert refused.returncode and "rivven tenant delete" in refused.stderr
+        assert refused.returncode and " tenant delete" in refused.stderr
         assert_readable(tenant.connection())
         assert rivven_as(broker, None, "tenant", "delete", "acme", "--yes").returncode == 0
         broker.until(lambda: not found_in(broker.data))

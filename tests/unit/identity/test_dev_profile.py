@@ -155,7 +155,7 @@ def test_first_dev_start_prints_commands_with_the_actual_program_name_and_config
 ) -> None:
     monkeypatch.chdir(tmp_path)
     usual = first_start_lines(tmp_path / "data" / "dev", admin(), "localhost:9092", ".venv/bin/rivven")
-    assert "    .venv/bin/rivven topic create hello" in usual
+    assert "    .venv/bin/rivven --command-config data/dev/client.properties topic create hello" in usual
     other = first_start_lines(tmp_path / "other dir" / "dev", admin(), "localhost:9092")
     assert "    rivven --command-config 'other dir/dev/client.properties' topic create hello" in other
 
