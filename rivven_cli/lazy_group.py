@@ -12,6 +12,25 @@ import click
 from rivven_cli.aliases import add_aliases
 from rivven_cli.connect_options import add_connection_options
 
+_OTHER_WORDS = {
+    "backup": "remote status, which shows the backup in a bucket",
+    "cedar": "policy",
+    "cert": "tls",
+    "certificate": "tls",
+    "encryption": "keys",
+    "explain": "authz explain",
+    "init": "server init",
+    "lag": "group describe",
+    "login": "profile create",
+    "mask": "rules",
+    "password": "user passwd",
+    "restore": "topic restore, or cluster restore",
+    "start": "server",
+    "status": "cluster status",
+    "token": "auth token",
+}
+"""Words that people try as a command, with the command that does it."""
+
 
 class LazyCommand(NamedTuple):
     """Where a command lives (module, attribute) and the line that describes it in the list of commands."""
@@ -46,8 +65,8 @@ class LazyGroup(click.Group):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         if args and args[0] not in self.entries and not args[0].startswith("-"):
-            near = difflib.get_close_matches(args[0], self.entries, n=1)
-            hint = f" Did you mean {near[0]}?" if near else ""
+            near = difflib.get_close_matches(args[0], [*self.entries, *_OTHER_WORDS], n=1, cutoff=0.7)
+            hint = f" Did you mean {_OTHER_WORDS.get(near[0], near[0])}?" if near else ""
             raise click.UsageError(f"No such command {args[0]!r}.{hint}", ctx)
         return super().resolve_command(ctx, args)
 

@@ -32,9 +32,9 @@ from rivven_shared.token_text import TOKEN_USER
 _COLUMNS = ("id", "name", "owner", "state", "scope", "expires", "last_used", "last_used_from", "creator")
 _NAMED = 5
 _HOW_TO_LOG_IN = """\
-The token is shown this once. It is a bearer token for the Admin API, and a PLAIN password (Python's token=).
-A listener offers PLAIN only if you add it to its `sasl`, or to `auth.mechanism`, in the broker's file.
-By SCRAM, which is the default, log in with kafka_user and kafka_password (Python's auth=)."""
+The secrets are shown only once. A Kafka client authenticates by SCRAM with kafka_user and kafka_password.
+The token is a bearer token for the Admin API. It is also a PLAIN password (Python's token=) on a listener
+that has PLAIN in its `sasl`, or in `auth.mechanism`."""
 
 
 @click.group("token")

@@ -20,7 +20,13 @@ from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed
 
 _FILE = click.Path(path_type=Path, dir_okay=False)
-_OF_THE_NODE = ("node", "partitions", "remote_bytes", "waiting_bytes")
+_OF_THE_NODE = {
+    "node": "node",
+    "partitions": "node_leads",
+    "remote_bytes": "remote_bytes",
+    "waiting_bytes": "waiting_bytes",
+}
+"""The fields about the answering node alone, with their labels. It may lead none of the partitions."""
 
 
 def _time(milliseconds: int | None) -> str | None:
@@ -100,7 +106,12 @@ def _show_status(found: dict[str, Any]) -> None:
         "complete_until": _time(found["complete_ms"]),
         "keks": found["keks"],
     }
-    show_one("table", facts | {name: found[name] for name in _OF_THE_NODE if name in found})
+    if found.get("backup_partitions") is not None:
+        facts["partitions"] = found["backup_partitions"]
+    show_one("table", facts)
+    if "node" in found:
+        click.echo()
+        show_one("table", {label: found[name] for name, label in _OF_THE_NODE.items()})
     if stores := found["key_stores"]:
         click.echo()
         times = [

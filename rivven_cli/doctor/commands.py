@@ -244,6 +244,28 @@ def _remove(connection: Connection, topic: str, report: CheckReport) -> None:
         delete_topic(connection, topic)
     except ClientFailed as failure:
         report.add(CheckFinding("record", f"removing {topic}", WARNING, failure.reason, "delete this topic"))
+    else:
+        _purge_if_kept(connection, topic, report)
+
+
+def _purge_if_kept(connection: Connection, topic: str, report: CheckReport) -> None:
+    """Purges the deleted test topic, which a grace period would keep among those that can be restored."""
+    from rivven_client.admin.deleted_topics import deleted_topics, purge_topic
+    from rivven_client.admin.discovery import with_admin_url
+    from rivven_client.admin.http import AdminApi
+
+    timeout_s = connection.timeout_s / 3
+    try:
+        api = AdminApi(with_admin_url(connection.profile, timeout_s), timeout_s)
+        if all(row["topic"] != topic for row in deleted_topics(api)):
+            return
+    except ClientFailed:  # Only the Admin API lists and purges deleted topics, and a broker may have none.
+        return
+    try:
+        purge_topic(api, topic, None)
+    except ClientFailed as failure:
+        fix = f"run `rivven topic purge {topic}`"
+        report.add(CheckFinding("record", f"purging {topic}", WARNING, failure.reason, fix))
 
 
 def _round_trip(connection: Connection, topic: str, report: CheckReport, refusal: str) -> None:

@@ -203,6 +203,24 @@ def test_console_sources_page_shows_source_states_with_reasons_as_text(console, 
         assert not console.run("window.hacked")
 
 
+@pytest.mark.nightly
+def test_console_lists_the_active_cedar_policies(tmp_path):
+    (tmp_path / "policies").mkdir()
+    policy = '@id("no-deletes")\nforbid (principal, action == Action::"Delete", resource);'
+    (tmp_path / "policies/topics.cedar").write_text(policy)
+    cedar = {"authorizers": ["acl", "cedar"], "cedar": {"policy_dir": str(tmp_path / "policies")}}
+    with (
+        ShippedBroker(tmp_path / "broker", extra={"authorization": cedar}) as broker,
+        Console(tmp_path / "chromium", broker.pki.certificate) as console,
+    ):
+        console.url = f"{broker.admin_url()}/console"
+        console.open(console.url)
+        console.log_in(broker.admin)
+        console.click("Cedar policies")
+        console.sees("no-deletes", "topics.cedar, line 1", 'action == Action::"Delete"')
+        assert not console.errors
+
+
 def test_console_bridges_page_explains_how_to_create_a_bridge(console):
     console.go("bridges")
     console.sees("No bridges to show. Create one with rivven bridge create.")

@@ -64,6 +64,9 @@ def test_cluster_is_restored_from_the_bucket_with_the_documented_commands(seawee
         for words in lines("Watch the backup"):
             shown = rivven_as(cluster[1], None, *words)
             assert (shown.returncode, bool(shown.stdout)) == (0, True), shown.stderr
+        status = rivven_as(cluster[1], None, "remote", "status", "-o", "json")
+        counted = json.loads(status.stdout)
+        assert counted["backup_partitions"] > counted["partitions"], "other nodes lead some of them"
         placed = [row.replica_nodes for row in cluster.partitions("orders")]
         for node_id in (1, 2, 3):
             cluster[node_id].kill()

@@ -85,6 +85,12 @@ def failure(arguments: list[str], capsys: pytest.CaptureFixture[str]) -> tuple[i
     ("arguments", "reason", "hint"),
     [
         (["topc"], "No such command 'topc'. Did you mean topic?", "rivven --help"),
+        (["tokens"], "No such command 'tokens'. Did you mean auth token?", "rivven --help"),
+        (
+            ["backup"],
+            "No such command 'backup'. Did you mean remote status, which shows the backup in a bucket?",
+            "rivven --help",
+        ),
         (["topic", "creat"], "No such command 'creat'", "rivven topic --help"),
         (["topic", "create"], "Missing argument 'NAME'", "rivven topic create --help"),
         (["topic", "create", "t", "--partitions", "0"], "--partitions", "topic create"),

@@ -47,6 +47,9 @@ class RemoteStatus(BaseModel):
     metadata_ms: int | None = Field(default=None, description="When the metadata was last uploaded.")
     keks: list[str] = Field(default=[], description="With these KEKs, a restore opens everything.")
     key_stores: list[BackedUpStore] = []
+    backup_partitions: int | None = Field(
+        default=None, description="The partitions of all nodes that the backup covers; null without a backup."
+    )
     node: int = Field(description="The node of the remaining fields.")
     partitions: int = Field(description="Those with a remote part that it leads.")
     remote_bytes: int

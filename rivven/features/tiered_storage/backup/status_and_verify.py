@@ -12,6 +12,7 @@ from rivven.cluster.metadata.bucket_folders import RemoteFolders
 from rivven.cluster.metadata.bucket_key_holders import RemoteKeyState
 from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import UnknownTopicOrPartition
 from rivven.features.tiered_storage.backup import object_format
@@ -89,6 +90,11 @@ class RemoteInspection:
         if found.get("complete_ms") and not await self._owns_backup(found["generation"]):
             # The backup is another copy's, not this node's.
             found |= {"complete_ms": None, "age_seconds": None}
+        if self._secret is not None:
+            topics = self._metadata.image.topics.values()
+            found["backup_partitions"] = sum(
+                topic.partitions for topic in topics if topic.name != TRANSACTION_TOPIC
+            )
         led = list(self._tiering.led.values())
         faults = list(self._store.faults.open.items())[:LISTED_MAX]
         return found | {

@@ -7,14 +7,14 @@ import { failure } from "./views.js";
 const MENU = {
   Cluster: { overview: "Overview", brokers: "Brokers", bridges: "Bridges", quotas: "Quotas" },
   Data: { topics: "Topics", groups: "Consumer groups", transactions: "Transactions", subjects: "Schemas", sources: "Sources", transforms: "Transforms" },
-  Access: { users: "Users", tokens: "Tokens", acls: "ACLs", roles: "Roles", rights: "Effective permissions", denials: "Why denied?" },
+  Access: { users: "Users", tokens: "Tokens", acls: "ACLs", roles: "Roles", policies: "Cedar policies", rights: "Effective permissions", denials: "Why denied?" },
   Security: { rules: "Data rules", findings: "PII findings", sessions: "Sessions", audit: "Audit trail", expiry: "Expiry", keys: "Keys", revocations: "Revocations" },
   Tenancy: { tenants: "Tenants", namespaces: "Namespaces", usage: "Usage" },
 };
 const TITLES = new Map(Object.values(MENU).flatMap(Object.entries));
 const PARENTS = new Map([["topic", "topics"], ["group", "groups"], ["dead-letters", "groups"], ["subject", "subjects"], ["role", "roles"], ["tenant", "tenants"]]);
-const NEED_DESCRIBE = ["brokers", "bridges", "users", "acls", "roles", "rules", "sessions", "audit", "keys", "revocations", "usage"];
-const OPERATORS_PAGES = ["brokers", "bridges", "sessions", "expiry", "keys", "revocations", "tenants"];
+const NEED_DESCRIBE = ["brokers", "bridges", "users", "acls", "roles", "policies", "rules", "sessions", "audit", "keys", "revocations", "usage"];
+const OPERATORS_PAGES = ["brokers", "bridges", "policies", "sessions", "expiry", "keys", "revocations", "tenants"];
 const TENANTS_PAGES = ["namespaces", "usage"];
 const OF_THE_TENANT = ["users", "namespaces"];
 
