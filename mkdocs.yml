@@ -148,6 +148,14 @@ nav:
       - reference/proxies.md
       - reference/bridges.md
       - reference/bucket.md
+      - reference/apply.md
+      - reference/repair.md
+      - reference/processes.md
+      - reference/performance.md
+      - reference/clocks.md
+      - reference/expiry.md
+      - reference/console.md
+      - reference/tenants.md
       - reference/clients.md
       - reference/interop.md
       - reference/tool-rights.md

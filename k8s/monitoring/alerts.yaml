@@ -206,7 +206,7 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: Do not restart this broker, because it would not start again.
-          # What to do: `rivven cluster check-restart` says why. [Fix it](docs/operate/restarts.md#mend-it) while the
+          # What to do: `rivven cluster check-restart` says why. [Fix it](docs/operate/restarts.md#fix-the-problem) while the
           # broker runs.
         - alert: RivvenRestartNeedsProvider
           expr: rivven_restart_verdict{verdict="unreachable"} > 0

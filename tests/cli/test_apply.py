@@ -27,7 +27,7 @@ pytestmark = pytest.mark.slow
 
 MANUAL = Path(__file__).resolve().parents[2] / "docs" / "operate" / "apply.md"
 _, SHOP = blocks(MANUAL, "The first file")[0]
-_, DOCUMENTS = blocks(MANUAL, "Tenant, Namespace and Stream")[0]
+_, DOCUMENTS = blocks(MANUAL.parents[1] / "reference/apply.md", "Tenant, Namespace and Stream")[0]
 PASSWORD = "Canary-pass 71!"
 EXTRA = {"storage": {"encryption": {"enabled": True}}, "auth": {"scram": {"iterations": 4096}}}
 EVERYTHING = ("--prune", "--allow-delete", "topics,tenants,masks,denials")

@@ -319,7 +319,7 @@ def test_every_command_in_the_command_reference_has_a_test_case() -> None:
     run |= {"source delete"}  # tests/connect types it.
     bridges = (DOCS / "operate/bridges.md").read_text()
     run |= set(
-        re.findall(r"^rivven (bridge \w+)", bridges, re.MULTILINE)
+        re.findall(r"^(?:\$ )?rivven (bridge \w+)", bridges, re.MULTILINE)
     )  # tests/features/bridges types those.
     run |= {"topic restore", "topic purge"}  # tests/conformance/test_deleted_topics.py types those.
     assert run == {name for name, _ in documented_commands()}

@@ -120,7 +120,7 @@ def test_secret_that_a_lost_node_has_kept_is_no_objection(tmp_path):
 @pytest.mark.timeout(300)
 def test_guide_prints_what_it_shows_and_its_guard_lets_a_mended_node_restart(tmp_path):
     page = ROOT / "docs/operate/restarts.md"
-    (_, ask), (_, shown) = blocks(page, "Ask now")
+    (_, ask), (_, shown) = blocks(page, "Run the check")
     [(_, guarded)] = blocks(page, "Guard a restart")
     guard, restart = guarded.strip().split(" && ")
     with Site(tmp_path) as site:

@@ -14,7 +14,6 @@ PAGES = (
     "docs/start/first-clients.md",
     "docs/start/install.md",
     "docs/start/tour.md",
-    "docs/operate/backup.md",
 )
 TEXT = "\n".join((ROOT / page).read_text() for page in PAGES)
 

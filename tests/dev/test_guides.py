@@ -132,7 +132,7 @@ def follow_masking_pii_and_apply(stranger):
 
 def follow_tenants(stranger):
     reader = Reader(stranger, DOCS / "operate/tenants.md")
-    assert len(reader.left[0][1].splitlines()) == 5
+    assert reader.left[0][1].count("$ rivven") == 5
     shown = reader.runs_next()
     assert shown.endswith("for acme\n") and "for zeta" not in shown
     assert (stranger.directory / "acme/client.properties").stat().st_mode & 0o077 == 0

@@ -38,12 +38,6 @@ PYTHON = {
 }
 KCAT, NODE, JAVA, TOOLS = "kcat", "Node.js: kafkajs", "Java", "Kafka's command line tools"
 SERVER, AS_ROOT = "On a server", "As root"  # tests/deployment/test_install_pages.py runs all their lines
-COPIED, RESTORED = "Back up and restore", "Back up and restore, 2"
-IN_A_BUCKET = {
-    "Back up to a bucket",
-    "Watch the backup",
-    "Restore from the bucket",
-}  # tests/features/tiered_storage
 RIGHTS = "Users, rights and audit"
 USERS, TOKENS, ROLES, AUDIT, ADMIN_API, QUOTAS = (
     RIGHTS if number == 1 else f"{RIGHTS}, {number}" for number in range(1, 7)
@@ -55,7 +49,7 @@ SWITCHED_ON, KEYS, SHREDDED = ENCRYPTION, f"{ENCRYPTION}, 2", f"{ENCRYPTION}, 3"
 def test_every_readme_code_block_is_run_by_a_test() -> None:
     rights = {USERS, TOKENS, ROLES, AUDIT, ADMIN_API, QUOTAS}
     known = {TARGETS, TWO_READERS, FIXTURE, *PYTHON, KCAT, NODE, JAVA, TOOLS, SERVER, AS_ROOT, *rights}
-    known |= {COPIED, RESTORED, CERTIFICATES, OPENSSL, SWITCHED_ON, KEYS, SHREDDED, *IN_A_BUCKET}
+    known |= {CERTIFICATES, OPENSSL, SWITCHED_ON, KEYS, SHREDDED}
     assert set(blocks()) == known | {WHO_USES, f"{WHO_USES}, 2"}
     fences = re.findall(r"^```", TEXT, re.MULTILINE)
     assert len(fences) == 2 * len(blocks())
@@ -177,18 +171,3 @@ def test_readme_production_server_commands_initialise_and_start_a_broker(tmp_pat
     facts, code = server.serve(serve)
     assert facts["event"] == "ready"
     assert code == 0
-
-
-@pytest.mark.nightly
-def test_documented_backup_restore_brings_back_only_the_earlier_records(tmp_path: Path) -> None:
-    broker = DevBroker(tmp_path)
-    with broker:
-        somebody = Stranger(broker)
-        somebody.types("rivven topic create kept\nrivven produce kept before")
-    somebody.types(blocks()[COPIED])
-    with broker:
-        somebody.types("rivven produce kept after")
-    somebody.types(blocks()[RESTORED])
-    with broker:
-        printed = somebody.types("rivven consume kept --from-beginning --exit-at-end")
-    assert "before" in printed and "after" not in printed

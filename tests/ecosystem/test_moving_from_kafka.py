@@ -117,7 +117,7 @@ def test_java_group_and_transactional_producer_migrate_from_kafka_without_gap_or
 
     after = Application(manual, "rivven", manual.broker.connection())
     after.goes_on("committed", 20)
-    follow(manual, source, "5. Point the clients here")
+    follow(manual, source, "5. Point the clients to Rivven")
     after.goes_on("committed", 20)
     after.stop("producing")
     after.tool.until(lambda: after.said("stopped"))

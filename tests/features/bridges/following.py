@@ -6,6 +6,7 @@ import shlex
 
 from tests.architecture.source import ROOT
 from tests.dev.runbook import blocks
+from tests.dev.transcript import strip_output
 from tests.shipped.tenants import rivven_as
 
 PAGE = ROOT / "docs/operate/bridges.md"
@@ -20,7 +21,8 @@ def fill(site, topic, first, end, partition=0):
 
 
 def types(site, heading, directory):
-    [script] = [text for language, text in blocks(PAGE, heading) if language == "sh"]
+    """The outputs that the page shows are compared in tests/dev/test_operate_manual.py."""
+    [script] = [strip_output(text) for kind, text in blocks(PAGE, heading) if kind in ("sh", "console")]
     done = [rivven_as(site.node, None, *shlex.split(line)[1:], cwd=directory) for line in script.splitlines()]
     said = "".join(each.stdout + each.stderr for each in done)
     assert not any(each.returncode for each in done), said + site.served.tail()

@@ -28,6 +28,7 @@ from tests.conformance.web import web_of
 from tests.console.pages import Console
 from tests.console.visitor import Visitor
 from tests.dev.runbook import blocks
+from tests.dev.transcript import strip_output
 from tests.features.bridges.consents import consume, login, properties
 from tests.features.data_rules import canary
 from tests.shipped import trail
@@ -467,7 +468,7 @@ def test_documented_commands_grant_and_revoke_a_bridge_consent(source, target, t
     page = ROOT / "docs/operate/bridges.md"
 
     def types(script):
-        lines = (shlex.split(line)[1:] for line in script.splitlines())
+        lines = (shlex.split(line)[1:] for line in strip_output(script).splitlines())
         done = [rivven_as(source, None, *words, cwd=tmp_path) for words in lines]
         assert not any(each.returncode for each in done), [each.stderr for each in done]
         return done[-1].stdout
@@ -476,7 +477,7 @@ def test_documented_commands_grant_and_revoke_a_bridge_consent(source, target, t
         for name in ("orders-eu", "cards"):
             client.produced(client.create_topic(name), json.dumps({"card": CARD}).encode())
     put_rules(source.sdk, mask("cards", "cards", "card"))
-    (_, allow), (_, revoke) = blocks(page, "Consent at the source")
+    [(_, allow)], [(_, revoke)] = blocks(page, "Consent at the source"), blocks(page, "Revoke the consent")
     assert "orders*" in types(allow)
     types(blocks(page, "Masks and schemas")[0][1])
     for name, topic in (("to-west", "orders-eu"), ("with-cards", "cards")):

@@ -58,7 +58,7 @@ def test_documented_bridge_migration_moves_a_consumer_group_without_a_gap(source
     (tmp_path / "source.properties").write_text(properties)
     (tmp_path / "source-ca.pem").write_text(login.ca.read_text())
 
-    said = types(target, "Create a bridge", tmp_path)
+    said = types(target, "Create a bridge", tmp_path) + types(target, "Watch it", tmp_path)
     assert "here already, and are left alone: orders-local" in said
     status = target.caught_up("from-central")
     assert [(row["topic"], row["end"]) for row in status["partitions"]] == [("orders", 10), ("orders", 0)]
@@ -322,7 +322,9 @@ def test_apply_command_creates_a_bridge_from_a_file_and_prunes_it_only_with_allo
         source.create("replicated-events")
         fill(source, "replicated-events", 0, 3)
         file = tmp_path / "bridge.yaml"
-        file.write_text(document := blocks(PAGE, "From a file")[0][1])
+        file.write_text(
+            document := blocks(PAGE.parents[1] / "reference/bridges.md", "The Bridge document")[0][1]
+        )
 
         def apply(*more, code=0):
             return target.rivven("apply", "-f", file, "--name", "sites", *more, code=code)

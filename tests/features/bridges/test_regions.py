@@ -16,6 +16,7 @@ from tests.architecture.source import ROOT
 from tests.cluster.processes import Machine
 from tests.conformance.client import Client
 from tests.dev.runbook import blocks
+from tests.dev.transcript import assert_shown, parse_steps
 from tests.shipped import trail
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
@@ -150,12 +151,14 @@ def test_all_broker_processes_of_one_machine_share_the_configured_region(tmp_pat
 def test_documented_region_commands_correct_a_region_and_restrict_bridge_consents(tmp_path):
     mistyped = ShippedBroker(tmp_path, extra={"cluster": {"region": "eu-centrl-1"}})
     with mistyped as broker:
-        for heading in ("Give or correct a region", "Name the region"):
+        for heading in ("Set or correct a region", "Name the region"):
             broker.change(**yaml.safe_load(blocks(PAGE, heading)[0][1]))
             broker.restart()
-        for line in blocks(PAGE, "The regions of a tenant")[0][1].splitlines():
-            done = rivven_as(broker, None, *shlex.split(line)[1:])
+        for step in parse_steps(blocks(PAGE, "The regions of a tenant")[0][1]):
+            done = rivven_as(broker, None, *shlex.split(step.command)[1:])
             assert done.returncode == 0, done.stderr
+            if step.shown:
+                assert_shown(step.shown, done.stdout + done.stderr)
         assert CENTRAL in done.stdout and WEST not in done.stdout
         with admin_of(broker) as admin:
             assert admin.allow_bridge("near", topics=["*"])["region"] == CENTRAL

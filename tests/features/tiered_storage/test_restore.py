@@ -10,6 +10,7 @@ import yaml
 
 from rivven_client.admin.http import path
 from tests.dev.runbook import blocks
+from tests.dev.transcript import strip_output
 from tests.features.tiered_storage.backups import (
     FEW_PARTITIONS,
     ORDERS,
@@ -49,7 +50,7 @@ def as_in_the_manual(remote):
 
 def lines(heading):
     [(_, text)] = blocks(PAGE, heading)
-    return [shlex.split(line)[1:] for line in text.splitlines()]
+    return [shlex.split(line)[1:] for line in strip_output(text).splitlines()]
 
 
 @pytest.mark.nightly

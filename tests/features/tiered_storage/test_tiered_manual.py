@@ -23,7 +23,7 @@ PAGE = ROOT / "docs/operate/tiered-storage.md"
 
 @pytest.fixture(scope="module")
 def remote(seaweed):
-    (_, written), _ = blocks(PAGE, "Turn it on")
+    (_, written), *_ = blocks(PAGE, "Turn it on")
     shown, here = yaml.safe_load(written)["storage"]["remote"], seaweed.settings()
     assert shown.keys() == here.keys() - {"endpoint_url"}
     return shown | {
@@ -46,7 +46,7 @@ def types(broker, script):
 
 
 def test_documented_commands_turn_tiered_storage_on_and_off_for_a_topic(broker, seaweed, remote):
-    _, (_, turn_on) = blocks(PAGE, "Turn it on")
+    _, (_, turn_on), (_, sample) = blocks(PAGE, "Turn it on")
     (_, stop_uploads), (_, turn_off) = blocks(PAGE, "Turn it off")
     with Client(broker.connection()) as client:
         folder = f"{remote['prefix']}{client.topic_id(client.create_topic('readings'))}/"
@@ -55,6 +55,9 @@ def test_documented_commands_turn_tiered_storage_on_and_off_for_a_topic(broker, 
         types(broker, turn_on)
         broker.until(lambda: client.list_offset("readings", EARLIEST_LOCAL).offset == 1)
         assert re.search(r"(?is)earliest\W+local\W+latest.*\b0\W+1\W+1\W*$", types(broker, turn_on))
+        assert sample.splitlines()[-2].split() == types(broker, turn_on).splitlines()[-2].split(), (
+            "the columns"
+        )
         [shown] = json.loads(types(broker, "rivven topic describe readings -o json"))["partitions"]
         assert (shown["earliest"], shown["local"], shown["latest"]) == (0, 1, 1)
         [row] = Visitor(web_of(broker)).get("/partitions", topic="readings")["items"]
