@@ -98,7 +98,7 @@ nav:
       - secure/security.md
       - secure/leaks.md
       - secure/tls.md
-      - Logins:
+      - Authentication:
           - secure/authentication.md
           - secure/users.md
           - secure/api-tokens.md
@@ -106,7 +106,7 @@ nav:
           - secure/identity-providers.md
           - secure/sessions.md
           - secure/authentication-runbooks.md
-      - Rights:
+      - Authorization:
           - secure/authorisation.md
           - secure/policies.md
           - secure/trying-rights.md
