@@ -240,7 +240,7 @@ class SimulatedSource:
             )
         return answer
 
-    async def offsets_at(self, node, epochs, timestamp):
+    async def list_broker_offsets(self, node, epochs, timestamp):
         await self.travel()
         found = {}
         for place, epoch in epochs.items():

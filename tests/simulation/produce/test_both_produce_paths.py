@@ -137,7 +137,7 @@ class Broker(World):
     def assign(self, replica, row):
         super().assign(replica, row)
         replica.manager = SimpleNamespace(
-            alive=self.plane.image.nodes.alive, holds_lease=lambda _: True, progressed=lambda _: None
+            alive=self.plane.image.nodes.alive, holds_lease=lambda _: True, on_replica_progress=lambda _: None
         )
 
     async def change_right(self):

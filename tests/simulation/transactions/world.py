@@ -119,7 +119,7 @@ class Node:
         self.tasks, self.handlers, self.on_role, self.alive = Tasks(), {}, [], True
         self.image = SimpleNamespace(
             topics={},
-            formerly=lambda _name: [],
+            deleted_under=lambda _name: [],
             nodes=SimpleNamespace(level=2),
             realms=SimpleNamespace(last_number=0),
         )

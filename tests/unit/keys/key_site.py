@@ -117,7 +117,7 @@ class Site:
             topics=topics,
             topics_by_id={topic.topic_id: topic for topic in topics.values()},
             cluster_id="c",
-            formerly=lambda _name: [],
+            deleted_under=lambda _name: [],
             find_topic=lambda name: self.image.topics.get(name),
         )
         self.topics = Topics(self.image)

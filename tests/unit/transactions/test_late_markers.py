@@ -27,7 +27,7 @@ class Leader:
         self.partition = plane.replicas.leader("orders", 0)
         self.line, self.someone_waits = asyncio.Event(), False
         plane.replicas.wait_to_open = self.wait_to_open
-        image = SimpleNamespace(topics={"orders": topic}, formerly=lambda _name: [])
+        image = SimpleNamespace(topics={"orders": topic}, deleted_under=lambda _name: [])
         metadata = SimpleNamespace(image=image, node_id=1)
         self.markers = Markers(metadata, plane.replicas, None, None, None, plane.clock, None)
         return self

@@ -107,7 +107,7 @@ def test_transactional_ids_dated_in_the_future_are_kept_for_one_expiration_time(
 
 async def test_future_dated_transaction_ends_although_its_topic_was_deleted():
     kept, reached = SimpleNamespace(name="kept", topic_id=UUID(int=1), partitions=1, rows=()), []
-    image = SimpleNamespace(topics={}, formerly=lambda _name: [(TODAY_MS, kept)])
+    image = SimpleNamespace(topics={}, deleted_under=lambda _name: [(TODAY_MS, kept)])
     markers = Markers(
         SimpleNamespace(image=image, node_id=1), None, None, None, None, ManualClock(TODAY_MS), None
     )
