@@ -1,4 +1,5 @@
 # A production node: TLS and passwords for everybody, durable acknowledgements, nothing created by accident.
+# `rivven setup HOST` writes this file for you, with encryption and the console on. To use it by hand:
 #
 #     rivven server init --config production.yaml --admin admin     (once: stores the first user, shows its password)
 #     rivven server --config production.yaml
@@ -14,7 +15,7 @@ node:
 listeners:
   - name: clients
     bind: 0.0.0.0:9093
-    # What clients connect to after the first contact: must be reachable for them, and named in the certificate.
+    # Clients are told to connect to this address. They must reach it, and the certificate must name its host.
     advertised: broker.example.com:9093
     protocol: sasl_ssl
     sasl: [SCRAM-SHA-512, SCRAM-SHA-256]
@@ -26,20 +27,24 @@ server:
     # key_password: file:/etc/rivven/tls/key-password
     min_version: "1.3"
 
+# These users exist from the first start, without `rivven server init` (docs/secure/users.md).
+# auth:
+#   users_file: /etc/rivven/users.yaml
+
 authorization:
-  # Everybody else needs rules: rivven acl create --principal user:NAME --resource topic:NAME --action produce --allow
+  # Every other user needs a role or an ACL: rivven acl create --principal user:NAME --resource topic:NAME --action produce --allow
   super_users: [User:admin]
 
-# Encryption at rest is off until these lines are no comment any more (docs/secure/encryption.md). The key store belongs on another
-# volume, and in another backup, than the data. Without it nobody can read them, you included.
+# This section turns on encryption at rest (docs/secure/encryption.md). Keep the key store on another volume, and in
+# another backup, than the data. Without the key store, nobody can read the data.
 # storage:
 #   encryption:
 #     enabled: true
 #     # Or kms, vault or pkcs11: see docs/secure/encryption.md.
 #     key_source: file
 #     key_directory: /var/lib/rivven-keys
-#     # A new key-encryption key every three months.
-#     key_rotation_days: 90
+#     # Rotates the key-encryption key automatically. With key_source file, back up the key store after each rotation.
+#     # key_rotation_days: 90
 
 data_governance:
   # A change of the rules that lifts a mask is refused unless it names the mask: rivven rules apply --lift NAME
@@ -52,22 +57,24 @@ limits:
   response_memory_bytes: 268435456
 
 broker:
-  # Topics are created on purpose, not by a typing mistake of a producer.
+  # A mistyped topic name is an error, and creates no topic.
   auto.create.topics.enable: false
   # For a day, `rivven topic restore NAME` undoes a deletion.
   delete.topic.grace.ms: 86400000
   num.partitions: 3
   log.retention.hours: 168
-  # 1 means: acknowledged is on stable storage. A larger number is faster and can lose acknowledged records when the
-  # power fails.
+  # With 1, a record is on stable storage before it is acknowledged. A larger number is faster, and can lose
+  # acknowledged records when the power fails.
   log.flush.interval.messages: 1
 
 metrics:
   bind: 127.0.0.1:9644
 
-# Tokens, roles, sessions, policies, audit: what Kafka has no API for (docs/reference/admin-api.md). Over HTTPS with the certificate above.
+# The Admin API manages tokens, roles, keys and audit, over HTTPS with the certificate above (docs/reference/admin-api.md).
 admin:
   bind: 0.0.0.0:9094
+  # Serves the web console at /console. It shows records to the users who may read them.
+  # console: true
 
 # The audit trail is on by default, in data_dir/audit: `audit.output` sends it elsewhere too (docs/secure/audit.md).
 

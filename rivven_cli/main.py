@@ -37,6 +37,9 @@ SECTIONS = {
         "demo": LazyCommand("rivven_cli.commands.demo", "demo", "Fill a development broker with examples."),
     },
     "Setup": {
+        "setup": LazyCommand(
+            "rivven_cli.setup.commands", "setup", "Write the files of a new production node or cluster."
+        ),
         "profile": LazyCommand(
             "rivven_cli.commands.profile", "profile", "Store addresses and credentials as profiles."
         ),
@@ -209,7 +212,8 @@ def run(arguments: Sequence[str] | None = None) -> int:
         return _fail(from_client_failure(failure))
     except NoProfile as error:
         hint = (
-            "start one with `rivven server --dev`, or give --bootstrap-server, --command-config or --profile"
+            "store the broker's address with `rivven profile create`, or give --bootstrap-server,"
+            " --command-config or --profile; `rivven server --dev` starts a development broker"
         )
         return _fail(CommandFailed(str(error), hint, Exit.CONFIG))
     except ProfileError as error:

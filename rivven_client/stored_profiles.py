@@ -121,9 +121,14 @@ def store_secret(path: Path, profile: str, setting: str, secret: str) -> str:
 
     Returns the `file:` reference to it.
     """
-    secret_path = path.with_name(f"{profile}.{setting}").absolute()
-    _replace(secret_path, f"{secret}\n", _PRIVATE)
-    return f"file:{secret_path}"
+    file = secret_path(path, profile, setting)
+    _replace(file, f"{secret}\n", _PRIVATE)
+    return f"file:{file}"
+
+
+def secret_path(path: Path, profile: str, setting: str) -> Path:
+    """The file in which `store_secret` keeps a setting."""
+    return path.with_name(f"{profile}.{setting}").absolute()
 
 
 def _text(path: Path) -> str:

@@ -14,6 +14,8 @@ from rivven_cli.output import output_option, show_one, warn
 if TYPE_CHECKING:
     from rivven.config.models import Config
 
+SAMPLE_FILE, UNIT_FILE = "config/production.yaml", "deploy/rivven.service"
+
 _file = click.argument("file", required=False, type=click.Path(path_type=Path, dir_okay=False))
 _dev = click.option("--dev", is_flag=True, help="Start from the development profile.")
 
@@ -85,25 +87,29 @@ def defaults(output: str) -> None:
 @output_option
 def sample(output: str) -> None:
     """Print a commented sample configuration for a server."""
-    _print_file("config/production.yaml", output)
+    _print_file(SAMPLE_FILE, output)
 
 
 @config.command("unit")
 @output_option
 def unit(output: str) -> None:
     """Print the systemd unit."""
-    _print_file("deploy/rivven.service", output)
+    _print_file(UNIT_FILE, output)
+
+
+def read_bundled_file(name: str) -> str:
+    """Reads a bundled file, which lies inside `rivven_cli` in a wheel and beside it in a checkout."""
+    package = Path(__file__).parents[1]
+    file = package / name if (package / name).exists() else package.parent / name
+    return file.read_text(encoding="utf-8")
 
 
 def _print_file(name: str, output: str) -> None:
-    """Prints a bundled file, which lies inside `rivven_cli` in a wheel and beside it in a checkout."""
-    package = Path(__file__).parents[1]
-    file = package / name if (package / name).exists() else package.parent / name
-    text = file.read_text(encoding="utf-8")
+    text = read_bundled_file(name)
     if output == "table":
         click.echo(text, nl=False)
     else:
-        show_one(output, {"name": file.name, "text": text})
+        show_one(output, {"name": Path(name).name, "text": text})
 
 
 def _advise_on_properties(file: Path) -> None:

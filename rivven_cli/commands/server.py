@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import os
+import shlex
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -196,7 +197,21 @@ def init(config_path: Path | None, data_dir: Path | None, admin: str, output: st
         made = init_admin(config, admin)
     show_one(output, {"user": made.name, "password": made.password})
     click.echo("The password is shown once: only verifiers are stored.", err=True)
+    if line := _profile_create_line(config, made.name):
+        click.echo(f"Start the broker, and then store this user in a profile:\n    {line}", err=True)
     return Exit.OK
+
+
+def _profile_create_line(config: Config, user: str) -> str | None:
+    """Returns the command that stores a profile for `user`, if a listener accepts passwords."""
+    listeners = [listener for listener in config.listeners if listener.uses_sasl]
+    if not listeners:
+        return None
+    listener = max(listeners, key=lambda each: each.uses_tls)
+    words = ["rivven", "profile", "create", "production", "--use", "--user", user]
+    words += ["--bootstrap-server", str(listener.advertised_address)]
+    words += ["--ca", "CA_FILE"] if listener.uses_tls else ["--no-tls"]
+    return shlex.join(words)
 
 
 @server.command("reset-password")

@@ -7,6 +7,7 @@ none. Needs no server.
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -129,7 +130,21 @@ def init_ca(
         passphrase = passphrase_in(passphrase_file)
     elif ask_passphrase:
         passphrase = ask("Passphrase of the new key", confirm=True)
-    lifetime = timedelta(days=valid_for)
+    certificate = create_authority(
+        directory, common_name, timedelta(days=valid_for), key_type, permits, passphrase
+    )
+    show_one(output, {"authority": str(ca_path), "key": str(key_path), **_certificate_fields(certificate)})
+
+
+def create_authority(
+    directory: Path,
+    common_name: str,
+    lifetime: timedelta,
+    key_type: str = KEY_KINDS[0],
+    permits: Sequence[str] = (),
+    passphrase: str | None = None,
+) -> x509.Certificate:
+    """Writes ca.crt and ca.key of a new CA into `directory`. Raises CommandFailed."""
     try:
         permitted = [pki.permitted_name(text) for text in permits]
         key = pki.make_key(key_type)
@@ -137,8 +152,9 @@ def init_ca(
         certificate = pki.make_authority(subject, key, datetime.now(UTC), lifetime, permitted)
     except pki.PkiError as error:
         raise CommandFailed(str(error), "", Exit.USAGE) from None
-    write_pair(ca_path, (certificate,), key_path, pki.key_pem(key, passphrase), of_folder=False)
-    show_one(output, {"authority": str(ca_path), "key": str(key_path), **_certificate_fields(certificate)})
+    key_pem = pki.key_pem(key, passphrase)
+    write_pair(directory / "ca.crt", (certificate,), directory / "ca.key", key_pem, of_folder=False)
+    return certificate
 
 
 @click.command("issue")
@@ -211,20 +227,32 @@ def issue(
     if not names and profile != "client":
         names = (common_name,)
     lifetime = timedelta(days=valid_for)
-    try:
-        wanted = tuple(dict.fromkeys(pki.alternative_name(text) for text in names))
-        request = pki.CertificateRequest(pki.subject_name(common_name), wanted, profile, lifetime)
-        key = pki.make_key(key_type)
-        certificate = pki.issue(request, key, authority, datetime.now(UTC))
-    except pki.PkiError as error:
-        raise CommandFailed(str(error), "see `rivven tls issue --help`", Exit.USAGE) from None
+    certificate, key = issue_certificate(authority, common_name, names, profile, lifetime, key_type)
     losses = _dropped_attributes(cert_path, certificate, authority) if cert_path.exists() else []
-    write_pair(cert_path, (certificate, *authority.intermediates), key_path, pki.key_pem(key), of_folder=True)
+    write_pair(cert_path, (certificate, *authority.intermediates), key_path, key, of_folder=True)
     for loss in losses:
         warn(f"{cert_path}: {loss}")
     show_one(
         output, {"certificate": str(cert_path), "key": str(key_path), **_certificate_fields(certificate)}
     )
+
+
+def issue_certificate(
+    authority: Authority,
+    common_name: str,
+    names: Sequence[str],
+    profile: str,
+    lifetime: timedelta,
+    key_type: str = KEY_KINDS[0],
+) -> tuple[x509.Certificate, bytes]:
+    """Returns a new certificate, and its key in PEM. Raises CommandFailed."""
+    try:
+        wanted = tuple(dict.fromkeys(pki.alternative_name(text) for text in names))
+        request = pki.CertificateRequest(pki.subject_name(common_name), wanted, profile, lifetime)
+        key = pki.make_key(key_type)
+        return pki.issue(request, key, authority, datetime.now(UTC)), pki.key_pem(key)
+    except pki.PkiError as error:
+        raise CommandFailed(str(error), "see `rivven tls issue --help`", Exit.USAGE) from None
 
 
 @click.command("renew")

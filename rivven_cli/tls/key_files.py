@@ -68,7 +68,7 @@ def read_authority(
 def read_certificate(path: Path) -> x509.Certificate:
     """The first certificate of a PEM file."""
     try:
-        return _force_parsing(x509.load_pem_x509_certificate(_read_file(path)))
+        return _force_parsing(x509.load_pem_x509_certificate(read_file(path)))
     except _DAMAGED:
         raise CommandFailed(f"{path}: holds no PEM certificate that can be read", "", Exit.CONFIG) from None
 
@@ -76,7 +76,7 @@ def read_certificate(path: Path) -> x509.Certificate:
 def read_intermediates(path: Path) -> list[x509.Certificate]:
     """The certificates of a PEM file after the first."""
     try:
-        return [_force_parsing(each) for each in x509.load_pem_x509_certificates(_read_file(path))[1:]]
+        return [_force_parsing(each) for each in x509.load_pem_x509_certificates(read_file(path))[1:]]
     except _DAMAGED:
         raise CommandFailed(f"{path}: holds a damaged certificate", "", Exit.CONFIG) from None
 
@@ -89,7 +89,7 @@ def _force_parsing(certificate: x509.Certificate) -> x509.Certificate:
 
 def refuse_combined_pem(cert_path: Path) -> None:
     """Refuse a certificate's file that also holds a key, which replacing it would lose."""
-    if b"PRIVATE KEY-----" in _read_file(cert_path):
+    if b"PRIVATE KEY-----" in read_file(cert_path):
         raise CommandFailed(
             f"{cert_path} also holds a private key", "give the key a file of its own", Exit.CONFIG
         )
@@ -97,7 +97,7 @@ def refuse_combined_pem(cert_path: Path) -> None:
 
 def open_key(key_path: Path, cert_path: Path, passphrase_file: Path | None) -> str | None:
     """Check that a key is the certificate's, before it is replaced. Returns its passphrase, if it has one."""
-    pem = _read_file(key_path, "name the key with --key, or leave it as it is with --keep-key")
+    pem = read_file(key_path, "name the key with --key, or leave it as it is with --keep-key")
     if passphrase_file is not None and not pki.is_encrypted(pem):
         raise CommandFailed(f"{key_path} has no passphrase", "", Exit.CONFIG)
     passphrase = None
@@ -147,10 +147,10 @@ def write_pair(
     chain, waiting = pki.certificate_pem(*certificates), _staging_path(cert_path)
     try:
         make_ignored_directory(cert_path.parent)
-        old_key = _read_file(key_path) if key_path.exists() else None
+        old_key = read_file(key_path) if key_path.exists() else None
         mode = key_path.stat().st_mode if old_key is not None else 0
         # The certificates of interrupted attempts stay, because the present key may belong to one of them.
-        earlier = _read_file(waiting) if waiting.exists() else b""
+        earlier = read_file(waiting) if waiting.exists() else b""
         write_for_service(waiting, pki.certificate_pem(certificates[0]) + earlier, public=True)
         try:
             write_for_service(key_path, key, of_folder=of_folder)
@@ -192,7 +192,7 @@ def _write_error(error: OSError, path: Path) -> CommandFailed:
     return CommandFailed(f"{culprit}: {why_failed(error)}", "", Exit.FAILED)
 
 
-def _read_file(path: Path, hint_if_missing: str = "") -> bytes:
+def read_file(path: Path, hint_if_missing: str = "") -> bytes:
     from rivven.core.private_files import PrivateFileError, read_bounded
 
     try:

@@ -442,6 +442,8 @@ def test_console_can_be_switched_off(tmp_path):
     with ShippedBroker(tmp_path, extra={"admin": {"bind": "127.0.0.1:0", "console": False}}) as broker:
         web = web_of(broker)
         assert web.get("/console/").status == web.post("/console/session", None).status == 404
+        assert "admin.console" in web.get("/console").json["detail"]
+        assert "admin.console" not in web.get("/consoles").json["detail"]
 
 
 def test_console_without_tls_treats_every_visitor_as_anonymous(tmp_path):

@@ -1,6 +1,7 @@
 """Stands in for `systemctl` in a sandbox: it runs the installed unit's commands as its user, confined.
 
-The journal is the file /run/journal. Run it as a script, with `enable --now`, `restart`, `reload` or `stop`.
+The journal is the file /run/journal. Run it as a script, with `enable`, `start`, `restart`, `reload` or
+`stop`, and the options `--now` and `--no-block`.
 """
 
 from __future__ import annotations
@@ -16,10 +17,11 @@ import sys
 import time
 from pathlib import Path
 
-MAIN_PID, NOTIFY = Path("/run/main-pid"), "\0notify"
+MAIN_PID, NOTIFY = Path("/run/main-pid"), f"notify-{os.getpid()}"
 
 
-def main(verb):
+def main(words):
+    verb = next(word for word in words if not word.startswith("-"))
     confinement = runpy.run_path(str(Path(__file__).with_name("confinement.py")))
     unit = Path("/etc/systemd/system/rivven.service").read_text()
 
@@ -35,12 +37,14 @@ def main(verb):
         pid = MAIN_PID.read_text() if MAIN_PID.exists() else ""
         return subprocess.Popen(
             shlex.split(value(key).removeprefix("-").replace("$MAINPID", pid)),
-            env=os.environ | {"JOURNAL_STREAM": stream, "NOTIFY_SOCKET": "@notify", "HOME": user.pw_dir},
+            env=os.environ | {"JOURNAL_STREAM": stream, "NOTIFY_SOCKET": f"@{NOTIFY}", "HOME": user.pw_dir},
             stdin=subprocess.DEVNULL, stdout=journal, stderr=journal, cwd="/", start_new_session=True,
             user=user.pw_uid, group=user.pw_gid, extra_groups=[], umask=int(value("UMask"), 8),
             preexec_fn=lambda: confinement["confine"](unit),
         )  # fmt: skip
 
+    if verb == "enable" and "--now" not in words:
+        return 0
     if verb == "reload":
         return spawn("ExecReload").wait(90)
     stop()
@@ -51,12 +55,15 @@ def main(verb):
             folder.mkdir(0o700)
             os.chown(folder, user.pw_uid, user.pw_gid)
     spawn("ExecStartPre").wait(90)
+    if "--no-block" in words:
+        MAIN_PID.write_text(str(spawn("ExecStart").pid))
+        return 0
     return start(lambda: spawn("ExecStart"))
 
 
 def start(spawn):
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notices:
-        notices.bind(NOTIFY)
+        notices.bind(f"\0{NOTIFY}")
         notices.settimeout(0.1)
         service = spawn()
         for _ in range(1200):
@@ -81,4 +88,4 @@ def stop():
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1]))
+    sys.exit(main(sys.argv[1:]))

@@ -1,39 +1,28 @@
-"""Root follows the install pages word for word, in a sandbox with its own users, /etc and network.
-
-This installation stands in for the one that pip would make, and `systemctl.py` for systemd.
-"""
+"""Root sets a node up by hand, as the manual says, in the sandbox of `root_sandbox.py`."""
 
 from __future__ import annotations
-
-import os
-import re
-import subprocess
-import sys
-from pathlib import Path
 
 import pytest
 
 from tests.architecture.source import ROOT
-from tests.deployment.programs import required
+from tests.deployment.root_sandbox import as_root, install_lines, needs_root
 from tests.dev.runbook import blocks
-from tests.shipped.command import RIVVEN
+from tests.dev.transcript import strip_output
 
 pytestmark = [
     pytest.mark.nightly,
     pytest.mark.timeout(600),
-    pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="it takes root on Linux"),
+    needs_root,
 ]
-
-SYSTEMCTL = Path(__file__).with_name("systemctl.py")
 
 
 def typed(page, heading, number=0):
-    return blocks(ROOT / "docs" / page, heading)[number][1]
+    return strip_output(blocks(ROOT / "docs" / page, heading)[number][1])
 
 
 def pages():
     """The foreground broker of the first page is stopped once it is ready, as its reader would do."""
-    command = re.sub(r"^.*(-m venv|pip install).*\n", "", typed("start/install.md", "As root"), flags=re.M)
+    command = install_lines()
     *prepare, serve = typed("start/install.md", "On a server").splitlines()
     tried = (
         f"{serve} --ready-file ready & until [ -e ready ]; do kill -0 $!; sleep 0.1; done; kill $!; wait $!"
@@ -42,67 +31,6 @@ def pages():
     return "\n".join(
         [command, "umask 077", certificates, *prepare, tried, typed("operate/operations.md", "Under systemd")]
     )
-
-
-def as_root(directory, script):
-    """Returns what was printed, and the journal."""
-    required("systemd-analyze")
-    own = {
-        name: directory / name.strip("/").replace("/", "-")
-        for name in ("/etc", "/var/lib", "/opt", "/usr/local/bin", "/run", "/srv")
-    }
-    for folder in (*own.values(), own["/etc"] / "systemd/system", own["/opt"] / "rivven/bin"):
-        folder.mkdir(parents=True)
-    for folder in directory.rglob("*"):
-        folder.chmod(0o755)
-    own["/srv"].chmod(0o700)
-    files = {
-        own["/etc"] / "passwd": "root:x:0:0::/srv:/bin/sh\n",
-        own["/etc"] / "group": "root:x:0:\n",
-        own["/etc"] / "hosts": "127.0.0.1 localhost broker.example.com\n",
-        own["/opt"] / "systemctl": f'#!/bin/sh\nexec {sys.executable} -P {SYSTEMCTL} "$@"\n',
-    }
-    for path, text in files.items():
-        path.write_text(text)
-        path.chmod(0o755)
-    (own["/opt"] / "rivven/bin/rivven").symlink_to(RIVVEN)
-    words = [required("bwrap"), "--die-with-parent", "--new-session", "--unshare-net", "--unshare-pid"]
-    words += ["--dev", "/dev", "--proc", "/proc", "--perms", "1777", "--tmpfs", "/tmp", "--dir", "/var"]
-    for path in ("/usr", "/bin", "/sbin", "/lib", "/lib64"):
-        words += ["--ro-bind-try", path, path]
-    for name, folder in own.items():
-        words += ["--bind", folder, name]
-    for path in sorted(
-        {sys.base_prefix, sys.prefix, str(ROOT), *filter(os.path.isdir, filter(os.path.isabs, sys.path))}
-    ):
-        if not Path(path).is_relative_to("/usr"):  # It is there already, and would hide our /usr/local/bin.
-            words += ["--dir", os.path.dirname(path), "--ro-bind", path, path]
-    for python in Path("/usr/local/bin").glob("python3*"):  # Python's own images have it there.
-        words += ["--ro-bind", python, python]
-    environment = {"PATH": "/opt:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME": "/srv"}
-    environment |= {"RIVVEN_LISTENERS__0__BIND": "127.0.0.1:9093", "RIVVEN_ADMIN__BIND": "127.0.0.1:9094"}
-    words += [
-        "--ro-bind-try",
-        "/etc/ld.so.cache",
-        "/etc/ld.so.cache",
-        "--chdir",
-        "/srv",
-        "sh",
-        "-exc",
-        script,
-    ]
-    done = subprocess.run(
-        words,
-        env=environment,
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        timeout=500,
-        check=False,
-    )
-    journal = path.read_text() if (path := own["/run"] / "journal").exists() else ""
-    assert done.returncode == 0, f"{done.stdout[-2000:]}\n{done.stderr[-3000:]}\n{journal[-3000:]}"
-    return done.stdout, journal
 
 
 def fails(line):

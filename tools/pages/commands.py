@@ -19,6 +19,7 @@ GUIDES: Final = {
     "group": "use/consumer-groups.md",
     "query": "use/query.md",
     "schema": "use/schemas.md",
+    "setup": "start/production.md",
     "profile": "reference/cli.md#where-commands-connect",
     "config": "reference/configuration.md",
     "apply": "operate/apply.md",

@@ -72,9 +72,13 @@ def build_application(
     app = Router(rows, dispatch, admit, answered)
     document.describe(rows, version)
     probes = [row.path for row in rows if isinstance(row.permission, Open)]
-    return Hygiene(
-        app if build_console is None else LateMount(app, CONSOLE_ROOT, build_console), names, probes
-    )
+    return Hygiene(LateMount(app, CONSOLE_ROOT, build_console or (lambda: _refuse_console)), names, probes)
+
+
+async def _refuse_console(scope: Scope, receive: Receive, send: Send) -> None:
+    """The ASGI application in place of a console that is off."""
+    detail = "the console is off; to serve it, set admin.console to true and restart the broker"
+    await problem_response(Problem(404, detail, code=ProblemCode.NO_SUCH_ROUTE))(scope, receive, send)
 
 
 class Router:

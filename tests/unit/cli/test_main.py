@@ -145,6 +145,7 @@ def test_cli_without_any_profile_explains_how_to_create_one(capsys: pytest.Captu
     assert code == Exit.CONFIG
     assert "no server to connect to" in lines[0]
     assert "rivven server --dev" in lines[1]
+    assert "rivven profile create" in lines[1]
 
 
 def test_cli_reports_an_unreachable_server_without_waiting_for_its_timeout(

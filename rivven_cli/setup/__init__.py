@@ -1,0 +1,1 @@
+"""`rivven setup`: writes the files that the nodes of a new deployment need."""

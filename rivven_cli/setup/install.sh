@@ -1,0 +1,70 @@
+#!/bin/sh
+# Installs this folder as the service `rivven`, and starts it. It replaces no file. Run it as root on the node's host:
+#
+#     sh install.sh [PATH]     PATH is the installed command, /opt/rivven/bin/rivven by default.
+set -eu
+umask 077
+
+rivven=${1:-/opt/rivven/bin/rivven}
+folder=$(cd -- "$(dirname -- "$0")" && pwd)
+unit=/etc/systemd/system/rivven.service
+cd /
+
+fail() {
+    printf 'install.sh: %s\n  hint: %s\n' "$1" "$2" >&2
+    exit 1
+}
+
+as_service() {
+    setpriv --reuid rivven --regid rivven --clear-groups env -i PATH="$PATH" "$@"
+}
+
+[ "$(id -u)" = 0 ] || fail "only root can install a service" "run it with sudo"
+for program in systemctl useradd setpriv; do
+    command -v "$program" >/dev/null || fail "$program was not found" "use a Linux host with systemd, and root's PATH"
+done
+case $rivven in
+    /home/* | /root/* | /tmp/* | /var/tmp/*)
+        fail "the unit hides the directory of $rivven from the service" "install the package in /opt/rivven" ;;
+    [!/]* | *[!A-Za-z0-9/._-]*)
+        fail "$rivven is not an absolute path of letters, digits and . _ -" "install the package in /opt/rivven" ;;
+esac
+[ -x "$rivven" ] || fail "$rivven was not found" "install the package there, or run: sh $0 PATH_OF_THE_COMMAND"
+for path in /etc/rivven "$unit"; do
+    if [ -e "$path" ] || [ -L "$path" ]; then
+        fail "$path already exists, so nothing was changed" "if this node is installed, run: systemctl start rivven"
+    fi
+done
+# The new configuration would encrypt another broker's data, which cannot be undone. An empty volume is fine.
+for path in /var/lib/rivven /var/lib/rivven/data /var/lib/rivven-keys; do
+    if [ -d "$path" ] && [ -n "$(find "$path/" -mindepth 1 -maxdepth 1 ! -name lost+found ! -name data)" ]; then
+        fail "$path is not empty, so nothing was changed" "this script installs only a new node: move those files away"
+    fi
+done
+
+id rivven >/dev/null 2>&1 || useradd --system --user-group --home-dir /var/lib/rivven --shell /usr/sbin/nologin rivven
+install -d -m 700 -o rivven -g rivven /var/lib/rivven /var/lib/rivven/data /var/lib/rivven-keys
+
+mkdir /etc/rivven
+# After a failure, this script must be able to run again.
+trap 'rm -rf /etc/rivven "$unit"' EXIT
+trap 'exit 1' HUP INT TERM
+cp -R "$folder/etc/." /etc/rivven
+chown -R rivven:rivven /etc/rivven
+chmod 755 /etc/rivven
+as_service "$rivven" config check /etc/rivven/rivven.yaml >/dev/null ||
+    fail "the check as the user rivven failed, so the service was not installed" "fix the error above, and run this again"
+sed "s,/opt/rivven/bin/rivven,$rivven," "$folder/rivven.service" >"$unit"
+chmod 644 "$unit"
+systemctl --quiet enable rivven
+trap - EXIT
+
+if grep -q '^cluster:' /etc/rivven/rivven.yaml; then
+    # A new node waits for the others, which may not be installed yet.
+    systemctl --no-block start rivven
+    echo "The service rivven is installed. It serves clients once all nodes have started."
+else
+    systemctl start rivven ||
+        fail "the service is installed, but did not start" "see journalctl -u rivven, and then run: systemctl start rivven"
+    echo "The service rivven is installed and running."
+fi
