@@ -44,6 +44,7 @@ nav:
       - start/first-clients.md
       - start/tour.md
       - start/containers.md
+      - start/production.md
       - start/install.md
       - start/coming-from-kafka.md
       - start/move-from-kafka.md
@@ -167,6 +168,8 @@ nav:
       - reference/data-rules.md
       - reference/deleting-topics.md
       - reference/restoring-files.md
+      - reference/setup.md
+      - reference/packages.md
       - reference/restart-check.md
       - reference/cluster-status.md
       - reference/transforms.md

@@ -1,4 +1,4 @@
-"""Fails unless docs/start/install.md names exactly the locked packages that lack a wheel somewhere.
+"""Fails unless docs/reference/packages.md names exactly the locked packages that lack a wheel somewhere.
 
 `make lock` runs it. It needs uv and the package index.
 """
@@ -12,7 +12,7 @@ from itertools import product
 from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
-PAGE = ROOT / "docs/start/install.md"
+PAGE = ROOT / "docs/reference/packages.md"
 LOCKS = ("requirements/all.lock", "requirements/build.lock", "requirements/engine.lock")
 """What an installation takes. all.lock includes requirements.lock and run.lock."""
 PLATFORMS = {

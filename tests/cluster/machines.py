@@ -31,6 +31,9 @@ GUIDES = {
 }
 """The guide that has each heading."""
 CONFIG = "/etc/rivven/rivven.yaml"
+_SAMPLE = yaml.safe_load((Path(__file__).parents[2] / "config/production.yaml").read_text())
+FROM_SAMPLE = yaml.safe_dump({key: _SAMPLE[key] for key in ("data_dir", "server", "admin")})
+"""What the guide's keys need of the sample. test_production_page.py runs a cluster with all of it."""
 SERVE = f"rivven server --config {CONFIG}"
 JOIN = f"rivven cluster join broker-1.example.com:9393 --config {CONFIG}"
 
@@ -55,13 +58,13 @@ class Site:
         }
         self.processes, self.records = {}, []
         self.profile = directory / "client.properties"
-        file, preparation, _ = section("Found a cluster")
+        file, preparation, _ = section("Create a cluster")
         for node, machine in self.machines.items():
             shutil.copy(self.pki.certificate, machine.etc / "tls/server.crt")
             shutil.copy(self.pki.key, machine.etc / "tls/server.key")
             own = file.replace("id: 1", f"id: {node}").replace("broker-1", f"broker-{node}")
             extra = {"broker": FAST_SETTINGS, "logging": {"format": "human"}}
-            machine.saves(CONFIG, self.adapted(own, node) + yaml.safe_dump(extra))
+            machine.saves(CONFIG, self.adapted(own + FROM_SAMPLE, node) + yaml.safe_dump(extra))
         self.admin = Account("admin", re.search(r"password: +(\S+)", self.types(preparation))[1])
         servers = ",".join(f"127.0.0.1:{ports['9093']}" for ports in self.ports.values())
         self.connection = Connection(servers, self.pki.ca, self.admin)
@@ -167,7 +170,7 @@ class Site:
 
     def found(self):
         """Three nodes, with records in the topic `orders`."""
-        self.types(section("Found a cluster")[-1])
+        self.types(section("Create a cluster")[-1])
         self.types("rivven cluster status --wait\nrivven topic create orders --partitions 4")
         self.write()
 

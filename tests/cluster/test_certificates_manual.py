@@ -87,7 +87,7 @@ def test_node_certificates_are_issued_renewed_and_moved_to_another_authority(tmp
             site.write()
             recover_from_expiry(site, desk)
             former = (desk.directory / "nodes/ca.crt").read_text()
-            for step in section("Rotate the nodes' authority"):
+            for step in section("Rotate the nodes' CA"):
                 types(site, desk, step)
                 site.write()
             types(site, desk, renew)

@@ -45,7 +45,7 @@ def test_every_cluster_runbook_section_with_commands_has_a_test():
 @pytest.mark.nightly
 def test_a_node_is_admitted_and_another_is_drained_and_removed(site):
     site.configure("enrolment: approve")
-    site.types(section("Found a cluster")[-1])
+    site.types(section("Create a cluster")[-1])
     site.types("rivven cluster admit 2 --yes\nrivven cluster admit 3 --yes\nrivven cluster status --wait")
     site.types("rivven topic create orders --partitions 4")
     site.write()
@@ -186,7 +186,7 @@ def wait_until_the_backup_is_outdated(data):
 
 @pytest.mark.nightly
 def test_runbook_gives_a_partition_without_a_leader_the_records_that_are_left(site):
-    site.types(section("Found a cluster")[-1])
+    site.types(section("Create a cluster")[-1])
     site.types(f"{JOIN} # on 4\nrivven cluster status --wait --nodes 4")
     admin = AdminClient(site.connection.librdkafka())
     orders = NewTopic("orders", 1, replica_assignment=[[2, 4]], config={"min.insync.replicas": "1"})

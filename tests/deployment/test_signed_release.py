@@ -12,7 +12,7 @@ from tests.deployment.programs import program, required
 
 pytestmark = pytest.mark.slow
 
-PAGE = (ROOT / "docs/start/install.md").read_text()
+PAGE = (ROOT / "docs/reference/packages.md").read_text()
 RELEASES = (ROOT / "docs/internals/releases.md").read_text()
 [CHECK] = re.findall(r"^    (cosign verify-blob .*\n.*)", PAGE, re.MULTILINE)
 [MAKE_KEY] = re.findall(r"^    (openssl genpkey .*release\.key.*\n.*)", RELEASES, re.MULTILINE)

@@ -17,7 +17,7 @@ PAGES = (
 )
 TEXT = "\n".join((ROOT / page).read_text() for page in PAGES)
 
-CERTIFICATES, OPENSSL = "Certificates", "Certificates, 2"  # test_readme_certificates.py
+CERTIFICATES = "Certificates"  # test_readme_certificates.py
 
 
 def blocks() -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""The README's two recipes for certificates, typed as they stand; a broker serves with what they made."""
+"""The manual's two recipes for certificates, typed as they stand; a broker serves with what they made."""
 
 from __future__ import annotations
 
@@ -14,8 +14,9 @@ from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from rivven.tls.inspection import certificate_facts
+from tests.dev import runbook
 from tests.dev.runbook import Operator
-from tests.dev.snippets import CERTIFICATES, OPENSSL, blocks
+from tests.dev.snippets import CERTIFICATES, ROOT, blocks
 
 pytestmark = pytest.mark.nightly
 
@@ -100,7 +101,8 @@ def needs_openssl() -> None:
 def test_certificates_from_the_documented_openssl_commands_pass_a_strict_handshake(
     operator: Operator,
 ) -> None:
-    operator.types(blocks()[OPENSSL])
+    [(_, recipe)] = runbook.blocks(ROOT / "docs/reference/tls.md", "Certificates with openssl")
+    operator.types(recipe)
     for name in ("ca", "server", "client"):
         [facts] = certificate_facts(operator.directory / f"{name}.crt")
         assert facts.version == 3

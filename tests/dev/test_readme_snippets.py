@@ -17,7 +17,7 @@ from confluent_kafka.admin import AdminClient
 
 from tests.client.other_project import WITHOUT_OUR_PLUGINS
 from tests.dev.configured import ConfiguredServer
-from tests.dev.snippets import CERTIFICATES, OPENSSL, ROOT, TEXT, blocks
+from tests.dev.snippets import CERTIFICATES, ROOT, TEXT, blocks
 from tests.dev.stranger import Stranger
 from tests.interop.programs import JavaPrograms, NodePrograms
 from tests.shipped.dev import DevBroker
@@ -37,7 +37,7 @@ PYTHON = {
     "Python: kafka-python": "hello from kafka-python",
 }
 KCAT, NODE, JAVA, TOOLS = "kcat", "Node.js: kafkajs", "Java", "Kafka's command line tools"
-SERVER, AS_ROOT = "On a server", "As root"  # tests/deployment/test_install_pages.py runs all their lines
+SERVER = "On a server"  # tests/deployment/test_install_pages.py runs all its lines
 RIGHTS = "Users, rights and audit"
 USERS, TOKENS, ROLES, AUDIT, ADMIN_API, QUOTAS = (
     RIGHTS if number == 1 else f"{RIGHTS}, {number}" for number in range(1, 7)
@@ -48,8 +48,8 @@ SWITCHED_ON, KEYS, SHREDDED = ENCRYPTION, f"{ENCRYPTION}, 2", f"{ENCRYPTION}, 3"
 
 def test_every_readme_code_block_is_run_by_a_test() -> None:
     rights = {USERS, TOKENS, ROLES, AUDIT, ADMIN_API, QUOTAS}
-    known = {TARGETS, TWO_READERS, FIXTURE, *PYTHON, KCAT, NODE, JAVA, TOOLS, SERVER, AS_ROOT, *rights}
-    known |= {CERTIFICATES, OPENSSL, SWITCHED_ON, KEYS, SHREDDED}
+    known = {TARGETS, TWO_READERS, FIXTURE, *PYTHON, KCAT, NODE, JAVA, TOOLS, SERVER, *rights}
+    known |= {CERTIFICATES, SWITCHED_ON, KEYS, SHREDDED}
     assert set(blocks()) == known | {WHO_USES, f"{WHO_USES}, 2"}
     fences = re.findall(r"^```", TEXT, re.MULTILINE)
     assert len(fences) == 2 * len(blocks())
