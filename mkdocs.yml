@@ -161,6 +161,10 @@ nav:
       - reference/interop.md
       - reference/tool-rights.md
       - reference/authentication.md
+      - reference/authorization.md
+      - reference/quotas.md
+      - reference/erasure.md
+      - reference/audit.md
       - reference/audit-report.md
       - reference/audit-size.md
       - reference/tls.md

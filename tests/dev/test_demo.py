@@ -72,9 +72,7 @@ def test_demo_sets_up_a_dev_broker_and_keeps_credentials_private_and_out_of_git(
 @pytest.mark.nightly
 def test_commands_and_python_example_of_the_erasure_guide_run_as_written(stranger):
     guide = README.with_name("docs") / "secure/erasure.md"
-    stranger.types("rivven topic create orders")
-    for number in 4711, 4712:
-        stranger.types(f"rivven produce orders '{json.dumps({'customer': {'id': number}})}' --key {number}")
+    stranger.types(re.findall(r"(?ms)^```sh\n(.*?)^```$", guide.read_text())[0])
     lines = "".join(blocks(guide, heading)[0][1] for heading in ("Allow it", "Find and order"))
     assert "1 records, from" in stranger.types(lines)
     stranger.saves("erase.py", blocks(guide, "In Python")[0][1])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shutil
+import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -11,7 +12,9 @@ import pytest
 import yaml
 
 from tests.dev.key_operator import DOCS, GUIDE, MARKER, RUNBOOKS, KeyOperator
-from tests.dev.runbook import Operator, blocks
+from tests.dev.runbook import blocks
+from tests.dev.transcript import parse_steps
+from tests.shipped.broker import RIVVEN
 from tests.shipped.kms import ScriptedKms, environment
 from tests.shipped.plain_texts import PLAIN_TEXTS, leave_plain_texts, offset_metadata, plain_files
 
@@ -35,7 +38,7 @@ def below(heading: str) -> list[tuple[str, str]]:
 
 
 def scripts(heading: str) -> list[str]:
-    return [text for language, text in below(heading) if language == "sh"]
+    return [text for language, text in below(heading) if language in ("sh", "console")]
 
 
 def configuration(heading: str) -> str:
@@ -44,7 +47,7 @@ def configuration(heading: str) -> str:
 
 
 def test_every_code_block_of_the_encryption_guide_is_run_by_a_test() -> None:
-    expected = {FIRST: 4, ROTATE: 5, LOSE: 4, VAULT: 3, RESTORE: 3, SHRED: 5, PASSPHRASE: 4}
+    expected = {FIRST: 4, ROTATE: 5, LOSE: 4, VAULT: 3, RESTORE: 5, SHRED: 6, PASSPHRASE: 4}
     counts = {heading: len(scripts(heading)) for heading in expected}
     assert counts == expected
     pages = "".join(page.read_text() for page in (GUIDE, RUNBOOKS, *(DOCS / name for name in UNTYPED)))
@@ -53,9 +56,9 @@ def test_every_code_block_of_the_encryption_guide_is_run_by_a_test() -> None:
 
 
 @pytest.fixture
-def keeper(tmp_path: Path, certified: Operator) -> Iterator[KeyOperator]:
+def keeper(tmp_path: Path) -> Iterator[KeyOperator]:
     made = KeyOperator(tmp_path)
-    made.prepares(certified)
+    made.prepares()
     yield made
     made.stops()
 
@@ -64,7 +67,6 @@ def keeper(tmp_path: Path, certified: Operator) -> Iterator[KeyOperator]:
 def encrypted(keeper: KeyOperator) -> KeyOperator:
     """A broker with the first runbook's settings, and `customers` with one record."""
     keeper.adds(configuration(FIRST))
-    keeper.types("echo admin.url=https://broker.example.com:9094 >> admin.properties")
     keeper.starts()
     keeper.asks("topic create customers")
     keeper.asks(f"produce customers '{MARKER}'")
@@ -72,7 +74,6 @@ def encrypted(keeper: KeyOperator) -> KeyOperator:
 
 
 def test_encryption_guide_setup_leaves_no_plaintext_of_encrypted_topics_on_disk(keeper: KeyOperator) -> None:
-    keeper.adds("broker:\n  delete.topic.grace.ms: 86400000\n")
     keeper.starts()
     keeper.asks("topic create orders")
     keeper.asks(f"produce orders '{MARKER}'")
@@ -91,7 +92,7 @@ def test_encryption_guide_setup_leaves_no_plaintext_of_encrypted_topics_on_disk(
     refused = keeper.types(init, code=5)
     assert "has keys already" in refused
     keeper.serves(start)
-    assert "orders" in keeper.types(look)
+    assert "in plain" in keeper.types(look)
     assert keeper.topics()["orders"]["plain_segments"] == 1
     assert keeper.files_with(MARKER)
     assert "no encrypted topic has plain data" in keeper.types(rewrite)
@@ -155,16 +156,25 @@ def test_passphrase_runbook_works_as_written(encrypted: KeyOperator) -> None:
 
 def test_encrypted_backup_restore_runbook_works_as_written(encrypted: KeyOperator) -> None:
     encrypted.stops()
-    back_up, put_back, read = scripts(RESTORE)
-    encrypted.types(back_up)
-    encrypted.types(put_back)
+    back_up, back_up_keyring, put_back, put_back_keyring, read = scripts(RESTORE)
+    encrypted.types(back_up + back_up_keyring)
+    places = encrypted.directory / "mounts"
+    for archive in ("data-backup/data.tar", "key-backup/key-store.tar"):
+        with tarfile.open(places / archive) as packed:
+            assert not {Path(name).name for name in packed.getnames()} & {"keyring", "encryption.key"}
+    assert [file.name for file in (places / "keyring-backup").iterdir()] == ["keyring"]
+    assert all(file.stat().st_mode & 0o077 == 0 for file in places.glob("*/*"))
+    assert "exists" in encrypted.types(put_back, code=1), "a restore overwrites no data and no keys"
+    encrypted.loses_data_and_keys()
+    encrypted.types(put_back + put_back_keyring)
     start, consume = read.strip().splitlines()
     encrypted.serves(start)
     assert encrypted.types(consume) == f"{MARKER}\n"
     encrypted.stops()
 
     for missing in ("data-keys/keyring", "data-keys", "data/encryption.key"):
-        encrypted.types("\n".join(put_back.splitlines()[:4]))
+        encrypted.loses_data_and_keys()
+        encrypted.types(put_back + put_back_keyring)
         away = encrypted.directory / missing
         shutil.rmtree(away) if away.is_dir() else away.unlink()
         said = encrypted.types("rivven server --config /etc/rivven/rivven.yaml", code=KEYS_FAILED)
@@ -176,30 +186,31 @@ def test_topic_shredding_runbook_works_as_written(encrypted: KeyOperator) -> Non
     encrypted.asks("topic create applicants")
     encrypted.asks("produce applicants 'forget me'")
     encrypted.stops()
-    keep, put_back, read = scripts(RESTORE)
-    encrypted.types(keep)
+    keep, keep_keyring, put_back, put_back_keyring, read = scripts(RESTORE)
+    encrypted.types(keep + keep_keyring)
     start, consume = read.strip().splitlines()
     encrypted.serves(start)
-    look, shred, certificate, without_rivven, back_up = scripts(SHRED)
+    look, shred, certificate, without_rivven, back_up, back_up_keyring = scripts(SHRED)
     assert "applicants" in encrypted.types(look)
     assert "is shredded: complete" in encrypted.types(shred)
     assert re.search(r"^state: +complete$", encrypted.types(certificate), re.MULTILINE)
     assert "Verified Successfully" in encrypted.types(without_rivven)
     file = encrypted.directory / "erasure-applicants.json"
     file.write_text(file.read_text().replace("complete", "completed"))
-    encrypted.types(certificate.strip().splitlines()[1], code=16)
+    encrypted.types(parse_steps(certificate)[1].command, code=16)
     assert "Failure" in encrypted.types(without_rivven, code=1)
-    encrypted.types(back_up)
+    encrypted.types(back_up + back_up_keyring)
     assert "applicants" not in encrypted.topics()
     encrypted.stops()
 
     # Data from before, keys from after: everything else is there again.
-    encrypted.types(put_back)
+    encrypted.loses_data_and_keys()
+    encrypted.types(put_back + put_back_keyring)
     encrypted.serves(start)
     assert encrypted.types(consume) == f"{MARKER}\n"
-    assert "forget me" not in encrypted.types(
-        "timeout 3 rivven --command-config admin.properties consume applicants --from-beginning || true"
-    )
+    # By its path, because a forked `rivven` would not get the signal of `timeout`.
+    reading = f"timeout 3 {RIVVEN} consume applicants --from-beginning || true"
+    assert "forget me" not in encrypted.types(reading)
 
 
 @pytest.fixture
@@ -214,7 +225,6 @@ def test_lost_kms_runbook_works_as_written(keeper: KeyOperator, kms: ScriptedKms
         "RIVVEN_STORAGE__ENCRYPTION__PROVIDER_TIMEOUT_SECS": "1",
     }
     keeper.adds(configuration(LOSE))
-    keeper.types("echo admin.url=https://broker.example.com:9094 >> admin.properties")
     keeper.starts()
     keeper.asks("topic create customers")
     keeper.asks(f"produce customers '{MARKER}'")
@@ -222,7 +232,7 @@ def test_lost_kms_runbook_works_as_written(keeper: KeyOperator, kms: ScriptedKms
     kms.stop()
     assert MARKER in keeper.types(running)
     keeper.asks("topic create late")
-    hurried = "rivven --timeout 2 --command-config admin.properties"
+    hurried = "rivven --timeout 2"
     for refused in ("produce late x", "keys rotate"):
         keeper.types(f"{hurried} {refused} && exit 1 || true")
     keeper.stops()

@@ -7,8 +7,9 @@ import yaml
 
 from rivven_cli.exit_codes import Exit
 from tests.conformance.key_sites import running_openbao
-from tests.dev.key_operator import DOCS, GUIDE, MARKER, RUNBOOKS, KeyOperator
+from tests.dev.key_operator import DOCS, GUIDE, MARKER, RUNBOOKS, KeyOperator, scripts_below
 from tests.dev.runbook import blocks
+from tests.dev.transcript import strip_output
 
 pytestmark = pytest.mark.nightly
 
@@ -27,13 +28,12 @@ def bao(tmp_path):
 
 
 @pytest.fixture
-def keeper(tmp_path, certified, bao):
+def keeper(tmp_path, bao):
     made = KeyOperator(tmp_path / "operator")
-    made.prepares(certified)
+    made.prepares()
     made.environment |= {"BAO_ADDR": bao.url, "BAO_TOKEN": bao.root_token, "HOME": str(made.directory)}
     made.environment["PATH"] += f"{os.pathsep}{bao.program.parent}"
     made.saves("/etc/rivven/vault-token", bao.token("rivven-operator")).chmod(0o600)
-    made.types("echo admin.url=https://broker.example.com:9094 >> admin.properties")
     yield made
     made.stops()
 
@@ -61,15 +61,17 @@ def test_lost_vault_key_runbook_works_as_written(keeper, bao):
 
 def test_runbooks_for_rotation_backup_and_shredding_work_with_vault(keeper, bao):
     begin(keeper, bao, RUNBOOKS, LOSE)
-    for script in of_kind("sh", RUNBOOKS, "Runbook: rotate keys"):
-        keeper.types(script)
+    for script in scripts_below(RUNBOOKS, "Runbook: rotate keys"):
+        keeper.types(strip_output(script))  # The page shows a keyring's output.
     keeper.stops()
-    back_up, put_back, _ = of_kind("sh", RUNBOOKS, "Runbook: restore a backup")
+    back_up, _, put_back, _, _ = scripts_below(RUNBOOKS, "Runbook: restore a backup")
     keeper.types(back_up)
     keeper.starts()
-    for script in of_kind("sh", RUNBOOKS, "Runbook: shred for a GDPR request"):
+    *shredding, _keyring_only = scripts_below(RUNBOOKS, "Runbook: shred for a GDPR request")
+    for script in shredding:
         keeper.types(script)
     keeper.stops()
+    keeper.loses_data_and_keys()
     keeper.types(put_back)
     keeper.restarts_and_reads()
     assert "the key store has no keys of it" in keeper.topics()["applicants"]["problem"]

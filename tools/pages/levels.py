@@ -36,7 +36,7 @@ FEATURES: Final = (
         "[transactions](../use/transactions.md)",
         "`TRANSACTIONAL_ID_AUTHORIZATION_FAILED`, which clients do not retry",
     ),
-    Feature("HOST_RANGES_LEVEL", "[address ranges](../secure/authorisation.md#address-ranges) in ACLs"),
+    Feature("HOST_RANGES_LEVEL", "[address ranges](authorization.md#address-ranges) in ACLs"),
     Feature(
         "SPELLINGS_LEVEL",
         "[revocations](../secure/authentication-runbooks.md#runbook-a-jwt-has-leaked) by a user's name",
@@ -178,7 +178,7 @@ FEATURES: Final = (
     ),
     Feature(
         "COMPRESSED_AUDIT_LEVEL",
-        "[compressed audit files](audit-size.md#after-an-upgrade)",
+        "[compressed audit files](audit-size.md#the-bound)",
         "files stay plain, so that you can [go back](../operate/upgrade.md#go-back)",
     ),
     Feature(

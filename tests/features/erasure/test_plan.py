@@ -21,6 +21,7 @@ from tests.conformance.client import Client, fresh
 from tests.connect.postgres import Postgres
 from tests.connect.shop import Shop
 from tests.dev.runbook import blocks
+from tests.dev.transcript import strip_output
 from tests.features.erasure.desk import desk_in, offsets
 from tests.shipped.registry import confluent_client, record, user_with
 from tests.shipped.tenants import admin_of, make_tenant
@@ -50,7 +51,7 @@ def rivven(desk, capsys, tmp_path, monkeypatch):
 def follow_guide(rivven, block, name, own_name):
     """Types the lines of a block, and returns what the commands printed."""
     printed = ""
-    for line in block.replace(name, own_name).splitlines():
+    for line in strip_output(block).replace(name, own_name).splitlines():
         if line.startswith("rivven "):
             printed += rivven(line.removeprefix("rivven "))
         else:
