@@ -139,4 +139,4 @@ def check_restart(session: CliSession, output: str) -> None:
         show_one(output, {"nodes": nodes})
     if objecting := [str(node["id"]) for node in nodes if blocks_restart(node)]:
         reason = f"do not restart node{'s' if objecting[1:] else ''} {', '.join(objecting)}"
-        raise CommandFailed(reason, "mend what is named above while the broker runs", Exit.CLUSTER)
+        raise CommandFailed(reason, "fix what is named above while the broker runs", Exit.CLUSTER)

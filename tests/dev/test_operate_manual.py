@@ -119,8 +119,8 @@ def test_encrypted_backup_keeps_its_three_parts_apart_and_restores_the_broker(tm
         [script] = section("operate/backup.md", heading)
         operator.types(script.replace("/mnt", str(mounts)))
 
-    def find_archives_with(name):
-        found = []
+    def find_places_with(name):
+        found = [path.parent.name for path in mounts.glob(f"*/{name}")]
         for path in mounts.glob("*/*.tar"):
             with tarfile.open(path) as archive:
                 found += [path.parent.name for member in archive.getnames() if Path(member).name == name]
@@ -130,9 +130,9 @@ def test_encrypted_backup_keeps_its_three_parts_apart_and_restores_the_broker(tm
         Terminal(broker)("topic create customers --partitions 1")
         Terminal(broker)("produce customers Ann")
     follows("Back up an encrypted broker")
-    assert find_archives_with("metadata.journal") == ["data-backup"]
-    assert find_archives_with("encryption.key") == find_archives_with("rivven.yaml") == ["key-backup"]
-    assert find_archives_with("keyring") == ["keyring-backup"]
+    assert find_places_with("metadata.journal") == ["data-backup"]
+    assert find_places_with("encryption.key") == find_places_with("rivven.yaml") == ["key-backup"]
+    assert find_places_with("keyring") == ["keyring-backup"]
     for directory in (operator.data, keys, operator.etc):
         shutil.rmtree(directory)
     follows("Restore an encrypted broker")
