@@ -24,7 +24,7 @@ REQUEST_PATH = (
     "rivven.features.caches.index",
     *(
         f"rivven.features.data_rules.{name}"
-        for name in ("enforcer", "pii_findings", "jobs", "plans", "reports")
+        for name in ("enforcer", "pii_findings", "rule_engine_jobs", "plan_builder", "outcome_counts")
     ),
     "rivven.features.data_rules.topic_rules",
     *(f"rivven.features.tenants.{name}" for name in ("jwt", "logins", "token_exchange")),

@@ -34,7 +34,7 @@ PURE = (
     "rivven.features.tenants.signing_keys",
     "rivven.features.tenants.usage.cpu_shares",
     "rivven.machine.state_machine",
-    "rivven.cluster.metadata*",
+    "rivven.cluster.metadata",
     "!rivven.cluster.metadata.service",  # drives the machine
     "!rivven.cluster.metadata.tenants.realm_view",  # the same service, as one realm sees it
     "!rivven.cluster.metadata.read_barrier",  # waits for that service
