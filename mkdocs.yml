@@ -161,6 +161,7 @@ nav:
       - reference/interop.md
       - reference/tool-rights.md
       - reference/authentication.md
+      - reference/users-and-tokens.md
       - reference/authorization.md
       - reference/quotas.md
       - reference/erasure.md

@@ -56,7 +56,7 @@ class Load:
     nodes: int = 1
     rounds: int = 5
     headline: tuple[str, ...] = ()
-    """The figures that the README shows."""
+    """The figures that the results show under "What users run"."""
     traffic: Traffic | None = None
     """That of a live load."""
     on_other_python: bool = False

@@ -38,6 +38,12 @@ MACHINE = (
 FIGURE_NAMES = {"rate": "speed", "cost": "processor time", "p50": "delay", "p99": "delay"}
 SHARES_SHOWN = {LIBRARIES: 4, WITH_CALLEES: 10, ALONE: 6}
 FAST_PATH_APIS = ("Produce", "Fetch")
+IN_THE_README = {
+    "live-100x5000": ("p50", "p99", "cost"),
+    "replicas-live-100x1000": ("p50",),
+    "java-default-produce": ("rate",),
+}
+"""The figures of each load that the README shows."""
 BETTER = "better is"
 CLOUD = "on a model of a cloud volume"
 CLOUD_PLAIN, CLOUD_SIDE = "Rivven, no sync", "Rivven, synced on the model"
@@ -82,7 +88,7 @@ def write(report: Report, root: Path) -> None:
     report = read(root)  # The pages show the rounded figures, so that writing them again changes nothing.
     _, kept = (root / RESULTS).read_text().split(KEPT)
     before, after = FIGURES.split((root / README).read_text())
-    (root / README).write_text("\n\n".join([before.rstrip("\n"), *_summary(report), after]))
+    (root / README).write_text("\n\n".join([before.rstrip("\n"), *_headlines(report), after]))
     (root / RESULTS).write_text(f"{document(report)}\n{KEPT}{kept}")
     (root / PLOT).unlink(missing_ok=True)
     if curves := _curves(_found(report)):
@@ -128,6 +134,7 @@ def document(report: Report) -> str:
         said = "The clients are {client}, and the Java client of {kafka}. Rivven's TLS ran on `{tls engine}`."
         parts.append(said.format_map(report.machine))
     groups = {
+        "in short": _headlines(report),
         "what users run": _summary(report) + ["![Delay against rate](delay.svg)"] * bool(_curves(found)),
         "targets": _targets(found) + _partitions(report),
         "beside Kafka without syncs": _ratios(found, KAFKA),
@@ -170,21 +177,57 @@ def _title(load: Load, figure: str) -> str:
     return f"{load.title}: {FIGURE_NAMES[figure]}, {load.unit_of(figure)}"
 
 
-def _summary(report: Report) -> list[str]:
-    """The figures of the README."""
+def _headlines(report: Report) -> list[str]:
+    """The figures of the README, and the worst result of the whole run."""
     parts = []
     if report.incomplete:
         parts.append(
             f"**This run is incomplete.** It lacks all or a part of `{' '.join(report.incomplete)}`."
         )
+    found = [(load, each) for load, each in _found(report) if KAFKA in each.samples]
+    if not found:
+        return parts
+    rows = [_row(load, each, figure) for load, each in found for figure in IN_THE_README.get(load.name, ())]
+    legend = [
+        "In brackets is Rivven's figure divided by Kafka's. It is bold where Rivven is worse.",
+        *_worst_loss(found),
+        "The figures are of {kafka}, and of Rivven on Python {python}.".format_map(report.machine),
+    ]
+    parts += [table(["work", BETTER, *map(_label, USUAL)], rows)] if rows else []
+    return [*parts, "\n".join(legend)]
+
+
+def _worst_loss(found: Found) -> Iterator[str]:
+    """Yields a sentence about the figure in which Rivven is furthest behind a Kafka without syncs."""
+    losses = [
+        (1 / ratio if figure == "rate" else ratio, load, each, side, figure)
+        for load, each in found
+        for side in each.samples
+        if side.startswith(RIVVEN)
+        for figure in load.figures
+        if is_worse(figure, ratio := each.ratio(side, KAFKA, figure))
+    ]
+    if losses:
+        factor, load, each, side, figure = max(losses, key=lambda loss: loss[0])
+        ours, theirs = (_figure(load, each, who, figure) for who in (side, KAFKA))
+        yield (
+            f"The worst loss of the whole run is by a factor of {factor:.2f}, in *{_title(load, figure)}*."
+            f" There, *{_label(side)}* has {ours}, and Kafka has {theirs}."
+        )
+
+
+def _row(load: Load, each: Comparison, figure: str) -> list[str]:
+    better = "higher" if figure == "rate" else "lower"
+    return [_title(load, figure), better, *(_cell(load, each, side, figure) for side in USUAL)]
+
+
+def _summary(report: Report) -> list[str]:
+    """The figures of the loads that users run."""
+    parts = []
     found = [(load, each) for load, each in _found(report) if load.headline and KAFKA in each.samples]
     for title, live in (("live load", True), ("large batches", False)):
         rows = [
-            [
-                _title(load, figure),
-                "higher" if figure == "rate" else "lower",
-                *(_cell(load, each, side, figure) for side in USUAL),
-            ]
+            _row(load, each, figure)
             for load, each in found
             if bool(load.traffic) == live
             for figure in load.headline
@@ -192,12 +235,7 @@ def _summary(report: Report) -> list[str]:
         parts += [table([title, BETTER, *map(_label, USUAL)], rows)] if rows else []
     sentences = list(_sentences(report))
     if found:
-        legend = [
-            "In brackets is Rivven's figure divided by Kafka's. It is bold where Rivven is worse."
-            " Syncs do not concern a fetch, so each is measured once.",
-            "The figures are of {kafka}, and of Rivven on Python {python}.".format_map(report.machine),
-        ]
-        sentences = legend + sentences
+        sentences.insert(0, "Syncs do not concern a fetch, so each is measured once.")
     return parts + ["\n".join(sentences)] * bool(sentences) + _cloud(report)
 
 

@@ -16,6 +16,7 @@ from tests.dev.runbook import blocks
 from tests.dev.stranger import Stranger
 
 README = Path(__file__).parents[2] / "README.md"
+TOUR = README.with_name("docs") / "start/tour.md"
 
 
 def untracked(directory):
@@ -49,7 +50,7 @@ def test_demo_sets_up_a_dev_broker_and_keeps_credentials_private_and_out_of_git(
     assert [billing, analyst] == [line for line in session.splitlines() if not line.startswith("$")]
     assert "4111" in billing and "4111" not in analyst
 
-    _, asked = blocks(README, "Erase one person, and show who uses what")[-1]
+    _, asked = blocks(TOUR, "Erase one person, and show who uses what")[-1]
     report = stranger.types(asked)
     assert re.search(r"demo-orders +user:demo-billing +0 +\d+ +demo-cards", report)
     assert "user:demo-analyst" in (dev.directory / "report.html").read_text()
@@ -62,7 +63,7 @@ def test_demo_sets_up_a_dev_broker_and_keeps_credentials_private_and_out_of_git(
     assert [json.loads(line)["shop"] for line in shown[:2]] == ["acme", "zeta"]
     assert shown[-1].split() == ["demo-orders", "0", "50", "200", "150"], "committed, end and lag"
 
-    _, erase = blocks(README, "Erase one person, and show who uses what")[0]
+    _, erase = blocks(TOUR, "Erase one person, and show who uses what")[0]
     assert re.search(r"waiting +22 +demo-clicks +GDPR-1", stranger.types(erase))
 
     assert [(dev.directory / file).stat().st_mode & 0o777 for file in files.values()] == [0o600] * 4

@@ -28,7 +28,8 @@ pytestmark = pytest.mark.slow
 
 TARGETS = "Rivven"
 TWO_READERS = "One topic, two readers"  # test_demo.py
-WHO_USES = "Erase one person, and show who uses what"  # test_demo.py
+CORE = "A user, a token and a denial"
+AFTER_THE_DEMO = "Erase one person, and show who uses what"  # test_demo.py
 FIXTURE = "A real broker in pytest"
 PYTHON = {
     "The Python client": "hello, world",
@@ -38,7 +39,7 @@ PYTHON = {
 }
 KCAT, NODE, JAVA, TOOLS = "kcat", "Node.js: kafkajs", "Java", "Kafka's command line tools"
 SERVER = "On a server"  # tests/deployment/test_install_pages.py runs all its lines
-RIGHTS = "Users, rights and audit"
+RIGHTS = "Users, permissions and audit"
 USERS, TOKENS, ROLES, AUDIT, ADMIN_API, QUOTAS = (
     RIGHTS if number == 1 else f"{RIGHTS}, {number}" for number in range(1, 7)
 )
@@ -50,7 +51,7 @@ def test_every_readme_code_block_is_run_by_a_test() -> None:
     rights = {USERS, TOKENS, ROLES, AUDIT, ADMIN_API, QUOTAS}
     known = {TARGETS, TWO_READERS, FIXTURE, *PYTHON, KCAT, NODE, JAVA, TOOLS, SERVER, *rights}
     known |= {CERTIFICATES, SWITCHED_ON, KEYS, SHREDDED}
-    assert set(blocks()) == known | {WHO_USES, f"{WHO_USES}, 2"}
+    assert set(blocks()) == known | {CORE, AFTER_THE_DEMO, f"{AFTER_THE_DEMO}, 2"}
     fences = re.findall(r"^```", TEXT, re.MULTILINE)
     assert len(fences) == 2 * len(blocks())
 
@@ -66,6 +67,10 @@ def test_readme_begins_with_make_targets_that_exist() -> None:
             ["make", "-n", target], cwd=ROOT, capture_output=True, text=True, timeout=30, check=False
         )
         assert planned.returncode == 0, planned.stderr
+
+
+def test_readme_user_token_and_denial_print_what_the_page_shows(dev: DevBroker) -> None:
+    assert "DENIED: user:shop consume topic:orders" in Stranger(dev).types(blocks()[CORE])
 
 
 def test_readme_pytest_fixture_example_passes(stranger: Stranger) -> None:

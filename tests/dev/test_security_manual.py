@@ -11,10 +11,8 @@ import pytest
 import yaml
 
 from rivven_cli.main import cli
-from tests.dev.stranger import Stranger
 from tests.shipped.broker import RIVVEN
 from tests.shipped.command import execute
-from tests.shipped.dev import DevBroker
 from tests.shipped.pki import make_pki
 
 pytestmark = pytest.mark.nightly
@@ -133,20 +131,6 @@ def test_documented_roles_and_cedar_policies_pass_their_authz_tests(tmp_path: Pa
     assert "shipping reads orders" in rivven("authz", "test", tests, "--policies", policies, "--rbac", roles)
     refused = rivven("authz", "test", tests, "--policies", policies, code=1)
     assert "2 passed, 1 failed" in refused, "the control: it is the role that allows it"
-
-
-def first_script(page: str) -> str:
-    return re.findall(r"^```sh\n(.*?)^```$", (DOCS / "secure" / page).read_text(), re.MULTILINE | re.DOTALL)[
-        0
-    ]
-
-
-def test_security_guide_commands_run_against_a_real_broker(tmp_path: Path) -> None:
-    with DevBroker(tmp_path) as broker:
-        stranger = Stranger(broker)
-        stranger.types(first_script("users.md").replace("passwd orders-app", "passwd orders-app --generate"))
-        assert "payments" in stranger.types("rivven user describe orders-app")
-        stranger.types(first_script("api-tokens.md"))
 
 
 def lines() -> list[tuple[str, str]]:

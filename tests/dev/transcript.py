@@ -49,6 +49,7 @@ VARYING = (
     (r"\d{10,}", r"\d+"),  # Times since the epoch.
     (r"(?=[a-f]*\d)(?=\d*[a-f])[0-9a-f]{8,}", r"[0-9a-f]+"),
     (r"(?=[\w+-]*[a-z])(?=[\w+-]*[A-Z])(?=[\w+-]*\d)[\w+-]{16,}", r"\S+"),
+    (r"(?=[a-z]*\d)[a-z2-7]{16}", r"[a-z2-7]{16}"),  # The id of an API token.
     (DURATION, DURATION),
     (SIZE, SIZE),
     (rf"{NUMBER} ?%", rf"{NUMBER} ?%"),

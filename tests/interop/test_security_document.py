@@ -176,10 +176,11 @@ def test_client_reference_has_a_config_block_for_every_supported_login_and_clien
     ]
     sections = {
         "SCRAM": "SCRAM",
+        "token by SCRAM": "SCRAM",
         "PLAIN": "PLAIN",
-        "token as password": "PLAIN",
+        "token by PLAIN": "PLAIN",
         "token as bearer": "API tokens as bearer tokens",
-        "token by SCRAM": "API tokens as Kafka delegation tokens",
+        "delegation token": "API tokens as Kafka delegation tokens",
         "OAUTHBEARER": "OAUTHBEARER",
         "certificate": "Certificates",
     }
@@ -216,6 +217,9 @@ def test_documented_client_config_block_logs_in_and_produces_a_record(
     fillings = [{"orders-app": USER.user, "<password>": USER.password}]
     if block.section == "PLAIN":
         fillings.append({"orders-app": "token", "<password>": token["token"]})
+    elif block.section == "SCRAM":
+        user = f"rivven-token:{token['info']['id']}"
+        fillings.append({"orders-app": user, "<password>": token["kafka_password"]})
     for number, filling in enumerate(fillings):
         text = filled(
             block.text,

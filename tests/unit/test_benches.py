@@ -125,9 +125,11 @@ def test_benchmark_summary_compares_with_kafka_without_fsync_and_highlights_wors
         in readme
     )
     assert "| produce, Java: speed, MB/s | higher | 200 | 400 (2.00) | 100 (**0.50**) |" in readme
-    assert "records/s, three replicas: processor time, µs/record | lower | 200 | 100 (0.50) |" in readme
+    assert "records/s, three replicas: processor time, µs/record | lower | 200 | 100 (0.50) |" in page
+    assert "5,000 records/s: delay, ms p99 | lower | 6.00 | 3.00 (0.50) | 12.00 (**2.00**) |" in readme
+    assert results.FIGURES.findall(readme)[0].count("\n| ") == 2 + 5, "the head, and five figures"
     assert f"Rivven on Python {platform.python_version()}." in readme
-    assert "Kafka, synced" not in readme and "idles at 81 MB" in readme and "## Limits" in readme
+    assert "Kafka, synced" not in readme and "idles at 81 MB" in page and "## Limits" in readme
     synced = page.partition("## Beside a Kafka that syncs")[2].partition("##")[0]
     assert "| produce, Java: speed, MB/s | Rivven, synced | 100 | 25.00 | 4.00 (" in synced
     assert "| Python 3.13, no sync | 0.50 | 0.50 (0.50 to 0.50) | 0.25 (" in page
@@ -136,13 +138,21 @@ def test_benchmark_summary_compares_with_kafka_without_fsync_and_highlights_wors
     assert {"200", "20,000", "Kafka, no sync: p50", "Rivven, synced: p99"} <= set(drawn.itertext())
 
 
+def test_readme_names_the_worst_loss_also_of_a_load_that_it_does_not_list(root: Path) -> None:
+    report = whole_run()
+    report.comparisons["replicas-produce"].samples[SYNCED] = [Sample(wall=1, broker=2, work=1e4, rate=40)] * 3
+    written(report, root)
+    loss = "factor of 5.00, in *produce, librdkafka, three replicas: speed, MB/s*"
+    assert loss in (root / results.README).read_text()
+
+
 def test_benchmark_ratio_is_the_quotient_of_the_figures_in_its_row(root: Path) -> None:
     report = whole_run()
     samples = report.comparisons["replicas-produce"].samples
     for side, rates in {KAFKA: (40, 64, 90), RIVVEN: (80, 130, 96)}.items():
         samples[side] = [Sample(wall=1, broker=1, work=1, rate=rate) for rate in rates]
     page = written(report, root)
-    assert "| higher | 64.00 | 96.00 (1.50) |" in (root / results.README).read_text()
+    assert "| higher | 64.00 | 96.00 (1.50) |" in page
     assert "| 96.00 | 64.00 | 1.50 (1.07 to 2.03) |" in page
 
 
@@ -208,9 +218,9 @@ def test_benchmark_results_for_cloud_disks_are_marked_as_modelled_and_judged_aga
     page = written(report, root)
     assert_pages_show_the_results(root)
     readme = (root / results.README).read_text()
-    assert "| on a model of a cloud volume | better is | Rivven, no sync | Rivven, synced |" in readme
-    assert "| 1,000 partitions, 5,000 records/s: delay, ms p50 | lower | 5.00 | 6.00 (1.20) |" in readme
-    assert "| 1,000 partitions, 5,000 records/s: device writes/s | lower |  | 800 |" in readme
+    assert "| on a model of a cloud volume | better is | Rivven, no sync | Rivven, synced |" in page
+    assert "| 1,000 partitions, 5,000 records/s: delay, ms p50 | lower | 5.00 | 6.00 (1.20) |" in page
+    assert "| 1,000 partitions, 5,000 records/s: device writes/s | lower |  | 800 |" in page
     assert "| 1.20 | times | <= 1.5 |" in page and "| 3.00 | times | <= 2, **missed** |" in page
     assert not avoided(readme + page) and not long_sentences(page)
 
@@ -240,7 +250,8 @@ def test_saved_benchmark_results_regenerate_the_same_pages_and_can_be_updated_wi
     saved = results.read(root)
     assert written(saved, root) == page
     saved.add("start", "Rivven", "idle memory", 79, "MB", "<= 80")
-    assert "81.00" not in written(saved, root) and "idles at 79 MB" in (root / results.README).read_text()
+    page = written(saved, root)
+    assert "81.00" not in page and "idles at 79 MB" in page
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
