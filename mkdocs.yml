@@ -180,3 +180,8 @@ nav:
       - reference/transforms.md
       - reference/postgres.md
       - reference/python-client.md
+      - reference/work-queue.md
+      - reference/dead-letters.md
+      - reference/django.md
+      - reference/query.md
+      - reference/schema-formats.md

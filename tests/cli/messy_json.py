@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import duckdb
 
-MANUAL = Path(__file__).parents[2] / "docs/use/query.md"
+MANUAL = Path(__file__).parents[2] / "docs/reference/query.md"
 NOON = datetime(2026, 1, 31, 12, tzinfo=UTC)
 
 

@@ -2,7 +2,7 @@
 
 Workers of one group send, consume, commit, abort, are cancelled at any `await` and replaced, and the broker
 is paused and killed. In the end every input has exactly one committed output, and no failure was untyped.
-A program names each new consumer in an empty block first, as docs/use/client.md advises.
+A program names each new consumer in an empty block first, as docs/reference/python-client.md advises.
 The seed fixes each program's choices, but not how threads interleave.
 """
 

@@ -13,6 +13,7 @@ from confluent_kafka import KafkaError, Producer
 
 from rivven.cluster.metadata.nodes import LEVELS
 from rivven.errors import ErrorCode
+from tests.dev.guide import follow_guide
 from tests.dev.runbook import blocks
 from tests.dev.stranger import Stranger
 from tests.shipped.dev import DevBroker
@@ -103,11 +104,9 @@ def test_getting_started_guides_work_in_sequence_on_one_broker(stranger):
 
 
 def follow_schemas(stranger):
-    schema, commands = section("use/schemas.md", "From the command line")
+    schema, _ = section("use/schemas.md", "From the command line")
     stranger.saves("order.avsc", schema)
-    assert '{"id": 7, "item": "tea"}' in stranger.types(commands)
-    printed = [runs(stranger, program) for program in section("use/schemas.md", "In Python")]
-    assert printed == ["{'id': 7, 'item': 'tea'}\n", "order=7 reason=''\n"]
+    follow_guide(stranger, "schemas.md")
 
 
 def follow_masking_pii_and_apply(stranger):
@@ -146,19 +145,14 @@ def follow_tenants(stranger):
 
 
 def follow_client(stranger):
-    reader = Reader(stranger, DOCS / "use/client.md")
-    assert reader.runs_next() == "0 0\nb'customer-7' b'hello'\n"
-    reader.runs_next()
+    follow_guide(stranger, "client.md")
     assert records(stranger, "replies") == [(0, "hello")]
-    assert "committed=1" in reader.runs_next()
-    assert not reader.left
 
 
 def follow_caches(stranger):
-    reader = Reader(stranger, DOCS / "use/caches.md")
-    assert '{"theme": "dark"}' in reader.runs_next()
-    reader.runs_next()
-    assert not reader.left
+    follow_guide(stranger, "caches.md")
+    [program] = section("use/caches.md", "From Python")
+    runs(stranger, program)
 
 
 def follow_payloads(stranger):

@@ -144,6 +144,8 @@ def lines() -> list[tuple[str, str]]:
         ),
         "use/dead-letters.md",
         "use/work-queue.md",
+        "reference/dead-letters.md",
+        "reference/work-queue.md",
     ):
         text = (DOCS / name).read_text()
         for line in re.findall(r"^(?:    |\$ )?(rivven [a-z].*)$", text.replace("\\\n", ""), re.MULTILINE):

@@ -174,7 +174,7 @@ class Manual:
         created = self.rivven("user", "create", user, "--generate", "-o", "json")
         self._user, login = user, f"{user}@{self.broker.realm}" if self._in_a_namespace else user
         self.replaced |= {"USER": login, "PASSWORD": json.loads(created)["password"]}
-        for heading in ("The login", *headings):
+        for heading in ("Authentication", *headings):
             for language, text in self._blocks(heading):
                 if language == "sh":
                     for line in text.splitlines():

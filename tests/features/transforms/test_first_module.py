@@ -12,6 +12,7 @@ from rivven_connect.wasm_guest import Budgets, Guest, GuestFailed, Input
 from tests.architecture.source import ROOT
 from tests.deployment.programs import required, run
 from tests.dev.runbook import blocks
+from tests.dev.transcript import strip_output
 from tests.features.transforms import guests
 from tests.features.transforms.runners import CommittedReader, transform_runner
 from tests.shipped.broker import ShippedBroker
@@ -64,7 +65,7 @@ def test_documented_first_transform_steps_lead_to_a_running_module(tmp_path, req
         (runner_dir / "redact.wasm").write_bytes(
             request.getfixturevalue("redact") if in_go else guests.copy()
         )
-        for line in SET_UP.splitlines():
+        for line in strip_output(SET_UP).splitlines():
             command, _, file = line.partition(" > ")
             done = rivven_as(broker, None, *shlex.split(command)[1:], cwd=runner_dir, check=True)
             if file:
