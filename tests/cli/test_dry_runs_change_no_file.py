@@ -35,7 +35,6 @@ from tests.features.transforms.modules import import_module
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.clocks import WallClock
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.command import RIVVEN
 from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.tenants import admin_of, api_of, make_tenant
 from tests.shipped.waiting import until
@@ -232,6 +231,9 @@ def test_every_destructive_command_has_a_dry_run_with_a_test_case():
 RESTLESS = ("audit", "durable-ends", "log-checkpoint")
 """What changes in a running broker's data directory anyway: the audit trail, and the checkpoints of logs."""
 
+NO_PERIODIC_AUDIT_HEAD = "import rivven.app.auditing\nrivven.app.auditing.PERIOD_SECONDS = 3600"
+"""Otherwise a broker stores its audit trail's head in the metadata every minute, perhaps during a dry run."""
+
 
 class Stage:
     """A broker that has just started, and the folder in which one types. All files below it are watched."""
@@ -353,8 +355,9 @@ def stage(tmp_path_factory):
         "tenants": {"issuer_networks": ["127.0.0.1/32"]},
     }
     folder, settings = tmp_path_factory.mktemp("stage"), {"delete.topic.grace.ms": 3_600_000}
+    made = PlainLoginBroker(folder, settings=settings, extra=extra)
     with (
-        PlainLoginBroker(folder, settings=settings, extra=extra).unharmed() as broker,
+        made.patch(NO_PERIODIC_AUDIT_HEAD).unharmed() as broker,
         Client(broker.connection()),  # It is the session that `session delete` would end.
         socket.socket() as issuer,
     ):
@@ -550,6 +553,8 @@ def clustered(tmp_path_factory):
     """
     cluster = ShippedCluster(tmp_path_factory.mktemp("clustered"))
     cluster.patch(1, f"from rivven.cluster.metadata import nodes\nnodes.LEVELS = (1, {LEVELS[1] - 1})")
+    for node_id in (2, 3):
+        cluster.patch(node_id, NO_PERIODIC_AUDIT_HEAD)
     with cluster:
         cluster.add(4).start()
         cluster.wait_whole()
@@ -558,7 +563,7 @@ def clustered(tmp_path_factory):
         assert cluster[1].stop() == 0
         cluster.until(lambda: cluster.partitions("leaderless")[0].isr_nodes == [4])
         cluster[4].kill()
-        cluster[1].program = RIVVEN
+        cluster.patch(1, NO_PERIODIC_AUDIT_HEAD)
         cluster.change(1, enrolment="approve")
         cluster.start(1)
         cluster.until(lambda: cluster.partitions("leaderless")[0].leader_id == NO_LEADER)

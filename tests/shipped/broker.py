@@ -18,6 +18,7 @@ import re
 import shlex
 import signal
 import subprocess
+import sys
 import tarfile
 import tempfile
 import time
@@ -188,6 +189,15 @@ class ShippedBroker:
         """Replace top-level keys of the configuration file; counts from the next start."""
         self._config |= copy.deepcopy(keys)  # ports are put into it
         self._write_config()
+
+    def patch(self, code: str) -> ShippedBroker:
+        """Run this Python code in the broker's process before the command, to change a time of minutes."""
+        self.program = self.directory / "patched"
+        self.program.write_text(
+            f"#!{sys.executable}\n{code}\nfrom rivven_cli.entry import main\nraise SystemExit(main())"
+        )
+        self.program.chmod(0o700)
+        return self
 
     def choose_tls_engine(self, engine: str) -> None:
         """Name the engine in the file, whatever the whole run has chosen."""

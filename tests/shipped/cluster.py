@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import base64
 import os
-import sys
 from contextlib import ExitStack, suppress
 from contextvars import ContextVar
 from dataclasses import replace
@@ -123,12 +122,7 @@ class ShippedCluster:
         self[node_id].change(cluster=self.sections[node_id])
 
     def patch(self, node_id, code):
-        """Run this Python code in the node's process before the command, to shorten a time of minutes."""
-        program = self[node_id].program = self[node_id].directory / "patched"
-        program.write_text(
-            f"#!{sys.executable}\n{code}\nfrom rivven_cli.entry import main\nraise SystemExit(main())"
-        )
-        program.chmod(0o700)
+        self[node_id].patch(code)
 
     @property
     def running(self):
