@@ -117,7 +117,7 @@ WITHOUT_A_RULE = {
         RemoteStore,
         "put_if",
         _hopeful(RemoteStore.put_if),
-        "no tier|missing|altered|was deleted",
+        "no tier|missing|altered|was deleted|too early",
     ),
     "only committed batches go up": (
         remote_log,
