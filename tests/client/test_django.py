@@ -14,9 +14,8 @@ from rivven_client import TLS, sync
 from rivven_client.jobs.queues import create_queue
 from tests.architecture.source import ROOT
 from tests.client.django_python import SITE, django_python
-from tests.shipped.plain_logins import PlainLoginBroker
+from tests.shipped.broker import ShippedBroker
 from tests.shipped.waiting import until
-from tests.shipped.workers import login_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]  # The first run installs a Python.
 
@@ -31,7 +30,7 @@ def python():
 @pytest.fixture(scope="module")
 def server(python, tmp_path_factory):
     settings = {"offsets.topic.num.partitions": 1}
-    with PlainLoginBroker(tmp_path_factory.mktemp("django"), settings=settings) as running:
+    with ShippedBroker(tmp_path_factory.mktemp("django"), settings=settings) as running:
         yield running
 
 
@@ -70,17 +69,7 @@ def running(command, log, **options):
     assert process.returncode == 0, log.read_text()
 
 
-def store_default_profile(server, config_home):
-    """It goes before the variables, and unlike them it can name PLAIN."""
-    settings = {**login_of(server)["given"].settings, "admin.url": server.admin_url()}
-    (config_home / "rivven").mkdir()
-    file = config_home / "rivven/profiles.yaml"
-    file.touch(0o600)
-    file.write_text(json.dumps({"default": "site", "profiles": {"site": settings}}))
-
-
-def test_backend_passes_its_cases_inside_django(python, server, env, tmp_path):
-    store_default_profile(server, tmp_path)
+def test_backend_passes_its_cases_inside_django(python, env, tmp_path):
     (tmp_path / "pytest.ini").touch()
     command = [python, "-m", "pytest", "-c", "pytest.ini", "--noconftest", "--import-mode=importlib"]
     command += ["-p", "no:cacheprovider", "--tb=short", "--durations=5", SITE / "cases.py"]

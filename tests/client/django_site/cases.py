@@ -1,6 +1,6 @@
 """The backend through Django's interface. `test_django.py` runs these in a Python that has Django.
 
-They log in with the default profile, and find the broker's addresses in RIVVEN_SERVERS and its relatives.
+They get a broker's address and login in RIVVEN_SERVERS and its relatives.
 """
 
 import dataclasses
@@ -93,7 +93,7 @@ class Site:
 
     def dead(self, count):
         """The classes of the failures in the dead letters."""
-        until(lambda: sum(each.latest for each in self.admin.topic(f"dlq.{self.queue}").partitions) >= count)
+        until(lambda: len(self.records("dlq.")) >= count)
         letters = self.records("dlq.")
         return sorted(dict(each.headers)["rivven.dlq.error"].decode().split(".")[-1] for each in letters)
 
