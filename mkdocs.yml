@@ -177,6 +177,7 @@ nav:
       - reference/packages.md
       - reference/restart-check.md
       - reference/cluster-status.md
+      - reference/consumer-lag.md
       - reference/transforms.md
       - reference/postgres.md
       - reference/python-client.md

@@ -127,15 +127,21 @@ class RecentDenials:
 
     # -- memory ----------------------------------------------------------------------------------------------
 
-    def newest(self, realms: list[str], principal: str, seconds: float, limit: int) -> list[Denial]:
-        """Returns the recent denials in these tenants or namespaces, of everybody or of one `principal`."""
+    def newest(
+        self, realms: list[str], principal: str, seconds: float, limit: int, names: list[str] | None = None
+    ) -> list[Denial]:
+        """Returns the recent denials in these tenants or namespaces, of everybody or of one `principal`.
+
+        With `names`, only those on resources of these names are returned.
+        """
         since, wanted = self._clock.monotonic() - seconds, set(realms)
+        resources = None if names is None else set(names)
         found = (
             kept
             for who, own in self._kept.items()
             if who.realm in wanted and principal in ("", str(who))
             for kept in own.values()
-            if kept.at >= since
+            if kept.at >= since and (resources is None or kept.denial.name in resources)
         )
         return [kept.denial for kept in heapq.nlargest(limit, found, key=lambda kept: kept.at)]
 

@@ -14,7 +14,7 @@ from typing import Any
 
 from rivven.api.client_metrics.client_subscription import ClientInstance
 from rivven.api.fast_paths import Prepared
-from rivven.api.fetch_quota import Turns
+from rivven.api.fetch_quota import ThrottledFetch, Turns
 from rivven.identity.authenticator import NO_CREDENTIAL, Authenticated, Credential
 from rivven.identity.sasl import SaslExchange
 from rivven.identity.sessions import Refusal, Sessions
@@ -132,6 +132,7 @@ class Session:
     """Whether the next Produce may be postponed for its user's quota. Only a connection's first may."""
     fetch_turns: Turns | None = None
     """When this connection may next fetch under each overdrawn quota: see `api.fetch_quota`."""
+    throttled_fetch: ThrottledFetch | None = None
     topics: dict[str, Any] = field(default_factory=dict)
     """The session's `TopicHandle`s by name. The type is Any, because that module imports this one."""
     last_fetch: Any = None

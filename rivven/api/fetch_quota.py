@@ -23,7 +23,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from rivven.rights.quotas import FETCH_BYTES, TOPIC_FETCH_BYTES, WAIT_MAX_S, RateBucket
 
@@ -33,6 +33,17 @@ consumers that share the quota."""
 
 Turns = Mapping[tuple[str, ...], float]
 """A connection's turns: the monotonic time of each, by the key of its token bucket."""
+
+
+class ThrottledFetch(NamedTuple):
+    """A connection's last fetch that a quota has delayed, which may explain the lag of its group."""
+
+    at: float
+    """Its time on the monotonic clock."""
+    quota: str
+    """The quota's key, or empty for a quota of the tenant or namespace."""
+    topics: tuple[str, ...]
+    """The stored names of the first few topics."""
 
 
 class FetchRoom:

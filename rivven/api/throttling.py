@@ -17,9 +17,10 @@ import math
 import time
 import types
 from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping, Sequence
+from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
-from rivven.api.fetch_quota import FetchRoom, next_quota_turns
+from rivven.api.fetch_quota import FetchRoom, ThrottledFetch, next_quota_turns
 from rivven.api.request_context import RequestContext
 from rivven.api.tenant_time_slices import Pacing
 from rivven.clock import Clock
@@ -226,12 +227,15 @@ class Throttling:
         throttle_ms = usage.throttle_ms
         if buckets:
             throttle_ms = max(throttle_ms, self.take(buckets, sizes, usage.busy_s, usage.mutations))
-            if fetches and throttle_ms >= _OVERDRAWN_MS:
-                self._queue_at_overdrawn_quotas(context, buckets, sizes)
+            if fetches and throttle_ms:
+                self._note_throttled_fetch(context, buckets, sizes, throttle_ms)
         if meter is not None:
             size = sum((fetched or {}).values()) if fetches else None
             produces = isinstance(request, m.ProduceRequest)
-            throttle_ms = max(throttle_ms, meter.answered(usage.busy_s, size, usage.mutations, produces))
+            if (tenant_ms := meter.answered(usage.busy_s, size, usage.mutations, produces)) > throttle_ms:
+                throttle_ms = tenant_ms
+                if fetches:
+                    self._remember_throttle(context, "", sizes)
         return min(throttle_ms, GROUP_THROTTLE_MS_MAX) if context.api_key in GROUP_APIS else throttle_ms
 
     def charge_fetch(self, context: RequestContext, sizes: Mapping[str, int], busy_s: float) -> int:
@@ -240,10 +244,13 @@ class Throttling:
         assert subject is not None
         buckets = self._cached_answer_buckets(context, subject, sizes, fetches=True, mutates=False)
         throttle_ms = self.take(buckets, sizes, busy_s) if buckets else 0
-        if throttle_ms >= _OVERDRAWN_MS:
-            self._queue_at_overdrawn_quotas(context, buckets, sizes)
+        if throttle_ms:
+            self._note_throttled_fetch(context, buckets, sizes, throttle_ms)
         meter = self.meter_of(subject)
-        return throttle_ms if meter is None else max(throttle_ms, meter.answered(busy_s, sum(sizes.values())))
+        if meter is not None and (tenant_ms := meter.answered(busy_s, sum(sizes.values()))) > throttle_ms:
+            self._remember_throttle(context, "", sizes)
+            return tenant_ms
+        return throttle_ms
 
     def fetch_room(self, context: RequestContext, topics: Iterable[str]) -> FetchRoom | None:
         """Returns how many bytes a fetch may return under the quotas of its tenant, its client and its
@@ -264,14 +271,25 @@ class Throttling:
             return None
         return FetchRoom(buckets, session.fetch_turns or {}, self._clock.monotonic(), of_tenant)
 
-    def _queue_at_overdrawn_quotas(
-        self, context: RequestContext, buckets: Sequence[RateBucket], sizes: Mapping[str, int]
+    def _note_throttled_fetch(
+        self,
+        context: RequestContext,
+        buckets: Sequence[RateBucket],
+        sizes: Mapping[str, int],
+        throttle_ms: int,
     ) -> None:
-        """Gives a connection whose fetch has found quotas overdrawn its turn at each of them."""
+        """Remembers which quota has throttled a fetch, and gives it a turn at each that is overdrawn."""
+        session, now = context.session, self._clock.monotonic()
+        self._remember_throttle(context, max(buckets, key=lambda bucket: bucket.debt_s(now)).quota, sizes)
+        if throttle_ms >= _OVERDRAWN_MS:
+            session.fetch_turns = next_quota_turns(session.fetch_turns or {}, buckets, sizes, now)
+
+    def _remember_throttle(self, context: RequestContext, quota: str, sizes: Mapping[str, int]) -> None:
         session = context.session
-        session.fetch_turns = next_quota_turns(
-            session.fetch_turns or {}, buckets, sizes, self._clock.monotonic()
-        )
+        topics = tuple(islice(sizes, TOPICS_KEPT))
+        if not topics and session.throttled_fetch is not None:
+            topics = session.throttled_fetch.topics  # An incremental response without records names none.
+        session.throttled_fetch = ThrottledFetch(self._clock.monotonic(), quota, topics)
 
     def _cached_answer_buckets(
         self,

@@ -713,6 +713,38 @@ class TopicHandle:
         return local
 
 
+async def find_waiting_record(partition: Partition, offset: int) -> tuple[int, int | None]:
+    """Returns the offset and timestamp of the first record from `offset` on that is neither aborted nor a
+    marker. Without one it returns the high watermark and None. Raises RivvenError.
+
+    After `EMPTY_READS` other batches it gives up, and returns the last one's start and time.
+    """
+    for _ in range(EMPTY_READS):
+        offset = max(offset, partition.log_start_offset)
+        is_stable = offset < partition.last_stable_offset
+        buffers, size, aborted = await _read_tiers(partition, offset, 1, is_stable, True, False, True)
+        if not size:
+            return offset, None
+        batch = b"".join(buffers)
+        header = parse_header(batch)
+        is_aborted = header.is_transactional and any(
+            each.producer_id == header.producer_id
+            and each.first_offset <= header.base_offset < each.marker_offset
+            for each in aborted or ()
+        )
+        if header.record_count and not header.is_control and not is_aborted:
+            if (
+                offset <= header.base_offset
+                and not header.log_append_time
+                and header.delete_horizon_ms is None
+            ):
+                return header.base_offset, header.base_timestamp  # This needs no decompression.
+            if found := await partition.log.reader.find_record_in(batch[: header.size_bytes], offset):
+                return found
+        offset = header.last_offset + 1
+    return header.base_offset, header.max_timestamp
+
+
 def without_traceback(error: RivvenError) -> RivvenError:
     """Returns the error without its tracebacks, which would keep the request's batches in a cycle."""
     error.__traceback__ = error.__context__ = error.__cause__ = None

@@ -7,6 +7,7 @@ import zlib
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable
 from itertools import takewhile
+from typing import NamedTuple
 from uuid import UUID
 
 from msgspec import msgpack
@@ -16,7 +17,7 @@ from rivven.cluster.metadata.partition_state import NO_LEADER
 from rivven.cluster.peer_interfaces import Buffers, Call, Peer, decoded
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import RivvenError
-from rivven.groups.lag import LargestLags, Progress, TopicLag, lags_in
+from rivven.groups.lag import LargestLags, Progress, TopicLag, assigned_topics, has_subscribed, lags_in
 from rivven.protocol.namespaces import realm_of, strip_namespace_prefix, tenant_of
 from rivven.telemetry.lag_metrics import LAG_SERIES_MAX, LagMetrics
 from rivven.text import hide_secrets, truncate_text, visible
@@ -26,6 +27,13 @@ ASK_SECONDS = 1.5
 LABEL_CHARACTERS = 255
 
 _Bounds = dict[UUID, dict[int, tuple[int, int]]]
+
+
+class _TopicProgress(NamedTuple):
+    group: str
+    topic: str
+    progress: Progress
+    subscribes: bool = False
 
 
 class ConsumerLag:
@@ -46,16 +54,16 @@ class ConsumerLag:
 
     async def _measure(self) -> None:
         s, turn = self._s, current_time_slice()
-        names = {topic async for _, topic, _ in self._offsets()}
+        names = {each.topic async for each in self._list_progress()}
         ids = {name: topic.topic_id for name in names if (topic := s.metadata.image.topics.get(name))}
         bounds = await self._offset_bounds(list(ids.values()))
         root, tenants = LargestLags(LAG_SERIES_MAX), LargestLags(LAG_SERIES_MAX)
-        async for group, name, offsets in self._offsets():
+        async for group, name, progress, subscribes in self._list_progress():
             image = s.metadata.image
-            if ids.get(name) in image.topics_by_id and (translation := image.translation_for(group)).knows(
-                name
-            ):
-                owner, lags = tenant_of(realm_of(group)), lags_in(offsets, bounds[ids[name]])
+            topic = image.topics_by_id.get(ids[name]) if name in ids else None
+            if topic is not None and (translation := image.translation_for(group)).knows(name):
+                owner = tenant_of(realm_of(group))
+                lags = lags_in(progress, bounds[topic.topic_id], topic.partitions, subscribes=subscribes)
                 (tenants if owner else root).add(owner, group, translation.local_topic(name), lags)
         of_root, of_tenants = await turn.through(root.kept()), await turn.through(tenants.kept())
         s.metrics.lag.show(map(_lag_series, of_root), root.omitted, root.unknown)
@@ -65,14 +73,16 @@ class ConsumerLag:
         else:
             s.metrics.tenant_lag = None
 
-    async def _offsets(self) -> AsyncIterator[tuple[str, str, Progress]]:
+    async def _list_progress(self) -> AsyncIterator[_TopicProgress]:
         if self._s.membership is not None and not self._s.membership.leased:
             return  # Other nodes may coordinate these groups by now, and report them.
         turn = current_time_slice()
         for machine in self._s.groups.committed():
-            for group in list(machine.offsets):
-                for topic, offsets in list(machine.offsets_of(group).items()):
-                    yield group, topic, offsets
+            async for (group,) in turn.slices(list(machine.group_ids()), 1):
+                assigned = await turn.through(assigned_topics(machine, group, self._s.metadata.image))
+                offsets, subscribes = machine.offsets_of(group), has_subscribed(machine, group)
+                for topic in {*assigned, *offsets}:
+                    yield _TopicProgress(group, topic, offsets.get(topic, {}), subscribes)
                     if turn.over():
                         await turn.next()
         for groups in self._s.groups.share_groups():
@@ -80,7 +90,7 @@ class ConsumerLag:
                 for topic, windows in shared.windows_by_topic(
                     self._s.metadata.image, self._s.groups.steady_ms()
                 ):
-                    yield shared.group_id, topic, windows
+                    yield _TopicProgress(shared.group_id, topic, windows)
                     if turn.over():
                         await turn.next()
 

@@ -43,6 +43,16 @@ async def start_groups(s: Services) -> None:
     s.metrics.refreshers.append(lambda: lag().refresh())
     if s.links is not None:
         s.links.serve(Call.BOUNDS, lambda peer, request: lag().answer_bounds_request(peer, request))
+    _answer_lag_questions(s)
+
+
+def _answer_lag_questions(s: Services) -> None:
+    async def answer(asked: Any) -> object:
+        from rivven.app.lag_evidence import answer_question  # Only an explanation needs this.
+
+        return await answer_question(s, asked)
+
+    s.relay_handlers |= dict.fromkeys(("group-evidence", "waiting-records", "throttles"), answer)
 
 
 def start_transactions(s: Services) -> None:

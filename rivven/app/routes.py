@@ -91,7 +91,7 @@ def all_routes(services: AdminServices, features: Features, document: OpenApiDoc
         *client_sessions.routes(services.sessions),
         *transactions.routes(services.transactions),
         *topics.routes(services),
-        *groups.routes(services.kafka),
+        *groups.routes(services, explainer),
         *redrives.routes(services.kafka),
         *streams_groups.routes(services.groups),
         *caches.routes(features.caches.entry),
@@ -149,8 +149,10 @@ def all_console_routes(
     from rivven.http.console.route_table import console_routes
 
     schemas = RegistryPages(services.metadata, features.registry.backend)
-    rules = RulePages(services, features.data_rules.of, _build_access_explainer(services))
-    return console_routes(admin_rows, services, schemas, rules, features.tenants.trails, key_rotation_days)
+    explainer = _build_access_explainer(services)
+    rules = RulePages(services, features.data_rules.of, explainer)
+    trails = features.tenants.trails
+    return console_routes(admin_rows, services, explainer, schemas, rules, trails, key_rotation_days)
 
 
 def _build_access_explainer(services: AdminServices) -> Explainer:

@@ -1,7 +1,7 @@
-"""Computes consumer lag, and chooses which lags to report when there are too many. Pure.
+"""Computes the lag of a coordinator's groups, and chooses which to report when there are too many. Pure.
 
-A group's *lag* in a partition is the number of records that it has yet to process. For a consumer group that
-follows from its committed offset. A share group finishes records out of order, so its `OpenRecords` count the
+A group's *lag* in a partition is the number of records that it has yet to process. `rivven_shared.lag`
+defines it for a consumer group. A share group finishes records out of order, so its `OpenRecords` count the
 unfinished ones.
 """
 
@@ -9,12 +9,20 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Generator, Mapping
+from contextlib import suppress
 from itertools import zip_longest
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from uuid import UUID
 
+from rivven.errors import RivvenError
+from rivven.groups.consumer.embedded_protocol import read_assignment
 from rivven.groups.events import CommittedOffset
+from rivven.groups.offsets import CONSUMER
+from rivven_shared.lag import NO_COMMIT, group_partitions, lag_of
 
 if TYPE_CHECKING:
+    from rivven.cluster.metadata.image import MetadataImage
+    from rivven.groups.groups import GroupMachine
     from rivven.groups.share.waiting_jobs import OpenRecords
 
 Progress: TypeAlias = "Mapping[int, CommittedOffset | OpenRecords]"
@@ -31,20 +39,56 @@ class TopicLag(NamedTuple):
     topic: str
 
 
-def lag_of(committed: int, start: int, end: int) -> int:
-    """Returns the lag in one partition. Records below the log start offset are gone and do not count."""
-    return max(0, end - max(committed, start))
+def has_subscribed(machine: GroupMachine, group_id: str) -> bool:
+    """Whether a group has or had members, and not only commits."""
+    stored = machine.stored.get(group_id)
+    return group_id in machine.consumer_groups or (stored is not None and bool(stored.protocol_type))
 
 
-def lags_in(progress: Progress, bounds: Bounds) -> list[int | None]:
-    """The lag in each partition that the group has begun, or None if its bounds are unknown."""
+def assigned_topics(
+    machine: GroupMachine, group_id: str, image: MetadataImage
+) -> Generator[None, None, set[str]]:
+    """Returns the topics that are assigned to a group's members, yielding after each member.
+
+    While a classic group rebalances, they are those of its last generation.
+    """
+    consumers, stored = machine.consumer_groups.get(group_id), machine.stored.get(group_id)
+    if consumers is not None and consumers.kind == "streams":
+        return set(consumers.subscribed_topics() or ())
+    topic_ids = set[UUID]()
+    if consumers is not None:
+        for assignment in list(consumers.assignments.values()):
+            topic_ids.update(assignment.assigned)
+            yield
+    elif stored is not None and stored.protocol_type == CONSUMER:
+        for member in stored.members:
+            with suppress(RivvenError):  # The group's leader may have sent any bytes.
+                topic_ids.update(read_assignment(group_id, member.assignment, image)[0])
+            yield
+    topics = (image.topics_by_id.get(topic_id) for topic_id in topic_ids)
+    return {topic.name for topic in topics if topic is not None and not topic.kept}
+
+
+def lags_in(
+    progress: Progress, bounds: Bounds, partition_count: int = 0, *, subscribes: bool = False
+) -> list[int | None]:
+    """Returns the lag in each of a topic's partitions that counts, or None if its bounds are unknown."""
+    begun = {
+        index: reached
+        for index, reached in progress.items()
+        if not isinstance(reached, CommittedOffset) or reached.offset >= 0
+    }
     lags: list[int | None] = []
-    for index, reached in progress.items():
-        known = bounds.get(index)
-        if not isinstance(reached, CommittedOffset):
-            lags.append(None if known is None else reached.lag(*known))
-        elif reached.offset >= 0:
-            lags.append(None if known is None else lag_of(reached.offset, *known))
+    for index in group_partitions(begun, partition_count, subscribes=subscribes):
+        reached, known = begun.get(index), bounds.get(index)
+        if known is None:
+            lags.append(None)
+        elif reached is None:
+            lags.append(lag_of(NO_COMMIT, *known))
+        elif isinstance(reached, CommittedOffset):
+            lags.append(lag_of(reached.offset, *known))
+        else:
+            lags.append(reached.lag(*known))
     return lags
 
 

@@ -18,7 +18,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from typing import TYPE_CHECKING, Any
-from weakref import WeakKeyDictionary, WeakValueDictionary
+from weakref import WeakKeyDictionary, WeakValueDictionary, proxy
 
 from rivven.clock import Clock
 from rivven.cluster.metadata.image import MetadataImage
@@ -47,6 +47,7 @@ from rivven.groups.consumer.target_assignment import PlanTargets
 from rivven.groups.groups import GroupMachine
 from rivven.groups.memory_charges import Pool
 from rivven.groups.offsets import current_topic_name
+from rivven.groups.rebalance_history import RebalanceHistory
 from rivven.groups.settings import GroupSettings
 from rivven.groups.stored_records import INDEX_KEY
 from rivven.machine.command import Reply
@@ -113,6 +114,7 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         """Topics that were deleted while a shard was loading. New topics may have their names by now."""
         self._moving: dict[_Shard, bool] = {}
         """The shards whose offsets are being moved, and whether they need another pass."""
+        self._rebalances: WeakKeyDictionary[_Shard, RebalanceHistory] = WeakKeyDictionary()
 
     def start(self) -> None:
         """Begin to load all shards in the background, and to expire offsets."""
@@ -133,6 +135,7 @@ class GroupCoordinator(Coordinator[GroupMachine]):
 
     async def _resume(self, shard: _Shard) -> None:
         """Brings a newly loaded shard's offsets in line with the topics deleted or renamed meanwhile."""
+        self._follow_rebalances(shard)
         machine = shard.runner.committed
         deleted = self._deleted.pop(shard, ())
         topics = set[str]().union(*machine.offsets.values())
@@ -159,6 +162,12 @@ class GroupCoordinator(Coordinator[GroupMachine]):
             await shard.runner.submit(MatchTopicIds(group_ids))
             if turn.over():
                 await turn.next()
+
+    def _follow_rebalances(self, shard: _Shard) -> None:
+        """Begins a shard's history of rebalances. It is loaded already, so its old events do not count."""
+        history = self._rebalances[shard] = RebalanceHistory()
+        runner = proxy(shard.runner)  # A cycle would keep a closed shard's groups in memory.
+        runner.on_commit.append(lambda events: history.follow(events, runner.committed, self.steady_ms()))
 
     def _objects_of(self, shard: _Shard) -> int:
         return shard.runner.committed.lasting_objects + shard.runner.deciding.lasting_objects
@@ -217,6 +226,11 @@ class GroupCoordinator(Coordinator[GroupMachine]):
     def consumer_group(self, group_id: str) -> ConsumerGroup | None:
         """Returns a broker-assigned group's durable state, or None. Raises coordinator errors (14-16)."""
         return self._shard(self.shard_of(group_id)).check().committed.consumer_groups.get(group_id)
+
+    def rebalance_ages_ms(self, group_id: str) -> list[int]:
+        """Returns how long ago each of a group's recent rebalances was. Raises NotCoordinator."""
+        history = self._rebalances.get(self._shard(self.shard_of(group_id)))
+        return [] if history is None else history.ages_ms(group_id, self.steady_ms())
 
     def share_groups(self) -> list[dict[str, ShareGroup]]:
         """The share groups of each shard that this node serves. They come from the state machine's deciding

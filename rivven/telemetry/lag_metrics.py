@@ -21,14 +21,14 @@ class LagMetrics(Registry):
         name = "rivven_tenant_consumer_lag" if of_tenants else "rivven_consumer_lag"
         self._records = self._gauge(
             f"{name}_records",
-            "Records after the committed offsets of a group that this node coordinates.",
+            "Records that wait for a group that this node coordinates, also in partitions without a commit.",
             (*(("tenant", "namespace") if of_tenants else ()), "group", "topic"),
         )
         self._omitted = self._read_gauge(
             f"{name}_omitted_series", f"Series of lag that are left out, because {LAG_SERIES_MAX} are shown."
         )
         self._unknown = self._read_gauge(
-            f"{name}_unknown_offsets", "Committed offsets that are not in the lag, because no leader answers."
+            f"{name}_unknown_offsets", "Partitions that are not in the lag, because no leader answers."
         )
 
     def show(self, series: Iterable[tuple[tuple[str, ...], int]], omitted: int, unknown: int) -> None:

@@ -277,7 +277,7 @@ class Broker(FaultsOnDemand):
         assert found, f"nothing was written to {topic}"
 
     def lag(self, group: str, *, namespace: str | None = None) -> int:
-        """How many records the group has yet to read, of the partitions that it has committed to."""
+        """How many records the group has yet to read, in the topics of its members and of its commits."""
         from rivven_client.admin.groups import describe_group
 
         return sum(offset.lag or 0 for offset in describe_group(self.connection(namespace), group).offsets)

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import signal
+import time
 from contextlib import closing, suppress
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, get_args
 
 import click
 
+from rivven.text import duration_text, visible
 from rivven_cli.every_node import EveryNode
 from rivven_cli.exit_codes import CommandFailed, Exit
 from rivven_cli.name_value_pairs import parse_name_values
@@ -24,6 +26,7 @@ from rivven_cli.output import (
     with_name_field,
     yes_option,
 )
+from rivven_cli.pasted_commands import add_typed_options
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.shell_completion import groups
@@ -34,11 +37,14 @@ from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
     from rivven_client.admin.groups import GroupInfo, OffsetInfo
+    from rivven_client.admin.lag import LagReport
+    from rivven_shared.lag_causes import Cause
 
 _Row = dict[str, Any]
 
 DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"
 _LAST_DATE_S = 253_402_300_799
+_OFFSET_COLUMNS = ("topic", "partition", "committed", "end", "lag")
 
 streams_option = click.option(
     "--streams", is_flag=True, help="Only streams groups; describe then shows their tasks."
@@ -84,9 +90,11 @@ def list_(session: CliSession, streams: bool, output: str) -> None:
 @output_option
 @pass_session
 def describe(session: CliSession, name: str, streams: bool, all_settings: bool, output: str) -> None:
-    """Show a group's settings, members, offsets and lag, and the states of a share group's jobs."""
+    """Show a group's settings, members and lag with its causes, or the states of a share group's jobs."""
     from rivven_client.admin.groups import group_settings
+    from rivven_client.admin.lag import LagReport
     from rivven_client.admin.own_rights import sees_group_settings
+    from rivven_shared.lag_causes import total_lag
 
     settings = None
     try:
@@ -97,16 +105,20 @@ def describe(session: CliSession, name: str, streams: bool, all_settings: bool, 
         if all_settings or failure.kind not in (FailureKind.DENIED, FailureKind.INVALID):
             raise
     try:
-        facts, members, offsets = (_describe_streams_group if streams else _describe_group)(session, name)
+        facts, members, report = (_describe_streams_group if streams else _describe_group)(session, name)
     except ClientFailed as failure:
-        if failure.kind is not FailureKind.NOT_FOUND or not settings:
+        if failure.kind is not FailureKind.NOT_FOUND:
+            raise
+        _warn_of_denied_consumers(session, name)
+        if not settings:
             raise
         warn(f"only settings are shown: {failure.reason}")
-        facts, members, offsets = {"group": name, "state": None}, [], []
+        facts, members, report = {"group": name, "state": None}, [], LagReport([], [], [])
+    facts["lag"] = total_lag([row["lag"] for row in report.partitions])
     if output != "table":
-        show_one(
-            output, {**facts, "name": name, "settings": settings, "members": members, "offsets": offsets}
-        )
+        explanation = {"causes": list(map(asdict, report.causes)), "unchecked": report.unchecked}
+        parts = {"settings": settings, "members": members, "offsets": report.partitions}
+        show_one(output, {**facts, "name": name, **parts, **explanation})
         return
     jobs = facts.pop("jobs", None)
     show_one(output, facts | {f"setting {key}": value for key, value in (settings or {}).items()})
@@ -115,9 +127,49 @@ def describe(session: CliSession, name: str, streams: bool, all_settings: bool, 
     if members:
         click.echo()
         show_rows(output, members, tuple(members[0]))
-    if offsets:
+    if facts.get("kind") != "share":
+        _show_lag(report)
+    elif report.partitions:
         click.echo()
-        show_rows(output, offsets, ("topic", "partition", "committed", "end", "lag"))
+        show_rows(output, report.partitions, _OFFSET_COLUMNS)
+
+
+def _show_lag(report: LagReport) -> None:
+    if report.partitions:
+        click.echo()
+        rows = [row | _format_times(row) for row in report.partitions]
+        show_rows("table", rows, (*_OFFSET_COLUMNS, "behind", "last_commit", "member"))
+    paragraphs = [_format_cause(cause) for cause in report.causes]
+    if not paragraphs and any(row["seconds_behind"] for row in report.partitions):
+        paragraphs.append(
+            ["No cause was found. If the lag keeps growing, the consumers are too slow or too few."]
+        )
+    if report.unchecked:
+        paragraphs.append(report.unchecked)
+    for lines in paragraphs:
+        click.echo("\n" + "\n".join(map(visible, lines)))
+
+
+def _format_times(row: _Row) -> _Row:
+    seconds, at_ms = row["seconds_behind"], row["committed_at_ms"]
+    last_commit = "never" if row["committed"] is None else None
+    if at_ms is not None:
+        last_commit = f"{duration_text(max(0, time.time_ns() // 1_000_000 - at_ms))} ago"
+    return {"behind": None if seconds is None else duration_text(seconds * 1000), "last_commit": last_commit}
+
+
+def _format_cause(cause: Cause) -> list[str]:
+    lines = [f"Cause: {cause.text}", f"  {cause.advice}"]
+    return [*lines, add_typed_options(f"    {cause.command}")] if cause.command else lines
+
+
+def _warn_of_denied_consumers(session: CliSession, name: str) -> None:
+    """Names the denials that keep a group from coming to exist, if the Admin API knows of any."""
+    from rivven_client.admin.lag import fetch_lag_report
+
+    with suppress(ClientFailed):
+        for cause in fetch_lag_report(session.connection, name).causes:
+            warn(f"{cause.text} {cause.advice} {cause.command}")
 
 
 def _show_jobs(jobs: _Row) -> None:
@@ -404,18 +456,20 @@ def _deferred_stops() -> list[int]:
     return stops
 
 
-def _describe_group(session: CliSession, name: str) -> tuple[_Row, list[_Row], list[_Row]]:
+def _describe_group(session: CliSession, name: str) -> tuple[_Row, list[_Row], LagReport]:
     from rivven_client.admin.groups import describe_group
+    from rivven_client.admin.lag import LagReport
 
     info = describe_group(session.connection, name)
     facts = {key: getattr(info, key) for key in ("group", "kind", "state", "assignor", "coordinator")}
     if info.kind == "share":
         facts["jobs"] = info.jobs and asdict(info.jobs)
-    return facts, _member_rows(info), _offset_rows(info.offsets)
+        return facts, _member_rows(info), LagReport(_offset_rows(info.offsets), [], [])
+    return facts, _member_rows(info), _explain_lag(session, info)
 
 
-def _describe_streams_group(session: CliSession, name: str) -> tuple[_Row, list[_Row], list[_Row]]:
-    from rivven_client.admin.groups import offsets_with_ends
+def _describe_streams_group(session: CliSession, name: str) -> tuple[_Row, list[_Row], LagReport]:
+    from rivven_client.admin.groups import describe_group, offsets_with_ends
 
     found = EveryNode(session, "streams-groups").ask_responsible_node(
         lambda admin: rest.get_streams_group(admin, name)
@@ -424,7 +478,20 @@ def _describe_streams_group(session: CliSession, name: str) -> tuple[_Row, list[
         for role in ("active", "standby"):
             member[role] = [f"{key}_{index}" for key, own in sorted(member[role].items()) for index in own]
     facts = {"group": name, "state": found["state"].lower()}
-    return facts, found["members"], _offset_rows(offsets_with_ends(session.connection, name))
+    offsets = offsets_with_ends(session.connection, name, subscribes=True)
+    info = replace(describe_group(session.connection, name), offsets=offsets)
+    return facts, found["members"], _explain_lag(session, info)
+
+
+def _explain_lag(session: CliSession, info: GroupInfo) -> LagReport:
+    """Returns a group's lag and its causes. Each row also has the metadata of its commit."""
+    from rivven_client.admin.lag import explain_lag
+
+    report = explain_lag(session.connection, info)
+    metadata = {(offset.topic, offset.partition): offset.metadata for offset in info.offsets}
+    for row in report.partitions:
+        row["metadata"] = metadata.get((row["topic"], row["partition"]), "")
+    return report
 
 
 def _member_rows(info: GroupInfo) -> list[dict[str, Any]]:

@@ -103,7 +103,7 @@ def delete_group(connection: Connection, name: str) -> int:
     _require_delete(connection.result(asked[name], name), name)
     if info.members:
         raise ClientFailed(f"{name}: the group has {len(info.members)} members", FailureKind.INVALID)
-    return len(info.offsets)
+    return sum(each.committed >= 0 for each in info.offsets)
 
 
 def change_rules(connection: Connection) -> None:

@@ -3,19 +3,20 @@ results. librdkafka knows neither share groups nor streams groups, so those go t
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, field, fields, replace
 from typing import TYPE_CHECKING, Any
 
 from rivven_client.admin import rest
 from rivven_client.admin.coordinators import Futures, change_group, describe_groups, read_groups
 from rivven_client.admin.quorum import send_admin_write
-from rivven_client.admin.topics import led_partitions, offsets_at, partition_numbers
+from rivven_client.admin.topics import count_and_led_partitions, offset_bounds, offsets_at, partition_numbers
 from rivven_client.arguments import checked
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind, WrongArgument, from_kafka_error
 from rivven_client.types import PartitionByName
+from rivven_shared.lag import NO_COMMIT, group_partitions, lag_of
 
 if TYPE_CHECKING:
     from confluent_kafka import TopicPartition
@@ -44,18 +45,20 @@ class MemberInfo:
 
 @dataclass(frozen=True, slots=True)
 class OffsetInfo:
-    """A committed offset beside the end of its partition; `end` is -1 when the partition may not be read."""
+    """A group's position in a partition. `committed` is -1 without a commit, and `end` is -1 if unknown."""
 
     topic: str
     partition: int
     committed: int
     end: int
     metadata: str
+    start: int = field(default=0, kw_only=True)
+    """The offset of the partition's oldest record. It is 0 where the broker has counted the lag."""
 
     @property
     def lag(self) -> int | None:
-        """Records not yet consumed; None when unknown."""
-        return max(0, self.end - self.committed) if self.end >= 0 and self.committed >= 0 else None
+        """Records that are kept and not yet consumed; None when unknown."""
+        return lag_of(self.committed, self.start, self.end) if self.end >= 0 else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +98,7 @@ class JobsInfo:
 
 @dataclass(frozen=True, slots=True)
 class GroupInfo:
-    """A group's description, with its members and committed offsets."""
+    """A group's description, with its members and its position in each of its partitions."""
 
     group: str
     state: str
@@ -175,10 +178,6 @@ def describe_group(connection: Connection, group: str) -> GroupInfo:
             return replace(other, coordinator=where)
     except ClientFailed as failure:
         unasked = f"; share and streams groups need the Admin API ({failure.reason})"
-    offsets = offsets_with_ends(connection, group)
-    if dead and not offsets:
-        reason = f"there is no group {group!r}, or it may not be seen{unasked}"
-        raise ClientFailed(reason, FailureKind.NOT_FOUND)
     members = tuple(
         MemberInfo(
             member.member_id,
@@ -188,6 +187,11 @@ def describe_group(connection: Connection, group: str) -> GroupInfo:
         )
         for member in described.members
     )
+    assigned = {topic for member in members for topic, _ in member.partitions}
+    offsets = offsets_with_ends(connection, group, assigned, subscribes=has_subscribed(described))
+    if dead and not offsets:
+        reason = f"there is no group {group!r}, or it may not be seen{unasked}"
+        raise ClientFailed(reason, FailureKind.NOT_FOUND)
     assignor = described.partition_assignor or ""
     return GroupInfo(group, _state(described), assignor, where, members, offsets, _enum_name(described.type))
 
@@ -338,34 +342,39 @@ def shifted_offsets(
     return {key: min(max(current[key] + by, low[key]), high[key]) for key in low if current.get(key, -1) >= 0}
 
 
-def offsets_with_ends(connection: Connection, group: str) -> tuple[OffsetInfo, ...]:
-    """Every committed offset of a group, beside the end of its partition."""
-    from confluent_kafka.admin import OffsetSpec
+def has_subscribed(described: Any) -> bool:
+    """Whether a group that librdkafka has described has or had members, and not only commits."""
+    return not described.is_simple_consumer_group
 
-    parts = committed_offsets(connection, group)
-    ends: dict[PartitionByName, int] = {}
-    by_topic: dict[str, list[int]] = {}
-    for part in parts:
-        by_topic.setdefault(part.topic, []).append(part.partition)
-    for topic, numbers in by_topic.items():
+
+def offsets_with_ends(
+    connection: Connection, group: str, assigned: Iterable[str] = (), *, subscribes: bool = False
+) -> tuple[OffsetInfo, ...]:
+    """Returns a group's position in each partition that counts for its lag, beside the partition's bounds.
+
+    `assigned` are the topics of its members, and `subscribes` says whether it has or had members.
+    """
+    by_topic: dict[str, dict[int, TopicPartition]] = {topic: {} for topic in assigned}
+    for part in committed_offsets(connection, group):
+        if part.offset >= 0:
+            by_topic.setdefault(part.topic, {})[part.partition] = part
+    found = []
+    for topic, committed in sorted(by_topic.items()):
         try:
-            led = sorted(set(numbers).intersection(led_partitions(connection, topic)))
-            found = offsets_at(connection, topic, led, OffsetSpec.latest())
+            count, led = count_and_led_partitions(connection, topic)
+            numbers = group_partitions(committed, count, subscribes=subscribes)
+            starts, ends = offset_bounds(connection, topic, sorted(set(numbers).intersection(led)))
         except ClientFailed as failure:
             if failure.kind not in (FailureKind.DENIED, FailureKind.NOT_FOUND):
                 raise
-            continue  # deleted since the commit, or not this user's to read
-        ends.update({(topic, number): end for number, end in found.items()})
-    return tuple(
-        OffsetInfo(
-            part.topic,
-            part.partition,
-            part.offset,
-            ends.get((part.topic, part.partition), -1),
-            part.metadata or "",
-        )
-        for part in parts
-    )
+            # The topic was deleted since the commit, or is not this user's to describe.
+            numbers, starts, ends = sorted(committed), {}, {}
+        for number in numbers:
+            commit = committed.get(number)
+            offset, metadata = (NO_COMMIT, "") if commit is None else (commit.offset, commit.metadata or "")
+            end, start = ends.get(number, -1), starts.get(number, 0)
+            found.append(OffsetInfo(topic, number, offset, end, metadata, start=start))
+    return tuple(found)
 
 
 def _state(group: Any) -> str:

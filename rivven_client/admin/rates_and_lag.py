@@ -7,12 +7,15 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from typing import Any
 
 from rivven_client.admin.coordinators import describe_groups, read_groups
+from rivven_client.admin.groups import has_subscribed
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.types import PartitionByName
+from rivven_shared.lag import NO_COMMIT, group_partitions, lag_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,6 +25,8 @@ class GroupSample:
     state: str
     members: int
     committed: Mapping[PartitionByName, int]
+    uncommitted: tuple[PartitionByName, ...] = ()
+    """The partitions that count for its lag without a commit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +38,8 @@ class ClusterSample:
     brokers: int
     ends: Mapping[PartitionByName, int]
     groups: Mapping[str, GroupSample]
+    starts: Mapping[PartitionByName, int] = field(default_factory=dict)
+    """The log start offsets of the groups' partitions."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +65,8 @@ class GroupRate:
 
 def sample_cluster(connection: Connection, *, internal: bool = False) -> ClusterSample:
     """Samples the end offsets and groups that the user may see. Raises ClientFailed."""
+    from confluent_kafka.admin import OffsetSpec
+
     metadata = connection.call(connection.admin().list_topics)
     partitions = [
         (name, number)
@@ -66,10 +75,14 @@ def sample_cluster(connection: Connection, *, internal: bool = False) -> Cluster
         for number, partition in topic.partitions.items()
         if partition.leader >= 0
     ]
-    ends = _fetch_end_offsets(connection, partitions)
-    return ClusterSample(
-        time.monotonic(), metadata.cluster_id or "", len(metadata.brokers), ends, _sample_groups(connection)
+    ends = _fetch_offsets(connection, partitions, OffsetSpec.latest())
+    at = time.monotonic()
+    groups = _sample_groups(
+        connection, {name: len(topic.partitions) for name, topic in metadata.topics.items()}
     )
+    read = {partition for group in groups.values() for partition in (*group.committed, *group.uncommitted)}
+    starts = _fetch_offsets(connection, sorted(read & ends.keys()), OffsetSpec.earliest())
+    return ClusterSample(at, metadata.cluster_id or "", len(metadata.brokers), ends, groups, starts)
 
 
 def topic_rates(before: ClusterSample, now: ClusterSample) -> list[TopicRate]:
@@ -95,8 +108,10 @@ def group_rates(before: ClusterSample, now: ClusterSample) -> list[GroupRate]:
     for name, group in now.groups.items():
         earlier = before.groups[name].committed if name in before.groups else {}
         lag = sum(
-            max(0, now.ends[partition] - at)
-            for partition, at in group.committed.items()
+            lag_of(
+                group.committed.get(partition, NO_COMMIT), now.starts.get(partition, 0), now.ends[partition]
+            )
+            for partition in (*group.committed, *group.uncommitted)
             if partition in now.ends
         )
         rate = _rate(before, now, earlier, group.committed, list(group.committed))
@@ -122,28 +137,26 @@ def _sum_end_offsets(now: ClusterSample, partitions: list[PartitionByName]) -> i
     return sum(now.ends[partition] for partition in partitions)
 
 
-def _fetch_end_offsets(
-    connection: Connection, partitions: list[PartitionByName]
+def _fetch_offsets(
+    connection: Connection, partitions: list[PartitionByName], spec: Any
 ) -> dict[PartitionByName, int]:
     from confluent_kafka import TopicPartition
-    from confluent_kafka.admin import OffsetSpec
 
     if not partitions:
         return {}
-    latest = OffsetSpec.latest()
-    wanted = {TopicPartition(*partition): latest for partition in partitions}
+    wanted = {TopicPartition(*partition): spec for partition in partitions}
     futures = connection.read_each(lambda admin: admin.list_offsets(wanted))
-    ends = {}
+    found = {}
     for partition, future in futures.items():
         try:
-            ends[partition.topic, partition.partition] = connection.result(future).offset
+            found[partition.topic, partition.partition] = connection.result(future).offset
         except ClientFailed as failure:
             if failure.kind not in (FailureKind.DENIED, FailureKind.NOT_FOUND):
                 raise  # Forbidden and just deleted partitions are left out.
-    return ends
+    return found
 
 
-def _sample_groups(connection: Connection) -> dict[str, GroupSample]:
+def _sample_groups(connection: Connection, partition_counts: Mapping[str, int]) -> dict[str, GroupSample]:
     from confluent_kafka import ConsumerGroupTopicPartitions
 
     names = [group.group_id for group in connection.read(lambda admin: admin.list_consumer_groups()).valid]
@@ -167,5 +180,19 @@ def _sample_groups(connection: Connection) -> dict[str, GroupSample]:
                 raise
             continue
         committed = {(part.topic, part.partition): part.offset for part in parts if part.offset >= 0}
-        found[name] = GroupSample(info.state.name.lower(), len(info.members), committed)
+        uncommitted = _list_uncommitted(info, committed, partition_counts)
+        found[name] = GroupSample(info.state.name.lower(), len(info.members), committed, uncommitted)
     return found
+
+
+def _list_uncommitted(
+    info: Any, committed: Mapping[PartitionByName, int], partition_counts: Mapping[str, int]
+) -> tuple[PartitionByName, ...]:
+    topics = {part.topic for member in info.members for part in member.assignment.topic_partitions}
+    topics.update(topic for topic, _ in committed)
+    return tuple(
+        (topic, number)
+        for topic in topics
+        for number in group_partitions((), partition_counts.get(topic, 0), subscribes=has_subscribed(info))
+        if (topic, number) not in committed
+    )

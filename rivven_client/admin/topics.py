@@ -84,7 +84,7 @@ def describe_partitions(connection: Connection, name: str) -> tuple[PartitionInf
 
 def _partitions(connection: Connection, name: str, description: Any) -> tuple[PartitionInfo, ...]:
     numbers = _partitions_with_leader(description)
-    earliest, latest = _offsets(connection, name, numbers)
+    earliest, latest = offset_bounds(connection, name, numbers)
     return tuple(
         PartitionInfo(
             part.id,
@@ -182,9 +182,13 @@ def partition_numbers(connection: Connection, name: str) -> list[int]:
     return sorted(part.id for part in _fetch_description(connection, name).partitions)
 
 
-def led_partitions(connection: Connection, name: str) -> list[int]:
-    """The partitions that have a leader. Asking others for their offsets would wait in vain."""
-    return _partitions_with_leader(_fetch_description(connection, name))
+def count_and_led_partitions(connection: Connection, name: str) -> tuple[int, list[int]]:
+    """Returns the number of a topic's partitions, and those that have a leader.
+
+    Asking the others for their offsets would wait in vain.
+    """
+    description = _fetch_description(connection, name)
+    return len(description.partitions), _partitions_with_leader(description)
 
 
 def _fetch_description(connection: Connection, name: str) -> Any:
@@ -218,9 +222,10 @@ def offsets_at(connection: Connection, name: str, partitions: Sequence[int], spe
     return {part.partition: connection.result(future, name).offset for part, future in futures.items()}
 
 
-def _offsets(
+def offset_bounds(
     connection: Connection, name: str, partitions: Sequence[int]
 ) -> tuple[dict[int, int], dict[int, int]]:
+    """Returns the first and the end offset of each partition, or none if the user is denied them."""
     from confluent_kafka.admin import OffsetSpec
 
     try:

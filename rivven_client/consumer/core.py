@@ -62,6 +62,7 @@ from rivven_client.formats import BYTES, Format
 from rivven_client.transaction_inputs import BlockOutcome, ConsumerInput
 from rivven_client.types import PartitionByName
 from rivven_client.watched_files import Watched
+from rivven_shared.lag import lag_of
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, KafkaError, Message, TopicPartition
@@ -475,7 +476,7 @@ class BatchReading:
 
     def _partition_lag(self, partition: PartitionByName, reached: Mapping[PartitionByName, int]) -> int:
         low, high = self._watermarks(partition)
-        return max(0, high - max(low, reached.get(partition, high if self._start == "latest" else low)))
+        return lag_of(reached.get(partition, high if self._start == "latest" else low), low, high)
 
     def _watermarks(self, partition: PartitionByName) -> tuple[int, int]:
         return call_librdkafka(

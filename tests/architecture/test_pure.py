@@ -20,6 +20,8 @@ PURE = (
     "rivven_shared.erasure_caveats",
     "rivven_shared.errors",
     "rivven_shared.token_text",
+    "rivven_shared.lag",
+    "rivven_shared.lag_causes",
     "rivven_keys.keyring",
     "rivven_keys.provider",
     "rivven.errors",

@@ -114,7 +114,7 @@ def test_group_with_a_member_is_described_with_its_lag_and_cannot_be_deleted(
 def test_group_delete_removes_an_empty_group_only_without_dry_run(rivven, kafka, five_records):
     kafka.commit("retired", five_records, 1)
     assert rivven.json("group delete retired --dry-run") == [{"group": "retired", "offsets": 1}]
-    assert rivven("group describe retired").out.split()[-5:] == ["five", "0", "1", "5", "4"]
+    assert "five 0 1 5 4 " in " ".join(rivven("group describe retired").out.split())
     rivven("group delete retired --yes")
     assert "retired" not in rivven.column("group list", "group")
     rivven("group reset-offsets retired --to-latest --yes", Exit.NOT_FOUND)

@@ -479,6 +479,16 @@ def test_console_shows_resets_and_deletes_a_share_group(console, kafka):
     assert (members[0].progress(), kafka.delete_topic(name)) == ((-1, -1), 0)
 
 
+def test_console_says_why_a_group_lags(console, kafka, broker):
+    topic = kafka.create_topic()
+    kafka.produced(topic, b"a", b"b", b"c")
+    assert kafka.commit(topic, topic, 0) == 0
+    Visitor(web_of(broker)).do("DELETE", f"/topics/{topic}/messages", offsets={0: 2})
+    console.go(f"group?name={topic}")
+    console.sees("Why does this group lag?", "Records were deleted before the group read them: up to 2")
+    assert kafka.delete_topic(topic) == 0
+
+
 def test_console_resets_offsets_only_for_a_group_without_members(console, kafka, broker):
     assert kafka.commit("replay", "orders", 150) == 0
     console.go("group?name=replay")

@@ -61,7 +61,8 @@ def test_demo_sets_up_a_dev_broker_and_keeps_credentials_private_and_out_of_git(
     *shown, _, _, erasing = capsys.readouterr().out.splitlines()
     assert erasing == "would erase 22 records after a wait of 1d"
     assert [json.loads(line)["shop"] for line in shown[:2]] == ["acme", "zeta"]
-    assert shown[-1].split() == ["demo-orders", "0", "50", "200", "150"], "committed, end and lag"
+    rows = [line.split()[:5] for line in shown]
+    assert ["demo-orders", "0", "50", "200", "150"] in rows, "committed, end and lag"
 
     _, erase = blocks(TOUR, "Erase one person, and show who uses what")[0]
     assert re.search(r"waiting +22 +demo-clicks +GDPR-1", stranger.types(erase))

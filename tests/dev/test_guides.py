@@ -203,7 +203,7 @@ def follow_consumer_groups(stranger):
         assert "ALLOWED" in stranger.types(
             f"rivven authz explain --principal user:billing --action {question}"
         )
-    assert re.search(r"^payments +0 +2 +3 +1$", reader.runs_next(), re.MULTILINE), "committed, end and lag"
+    assert re.search(r"^payments +0 +2 +3 +1 ", reader.runs_next(), re.MULTILINE), "committed, end and lag"
     reader.runs_next()
     assert reader.runs_next() == "one\n", "the new protocol goes on at the offset that was reset"
     assert re.search(r"^billing +empty +consumer$", stranger.types("rivven group list"), re.MULTILINE)

@@ -8,6 +8,7 @@ resource name to them.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Literal
 
@@ -97,8 +98,17 @@ class DenialRoutes:
         self._root = explainer
 
     async def listing(self, call: AdminRequest[object, DenialsQuery]) -> DenialsAnswer:
-        query = call.query
         call.access.mark_self_service()
+        return await self.find(call, call.query)
+
+    async def find(
+        self,
+        call: AdminRequest,
+        query: DenialsQuery,
+        names: list[str] | None = None,
+        is_wanted: Callable[[Denial], bool] = lambda _denial: True,
+    ) -> DenialsAnswer:
+        """Returns the denials that the caller may see. `names` of resources and `is_wanted` select some."""
         own, calls = str(call.subject.principal), self._calls_by_realm(call)
         try:
             principal = query.principal and parse_member(query.principal)
@@ -111,10 +121,10 @@ class DenialRoutes:
         if not overseen and principal not in ("", own):
             call.require(Operation.DESCRIBE, ResourceType.CLUSTER)
         others = [name for name in calls if name not in overseen and principal in ("", own)]
-        found, silent = await self._collect(overseen, principal, query.seconds)
-        mine, silent_too = await self._collect(others, own, query.seconds)
+        found, silent = await self._collect(overseen, principal, query.seconds, names)
+        mine, silent_too = await self._collect(others, own, query.seconds, names)
         found += [each for each in mine if _may_see_own_denial(calls[each.subject.principal.realm], each)]
-        found.sort(key=lambda each: -each.last_at_ms)
+        found = sorted(filter(is_wanted, found), key=lambda each: -each.last_at_ms)
         # Denials that would read the same become one row: the newest, with the sum of their counts.
         merged: dict[tuple[object, ...], DenialInfo] = {}
         for denial in found[:DENIALS_MAX]:
@@ -146,7 +156,7 @@ class DenialRoutes:
         return {realm.name: _request_in_realm(call, realm) for realm in realms if realm is not None}
 
     async def _collect(
-        self, realms: list[str], principal: str, seconds: int
+        self, realms: list[str], principal: str, seconds: int, names: list[str] | None
     ) -> tuple[list[Denial], list[int]]:
         """Returns the recent denials of all nodes, and the nodes that did not answer."""
         from rivven.http.relay.console_node_calls import ListDenials
@@ -154,7 +164,7 @@ class DenialRoutes:
         async def ask(node: int) -> list[Denial] | None:
             try:
                 async with asyncio.timeout(ASK_SECONDS):
-                    question = ListDenials(realms, principal, seconds, DENIALS_MAX + 1)
+                    question = ListDenials(realms, principal, seconds, DENIALS_MAX + 1, names)
                     return msgspec.convert(await services.nodes().ask(node, question), list[Denial])
             except (RivvenError, TimeoutError):
                 return None
@@ -162,8 +172,7 @@ class DenialRoutes:
         if not realms:
             return [], []
         services = self._services
-        known = services.metadata.image.nodes.by_id if services.membership else {}
-        nodes = sorted({services.broker.node_id, *(key for key, node in known.items() if node.software)})
+        nodes = started_nodes(services)
         answers = dict(zip(nodes, await asyncio.gather(*map(ask, nodes)), strict=True))
         found = [denial for answer in answers.values() for denial in answer or ()]
         return found, [node for node, answer in answers.items() if answer is None]
@@ -189,6 +198,12 @@ class DenialRoutes:
             state="allowed" if allowed else "forbidden" if account.denials else "missing",
             advice=explanation_for_caller(there, explainer, account),
         )
+
+
+def started_nodes(services: AdminServices) -> list[int]:
+    """Returns this node, and the other nodes of its cluster that have ever started."""
+    known = services.metadata.image.nodes.by_id if services.membership else {}
+    return sorted({services.broker.node_id, *(key for key, node in known.items() if node.software)})
 
 
 def _explain_denial(explainer: Explainer, denial: Denial, *, anywhere: bool) -> Account:

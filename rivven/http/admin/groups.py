@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated
 
 from pydantic import BaseModel, Field
@@ -11,9 +11,12 @@ from rivven.api.permissions import Filter, Permission, Reach
 from rivven.core.time_slices import current_time_slice, iterate_with_pauses
 from rivven.http.admin.job_counts import JobCounts
 from rivven.http.admin.pagination import KEY_LENGTH_MAX, Listing, PageQuery, page
-from rivven.http.admin.problem_details import Problem
+from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
+from rivven.http.admin.services import AdminServices
+from rivven.rights.explain import Explainer
 from rivven.types import Operation, ResourceType
+from rivven_shared.lag_causes import CauseKind, total_lag
 
 if TYPE_CHECKING:
     from rivven.http.console.consumers import Consumers
@@ -45,7 +48,9 @@ class GroupMember(BaseModel):
 class GroupOffset(BaseModel):
     topic: str
     partition: int
-    committed: int = Field(description="In a share group, the first record that is not finished.")
+    committed: int = Field(
+        description="-1 without a commit. In a share group, the first record that is not finished."
+    )
     end: int | None
     lag: int | None = Field(description="Null while the partition's leader does not answer.")
 
@@ -62,12 +67,47 @@ class GroupDetails(BaseModel):
     )
 
 
+class LagRow(BaseModel):
+    """A group's lag in one partition."""
+
+    topic: str
+    partition: int
+    committed: int | None = Field(description="Null without a commit.")
+    start: int | None = Field(description="This and the next two are null while the leader does not answer.")
+    end: int | None
+    lag: int | None
+    seconds_behind: int | None = Field(description="The age of the first waiting record; null if unknown.")
+    committed_at_ms: int | None = Field(description="The last commit, in milliseconds since 1970.")
+    member: str | None = Field(description="The id of the member to which the partition is assigned.")
+
+
+class LagCause(BaseModel):
+    """One reason why a group lags, and what to do about it."""
+
+    kind: CauseKind
+    text: str
+    advice: str
+    command: str = Field(description="A command that helps, or empty.")
+
+
+class GroupLag(BaseModel):
+    """A consumer group's lag in the topics that the caller may describe, and its causes."""
+
+    group: str
+    lag: int | None = Field(description="Null without partitions, or if the lag of one is unknown.")
+    partitions: list[LagRow]
+    causes: list[LagCause]
+    unchecked: list[str] = Field(description="What could not be checked or shown, and why.")
+
+
 class StartOffsets(Input):
     topic: str = Field(max_length=KEY_LENGTH_MAX)
     offsets: dict[Annotated[int, Field(ge=0, lt=2**31)], Annotated[int, Field(ge=0, lt=2**63)]]
 
 
 async def _list_groups(consumers: Consumers, call: AdminRequest[object, KindsQuery]) -> Listing[ListedGroup]:
+    from rivven.http.console.consumers import topics_of_members
+
     call.access.filter(Operation.DESCRIBE, ResourceType.GROUP, ())  # The coordinators filter the names.
     groups, incomplete = await consumers.list_on_all_nodes(call)
     if incomplete:
@@ -84,8 +124,7 @@ async def _list_groups(consumers: Consumers, call: AdminRequest[object, KindsQue
     busy = {row.group: groups[row.group] for row in found.items if row.state != "Empty"}
     members, committed = await consumers.members(call, busy), await consumers.positions(call, busy)
     for row in found.items:
-        own = current_time_slice().slices(members.get(row.group, ()), 1)
-        topics = {topic async for (member,) in own for topic, _ in member.partitions}
+        topics = await topics_of_members(members.get(row.group, ()))
         # During a rebalance nothing is assigned.
         row.reading = sorted(
             topics or {topic async for topic, _ in iterate_with_pauses(committed.get(row.group, ()))}
@@ -94,15 +133,17 @@ async def _list_groups(consumers: Consumers, call: AdminRequest[object, KindsQue
 
 
 async def _describe_group(kafka: Kafka, call: AdminRequest) -> GroupDetails:
-    from rivven.http.console.consumers import Consumers, is_share
+    from rivven.http.console.consumers import Consumers, is_share, topics_of_members
     from rivven.http.console.job_states import JobStates
 
     name, consumers = call.path["id"], Consumers(kafka)
     group = await consumers.require_group(call, name)
     committed = await consumers.positions_of(call, name, group)
+    seen = (await consumers.members(call, {name: group})).get(name, ())
+    await consumers.add_uncommitted(call, group, committed, await topics_of_members(seen))
     lags, ends = await consumers.lags(call, {name: committed})
     members = []
-    for member in (await consumers.members(call, {name: group})).get(name, ()):
+    for member in seen:
         held: dict[str, list[int]] = {}
         async for some in current_time_slice().slices(sorted(member.partitions)):
             for topic, index in some:
@@ -126,7 +167,31 @@ async def _describe_group(kafka: Kafka, call: AdminRequest) -> GroupDetails:
     )
 
 
-def routes(relay: Callable[[], Kafka]) -> list[AnyRoute]:
+async def _explain_lag(services: AdminServices, explainer: Explainer, call: AdminRequest) -> GroupLag:
+    from rivven.http.console.consumers import Consumers, is_share
+    from rivven.http.console.lag_explanation import LagExplanation
+
+    name = call.path["id"]
+    group = await Consumers(services.kafka()).find(call, name)
+    if is_share(group):
+        raise Problem(409, "this is a share group, whose lag and jobs are in its description")
+    report = await LagExplanation(services.kafka(), services, explainer, call, name, group).explain()
+    if group is None and not report.causes:
+        raise not_found("there is no such group")
+    return GroupLag(
+        group=name,
+        lag=total_lag([each.lag for each in report.partitions]),
+        partitions=[
+            LagRow(**each.to_row(call.now_ms)) async for each in iterate_with_pauses(report.partitions)
+        ],
+        causes=[LagCause(**asdict(cause)) for cause in report.causes],
+        unchecked=report.unchecked,
+    )
+
+
+def routes(services: AdminServices, explainer: Explainer) -> list[AnyRoute]:
+    relay = services.kafka
+
     def consumers() -> Consumers:
         from rivven.http.console.consumers import Consumers
 
@@ -152,6 +217,16 @@ def routes(relay: Callable[[], Kafka]) -> list[AnyRoute]:
             lambda call: _describe_group(relay(), call),
             "The members, offsets and lag of a group of any kind",
             GroupDetails,
+            in_realms=True,
+        ),
+        Route(
+            "GET",
+            "/v1/groups/{id}/lag",
+            Reach.DATA,
+            Permission(Operation.DESCRIBE, ResourceType.GROUP, "{id}"),
+            lambda call: _explain_lag(services, explainer, call),
+            "Why a consumer group lags",
+            GroupLag,
             in_realms=True,
         ),
         Route(

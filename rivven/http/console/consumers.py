@@ -14,7 +14,6 @@ from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.core.time_slices import current_time_slice, iterate_with_pauses
 from rivven.errors import RivvenError
 from rivven.groups.consumer.embedded_protocol import read_assignment
-from rivven.groups.lag import lag_of
 from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.in_process_client import PARTITIONS_PER_REQUEST, Kafka, raise_on_error, stored_topic
@@ -22,6 +21,7 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.shards.sharding import shard_of
 from rivven.types import Operation, PartitionByName, ResourceType
+from rivven_shared.lag import NO_COMMIT, group_partitions, lag_of
 
 GROUPS_PER_REQUEST = 100
 
@@ -56,6 +56,12 @@ class SeenMember:
             "host": self.host,
             "partitions": len(self.partitions),
         }
+
+
+async def topics_of_members(members: Iterable[SeenMember]) -> set[str]:
+    """Returns the topics of which these members have partitions."""
+    own = current_time_slice().slices(members, 1)
+    return {topic async for (member,) in own for topic, _ in member.partitions}
 
 
 class Consumers:
@@ -151,6 +157,31 @@ class Consumers:
                         }
         return found
 
+    async def add_uncommitted(
+        self, call: AdminRequest, group: Any, offsets: Offsets, assigned: Iterable[str]
+    ) -> None:
+        """Adds the partitions that count without a commit to a group's offsets, with `NO_COMMIT`.
+
+        `assigned` are the topics of its members. A share group's start offsets are complete already.
+        """
+        if is_share(group):
+            return
+        committed: dict[str, list[int]] = {name: [] for name in assigned}
+        async for name, index in iterate_with_pauses(offsets):
+            committed.setdefault(name, []).append(index)
+        async for name, indexes in iterate_with_pauses(committed.items(), 1):
+            topic = self._kafka.metadata.image.topics.get(stored_topic(call, name))
+            count = topic.partitions if topic else 0
+            for index in group_partitions(indexes, count, subscribes=bool(group.protocol_type)):
+                offsets.setdefault((name, index), NO_COMMIT)
+
+    async def bounds(
+        self, call: AdminRequest, partitions: Iterable[PartitionByName]
+    ) -> tuple[Offsets, Offsets]:
+        """Returns the log start offsets and the high watermarks of the partitions whose leaders answer."""
+        starts = await self._kafka.offsets(call, partitions, EARLIEST)
+        return starts, await self._kafka.offsets(call, starts, LATEST)
+
     async def lags(
         self, call: AdminRequest, committed: Mapping[str, Offsets]
     ) -> tuple[dict[str, Offsets], Offsets]:
@@ -158,8 +189,7 @@ class Consumers:
         turn, partitions = current_time_slice(), set[PartitionByName]()
         async for (offsets,) in turn.slices(committed.values(), 1):
             partitions.update(offsets)
-        starts = await self._kafka.offsets(call, partitions, EARLIEST)
-        ends = await self._kafka.offsets(call, starts, LATEST)
+        starts, ends = await self.bounds(call, partitions)
         lags: dict[str, Offsets] = {}
         async for (name,) in turn.slices(committed, 1):
             if isinstance(own := committed[name], ShareOffsets):

@@ -5,19 +5,24 @@ A group's name is never part of a path, because a browser would not send the nam
 
 from __future__ import annotations
 
+from collections.abc import Collection, Mapping
+from dataclasses import asdict
 from typing import Any, Literal
 
 from pydantic import Field
 
 from rivven.api.offsets import LATEST
 from rivven.api.permissions import Filter, Reach
-from rivven.core.time_slices import current_time_slice
+from rivven.core.time_slices import current_time_slice, iterate_with_pauses
 from rivven.errors import ErrorCode
+from rivven.http.admin.job_counts import JobCounts
 from rivven.http.admin.large_responses import JSON, json_with_items
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
-from rivven.http.console.consumers import Consumers, Offsets, is_share
+from rivven.http.admin.services import AdminServices
+from rivven.http.console.consumers import Consumers, SeenMember, is_share, topics_of_members
 from rivven.http.console.job_states import JobStates
+from rivven.http.console.lag_explanation import LagExplanation
 from rivven.http.console.responses import (
     INT64_MAX,
     Index,
@@ -41,7 +46,9 @@ from rivven.http.relay.in_process_client import (
 )
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven.types import Operation, ResourceType
+from rivven.rights.explain import Explainer
+from rivven.types import Operation, PartitionByName, ResourceType
+from rivven_shared.lag_causes import total_lag
 
 MEMBERS_MAX = 200
 TOPICS_MAX = 1_000
@@ -84,7 +91,8 @@ class NewOffsets(Input):
 class GroupRoutes:
     """The handlers of the group pages. A lag is null while a partition's leader does not answer."""
 
-    def __init__(self, kafka: Kafka) -> None:
+    def __init__(self, kafka: Kafka, services: AdminServices, explainer: Explainer) -> None:
+        self._services, self._explainer = services, explainer
         self._kafka, self._consumers = kafka, Consumers(kafka)
 
     async def listing(self, call: AdminRequest[object, GroupsQuery]) -> Raw:
@@ -98,8 +106,12 @@ class GroupRoutes:
             names, position = await paginate(groups, str, query)
         groups = {name: groups[name] for name in names}
         committed, readers = await consumers.positions(call, groups), dict[str, int]()
+        members = await consumers.active_members(call, groups)
+        async for (name,) in turn.slices(committed, 1):
+            topics = await topics_of_members(members.get(name, ()))
+            await consumers.add_uncommitted(call, groups[name], committed[name], topics)
         if query.topic:
-            readers = await self._count_topic_readers(call, groups)
+            readers = await _count_topic_readers(members, query.topic)
             async for (offsets,) in turn.slices(committed.values(), 1):
                 for at in [at for at in offsets if at[0] != query.topic]:
                     del offsets[at]
@@ -117,43 +129,64 @@ class GroupRoutes:
         return await json_with_items({"incomplete": incomplete, **position}, items)
 
     async def show(self, call: AdminRequest[object, GroupQuery]) -> Raw:
-        name, consumers, turn = call.query.group, self._consumers, current_time_slice()
+        name, consumers = call.query.group, self._consumers
         call.require(Operation.DESCRIBE, ResourceType.GROUP, call.stored(name))
         group, node = await consumers.require_group(call, name), consumers.coordinator(call, name)
-        committed = await consumers.positions_of(call, name, group)
-        members = (await consumers.members(call, {name: group})).get(name)
-        owners = {at: member async for (member,) in turn.slices(members or (), 1) for at in member.partitions}
-        lags, ends = await consumers.lags(call, {name: committed})
-        # A partition that is assigned but has no committed offset is listed too, without a lag.
-        figures = dict.fromkeys([*committed, *owners]) | lags[name]
+        rows: dict[PartitionByName, dict[str, Any]]
+        if is_share(group):
+            members = (await consumers.members(call, {name: group})).get(name)
+            rows, jobs = await self._list_share_partitions(call, name, group, members or [])
+            causes, unchecked = [], []
+        else:
+            explanation = LagExplanation(self._kafka, self._services, self._explainer, call, name, group)
+            report = await explanation.explain()
+            members, causes, unchecked, jobs = report.members, report.causes, report.unchecked, None
+            rows = {
+                (each.topic, each.partition): each.to_row(call.now_ms)
+                async for each in iterate_with_pauses(report.partitions)
+            }
+        lags = {at: row["lag"] async for at, row in iterate_with_pauses(rows.items())}
         partitions, position = await (
-            paginate_by_value(figures, call.query)
+            paginate_by_value(lags, call.query)
             if call.query.sort
-            else paginate(figures, partition_key, call.query)
+            else paginate(lags, partition_key, call.query)
         )
-        # `lags` has fetched the end offsets only of the partitions with a committed offset.
-        ends |= await self._kafka.offsets(call, (at for at in partitions if at not in committed), LATEST)
-        jobs = await JobStates(self._kafka, call, name).counts(committed) if is_share(group) else None
+        by_id = {member.id: member for member in members or ()}
+        owners = {at: by_id.get(rows[at].get("member", "")) for at in partitions}
+        # A share group begins in a partition at its first fetch, and has no lag there until then.
+        counted = [at for at in rows if not is_share(group) or rows[at]["committed"] is not None]
         return answer(
-            **await _summary(group, committed, lags[name]),
+            **await _summary(group, counted, lags),
             **position,
             coordinator=node,
             jobs=jobs and jobs.model_dump(),
+            causes=list(map(asdict, causes)),
+            unchecked=unchecked,
             may=rights(call, ResourceType.GROUP, call.stored(name)),
             member_count=None if members is None else len(members),
             members=[member.shown() for member in (members or [])[:MEMBERS_MAX]],
-            items=[
-                {
-                    "topic": at[0],
-                    "partition": at[1],
-                    "committed": committed.get(at),
-                    "end": ends.get(at),
-                    "lag": figures[at],
-                    "member": owners[at].shown() if at in owners and not is_share(group) else None,
-                }
-                for at in partitions
-            ],
+            items=[rows[at] | {"member": owner and owner.shown()} for at, owner in owners.items()],
         )
+
+    async def _list_share_partitions(
+        self, call: AdminRequest, name: str, group: Any, members: list[SeenMember]
+    ) -> tuple[dict[PartitionByName, dict[str, Any]], JobCounts | None]:
+        """Returns a row for each partition that a share group has begun or is assigned, and its jobs."""
+        begun = await self._consumers.positions_of(call, name, group)
+        lags, ends = await self._consumers.lags(call, {name: begun})
+        assigned = {at async for (each,) in current_time_slice().slices(members, 1) for at in each.partitions}
+        ends |= await self._kafka.offsets(call, assigned - begun.keys(), LATEST)
+        rows = {
+            at: {
+                "topic": at[0],
+                "partition": at[1],
+                "committed": begun.get(at),
+                "end": ends.get(at),
+                "lag": lags[name].get(at),
+            }
+            async for at in iterate_with_pauses({*begun, *assigned})
+        }
+        return rows, await JobStates(self._kafka, call, name).counts(begun)
 
     async def preview_reset(self, call: AdminRequest[object, PlanQuery]) -> Raw:
         """The offsets that a reset would commit."""
@@ -204,30 +237,30 @@ class GroupRoutes:
             )
         raise_on_error(result)
 
-    async def _count_topic_readers(
-        self, call: AdminRequest[object, GroupsQuery], groups: dict[str, Any]
-    ) -> dict[str, int]:
-        """How many members of each group have a partition of the query's topic."""
-        members = await self._consumers.active_members(call, groups)
-        return {
-            name: sum(any(at[0] == call.query.topic for at in member.partitions) for member in members[name])
-            async for (name,) in current_time_slice().slices(members, 1)
-        }
+
+async def _count_topic_readers(members: dict[str, list[SeenMember]], topic: str) -> dict[str, int]:
+    """How many members of each group have a partition of the topic."""
+    return {
+        name: sum(any(at[0] == topic for at in member.partitions) for member in members[name])
+        async for (name,) in current_time_slice().slices(members, 1)
+    }
 
 
-async def _summary(group: Any, committed: Offsets, lags: Offsets) -> dict[str, Any]:
-    topics = {topic async for some in current_time_slice().slices(committed) for topic, _ in some}
+async def _summary(
+    group: Any, partitions: Collection[PartitionByName], lags: Mapping[PartitionByName, int | None]
+) -> dict[str, Any]:
+    topics = {topic async for some in current_time_slice().slices(partitions) for topic, _ in some}
     return {
         "name": group.group_id,
         "state": group.group_state,
         "type": group.group_type.title(),
         "topics": sorted(topics)[:TOPICS_MAX],
-        "lag": sum(lags.values()) if committed and len(lags) == len(committed) else None,
+        "lag": total_lag([lags.get(at) async for at in iterate_with_pauses(partitions)]),
     }
 
 
-def routes(kafka: Kafka) -> list[AnyRoute]:
-    on = GroupRoutes(kafka)
+def routes(kafka: Kafka, services: AdminServices, explainer: Explainer) -> list[AnyRoute]:
+    on = GroupRoutes(kafka, services, explainer)
     return [
         Route(
             "GET",

@@ -30,6 +30,7 @@ from rivven.http.console.responses import ROWS_MAX, answer, rights
 from rivven.http.console.schemas import ConsoleSchemas
 from rivven.http.relay.in_process_client import Kafka
 from rivven.identity.token_service import may_manage_tokens
+from rivven.rights.explain import Explainer
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
 _FOLDERS = ("/v1/authz", "/v1/deleted-topics", "/v1/roles", "/v1/tokens", "/v1/users")
@@ -75,6 +76,7 @@ def _tenant_operations(call: AdminRequest) -> list[str] | None:
 def console_routes(
     admin_rows: Sequence[AnyRoute],
     services: AdminServices,
+    explainer: Explainer,
     schemas: ConsoleSchemas,
     rules: ConsoleRules,
     trails: Callable[[], TenantTrailAccess],
@@ -122,7 +124,7 @@ def console_routes(
         *records.routes(kafka, nodes.workers, schemas),
         *schemas.routes(),
         *rules.routes(),
-        *groups.routes(kafka),
+        *groups.routes(kafka, services, explainer),
         *dead_letters.routes(kafka, nodes.workers, rules),
         *acls.routes(kafka, services.names),
         *quotas.routes(kafka, services.names),

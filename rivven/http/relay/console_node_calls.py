@@ -22,6 +22,7 @@ from rivven.audit.events import AuditEvent, by_operator
 from rivven.audit.trail import AuditTrail
 from rivven.cluster.peer_interfaces import Buffers, Call, Links, decoded
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+from rivven.groups.lag_evidence import Position
 from rivven.http.admin.client_sessions import session_info
 from rivven.http.console.responses import ListQuery, paginate
 from rivven.identity.sessions import LiveSession, Sessions
@@ -246,10 +247,34 @@ class ListDenials(Struct, tag="denials"):
     principal: str
     seconds: int
     limit: int
+    names: list[str] | None = None
+
+
+class InspectGroup(Struct, tag="group-evidence"):
+    """Asks a group's coordinator for its `GroupEvidence`. A node of 0.6.0 refuses this and the next two."""
+
+    group_id: str
+
+
+class FindWaitingRecords(Struct, tag="waiting-records"):
+    """Asks the leader of some partitions for the `WaitingRecord` at each position."""
+
+    positions: list[Position]
+
+
+class ListThrottles(Struct, tag="throttles"):
+    """Asks for each `Throttle` of these principals' fetches of these topics, in the prefix's namespace."""
+
+    prefix: str
+    principals: list[str]
+    topics: list[str]
 
 
 Question = (
     ListIdsLikeStoredNames
+    | InspectGroup
+    | FindWaitingRecords
+    | ListThrottles
     | ListDenials
     | CountJobs
     | ListHeldLetters

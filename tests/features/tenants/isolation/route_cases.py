@@ -103,6 +103,7 @@ CASES = {
     "POST /v1/transaction-deletions": {},
     "GET /v1/groups": {"kinds": "classic,consumer,share,streams"},
     "GET /v1/groups/{id}": {"id": "{name}-share"},
+    "GET /v1/groups/{id}/lag": {},
     "PUT /v1/groups/{id}/start-offsets": {"id": "{name}-started", "offsets": {"0": 0}},
     "PUT /v1/groups/{id}/held-letters/{topic}": {
         "id": "{name}-started",

@@ -1,6 +1,6 @@
 import { get, send } from "../api.js";
 import { button, code, detail, figures, fill, h, heading, href, link, muted, notice, section, table, toast, when } from "../elements.js";
-import { count, counted, UNKNOWN } from "../format.js";
+import { count, counted, duration, UNKNOWN } from "../format.js";
 import { ask, choice, confirm, field, show, showField } from "../forms.js";
 import { list, slice } from "../views.js";
 
@@ -85,6 +85,11 @@ function jobStates({ name, jobs }) {
   ];
 }
 
+function causes({ causes, unchecked }) {
+  const found = causes.map(({ text, advice, command }) => notice("warn", h("strong", {}, text), ` ${advice} `, command && code(command)));
+  return [found.length > 0 && section("Why does this group lag?", found), unchecked.map((text) => h("p", {}, muted(text)))];
+}
+
 export default function group(page) {
   const below = h("div", {});
   let group;
@@ -95,7 +100,7 @@ export default function group(page) {
     fill(below, group.member_count != null && members(group));
     const share = group.type === "Share" && muted("In a share group, the committed offset is the first unfinished message. Later ones may be finished, and are no lag.");
     const summary = { Lag: count(group.lag), Kind: group.type, State: group.state, Members: count(group.member_count), Coordinator: `Node ${group.coordinator}` };
-    return { ...group, above: [figures(summary), group.jobs && jobStates(group), share] };
+    return { ...group, above: [figures(summary), group.jobs && jobStates(group), share, causes(group)] };
   }
   const next = ({ topic, partition, committed }) => ({ name: topic, partition, start: "offset", offset: committed });
   const rows = list(load, [
@@ -105,7 +110,9 @@ export default function group(page) {
     ["End", (row) => count(row.end), "number"],
     ["Lag", (row) => count(row.lag), "number", "lag"],
     ["Member", ({ member }) => (member ? h("div", { title: member.id }, member.client_id || member.id, detail(member.host)) : group.type === "Share" && group.member_count > 0 && "Shared")],
-  ], "The group has committed no offsets.", page);
+    ["Behind", (row) => (row.seconds_behind == null ? UNKNOWN : duration(row.seconds_behind * 1000)), "number"],
+    ["Last commit", (row) => (row.committed == null ? muted("never") : row.committed_at_ms == null ? UNKNOWN : when(row.committed_at_ms))],
+  ], "The group has no assigned partitions and no committed offsets.", page);
   const resetButton = rows.button("Reset offsets", () => reset(group), "primary");
   const deleteButton = button("Delete group", () => remove(group));
   resetButton.hidden = deleteButton.hidden = true;

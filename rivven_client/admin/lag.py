@@ -1,0 +1,88 @@
+"""Explains a consumer group's lag: by Rivven's Admin API, or else as far as Kafka's protocol allows."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import Any
+
+from rivven_client.admin import rest
+from rivven_client.admin.groups import GroupInfo, admin_api, offsets_with_ends
+from rivven_client.connection import Connection
+from rivven_client.failure_codes import FailureCode
+from rivven_client.failures import ClientFailed, FailureKind
+from rivven_shared.lag_causes import Cause, PartitionLag, find_causes
+
+ONLY_WITH_ADMIN_API = (
+    "Times, denials, quotas and rebalances are not shown, and a cause may be momentary."
+    " They need the Admin API of Rivven 0.7.0 or later"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class LagReport:
+    """A row for each of a group's partitions, the causes of its lag, and what could not be checked."""
+
+    partitions: list[dict[str, Any]]
+    """They have the fields that `GET /v1/groups/{id}/lag` gives them."""
+    causes: list[Cause]
+    unchecked: list[str]
+
+
+def fetch_lag_report(connection: Connection, group: str) -> LagReport:
+    """Asks the Admin API why a group lags. Raises ClientFailed."""
+    found = rest.get_group_lag(admin_api(connection).unhurried(), group)
+    causes = [Cause(each["kind"], each["text"], each["advice"], each["command"]) for each in found["causes"]]
+    return LagReport(found["partitions"], causes, found["unchecked"])
+
+
+def explain_lag(connection: Connection, info: GroupInfo) -> LagReport:
+    """Explains the lag of a group that is not a share group, with any broker."""
+    try:
+        return fetch_lag_report(connection, info.group)
+    except ClientFailed as failure:
+        if failure.code == FailureCode.NO_SUCH_ROUTE:
+            reason = "this broker is older"
+        elif not connection.profile.admin_url:
+            reason = "no admin.url is set"
+        else:
+            reason = failure.reason
+    if info.kind == "streams":  # The Admin API has described it, without the partitions' start offsets.
+        info = replace(info, offsets=offsets_with_ends(connection, info.group, subscribes=True))
+    partitions = _list_partitions(info)
+    _add_stable_ends(connection, [each for each in partitions if each.lag])
+    causes = find_causes(partitions, None, has_members=bool(info.members))
+    rows = [each.to_row(None) for each in partitions]
+    return LagReport(rows, causes, [f"{ONLY_WITH_ADMIN_API} ({reason})."])
+
+
+def _list_partitions(info: GroupInfo) -> list[PartitionLag]:
+    owners = {at: member.member for member in info.members for at in member.partitions}
+    return [
+        PartitionLag(
+            each.topic,
+            each.partition,
+            each.committed,
+            start=each.start if each.end >= 0 else None,
+            end=each.end if each.end >= 0 else None,
+            member=owners.get((each.topic, each.partition)),
+        )
+        for each in info.offsets
+    ]
+
+
+def _add_stable_ends(connection: Connection, lagging: list[PartitionLag]) -> None:
+    from confluent_kafka import IsolationLevel, TopicPartition
+    from confluent_kafka.admin import OffsetSpec
+
+    if not lagging:
+        return
+    rows = {(each.topic, each.partition): each for each in lagging}
+    wanted = {TopicPartition(*at): OffsetSpec.latest() for at in rows}
+    level = IsolationLevel.READ_COMMITTED
+    asked = connection.read_each(lambda admin: admin.list_offsets(wanted, isolation_level=level))
+    for part, future in asked.items():
+        try:
+            rows[part.topic, part.partition].stable_end = connection.result(future).offset
+        except ClientFailed as failure:
+            if failure.kind not in (FailureKind.DENIED, FailureKind.NOT_FOUND):
+                raise
