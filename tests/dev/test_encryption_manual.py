@@ -162,7 +162,7 @@ def test_encrypted_backup_restore_runbook_works_as_written(encrypted: KeyOperato
     for archive in ("data-backup/data.tar", "key-backup/key-store.tar"):
         with tarfile.open(places / archive) as packed:
             assert not {Path(name).name for name in packed.getnames()} & {"keyring", "encryption.key"}
-    assert [file.name for file in (places / "keyring-backup").iterdir()] == ["keyring"]
+    assert [file.name for file in (places / "keyring-backup").iterdir()] == ["keyring.tar"]
     assert all(file.stat().st_mode & 0o077 == 0 for file in places.glob("*/*"))
     assert "exists" in encrypted.types(put_back, code=1), "a restore overwrites no data and no keys"
     encrypted.loses_data_and_keys()
