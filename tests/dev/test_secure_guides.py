@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from confluent_kafka import Producer
+from confluent_kafka import Consumer, TopicPartition
 
 from rivven_cli.exit_codes import Exit
 from tests.dev.key_operator import DOCS, GUIDE, KeyOperator
@@ -63,10 +63,14 @@ def test_guides_about_access_and_audit_print_what_they_show(operator: KeyOperato
 
 def follow_sessions(operator: KeyOperator) -> None:
     lines = (operator.directory / "shipper.properties").read_text().splitlines()
-    client = Producer(dict(line.split("=", 1) for line in lines) | {"client.id": "shipping"})
-    client.list_topics(timeout=60)
-    follow_page(operator, "sessions.md")
-    client.close()
+    settings = dict(line.split("=", 1) for line in lines)
+    consumer = Consumer(settings | {"client.id": "shipping", "group.id": "shipping"})
+    try:
+        consumer.assign([TopicPartition("orders", 0, 0)])
+        assert consumer.poll(60).value() == b"hello"
+        follow_page(operator, "sessions.md")
+    finally:
+        consumer.close()
 
 
 def follow_policies(operator: KeyOperator) -> None:

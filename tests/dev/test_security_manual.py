@@ -56,8 +56,9 @@ def rivven(*arguments: object, code: int = 0) -> str:
 
 def test_every_yaml_block_of_the_security_pages_is_used_by_a_test() -> None:
     others = [text for text in YAML_BLOCKS if text not in CONFIGURATIONS]
-    # test_guides.py applies the two files of rules.
-    assert [next(iter(yaml.safe_load(text))) for text in others] == ["rules", "rules", "tests", "users"]
+    # test_key_provider_runbooks.py uses the first, and test_guides.py applies the two files of rules.
+    first_keys = [next(iter(yaml.safe_load(text))) for text in others]
+    assert first_keys == ["storage", "rules", "rules", "tests", "users"]
     assert len(CONFIGURATIONS) >= 5
 
 
