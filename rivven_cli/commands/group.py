@@ -168,7 +168,7 @@ def _warn_of_denied_consumers(session: CliSession, name: str) -> None:
     from rivven_client.admin.lag import fetch_lag_report
 
     with suppress(ClientFailed):
-        for cause in fetch_lag_report(session.connection, name).causes:
+        for cause in fetch_lag_report(session.discover_admin(), name).causes:
             warn(f"{cause.text} {cause.advice} {cause.command}")
 
 
@@ -487,7 +487,7 @@ def _explain_lag(session: CliSession, info: GroupInfo) -> LagReport:
     """Returns a group's lag and its causes. Each row also has the metadata of its commit."""
     from rivven_client.admin.lag import explain_lag
 
-    report = explain_lag(session.connection, info)
+    report = explain_lag(session.connection, info, session.discover_admin)
     metadata = {(offset.topic, offset.partition): offset.metadata for offset in info.offsets}
     for row in report.partitions:
         row["metadata"] = metadata.get((row["topic"], row["partition"]), "")

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any
 
 from rivven_client.admin import rest
-from rivven_client.admin.groups import GroupInfo, admin_api, offsets_with_ends
+from rivven_client.admin.groups import GroupInfo, offsets_with_ends
+from rivven_client.admin.http import AdminApi
 from rivven_client.connection import Connection
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
@@ -28,24 +30,19 @@ class LagReport:
     unchecked: list[str]
 
 
-def fetch_lag_report(connection: Connection, group: str) -> LagReport:
+def fetch_lag_report(api: AdminApi, group: str) -> LagReport:
     """Asks the Admin API why a group lags. Raises ClientFailed."""
-    found = rest.get_group_lag(admin_api(connection).unhurried(), group)
+    found = rest.get_group_lag(api.unhurried(), group)
     causes = [Cause(each["kind"], each["text"], each["advice"], each["command"]) for each in found["causes"]]
     return LagReport(found["partitions"], causes, found["unchecked"])
 
 
-def explain_lag(connection: Connection, info: GroupInfo) -> LagReport:
+def explain_lag(connection: Connection, info: GroupInfo, find_api: Callable[[], AdminApi]) -> LagReport:
     """Explains the lag of a group that is not a share group, with any broker."""
     try:
-        return fetch_lag_report(connection, info.group)
+        return fetch_lag_report(find_api(), info.group)
     except ClientFailed as failure:
-        if failure.code == FailureCode.NO_SUCH_ROUTE:
-            reason = "this broker is older"
-        elif not connection.profile.admin_url:
-            reason = "no admin.url is set"
-        else:
-            reason = failure.reason
+        reason = "this broker is older" if failure.code == FailureCode.NO_SUCH_ROUTE else failure.reason
     if info.kind == "streams":  # The Admin API has described it, without the partitions' start offsets.
         info = replace(info, offsets=offsets_with_ends(connection, info.group, subscribes=True))
     partitions = _list_partitions(info)

@@ -4,6 +4,7 @@ All groups are started together, because the broker names some causes only after
 """
 
 import json
+import socket
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 
@@ -268,10 +269,16 @@ def test_healthy_group_has_no_cause(site, protocol):
 @pytest.mark.parametrize(("group", "cause"), [("uncommitted", "no_commits"), ("blocked", "open_transaction")])
 def test_command_explains_what_it_can_with_only_the_kafka_protocol_and_says_so(site, tmp_path, group, cause):
     login = site.broker.connection().librdkafka_file(tmp_path / "client.properties")
-    printed = run_command(["--command-config", str(login), "group", "describe", f"{group}-classic"]).out
+    words = ["--command-config", str(login), "group", "describe", f"{group}-classic"]
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        printed = run_command(["--admin-url", f"https://127.0.0.1:{closed.getsockname()[1]}", *words]).out
     (expected,) = wait_for_cause(site.api, f"{group}-classic", cause)["causes"]
     assert printed.count("Cause:") == 1 and expected["advice"] in printed
     assert "denials, quotas and rebalances are not shown" in printed
+    assert "not shown" not in run_command(words).out, (
+        "a client's file lacks admin.url, so the broker is asked"
+    )
 
 
 @pytest.mark.cluster
