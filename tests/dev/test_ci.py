@@ -50,8 +50,9 @@ def ci(tmp_path):
 def test_ci_runs_all_tests_after_the_cheap_stages(ci):
     code, calls = ci()
     assert code == 0 and calls[:2] == ["lint", "docs"]
-    whole = "test MARKS=not nightly TESTS= DURATIONS=reports/durations/all.txt"
-    assert sorted(calls[2:]) == sorted([whole, *ci("variants")[1]])
+    runs = [call for call in calls if call.startswith("test MARKS=not nightly ") and "DURATIONS" in call]
+    assert sorted(calls[2:]) == sorted([*runs, *ci("variants")[1]])
+    assert_each_test_folder_is_selected_once(runs)
 
 
 def test_failure_in_a_cheap_ci_stage_stops_the_run(ci):
@@ -59,7 +60,14 @@ def test_failure_in_a_cheap_ci_stage_stops_the_run(ci):
     assert ci(failing="docs") == (1, ["lint", "docs"])
 
 
-@pytest.mark.parametrize(("failing", "stage"), [("*DURATIONS*", "unit"), ("*tests/unit/rules*", "variants")])
+@pytest.mark.parametrize(
+    ("failing", "stage"),
+    [
+        ("*TESTS=tests/architecture*", "unit"),
+        ("*--ignore=tests/unit*", "brokers"),
+        ("*tests/unit/rules*", "variants"),
+    ],
+)
 def test_failed_test_fails_the_ci_run(ci, failing, stage):
     assert ci(failing=failing)[0] == ci(stage, failing=failing)[0] == 1
 
@@ -100,8 +108,11 @@ def test_unknown_ci_stage_is_refused(ci):
 
 
 def test_each_test_folder_is_in_exactly_one_ci_stage(ci):
-    calls = "\n".join(call for stage in STAGES for call in ci(stage)[1])
-    selections = [words.split() for words in re.findall("TESTS=(.*) DURATIONS", calls)]
+    assert_each_test_folder_is_selected_once([call for stage in STAGES for call in ci(stage)[1]])
+
+
+def assert_each_test_folder_is_selected_once(calls):
+    selections = [words.split() for words in re.findall("TESTS=(.*) DURATIONS", "\n".join(calls))]
     for folder in {f"tests/{path.parts[len(ROOT.parts) + 1]}" for path in ROOT.glob("tests/**/test_*.py")}:
         having = [each for each in selections if {folder, "tests"} & set(each)]
         assert len([each for each in having if f"--ignore={folder}" not in each]) == 1, folder
