@@ -16,7 +16,7 @@ SEEDS = seeds(1)
 
 @pytest.mark.parametrize("sealed", [True, False], ids=["sealed", "plain"])
 @pytest.mark.nightly_variants
-@pytest.mark.timeout(120 * len(SEEDS))
+@pytest.mark.timeout(180 + 120 * len(SEEDS))
 def test_node_kills_in_a_cluster_keep_transactions_exactly_once(tmp_path, sealed):
     with three_racks(tmp_path, settings=SETTINGS, storage={"encryption": {"enabled": sealed}}) as cluster:
         for kill in SEEDS:

@@ -40,6 +40,12 @@ STORE = Store(Stored(USER, verifiers=tuple(VERIFIERS.values())))
 CREDENTIALS = services(STORE, shapes=(VerifierShape(4096, 32),))
 
 
+@pytest.fixture(scope="module", autouse=True)
+def _end_password_threads():
+    yield
+    CREDENTIALS.passwords.close()
+
+
 class ScramClient:
     """Speaks the client's side; `answer(None)` begins."""
 

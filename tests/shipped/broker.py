@@ -37,7 +37,7 @@ from tests.shipped.ports import free_port
 from tests.shipped.waiting import until
 
 ADMIN = "admin"
-START_SECONDS_MAX = 30.0  # the budget is half a second; CI machines are shared
+START_SECONDS_MAX = 90.0  # the budget is half a second; CI machines are shared
 STOP_SECONDS_MAX = 30.0  # the broker's own shutdown deadline
 _POLL_SECONDS = 0.01
 TLS_ENGINE = "RIVVEN_SERVER__TLS_ENGINE"

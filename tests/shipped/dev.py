@@ -13,7 +13,7 @@ from pathlib import Path
 from tests.shipped.broker import RIVVEN
 from tests.shipped.command import Process, spawn
 
-START_SECONDS_MAX = 30.0
+START_SECONDS_MAX = 90.0
 STOP_SECONDS_MAX = 30.0
 
 

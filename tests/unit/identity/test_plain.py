@@ -23,6 +23,12 @@ SERVICES = services(Store(Stored("ann", groups=("dev",), verifiers=(VERIFIER,)))
 INSIDE, OPEN = AuthContext("main", "10.0.0.1", True), AuthContext("main", "10.0.0.1", False)
 
 
+@pytest.fixture(scope="module", autouse=True)
+def _end_password_threads():
+    yield
+    SERVICES.passwords.close()
+
+
 async def login(token: bytes, context: AuthContext = INSIDE) -> Step:
     step = plain(context, SERVICES, os.urandom).step(token, 0)
     return await step.outcome() if isinstance(step, Deferred) else step
