@@ -66,7 +66,8 @@ def test_service_installed_as_documented_starts_and_survives_later_root_commands
         "server.key: Permission denied: /etc/rivven/tls/server.key belongs to root:rivven with mode 600, and"
         " this process runs as rivven; as root, run `chown rivven /etc/rivven/tls/server.key`"
     )
-    lines = [line for line in journal.splitlines() if denied in line]
+    # The broker's own restart check reports it too, if that finishes before the stop.
+    lines = [line for line in journal.splitlines() if denied in line and "next start would fail" not in line]
     # The running broker, the reload, the check before the start, and the start.
     assert [line[:4] for line in lines] == ["<3>{", "<3>r", "<3>r", "<3>r"], journal
     assert '<6>{"time"' in journal and "server.tls.cert_path has changed" in journal
