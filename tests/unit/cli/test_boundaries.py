@@ -7,10 +7,9 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
 
-# Offline tools and the server itself; passwords.py and actions.py take only rules and words.
+# Offline tools and the server itself; passwords.py and acl_parsing.py take only rules and words.
 MAY_IMPORT_THE_BROKER = {
-    "actions.py",
-    "amounts.py",
+    "acl_parsing.py",
     "audit/commands.py",
     "audit/follow.py",
     "audit/remote.py",
@@ -22,12 +21,11 @@ MAY_IMPORT_THE_BROKER = {
     "authz/dry_run.py",
     "cluster/clocks.py",
     "cluster/local_commands.py",
-    "cluster/restarts.py",
     "cluster/secrets.py",
-    "cluster/status.py",
     "commands/cache.py",
     "commands/config.py",
     "commands/connect.py",
+    "commands/group.py",
     "commands/log.py",
     "commands/policy.py",
     "commands/remote.py",
@@ -38,18 +36,16 @@ MAY_IMPORT_THE_BROKER = {
     "consume/record_format.py",
     "data_directory.py",
     "debug/bundle.py",
-    "doctor/findings.py",
     "entry.py",
     "erase/commands.py",
-    "erase/plan.py",
     "erase/reapply.py",
     "erase/records.py",
-    "hints.py",
+    "error_hints.py",
     "keys/commands.py",
     "keys/passphrase.py",
+    "known_names.py",
     "main.py",
     "output.py",
-    "known_names.py",
     "passwords.py",
     "query/output.py",
     "rules/commands.py",
@@ -63,6 +59,7 @@ MAY_IMPORT_THE_BROKER = {
     "tls/files.py",
     "tls/key_files.py",
     "transform/testing.py",
+    "unit_options.py",
 }
 
 VOCABULARY = ("rivven.core.permission_actions", "rivven.text", "rivven.tls", "rivven.tls.pki")
