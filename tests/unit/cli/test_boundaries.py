@@ -127,7 +127,9 @@ def test_cli_imports_the_broker_lazily_and_only_in_permitted_modules() -> None:
             if module.split(".")[0] == "rivven":
                 seen.add(name)
                 assert name in MAY_IMPORT_THE_BROKER, f"{name}: {module}"
-                assert not top or module in VOCABULARY, f"{name}: {module} is imported before it is needed"
+                # The entry point imports the bare package, which selects the broker's copy of the client.
+                may_be_early = module in VOCABULARY or (name, module) == ("entry.py", "rivven")
+                assert not top or may_be_early, f"{name}: {module} is imported before it is needed"
             heavy = module.split(".")[0] in HEAVY or module in IMPORTED_LATE or ".applying" in module
             assert not (top and heavy), f"{name}: {module}"
     assert seen == MAY_IMPORT_THE_BROKER
