@@ -112,6 +112,10 @@ def test_single_node_is_restored_from_the_bucket_and_invalid_restores_are_refuse
         before = wait_for_backup(node)["keks"]
         api_of(node).post(path("keys", "shred"), {"topic": "secrets"})
         keks = status(node)["keks"]
+        counted = status(node)
+        assert counted["backup_partitions"] == counted["partitions"] > 0, "one node leads them all"
+        shown = rivven_as(node, None, "remote", "status").stdout
+        assert re.search(rf"^partitions: +{counted['backup_partitions']}$", shown, re.MULTILINE), shown
         assert not set(before) <= set(keks), "the key store was uploaded before its KEK was destroyed"
         assert node.metric("rivven_remote_backup_age_seconds") < float("inf")
         [piece, *_] = pieces(seaweed, remote, topic_id(node, "orders"))
