@@ -5,17 +5,26 @@ way, so that no password is sent to a guessed port.
 
 A URL that a node derives from its port has no path, and gets the host by which the asking client knows that
 node. One from the configuration ends with a slash, and is passed on unchanged.
+
+The same answer tells a tenant's client what it may do with the tenant's users. DescribeCluster cannot,
+because it answers for the client's namespace.
 """
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from rivven.api.connection_session import ListenerFacts
+from rivven.api.permissions import Filter, Reach
 from rivven.cluster.metadata.config_entries import ConfigEntry, ConfigSource
 from rivven.cluster.metadata.service import MetadataService
 from rivven.config.settings import Setting, SettingKind
 from rivven.config.value_types import Address
+from rivven.types import CLUSTER_NAME, Operation, ResourceType
+
+if TYPE_CHECKING:
+    from rivven.api.realm_security import LiveRealms
+    from rivven.api.request_context import RequestContext
 
 ADMIN_RESOURCE: Final = "rivven:admin"
 _FURTHER_NODES: Final = 2
@@ -52,5 +61,27 @@ def admin_entries(own_url: str, listener: ListenerFacts, metadata: MetadataServi
         for url, host in [(own_url, listener.advertised_host), *others[:_FURTHER_NODES]]
         if url
     ]
-    setting = Setting(name="admin.url", type=SettingKind.STRING, default="", doc="", mutable=False)
-    return [ConfigEntry(setting, ",".join(urls), ConfigSource.STATIC_BROKER, True, ())]
+    return [_build_entry("admin.url", urls)]
+
+
+def describe_user_operations(context: RequestContext, realms: LiveRealms | None) -> list[ConfigEntry]:
+    """Returns `users.operations` for a tenant's client, from the gate that decides its requests about users.
+
+    librdkafka crashes when DescribeUserScramCredentials is refused, so its clients must know beforehand.
+    """
+    principal = context.principal
+    if realms is None or principal is None or (realm := realms.of(principal.realm)) is None:
+        return []
+    gate = realm.gate_for(Reach.TENANT, principal, context.session.credential)
+    access = gate.access(Filter(), context.subject, "DescribeConfigs")
+    allowed = [
+        operation.name
+        for operation in (Operation.DESCRIBE, Operation.ALTER)
+        if access.sees(operation, ResourceType.CLUSTER, CLUSTER_NAME)
+    ]
+    return [_build_entry("users.operations", allowed)]
+
+
+def _build_entry(name: str, values: list[str]) -> ConfigEntry:
+    setting = Setting(name=name, type=SettingKind.STRING, default="", doc="", mutable=False)
+    return ConfigEntry(setting, ",".join(values), ConfigSource.STATIC_BROKER, True, ())

@@ -12,13 +12,14 @@ from typing import TypeVar
 
 from msgspec import structs
 
-from rivven.api.admin_api_discovery import ADMIN_RESOURCE, admin_entries
+from rivven.api.admin_api_discovery import ADMIN_RESOURCE, admin_entries, describe_user_operations
 from rivven.api.broker_loggers import alter_loggers, describe_loggers
 from rivven.api.encryption_check import EncryptionRule
 from rivven.api.feature_hooks import BridgeAdmission
 from rivven.api.masking import MASKS_RESOURCE, RulesOf, described_masking
 from rivven.api.name_filters import matching_names
 from rivven.api.permissions import DENIED, Each, Require
+from rivven.api.realm_security import LiveRealms
 from rivven.api.request_context import RequestContext
 from rivven.api.tenant_settings import (
     NO_TOPIC_LIMITS,
@@ -174,7 +175,9 @@ class ConfigHandlers:
         facts: Callable[[], Sequence[ConfigEntry]] = tuple,
         limits: TopicLimits = NO_TOPIC_LIMITS,
         admin_url: str = "",
+        realms: LiveRealms | None = None,
     ) -> None:
+        self._realms = realms
         self._admin_url = admin_url
         self._limits = limits
         self._facts = facts
@@ -223,6 +226,7 @@ class ConfigHandlers:
                 and strip_namespace_prefix(asked.resource_name) == ADMIN_RESOURCE
             ):
                 entries = admin_entries(self._admin_url, context.session.listener, self._metadata)
+                entries += describe_user_operations(context, self._realms)
                 result.configs = [_encode_config_entry(entry, False, False) for entry in entries]
                 continue
             try:

@@ -132,6 +132,7 @@ def build_handlers(s: Services, handles: TopicHandles, responses: MemoryBudget) 
         lambda: fixed_broker_settings(config, metadata.node_id, s.network.listeners),
         limits,
         s.admin_url,
+        s.realms,
     )
     configs.rules_of = handles.rules_of
     quorum = QuorumHandlers(metadata, membership)

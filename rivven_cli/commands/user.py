@@ -144,9 +144,9 @@ def passwd(
     if not _exists(session, name):
         raise CommandFailed(f"there is no user {name}", "see `rivven user list`", Exit.NOT_FOUND)
     if dry_run:
-        from rivven_client.admin import dry_runs
+        from rivven_client.admin.security import require_on_users
 
-        dry_runs.change_rules(session.connection)  # A new password needs the same right as changing ACLs.
+        require_on_users(session.connection, "ALTER")
         report_dry_run(output, f"replace the password of user {name}, and end its sessions", {"user": name})
         return
     effect = AccessChange(session)
@@ -288,10 +288,9 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
     """Delete a user with its sessions, tokens and role grants. Its ACLs are kept; see `rivven acl delete`."""
     name = existing_user(session, name)
     if dry_run:
-        from rivven_client.admin import dry_runs
-        from rivven_client.admin.security import list_rules
+        from rivven_client.admin.security import list_rules, require_on_users
 
-        dry_runs.change_rules(session.connection)  # Deleting a user needs the same right as changing ACLs.
+        require_on_users(session.connection, "ALTER")
         if not _exists(session, name):
             raise CommandFailed(f"there is no user {name}", "see `rivven user list`", Exit.NOT_FOUND)
         rules = len(list_rules(session.connection, [{"principal": f"User:{name}"}]))

@@ -18,17 +18,22 @@ ADMIN_RESOURCE = "rivven:admin"
 CONNECT_SECONDS = 2.0
 
 
+def read_announcement(connection: Connection) -> dict[str, str]:
+    """Returns the settings that a broker tells every authenticated client, such as `admin.url`."""
+    try:
+        return topic_settings(connection, ADMIN_RESOURCE)[1]
+    except ClientFailed as failure:
+        if failure.kind not in (FailureKind.DENIED, FailureKind.INVALID, FailureKind.NOT_FOUND):
+            raise
+        return {}  # The broker is Kafka, or an earlier version.
+
+
 def find_admin_url(profile: Profile, timeout_s: float) -> str:
     """Discovers the Admin API's URL from a broker, and checks the login there. Raises ClientFailed."""
     servers = _addresses(profile.servers)
     if not any(map(_is_listening, servers)):  # librdkafka would try for seconds.
         raise ClientFailed(f"cannot connect to {profile.servers}", FailureKind.UNREACHABLE)
-    try:
-        found = topic_settings(Connection(profile, timeout_s), ADMIN_RESOURCE)[1].get("admin.url")
-    except ClientFailed as failure:
-        if failure.kind not in (FailureKind.DENIED, FailureKind.INVALID, FailureKind.NOT_FOUND):
-            raise
-        found = None  # The broker is Kafka, or an earlier version.
+    found = read_announcement(Connection(profile, timeout_s)).get("admin.url")
     if not found:
         reason = f"the broker does not announce the address of its Admin API; {NEEDS_ADMIN_SECTION}"
         raise ClientFailed(reason, FailureKind.NOT_FOUND)

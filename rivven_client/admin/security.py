@@ -8,9 +8,10 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, cast
+from typing import Any, Literal, cast
 
 from rivven_client.admin import rest
+from rivven_client.admin.discovery import read_announcement
 from rivven_client.admin.http import AdminApi
 from rivven_client.admin.quorum import current_admin, send_admin_write
 from rivven_client.arguments import checked
@@ -118,7 +119,7 @@ def put_user(
 
 def list_users(connection: Connection) -> list[UserInfo]:
     """Every user with its mechanisms; raises ClientFailed (DENIED)."""
-    _require_describe(connection)
+    require_on_users(connection, "DESCRIBE")
     described = connection.read(lambda admin: cast("Any", admin.describe_user_scram_credentials()))
     return [
         UserInfo(
@@ -136,7 +137,7 @@ def delete_user(connection: Connection, user: str) -> None:
     """Remove every credential of a user; raises ClientFailed (NOT_FOUND) when there is none."""
     from confluent_kafka.admin import UserScramCredentialDeletion
 
-    _require_describe(connection)
+    require_on_users(connection, "DESCRIBE")
     try:
         described = connection.read(
             lambda admin: cast("Any", admin.describe_user_scram_credentials([user]))[user], user
@@ -165,10 +166,27 @@ def allowed_on_cluster(connection: Connection) -> Sequence[Any]:
     return described.authorized_operations or ()
 
 
-def _require_describe(connection: Connection) -> None:
-    """Ask first whether users and rules may be listed: confluent-kafka 2.16 turns a refused DescribeAcls
-    into an empty list, and a refused DescribeUserScramCredentials into a crash when the process ends.
+def require_on_users(connection: Connection, operation: Literal["DESCRIBE", "ALTER"]) -> None:
+    """Raises ClientFailed (DENIED) unless the caller may describe or alter users.
+
+    Ask before DescribeUserScramCredentials, because confluent-kafka 2.16 crashes if that is refused.
     """
+    on_cluster = [each.name for each in allowed_on_cluster(connection)]
+    # In a tenant, those are the permissions in the namespace, whereas the users belong to the tenant.
+    in_tenant = read_announcement(connection).get("users.operations")
+    if in_tenant is None:
+        if operation not in on_cluster:
+            raise ClientFailed(f"not authorised to {operation.lower()} the cluster", FailureKind.DENIED)
+    elif operation not in in_tenant.split(","):
+        raise ClientFailed(
+            f"not authorised to {operation.lower()} the tenant's users: that needs a permission on the tenant"
+            " itself, and a credential that is not limited to one namespace",
+            FailureKind.DENIED,
+        )
+
+
+def _require_describe(connection: Connection) -> None:
+    """Asks whether ACLs may be listed, because confluent-kafka 2.16 turns a refusal into an empty list."""
     from confluent_kafka.admin import AclOperation
 
     if AclOperation.DESCRIBE not in allowed_on_cluster(connection):

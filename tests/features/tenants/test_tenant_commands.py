@@ -87,6 +87,39 @@ def test_command_suggested_after_a_denial_grants_that_right_only_in_its_namespac
     ]
 
 
+def create_token_account(acme, creator, options):
+    done = rivven_as(
+        acme.broker, creator, "auth", "token", "create", *options.split(), "-o", "json", check=True
+    )
+    token = json.loads(done.stdout)
+    return Account(token["kafka_user"], token["kafka_password"])
+
+
+def assert_denied(acme, account, line, reason):
+    done = rivven_as(acme.broker, account, *line.split())
+    assert (done.returncode, done.stdout) == (Exit.DENIED, ""), done.stderr
+    assert reason in done.stderr
+
+
+def test_token_of_a_namespace_lists_its_acls_but_is_denied_the_users_of_the_tenant(acme):
+    """librdkafka crashes if the broker refuses to describe users, so the command must not get that far."""
+    token = create_token_account(acme, acme.account("dev"), "--name whole-namespace")
+    for line in ("user list", "user create eve --generate", "user delete alice --yes"):
+        assert_denied(acme, token, line, "not authorised to describe the tenant's users")
+    assert_denied(acme, token, "user delete alice --dry-run", "not authorised to alter the tenant's users")
+    typed(acme, "acl add --principal user:alice --resource topic:listed --action read --allow", token)
+    assert "listed" in [acl["resource"] for acl in typed(acme, "acl list", token)]
+    assert "alice" in [user["name"] for user in typed(acme, "user list")]
+
+
+@pytest.mark.parametrize("in_tenant", [False, True], ids=["root", "tenant"])
+def test_token_with_a_narrow_scope_is_denied_the_lists_of_users_and_acls(acme, in_tenant):
+    creator = acme.account() if in_tenant else None
+    token = create_token_account(acme, creator, "--name narrow --scope topic:orders:produce")
+    for line in ("user list", "acl list"):
+        assert_denied(acme, token, line, "not authorised to describe the")
+
+
 def test_cli_profile_logs_in_to_a_tenant_and_can_select_another_namespace(acme, tmp_path):
     broker, env = acme.broker, {**os.environ, "XDG_CONFIG_HOME": str(tmp_path), "SECRET": acme.password}
 
