@@ -12,6 +12,7 @@ from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, Permission, ResourceType
+from rivven_client.failures import ClientFailed
 from tests.conformance import delegation
 from tests.conformance.client import Client
 from tests.shipped.broker import ShippedBroker
@@ -95,6 +96,8 @@ def test_used_up_share_is_reported_and_refuses_no_revocation(broker):
             ):
                 break
         assert broker.metric("rivven_audit_share_used_ratio") >= 1
+        with pytest.raises(ClientFailed, match="the change was not made"):
+            api.post("/v1/users", {"name": "bob", "password": "Pass-word 42!"})
         client.revoke_all("eve")
         client.allow("eve", Operation.READ, ResourceType.TOPIC, "pay", permission=Permission.DENY)
     api.put("/v1/users/eve/password", {"password": "Pass-word 43!"})

@@ -198,7 +198,7 @@ class _RouteRequest(GatedRequest[BaseModel | Raw | Problem | None]):
     async def failure(self, error: Exception | None) -> Problem:
         return from_error(error) if isinstance(error, RivvenError) else internal_error_problem()
 
-    async def unrecorded(self, error: RivvenError) -> Problem:
+    async def audit_failure_response(self, error: RivvenError) -> Problem:
         return Problem(503, f"the change was not made: {error}", error=error.code.name)
 
     def discloses(self, answer: Any) -> bool:
