@@ -7,7 +7,7 @@ import { failure } from "./views.js";
 const MENU = {
   Cluster: { overview: "Overview", brokers: "Brokers", bridges: "Bridges", quotas: "Quotas" },
   Data: { topics: "Topics", groups: "Consumer groups", transactions: "Transactions", subjects: "Schemas", sources: "Sources", transforms: "Transforms" },
-  Access: { users: "Users", tokens: "Tokens", acls: "ACLs", roles: "Roles", policies: "Cedar policies", rights: "Effective permissions", denials: "Why denied?" },
+  Access: { users: "Users", tokens: "Tokens", acls: "ACLs", roles: "Roles", rights: "Permissions", denials: "Why denied?", policies: "Cedar policies" },
   Security: { rules: "Data rules", findings: "PII findings", sessions: "Sessions", audit: "Audit trail", expiry: "Expiry", keys: "Keys", revocations: "Revocations" },
   Tenancy: { tenants: "Tenants", namespaces: "Namespaces", usage: "Usage" },
 };
