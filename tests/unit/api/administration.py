@@ -59,7 +59,7 @@ class CountingLog:
 
 
 class CountingPartition:
-    leads, kept = True, False
+    leads, soft_deleted = True, False
 
     def __init__(self, topic: Topic, index: int, config: TopicConfig) -> None:
         self.topic_name, self.topic_id = topic.name, topic.topic_id

@@ -130,7 +130,7 @@ async def test_a_consumer_is_sent_to_a_follower_in_its_rack_that_has_its_offset(
 async def test_only_the_leader_serves_offsets_that_a_follower_may_have_only_in_remote_storage(served):
     served.copy.commit()
     served.copy.ends = {2: 3}
-    served.copy.remote = remote = SimpleNamespace(two_tiers=True, start=0, end=2, log=object())
+    served.copy.remote = remote = SimpleNamespace(is_tiered=True, start=0, end=2, log=object())
     assert [(await served.fetch(at, rack_id="b")).preferred_read_replica for at in (1, 2)] == [-1, 2]
     remote.log = None
     assert (await served.fetch(2, rack_id="b")).records

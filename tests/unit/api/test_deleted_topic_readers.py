@@ -43,7 +43,7 @@ def result(steps):
 def gains(then, now, name="payroll"):
     note = result(then.note("payroll")).packed()
     assert len(note) <= NOTE_BYTES_MAX
-    return result(now.gains(unpack_readers_note(note), name))
+    return result(now.gained_access(unpack_readers_note(note), name))
 
 
 def test_topic_restore_reports_a_new_user_as_gaining_access_unless_everybody_could_read_before():

@@ -30,7 +30,7 @@ async def report_of(settings):
         accepting=True,
         cluster=SimpleNamespace(links=SimpleNamespace(secret_ids=())),
         tasks=Tasks(),
-        oidc=SimpleNamespace(unfetched=list),
+        oidc=SimpleNamespace(key_fetch_problems=list),
     )
     return NodeReport(**await ConfigReporter(services).report())
 

@@ -109,14 +109,14 @@ def test_power_cut_at_any_step_of_audit_compression_loses_no_line(seed: int) -> 
 def test_power_cuts_lose_audit_lines_if_the_compressed_file_is_not_synced(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    replace = rotated_files.Compression._replace
+    replace = rotated_files.Compression._replace_plain_file
 
     def without_sync(compression: rotated_files.Compression) -> None:
         with monkeypatch.context() as patched:
             patched.setattr(type(compression._target), "sync", lambda _: None)
             replace(compression)
 
-    monkeypatch.setattr(rotated_files.Compression, "_replace", without_sync)
+    monkeypatch.setattr(rotated_files.Compression, "_replace_plain_file", without_sync)
     with pytest.raises(AssertionError, match="lines are lost"):
         check_power_cuts(0)
 

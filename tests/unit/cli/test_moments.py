@@ -99,9 +99,11 @@ def test_every_cli_duration_option_is_parsed_alike():
 
 
 def test_no_command_parses_a_time_by_itself():
-    parsing = re.compile(r"fromisoformat\((?!str\(event)|strptime|click\.DateTime|\b(time|moment)_in\b")
+    parsing = re.compile(
+        r"fromisoformat\((?!str\(event)|strptime|click\.DateTime|\bparse_(duration|timestamp)\b"
+    )
     files = Path(rivven_cli.__file__).parent.rglob("*.py")
-    assert [file.name for file in files if parsing.search(file.read_text())] == ["amounts.py"]
+    assert [file.name for file in files if parsing.search(file.read_text())] == ["unit_options.py"]
 
 
 def test_cli_echoes_a_parsed_time_in_utc_and_warns_of_an_empty_range(capsys):

@@ -69,7 +69,7 @@ async def test_encryption_key_metrics_scan_the_topics_over_several_event_loop_tu
         stored=lambda: stored, rewriting=list, failure=lambda _id: "", has_unreadable_files=False
     )
     provider = SimpleNamespace(name="file")
-    keks = SimpleNamespace(shown=nothing, kek_ids=set, metadata_kek="kek", provider=provider)
+    keks = SimpleNamespace(list_all=nothing, kek_ids=set, metadata_kek="kek", provider=provider)
     erasure = SimpleNamespace(size=lambda _topic: Stored(0, 1))
     sized, described = counting(monkeypatch, erasure, "size"), counting(monkeypatch, metadata, "topic_config")
     counted = key_usage.KeyUses(
