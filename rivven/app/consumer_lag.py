@@ -17,10 +17,11 @@ from rivven.cluster.metadata.partition_state import NO_LEADER
 from rivven.cluster.peer_interfaces import Buffers, Call, Peer, decoded
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import RivvenError
-from rivven.groups.lag import LargestLags, Progress, TopicLag, assigned_topics, has_subscribed, lags_in
+from rivven.groups.lag import LargestLags, Progress, TopicLag, assigned_topics, has_subscribed, sum_topic_lag
 from rivven.protocol.namespaces import realm_of, strip_namespace_prefix, tenant_of
 from rivven.telemetry.lag_metrics import LAG_SERIES_MAX, LagMetrics
 from rivven.text import hide_secrets, truncate_text, visible
+from rivven_shared.lag import TopicBounds
 
 ASK_SECONDS = 1.5
 """A scrape waits this long for a leader. The supervisor of several processes waits twice as long."""
@@ -58,13 +59,16 @@ class ConsumerLag:
         ids = {name: topic.topic_id for name in names if (topic := s.metadata.image.topics.get(name))}
         bounds = await self._offset_bounds(list(ids.values()))
         root, tenants = LargestLags(LAG_SERIES_MAX), LargestLags(LAG_SERIES_MAX)
+        summed: dict[str, TopicBounds] = {}
         async for group, name, progress, subscribes in self._list_progress():
             image = s.metadata.image
             topic = image.topics_by_id.get(ids[name]) if name in ids else None
             if topic is not None and (translation := image.translation_for(group)).knows(name):
                 owner = tenant_of(realm_of(group))
-                lags = lags_in(progress, bounds[topic.topic_id], topic.partitions, subscribes=subscribes)
-                (tenants if owner else root).add(owner, group, translation.local_topic(name), lags)
+                if name not in summed:
+                    summed[name] = TopicBounds(bounds[topic.topic_id], topic.partitions)
+                lag = sum_topic_lag(progress, summed[name], subscribes=subscribes)
+                (tenants if owner else root).add(owner, group, translation.local_topic(name), lag)
         of_root, of_tenants = await turn.through(root.kept()), await turn.through(tenants.kept())
         s.metrics.lag.show(map(_lag_series, of_root), root.omitted, root.unknown)
         if s.metadata.image.realms.tenants:

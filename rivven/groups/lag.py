@@ -18,7 +18,7 @@ from rivven.errors import RivvenError
 from rivven.groups.consumer.embedded_protocol import read_assignment
 from rivven.groups.events import CommittedOffset
 from rivven.groups.offsets import CONSUMER
-from rivven_shared.lag import NO_COMMIT, group_partitions, lag_of
+from rivven_shared.lag import LagSum, TopicBounds
 
 if TYPE_CHECKING:
     from rivven.cluster.metadata.image import MetadataImage
@@ -27,8 +27,6 @@ if TYPE_CHECKING:
 
 Progress: TypeAlias = "Mapping[int, CommittedOffset | OpenRecords]"
 """How far a group has read in a topic's partitions, by index."""
-Bounds = Mapping[int, tuple[int, int]]
-"""The log start and the high watermark of a topic's partitions, by index."""
 
 
 class TopicLag(NamedTuple):
@@ -69,27 +67,16 @@ def assigned_topics(
     return {topic.name for topic in topics if topic is not None and not topic.kept}
 
 
-def lags_in(
-    progress: Progress, bounds: Bounds, partition_count: int = 0, *, subscribes: bool = False
-) -> list[int | None]:
-    """Returns the lag in each of a topic's partitions that counts, or None if its bounds are unknown."""
-    begun = {
-        index: reached
-        for index, reached in progress.items()
-        if not isinstance(reached, CommittedOffset) or reached.offset >= 0
-    }
-    lags: list[int | None] = []
-    for index in group_partitions(begun, partition_count, subscribes=subscribes):
-        reached, known = begun.get(index), bounds.get(index)
-        if known is None:
-            lags.append(None)
-        elif reached is None:
-            lags.append(lag_of(NO_COMMIT, *known))
-        elif isinstance(reached, CommittedOffset):
-            lags.append(lag_of(reached.offset, *known))
-        else:
-            lags.append(reached.lag(*known))
-    return lags
+def sum_topic_lag(progress: Progress, topic: TopicBounds, *, subscribes: bool = False) -> LagSum:
+    """Returns a group's lag in a topic. It looks only at the partitions in `progress`."""
+    own: dict[int, int | None] = {}
+    for index, reached in progress.items():
+        if not isinstance(reached, CommittedOffset):
+            known = topic.bounds.get(index)
+            own[index] = None if known is None else reached.lag(*known)
+        elif reached.offset >= 0:
+            own[index] = topic.lag_at(index, reached.offset)
+    return topic.sum_lags(own, subscribes=subscribes)
 
 
 class LargestLags:
@@ -108,14 +95,13 @@ class LargestLags:
     def omitted(self) -> int:
         return max(0, self._added - self._most)
 
-    def add(self, owner: str, group: str, topic: str, lags: list[int | None]) -> None:
-        known = [lag for lag in lags if lag is not None]
-        self.unknown += len(lags) - len(known)
-        if known:
+    def add(self, owner: str, group: str, topic: str, lag: LagSum) -> None:
+        self.unknown += lag.unknown
+        if lag.known:
             self._added += 1
             heap = self._heaps.setdefault(owner, [])
             push = heapq.heappush if len(heap) < self._most else heapq.heappushpop
-            push(heap, TopicLag(sum(known), group, topic))
+            push(heap, TopicLag(lag.records, group, topic))
 
     def kept(self) -> Generator[None, None, list[TopicLag]]:
         """Returns the lags to report. As a generator, it yields wherever other work may run."""

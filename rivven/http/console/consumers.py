@@ -21,11 +21,12 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.shards.sharding import shard_of
 from rivven.types import Operation, PartitionByName, ResourceType
-from rivven_shared.lag import NO_COMMIT, group_partitions, lag_of
+from rivven_shared.lag import NO_COMMIT, LagSum, TopicBounds, group_partitions, lag_of
 
 GROUPS_PER_REQUEST = 100
 
 Offsets = dict[PartitionByName, int]
+OffsetsByTopic = dict[str, dict[int, int]]
 
 
 class ShareOffsets(Offsets):
@@ -62,6 +63,20 @@ async def topics_of_members(members: Iterable[SeenMember]) -> set[str]:
     """Returns the topics of which these members have partitions."""
     own = current_time_slice().slices(members, 1)
     return {topic async for (member,) in own for topic, _ in member.partitions}
+
+
+async def _group_by_topic(offsets: Offsets, assigned: Iterable[str]) -> OffsetsByTopic:
+    """Returns a group's offsets by topic and index, with an entry for each assigned topic too."""
+    found: OffsetsByTopic = {name: {} for name in assigned}
+    async for some in current_time_slice().slices(offsets.items()):
+        for (name, index), offset in some:
+            found.setdefault(name, {})[index] = offset
+    return found
+
+
+def _subscribes(group: Any) -> bool:
+    """Whether all partitions of a group's topics count. A share group's start offsets name its own."""
+    return bool(group.protocol_type) and not is_share(group)
 
 
 class Consumers:
@@ -166,14 +181,68 @@ class Consumers:
         """
         if is_share(group):
             return
-        committed: dict[str, list[int]] = {name: [] for name in assigned}
-        async for name, index in iterate_with_pauses(offsets):
-            committed.setdefault(name, []).append(index)
+        committed = await _group_by_topic(offsets, assigned)
         async for name, indexes in iterate_with_pauses(committed.items(), 1):
-            topic = self._kafka.metadata.image.topics.get(stored_topic(call, name))
-            count = topic.partitions if topic else 0
-            for index in group_partitions(indexes, count, subscribes=bool(group.protocol_type)):
+            count = self._count_partitions(call, name)
+            for index in group_partitions(indexes, count, subscribes=_subscribes(group)):
                 offsets.setdefault((name, index), NO_COMMIT)
+
+    async def sum_lags(
+        self,
+        call: AdminRequest,
+        groups: Mapping[str, Any],
+        positions: Mapping[str, Offsets],
+        members: Mapping[str, list[SeenMember]],
+        only_topic: str = "",
+    ) -> dict[str, dict[str, LagSum]]:
+        """Returns the lag of each group of `positions` in each of its topics, or only in one topic.
+
+        Time and memory are proportional to commits plus partitions, however many groups share a topic.
+        """
+        turn, read = current_time_slice(), dict[str, OffsetsByTopic]()
+        async for (name,) in turn.slices(positions, 1):
+            assigned = await topics_of_members(members.get(name, ()))
+            topics = await _group_by_topic(positions[name], assigned)
+            read[name] = {topic: own for topic, own in topics.items() if only_topic in ("", topic)}
+        bounds = await self._fetch_topic_bounds(call, groups, read)
+        sums: dict[str, dict[str, LagSum]] = {}
+        async for (name,) in turn.slices(read, 1):
+            sums[name], position = {}, positions[name]
+            async for ((topic, offsets),) in turn.slices(read[name].items(), 1):
+                if isinstance(position, ShareOffsets):
+                    own = {index: position.lags.get((topic, index)) for index in offsets}
+                else:
+                    own = {index: bounds[topic].lag_at(index, offset) for index, offset in offsets.items()}
+                lag = bounds[topic].sum_lags(own, subscribes=_subscribes(groups[name]))
+                if lag.known or lag.unknown:
+                    sums[name][topic] = lag
+        return sums
+
+    async def _fetch_topic_bounds(
+        self, call: AdminRequest, groups: Mapping[str, Any], read: Mapping[str, OffsetsByTopic]
+    ) -> dict[str, TopicBounds]:
+        """Fetches the bounds of each partition that counts for one of the groups, once."""
+        turn, committed, subscribed = current_time_slice(), dict[str, set[int]](), set[str]()
+        async for (name,) in turn.slices(read, 1):
+            async for ((topic, offsets),) in turn.slices(read[name].items(), 1):
+                committed.setdefault(topic, set()).update(offsets)
+                if _subscribes(groups[name]):
+                    subscribed.add(topic)
+        counts, partitions = dict[str, int](), list[PartitionByName]()
+        async for (topic,) in turn.slices(committed, 1):
+            counts[topic] = self._count_partitions(call, topic)
+            indexes = group_partitions(committed[topic], counts[topic], subscribes=topic in subscribed)
+            partitions += ((topic, index) for index in indexes)
+        starts, ends = await self.bounds(call, partitions)
+        known: dict[str, dict[int, tuple[int, int]]] = {topic: {} for topic in counts}
+        async for some in turn.slices(ends.items()):
+            for (topic, index), end in some:
+                known[topic][index] = starts[topic, index], end
+        return {topic: TopicBounds(known[topic], counts[topic]) async for (topic,) in turn.slices(counts, 1)}
+
+    def _count_partitions(self, call: AdminRequest, name: str) -> int:
+        topic = self._kafka.metadata.image.topics.get(stored_topic(call, name))
+        return topic.partitions if topic else 0
 
     async def bounds(
         self, call: AdminRequest, partitions: Iterable[PartitionByName]

@@ -5,7 +5,7 @@ A group's name is never part of a path, because a browser would not send the nam
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import asdict
 from typing import Any, Literal
 
@@ -20,7 +20,7 @@ from rivven.http.admin.large_responses import JSON, json_with_items
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.admin.services import AdminServices
-from rivven.http.console.consumers import Consumers, SeenMember, is_share, topics_of_members
+from rivven.http.console.consumers import Consumers, SeenMember, is_share
 from rivven.http.console.job_states import JobStates
 from rivven.http.console.lag_explanation import LagExplanation
 from rivven.http.console.responses import (
@@ -48,6 +48,7 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.rights.explain import Explainer
 from rivven.types import Operation, PartitionByName, ResourceType
+from rivven_shared.lag import LagSum
 from rivven_shared.lag_causes import total_lag
 
 MEMBERS_MAX = 200
@@ -107,18 +108,12 @@ class GroupRoutes:
         groups = {name: groups[name] for name in names}
         committed, readers = await consumers.positions(call, groups), dict[str, int]()
         members = await consumers.active_members(call, groups)
-        async for (name,) in turn.slices(committed, 1):
-            topics = await topics_of_members(members.get(name, ()))
-            await consumers.add_uncommitted(call, groups[name], committed[name], topics)
+        lags = await consumers.sum_lags(call, groups, committed, members, query.topic)
         if query.topic:
             readers = await _count_topic_readers(members, query.topic)
-            async for (offsets,) in turn.slices(committed.values(), 1):
-                for at in [at for at in offsets if at[0] != query.topic]:
-                    del offsets[at]
-            names = [name for name in names if committed.get(name) or readers.get(name)]
-        lags, _ = await consumers.lags(call, committed)
+            names = [name for name in names if lags.get(name) or readers.get(name)]
         rows = {
-            name: await _summary(groups[name], committed.get(name, {}), lags.get(name, {}))
+            name: _summary(groups[name], lags.get(name, {}), _sum_topics(lags.get(name, {})))
             async for (name,) in turn.slices(names, 1)
         }
         if query.sort:
@@ -155,8 +150,10 @@ class GroupRoutes:
         owners = {at: by_id.get(rows[at].get("member", "")) for at in partitions}
         # A share group begins in a partition at its first fetch, and has no lag there until then.
         counted = [at for at in rows if not is_share(group) or rows[at]["committed"] is not None]
+        topics = {topic async for topic, _ in iterate_with_pauses(counted)}
+        lag = total_lag([lags[at] async for at in iterate_with_pauses(counted)])
         return answer(
-            **await _summary(group, counted, lags),
+            **_summary(group, topics, lag),
             **position,
             coordinator=node,
             jobs=jobs and jobs.model_dump(),
@@ -246,16 +243,17 @@ async def _count_topic_readers(members: dict[str, list[SeenMember]], topic: str)
     }
 
 
-async def _summary(
-    group: Any, partitions: Collection[PartitionByName], lags: Mapping[PartitionByName, int | None]
-) -> dict[str, Any]:
-    topics = {topic async for some in current_time_slice().slices(partitions) for topic, _ in some}
+def _sum_topics(lags: Mapping[str, LagSum]) -> int | None:
+    return total_lag([None if lag.unknown else lag.records for lag in lags.values()])
+
+
+def _summary(group: Any, topics: Iterable[str], lag: int | None) -> dict[str, Any]:
     return {
         "name": group.group_id,
         "state": group.group_state,
         "type": group.group_type.title(),
         "topics": sorted(topics)[:TOPICS_MAX],
-        "lag": total_lag([lags.get(at) async for at in iterate_with_pauses(partitions)]),
+        "lag": lag,
     }
 
 
