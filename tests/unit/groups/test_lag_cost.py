@@ -3,8 +3,7 @@
 import asyncio
 import json
 import sys
-from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
+from types import SimpleNamespace as Fake
 from uuid import uuid4
 
 from rivven.api.offsets import EARLIEST
@@ -37,6 +36,13 @@ def run_and_count_lags(work):
     return result, count
 
 
+def answer_with(result):
+    async def answer(*_arguments):
+        return result
+
+    return answer
+
+
 def list_groups(monkeypatch, topics, **query):
     """Returns the console's rows, the number of lags computed, and the partitions whose bounds it fetched."""
     asked = []
@@ -45,16 +51,16 @@ def list_groups(monkeypatch, topics, **query):
         asked.extend(partitions)
         return dict.fromkeys(partitions, START if timestamp == EARLIEST else END)
 
-    kafka = Mock(offsets=list_offsets)
-    kafka.metadata.image.topics = dict.fromkeys(topics, SimpleNamespace(partitions=PARTITIONS))
+    image = Fake(topics=dict.fromkeys(topics, Fake(partitions=PARTITIONS)))
+    kafka = Fake(offsets=list_offsets, metadata=Fake(image=image))
     facts = {"group_type": "classic", "group_state": "Empty", "protocol_type": "consumer"}
-    groups = {name: SimpleNamespace(group_id=name, **facts) for name in GROUPS}
+    groups = {name: Fake(group_id=name, **facts) for name in GROUPS}
     positions = {name: {(topic, 0): COMMITTED for topic in topics} for name in GROUPS}
-    monkeypatch.setattr(Consumers, "list_on_all_nodes", AsyncMock(return_value=(groups, False)))
-    monkeypatch.setattr(Consumers, "positions", AsyncMock(return_value=positions))
-    monkeypatch.setattr(Consumers, "active_members", AsyncMock(return_value={}))
-    call = SimpleNamespace(query=GroupsQuery(**query), stored_topic=str)
-    answer, count = run_and_count_lags(GroupRoutes(kafka, Mock(), Mock()).listing(call))
+    monkeypatch.setattr(Consumers, "list_on_all_nodes", answer_with((groups, False)))
+    monkeypatch.setattr(Consumers, "positions", answer_with(positions))
+    monkeypatch.setattr(Consumers, "active_members", answer_with({}))
+    call = Fake(query=GroupsQuery(**query), stored_topic=str)
+    answer, count = run_and_count_lags(GroupRoutes(kafka, None, None).listing(call))
     return json.loads(answer.body)["items"], count, asked
 
 
@@ -73,22 +79,30 @@ def test_console_spends_nothing_on_topics_that_its_filter_excludes(monkeypatch):
 
 
 def test_scrape_computes_no_lag_for_each_partition_of_each_group(monkeypatch):
-    topic = SimpleNamespace(topic_id=uuid4(), partitions=PARTITIONS)
-    machine = Mock(
-        consumer_groups={}, stored=dict.fromkeys(GROUPS, Mock(protocol_type="consumer", members=[]))
+    topic = Fake(topic_id=uuid4(), partitions=PARTITIONS)
+    machine = Fake(
+        consumer_groups={},
+        stored=dict.fromkeys(GROUPS, Fake(protocol_type="consumer", members=[])),
+        group_ids=lambda: GROUPS,
+        offsets_of=lambda _group: {"a": {0: CommittedOffset(COMMITTED, 0, "", 0)}},
     )
-    machine.group_ids.return_value = GROUPS
-    machine.offsets_of.return_value = {"a": {0: CommittedOffset(COMMITTED, 0, "", 0)}}
-    services = Mock(membership=None)
-    services.groups.committed.return_value = [machine]
-    services.groups.share_groups.return_value = []
-    image = services.metadata.image
-    image.topics, image.topics_by_id, image.realms.tenants = {"a": topic}, {topic.topic_id: topic}, {}
-    image.translation_for.return_value.local_topic = str
+    image = Fake(
+        topics={"a": topic},
+        topics_by_id={topic.topic_id: topic},
+        realms=Fake(tenants={}),
+        translation_for=lambda _group: Fake(knows=bool, local_topic=str),
+    )
+    shown = []
+    services = Fake(
+        membership=None,
+        groups=Fake(committed=lambda: [machine], share_groups=list),
+        metadata=Fake(image=image),
+        metrics=Fake(lag=Fake(show=lambda *arguments: shown.extend(arguments))),
+    )
     bounds = {topic.topic_id: dict.fromkeys(range(PARTITIONS), (START, END))}
-    monkeypatch.setattr(ConsumerLag, "_offset_bounds", AsyncMock(return_value=bounds))
+    monkeypatch.setattr(ConsumerLag, "_offset_bounds", answer_with(bounds))
 
     _, count = run_and_count_lags(ConsumerLag(services)._measure())
-    series, omitted, unknown = services.metrics.lag.show.call_args.args
+    series, omitted, unknown = shown
     assert (dict(series), omitted, unknown) == ({(name, "a"): LAG for name in GROUPS}, 0, 0)
     assert count == len(GROUPS) + PARTITIONS
