@@ -7,6 +7,7 @@ JSON and YAML stay as the broker has sent them.
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 from collections.abc import Sequence
@@ -46,9 +47,17 @@ def add_options(command: str, options: Sequence[str]) -> str:
 
 
 def typed_options(*, with_realm: bool = False) -> list[str]:
-    """Returns the options with which the running command was told where to connect."""
+    """Returns the options with which the running command was told where to connect.
+
+    RIVVEN_PROFILE counts as --profile, because it may have been set for this one command.
+    """
     context = click.get_current_context(silent=True)
-    typed = context.meta.get(TYPED, {}) if context else {}
+    if context is None:
+        return []
+    typed = context.meta.get(TYPED, {})
+    profile = os.environ.get("RIVVEN_PROFILE")
+    if profile and "--command-config" not in typed and _takes_connection_options(context.command):
+        typed = {"--profile": profile, **typed}
     flags = _WHERE + _REALM if with_realm else _WHERE
     return [word for flag in flags if flag in typed for word in (flag, str(typed[flag]))]
 
@@ -74,4 +83,8 @@ def _connects(words: list[str]) -> bool:
         if inner is None:
             break
         command = inner
-    return command is not root.command and any("--command-config" in each.opts for each in command.params)
+    return command is not root.command and _takes_connection_options(command)
+
+
+def _takes_connection_options(command: click.Command) -> bool:
+    return any("--command-config" in each.opts for each in command.params)

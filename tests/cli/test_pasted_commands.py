@@ -60,6 +60,40 @@ def test_grant_for_a_denied_user_names_the_broker_and_not_its_credentials(rivven
 
 
 @pytest.mark.slow
+def test_hint_names_the_profile_that_the_variable_has_chosen(
+    rivven: Terminal, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    login = rivven.broker.connection()
+    (password := tmp_path / "password").write_text(login.account.password)
+    create = ["profile", "create", "staging", "--bootstrap-server", login.bootstrap, "--ca", str(login.ca)]
+    run_command([*create, "--user", login.account.user, "--password-file", str(password)])
+    question = "authz explain --principal user:cy --action produce --resource topic:staged"
+    with monkeypatch.context() as once:
+        once.setenv("RIVVEN_PROFILE", "staging")
+        advice = run_command(question.split()).out
+    assert "would allow it: rivven --profile staging " in advice
+    paste("would allow it: (.*)", advice)
+    assert rivven(question).out.startswith("ALLOWED")
+
+
+@pytest.mark.parametrize(
+    ("typed", "expected"),
+    [
+        ({"--bootstrap-server": "b:1"}, "--profile staging --bootstrap-server b:1"),
+        ({"--profile": "typed"}, "--profile typed"),
+        ({"--command-config": "file"}, "--command-config file"),
+    ],
+)
+def test_variable_is_repeated_only_if_it_has_chosen_the_profile(
+    typed: dict[str, str], expected: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("RIVVEN_PROFILE", "staging")
+    with click.Context(cli) as context:
+        context.meta[TYPED] = typed
+        assert add_typed_options("rivven user list") == f"rivven {expected} user list"
+
+
+@pytest.mark.slow
 def test_doctor_leaves_no_deleted_topic(rivven: Terminal) -> None:
     assert "and back: the same" in rivven("doctor").out
     assert "rivven-doctor" not in rivven("topic list --deleted").out
