@@ -43,6 +43,7 @@ class CliSession:
         self.servers: str | None = typed.get("--bootstrap-server")
         self.admin_url: str | None = typed.get("--admin-url")
         self.timeout_s: float = typed.get("--timeout", TIMEOUT_S)
+        self._sends_admin_token = True
         self._connection: Connection | None = None
         self._admin: AdminApi | None = None
         self._registry: RegistryApi | None = None
@@ -91,12 +92,60 @@ class CliSession:
 
     def discover_admin(self) -> AdminApi:
         """Returns the Admin API, and asks the broker for its address if the profile has none, as a Kafka
-        client's file does not. Raises ProfileError or ClientFailed."""
-        if not self._find_profile().admin_url:
-            from rivven_client.admin.discovery import find_admin_url
+        client's file does not, or if --bootstrap-server names another cluster than the profile's.
 
-            self.admin_url = find_admin_url(self._stored_profile(), self.timeout_s)
+        Raises ProfileError or ClientFailed.
+        """
+        if self._has_only_typed_servers and self._names_other_cluster():
+            return self.discover_admin_of_connection()
+        if not self._find_profile().admin_url:
+            self._ask_for_admin_url()
         return self.admin
+
+    def discover_admin_of_connection(self) -> AdminApi:
+        """Returns the Admin API for a result that also has facts from `connection`, and so must be about the
+        same cluster and user. Raises ProfileError or ClientFailed."""
+        if self._has_only_typed_servers or self._stored_profile().shares_admin_token:
+            self._sends_admin_token = False
+            self._admin = None
+        if self._has_only_typed_servers or not self._find_profile().admin_url:
+            self._ask_for_admin_url()
+        return self.admin
+
+    @property
+    def _has_only_typed_servers(self) -> bool:
+        """Whether the brokers are from --bootstrap-server, and the Admin API's settings from a profile."""
+        return bool(self.servers) and not self.admin_url
+
+    def _ask_for_admin_url(self) -> None:
+        from rivven_client.admin.discovery import find_admin_url
+
+        self.admin_url = find_admin_url(self._stored_profile(), self.timeout_s)
+
+    def _names_other_cluster(self) -> bool:
+        """Whether --bootstrap-server is known not to belong to the profile's Admin API settings.
+
+        It may be another node of the same cluster, for which the profile's address and token still hold.
+        """
+        from rivven_cli.output import warn
+        from rivven_client.admin.discovery import find_cluster_id
+        from rivven_client.profile import ProfileError, find_profile
+
+        try:
+            own = find_profile(command_config=self._command_config, profile=self._profile)
+        except ProfileError:  # The profile names no brokers, so the typed ones are its own.
+            return False
+        if own.servers == self.servers or not (own.admin_url or own.admin_token):
+            return False
+        seconds = self.timeout_s / 3
+        try:
+            return find_cluster_id(own, seconds) != find_cluster_id(self._stored_profile(), seconds)
+        except ClientFailed as failure:
+            warn(
+                f"warning: using the Admin API settings of {own.name}, although {self.servers} may be"
+                f" another cluster: {failure.reason}"
+            )
+            return False
 
     @property
     def registry(self) -> RegistryApi:
@@ -204,7 +253,8 @@ class CliSession:
     def _stored_profile(self) -> Profile:
         from rivven_client.profile import find_profile
 
-        return find_profile(command_config=self._command_config, profile=self._profile, servers=self.servers)
+        found = find_profile(command_config=self._command_config, profile=self._profile, servers=self.servers)
+        return found if self._sends_admin_token else replace(found, admin_token="")
 
     def _find_profile(self) -> Profile:
         from rivven_client.profile import ProfileError

@@ -80,6 +80,8 @@ class Profile:
     """The authority of the Admin API's certificate, where it is not that of the brokers."""
     token_file: str = ""
     """A file with a JWT, which is read again before that expires."""
+    shares_admin_token: bool = False
+    """Whether `admin_token` is from the file beside a client's file, and so may be somebody else's."""
 
     def librdkafka(self) -> dict[str, Any]:
         """The settings, with the callback that supplies JWTs if there is a source. Raises ClientFailed."""
@@ -226,9 +228,10 @@ def read_properties(path: Path) -> Profile:
     """
     settings = read_pairs(path)
     beside = path.with_name(ADMIN_FILE)
-    if not settings.keys() & set(_ADMIN) and beside.is_file():
-        settings |= {key: value for key, value in read_pairs(beside).items() if key in _ADMIN}
-    return _profile(str(path), settings)
+    if settings.keys() & set(_ADMIN) or not beside.is_file():
+        return _profile(str(path), settings)
+    shared = {key: value for key, value in read_pairs(beside).items() if key in _ADMIN}
+    return replace(_profile(str(path), settings | shared), shares_admin_token="admin.token" in shared)
 
 
 def _profile(name: str, settings: dict[str, str]) -> Profile:

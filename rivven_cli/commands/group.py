@@ -117,7 +117,8 @@ def describe(session: CliSession, name: str, streams: bool, all_settings: bool, 
     facts["lag"] = total_lag([row["lag"] for row in report.partitions])
     if output != "table":
         explanation = {"causes": list(map(asdict, report.causes)), "unchecked": report.unchecked}
-        parts = {"settings": settings, "members": members, "offsets": report.partitions}
+        offsets = list(map(_with_integer_commit, report.partitions))
+        parts = {"settings": settings, "members": members, "offsets": offsets}
         show_one(output, {**facts, "name": name, **parts, **explanation})
         return
     jobs = facts.pop("jobs", None)
@@ -132,6 +133,13 @@ def describe(session: CliSession, name: str, streams: bool, all_settings: bool, 
     elif report.partitions:
         click.echo()
         show_rows(output, report.partitions, _OFFSET_COLUMNS)
+
+
+def _with_integer_commit(row: _Row) -> _Row:
+    """Scripts rely on `committed` being an integer, so a missing commit is -1 as in Kafka's protocol."""
+    from rivven_shared.lag import NO_COMMIT
+
+    return row | {"committed": NO_COMMIT} if row["committed"] is None else row
 
 
 def _show_lag(report: LagReport) -> None:
@@ -168,7 +176,7 @@ def _warn_of_denied_consumers(session: CliSession, name: str) -> None:
     from rivven_client.admin.lag import fetch_lag_report
 
     with suppress(ClientFailed):
-        for cause in fetch_lag_report(session.discover_admin(), name).causes:
+        for cause in fetch_lag_report(session.discover_admin_of_connection(), name).causes:
             warn(f"{cause.text} {cause.advice} {cause.command}")
 
 
@@ -487,7 +495,7 @@ def _explain_lag(session: CliSession, info: GroupInfo) -> LagReport:
     """Returns a group's lag and its causes. Each row also has the metadata of its commit."""
     from rivven_client.admin.lag import explain_lag
 
-    report = explain_lag(session.connection, info, session.discover_admin)
+    report = explain_lag(session.connection, info, session.discover_admin_of_connection)
     metadata = {(offset.topic, offset.partition): offset.metadata for offset in info.offsets}
     for row in report.partitions:
         row["metadata"] = metadata.get((row["topic"], row["partition"]), "")

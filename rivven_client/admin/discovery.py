@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 from rivven_client.admin import rest
 from rivven_client.admin.http import NEEDS_ADMIN_SECTION, AdminApi
-from rivven_client.admin.topics import topic_settings
+from rivven_client.admin.topics import cluster_info, topic_settings
 from rivven_client.broker_probe import KAFKA_PORT
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
@@ -31,9 +31,7 @@ def read_announcement(connection: Connection) -> dict[str, str]:
 def find_admin_url(profile: Profile, timeout_s: float) -> str:
     """Discovers the Admin API's URL from a broker, and checks the login there. Raises ClientFailed."""
     servers = _addresses(profile.servers)
-    if not any(map(_is_listening, servers)):  # librdkafka would try for seconds.
-        raise ClientFailed(f"cannot connect to {profile.servers}", FailureKind.UNREACHABLE)
-    found = read_announcement(Connection(profile, timeout_s)).get("admin.url")
+    found = read_announcement(_connect(profile, timeout_s)).get("admin.url")
     if not found:
         reason = f"the broker does not announce the address of its Admin API; {NEEDS_ADMIN_SECTION}"
         raise ClientFailed(reason, FailureKind.NOT_FOUND)
@@ -47,6 +45,17 @@ def find_admin_url(profile: Profile, timeout_s: float) -> str:
 def with_admin_url(profile: Profile, timeout_s: float) -> Profile:
     """Returns the profile with the Admin API's URL, discovered if it has none. Raises ClientFailed."""
     return profile if profile.admin_url else replace(profile, admin_url=find_admin_url(profile, timeout_s))
+
+
+def find_cluster_id(profile: Profile, timeout_s: float) -> str:
+    """Returns the id of the cluster that the profile's brokers belong to. Raises ClientFailed."""
+    return cluster_info(_connect(profile, timeout_s)).cluster_id
+
+
+def _connect(profile: Profile, timeout_s: float) -> Connection:
+    if not any(map(_is_listening, _addresses(profile.servers))):  # librdkafka would try for seconds.
+        raise ClientFailed(f"cannot connect to {profile.servers}", FailureKind.UNREACHABLE)
+    return Connection(profile, timeout_s)
 
 
 def _url_with_host(url: str, host: str) -> str:

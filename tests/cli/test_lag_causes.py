@@ -7,6 +7,7 @@ import json
 import socket
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
+from pathlib import Path
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
@@ -139,7 +140,7 @@ def test_group_without_a_member_is_explained_with_its_deleted_records(site, prot
     found = site.rivven.json(f"group describe {name}")
     assert kinds(found) == ["no_member", "records_deleted"]
     assert f"up to 4 in {name}-0" in found["causes"][1]["text"]
-    assert [(row["committed"], row["lag"]) for row in found["offsets"]] == [(2, 4), (None, 1)]
+    assert [(row["committed"], row["lag"]) for row in found["offsets"]] == [(2, 4), (-1, 1)]
     assert found["offsets"][0]["seconds_behind"] // 3600 == 4, "the age of the oldest record that is kept"
     assert site.broker.metric(f'rivven_consumer_lag_records{{group="{name}"') == found["lag"] == 5
 
@@ -230,7 +231,8 @@ def test_partition_without_a_commit_has_the_same_lag_everywhere(site, protocol):
     found = site.rivven.json(f"group describe {name}")
     done, waiting = found["offsets"]
     assert (done["lag"], done["seconds_behind"], bool(done["committed_at_ms"])) == (0, 0, True)
-    assert (waiting["committed"], waiting["lag"], waiting["committed_at_ms"]) == (None, 2, None)
+    assert (waiting["committed"], waiting["lag"], waiting["committed_at_ms"]) == (-1, 2, None)
+    assert site.api.get(f"/v1/groups/{name}/lag")["partitions"][1]["committed"] is None
     assert waiting["seconds_behind"] >= 3600 and waiting["member"] == found["members"][0]["member"]
     assert f"Cause: The group has never committed in {name}-1" in site.rivven(f"group describe {name}").out
 
@@ -279,6 +281,63 @@ def test_command_explains_what_it_can_with_only_the_kafka_protocol_and_says_so(s
     assert "not shown" not in run_command(words).out, (
         "a client's file lacks admin.url, so the broker is asked"
     )
+
+
+def leave_lag(connection, name, records):
+    """Creates a topic and a group of this name, whose lag is `records`."""
+    with Client(connection) as kafka:
+        kafka.create_topic(name)
+        kafka.produced(name, *[b"x"] * records)
+        assert kafka.commit(name, name, 0) == 0
+
+
+def test_typed_broker_of_another_cluster_is_explained_by_its_own_admin_api(site, tmp_path):
+    name, own = fresh(), site.broker.connection()
+    token = site.rivven.json(f"auth token create --name {name}")["token"]
+    (tmp_path / "other").mkdir()
+    other = ShippedBroker(tmp_path / "other", settings={"num.partitions": 1})
+    other.init()  # Otherwise it is a copy of the first, with the same cluster id.
+    with other.unharmed():
+        for broker, lag in ((site.broker, 1), (other, 5)):
+            leave_lag(broker.connection(), name, lag)
+            with Client(broker.connection()) as kafka:
+                account = kafka.create_user(name)
+                for kind in (ResourceType.GROUP, ResourceType.TOPIC):
+                    kafka.allow(name, Operation.READ, kind, name)
+        # One file serves both clusters, but its Admin API settings are those of the first.
+        login = own.as_user(account).with_mechanism("SCRAM-SHA-256").librdkafka_file(tmp_path / "client.txt")
+        (authorities := tmp_path / "both.crt").write_text(
+            Path(own.ca).read_text() + Path(other.connection().ca).read_text()
+        )
+        settings = login.read_text().replace(str(own.ca), str(authorities))
+        login.write_text(f"{settings}\nadmin.url={site.broker.admin_url()}\nadmin.token={token}\n")
+
+        def rivven(servers, line):
+            where = ["--command-config", str(login), "--bootstrap-server", servers, "--timeout", "60"]
+            return json.loads(run_command([*where, *line.split(), "-o", "json"]).out)
+
+        found = rivven(other.connection().bootstrap, f"group describe {name}")
+        assert found["lag"] == 5 and found["offsets"][0]["committed_at_ms"]
+        assert rivven(other.connection().bootstrap, "whoami")["credential"] == "password"
+        same_cluster = f"{own.bootstrap},{own.bootstrap}"
+        assert rivven(same_cluster, "whoami")["credential"] == "token", "it holds for its own cluster"
+
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        where = ["--command-config", str(login), "--bootstrap-server", f"127.0.0.1:{closed.getsockname()[1]}"]
+        assert "may be another cluster" in run_command([*where, "whoami"]).err
+
+
+def test_token_beside_a_client_file_does_not_choose_whose_lag_is_shown(site, tmp_path):
+    name, tenant = fresh(), make_tenant(site.broker, "beside")
+    leave_lag(site.broker.connection(), name, 1)
+    leave_lag(tenant.connection(), name, 5)
+    token = site.rivven.json(f"auth token create --name {name}")["token"]
+    (tmp_path / "admin.properties").write_text(f"admin.url={site.broker.admin_url()}\nadmin.token={token}\n")
+    login = tenant.connection().librdkafka_file(tmp_path / "client.properties")
+    words = ["--command-config", str(login), "group", "describe", name, "-o", "json"]
+    found = json.loads(run_command(words).out)
+    assert found["lag"] == 5 and found["offsets"][0]["committed_at_ms"]
 
 
 @pytest.mark.cluster
@@ -336,7 +395,7 @@ def test_command_shows_the_same_lag_with_another_broker_and_says_what_is_missing
 
         def describe(group):
             found = json.loads(rivven(f"group describe {group} -o json"))
-            assert [(row["committed"], row["lag"]) for row in found["offsets"]] == [(1, 1), (None, 3)]
+            assert [(row["committed"], row["lag"]) for row in found["offsets"]] == [(1, 1), (-1, 3)]
             assert "denials, quotas and rebalances are not shown" in found["unchecked"][0]
             return kinds(found)
 
