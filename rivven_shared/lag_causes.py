@@ -173,7 +173,8 @@ def _describe_open_transaction(blocked: Sequence[PartitionLag]) -> Cause:
     return Cause(
         "open_transaction",
         f"{subject} holds back consumers with read_committed in {_name_partitions(blocked)}.",
-        "Have its producer commit or abort it. Otherwise it ends at its timeout, or when you abort it.",
+        "Have its producer commit or abort it. Otherwise it ends at its timeout, or when you abort it."
+        " A consumer with read_uncommitted is not held back: check that it polls and commits.",
         f"rivven transaction describe {shlex.quote(name)}" if name else "rivven transaction list",
     )
 

@@ -234,7 +234,14 @@ class LagExplanation:
             call, DenialsQuery(seconds=KEPT_SECONDS), [self._name, *topics], concerns_group
         )
         self._silent.update(found.silent_nodes)
-        causes = (_describe_denial(each) for each in found.items if each.state != "allowed")
+        denials = [each for each in found.items if each.state != "allowed"]
+        # The permission to consume includes that to describe, so one revocation is one cause.
+        unread = {(each.principal, each.resource) for each in denials if each.action == "consume"}
+        causes = (
+            _describe_denial(each)
+            for each in denials
+            if each.action == "consume" or (each.principal, each.resource) not in unread
+        )
         return list(dict.fromkeys(causes))[:CAUSES_OF_A_KIND]
 
     async def _explain_throttles(
