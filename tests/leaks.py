@@ -71,6 +71,13 @@ def pytest_runtest_teardown(item: pytest.Item) -> None:
         values.clear()  # Some threads end when their owner is collected, and pytest would keep it too long.
 
 
+@pytest.fixture(autouse=True)
+def _forget_log_records(caplog: pytest.LogCaptureFixture) -> Iterator[None]:
+    """A logged exception keeps its frames alive, and with them the owners of threads and connections."""
+    yield
+    caplog.get_records("call").clear()
+
+
 @contextmanager
 def for_the_session() -> Iterator[None]:
     """What starts in this block may outlive the file. A session fixture must end it."""

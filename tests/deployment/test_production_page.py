@@ -112,9 +112,12 @@ def test_production_page_sets_up_three_nodes_that_tolerate_a_failure(tmp_path):
     doctor_of_one_node, *other_checks = [text for _, text in blocks(PAGE, CHECK)]
     [doctor] = parse_steps(doctor_of_one_node)
     backup = shlex.quote(" && ".join(strip_output(section(BACKUP)).splitlines()))
+    # On a slow machine, `cluster status` first says what it waits for, and any node may be the controller.
+    set_up = section(THREE_NODES).replace("cluster_id:", "...\ncluster_id:")
     follow(
         tmp_path,
-        *map(section, (THREE_NODES, APPLICATION)),
+        re.sub("controller|voter", "...", set_up),
+        section(APPLICATION),
         f"$ {doctor.command}\n...\nok metadata cluster: 3 brokers, 2 topics\nok record ...\n...\n",
         *other_checks,
         section(CONSOLE),
