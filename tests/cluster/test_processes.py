@@ -25,11 +25,14 @@ from tests.cluster.processes import PARTITIONS, Machine, runs
 from tests.cluster.served import reassigned
 from tests.conformance.client import Client
 from tests.conformance.prepared_command import program
+from tests.dev.runbook import blocks
+from tests.dev.transcript import assert_shown, is_transcript, parse_steps
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import RIVVEN, execute
 from tests.shipped.dev import DevBroker
 from tests.shipped.ports import free_ports
+from tests.shipped.tenants import rivven_as
 from tests.shipped.transit import ROOT_TOKEN, Key, TransitServer
 
 pytestmark = [
@@ -37,6 +40,14 @@ pytestmark = [
     pytest.mark.timeout(300),
     pytest.mark.skipif(sys.platform != "linux", reason="looks at processes in /proc"),
 ]
+
+GUIDES = Path(__file__).parents[2] / "docs/operate"
+
+
+def assert_as_in_the_manual(broker, page, heading):
+    [block] = [text for _, text in blocks(GUIDES / page, heading) if is_transcript(text)]
+    for command, shown in parse_steps(block):
+        assert_shown(shown, rivven_as(broker, None, *command.split()[1:], check=True).stdout, command)
 
 
 @pytest.mark.slow
@@ -50,11 +61,13 @@ def test_single_node_grows_to_three_processes_and_shrinks_back_to_one(tmp_path):
     segments = {path: path.stat().st_ino for path in broker.data.glob("partitions/*/*.log")}
     with machine.with_count(3):
         assert segments and segments == {path: path.stat().st_ino for path in segments}
+        assert_as_in_the_manual(broker, "throttles.md", "With rivven")
         with machine.writing(enable_idempotence=True):
             machine.types("cluster rebalance --yes")
         assert sorted(row.leader for row in machine.rows()) == [1, 1, 1001, 1001, 2001, 2001]
         status = machine.types("cluster status --wait")
         assert status["healthy"], status["advice"]
+        assert_as_in_the_manual(broker, "processes.md", "Start")
         nodes = status["nodes"]
         assert [(node["voter"], node["beside"]) for node in nodes] == [(True, None), (False, 1), (False, 1)]
         with pytest.raises(KafkaException, match="number of machines, 1"):

@@ -1,16 +1,27 @@
 """The clock of a single node leaps while it runs."""
 
 import json
+from pathlib import Path
 
 import pytest
 
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from tests.conformance.client import Client
+from tests.dev.runbook import blocks
+from tests.dev.transcript import assert_shown, parse_steps
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.clocks import DAY, HOUR, OFTEN, WallClock, first_offset, typed
 
 pytestmark = [pytest.mark.interop, pytest.mark.slow]
+
+PAGE = Path(__file__).parents[2] / "docs/operate/clocks.md"
+
+
+def assert_as_in_the_manual(broker, heading):
+    [(_, block)] = blocks(PAGE, heading)
+    for command, shown in parse_steps(block):
+        assert_shown(shown, typed(broker, command.removeprefix("rivven ")), command)
 
 
 def passes_twice(broker):
@@ -34,6 +45,8 @@ def test_forward_clock_jump_triggers_no_retention_even_after_a_restart_until_an_
         assert "clock has leaped 2h ahead" in broker.logged()
         assert broker.metric("rivven_clock_leaps_total") == broker.metric("rivven_clock_expiry_held") == 1
         assert "the clock of node 1 leaped 2h ahead" in typed(broker, "cluster status")
+        assert_as_in_the_manual(broker, "When a clock is wrong")
+        assert_as_in_the_manual(broker, "Resume deletion by hand")
         broker.until((broker.data / "clock-hold").exists)
         broker.kill()
         broker.start()

@@ -116,11 +116,15 @@ def follow_masking_pii_and_apply(stranger):
     for step in f"\n{session}".split("\n$ ")[1:]:
         command, _, shown = step.partition("\n")
         assert stranger.types(command).strip() == shown.strip()
+    for heading in ("Who sees everything", "Lifting a mask"):
+        stranger.types(*section("secure/masking.md", heading))
 
     # The later pages leave this mask, so the masked reader's command shows the same after them.
-    [detection] = section("secure/pii.md", "For some topics")
+    detection, produced = section("secure/pii.md", "For some topics")
     stranger.saves("rules.yaml", detection)
     stranger.types(detection.splitlines()[0].removeprefix("# "))
+    stranger.types(produced)
+    stranger.types(*section("secure/pii.md", "What is stored already"))
     shop, commands = section("operate/apply.md", "The first file")
     stranger.saves("shop.yaml", shop)
     stranger.types(commands)
