@@ -99,14 +99,14 @@ EXPOSED: Final = (
         "set new passwords: `rivven user passwd`",
     ),
     Exposed(
-        "the hashes and SCRAM verifiers of API tokens, which are enough to log in only together with a"
-        " recorded SCRAM login",
+        "the hashes and SCRAM verifiers of API tokens, which are enough to authenticate only together with a"
+        " recorded SCRAM exchange",
         "`rivven auth token rotate`, or revoke them",
     ),
     Exposed(
         "the node's TLS keys, with which a thief can pose as a broker to clients",
-        "issue certificates with new keys; clients trust the old ones until they end, or until you rotate"
-        " the authority",
+        "issue certificates with new keys; clients trust the old ones until they expire, or until you"
+        " rotate the CA",
     ),
     Exposed(
         "the node's records; with encryption also its topic keys, if the keyring or the provider's"
@@ -129,7 +129,7 @@ EXPOSED: Final = (
         " `rivven keys rotate --signing audit` and `--signing erasure`",
     ),
     Exposed(
-        "the rights of an administrator, for as long as the thief could log in as a node",
+        "the permissions of an administrator, for as long as the thief could authenticate as a node",
         "look for users, tokens, roles and ACLs that you did not make",
     ),
 )
