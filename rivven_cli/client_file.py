@@ -7,6 +7,8 @@ are given the file ask the broker for the address of the Admin API.
 from __future__ import annotations
 
 import os
+import re
+import stat
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -29,6 +31,7 @@ Command = TypeVar("Command", bound=Callable[..., Any])
 LIBRDKAFKA, JAVA = "librdkafka", "java"
 SCRAM = ("SCRAM-SHA-256", "SCRAM-SHA-512")
 _HOST_NAME_CHECK = "ssl.endpoint.identification.algorithm"
+_CERTIFICATE = re.compile(r"-----BEGIN ((?:TRUSTED )?CERTIFICATE)-----[^-]+-----END \1-----")
 
 
 def client_file_options(command: Command) -> Command:
@@ -65,11 +68,8 @@ class ClientFile:
     def reserve(self) -> None:
         self._create_empty(self.path)
         if self._client == LIBRDKAFKA and "ssl.ca.pem" in self._settings:
-            # A value in librdkafka's files cannot have several lines.
-            ca_file = self.path.with_name(f"{self.path.name}.ca.crt")
-            self._create_empty(ca_file)
-            self._contents[ca_file] = self._settings.pop("ssl.ca.pem")
-            self._settings["ssl.ca.location"] = os.path.abspath(ca_file)
+            # A value in librdkafka's files cannot have several lines, and kcat cuts a long line in two.
+            self._reserve_ca_file(self._settings.pop("ssl.ca.pem"))
 
     def set_user(self, name: str, password: str, mechanisms: Sequence[str]) -> None:
         """Call it before the user is created. Raises UsageError if the file cannot hold the password."""
@@ -113,6 +113,16 @@ class ClientFile:
         for path, descriptor in self._reserved.items():
             os.close(descriptor)
             path.unlink(missing_ok=True)
+
+    def _reserve_ca_file(self, certificates: str) -> None:
+        ca_file = self.path.with_name(f"{self.path.name}.ca.crt")
+        self._settings["ssl.ca.location"] = os.path.abspath(ca_file)
+        if _is_own_copy(ca_file, certificates):
+            return
+        self._create_empty(ca_file)
+        self._contents[ca_file] = certificates
+        with suppress(OSError):  # Some file systems have no modes.
+            os.fchmod(self._reserved[ca_file], 0o644)
 
     def _create_empty(self, path: Path) -> None:
         try:
@@ -184,10 +194,44 @@ def _connection_settings(operator: Profile, client: str) -> dict[str, str]:
     elif location != "probe":
         if client == JAVA and os.path.isdir(location):
             raise click.UsageError(f"Java cannot read CAs from the directory {location}: name a PEM file.")
-        settings["ssl.ca.location"] = os.path.abspath(location)
+        if certificates := _read_private_cas(Path(location)):
+            settings["ssl.ca.pem"] = certificates
+        else:
+            settings["ssl.ca.location"] = os.path.abspath(location)
     if own.get(_HOST_NAME_CHECK, "").lower() == "none":
         settings[_HOST_NAME_CHECK] = "none"
     return settings
+
+
+def _read_private_cas(path: Path) -> str:
+    """Returns the certificates of a file that other users cannot read, such as a profile's, or else "".
+
+    A public file, such as the system's bundle, is not copied, so that its updates reach the client.
+    """
+    try:
+        if not path.is_file() or _is_public(path):
+            return ""
+        text = path.read_text(encoding="ascii", errors="replace")
+    except OSError:
+        return ""  # The connection reports it.
+    # The file may also hold a key, which must not get into the copy.
+    return "".join(f"{found[0]}\n" for found in _CERTIFICATE.finditer(text))
+
+
+def _is_public(file: Path) -> bool:
+    folders = (*Path(os.path.abspath(file)).parents, *file.resolve().parents)
+    reachable = all(folder.stat().st_mode & stat.S_IXOTH for folder in folders)
+    return reachable and bool(file.stat().st_mode & stat.S_IROTH)
+
+
+def _is_own_copy(path: Path, text: str) -> bool:
+    """A link or another user's file does not count, because somebody else could change what is trusted."""
+    try:
+        status = path.lstat()
+        is_own = stat.S_ISREG(status.st_mode) and status.st_uid == os.geteuid()
+        return is_own and path.read_bytes() == text.encode()
+    except OSError:
+        return False
 
 
 def _find_realm(session: CliSession) -> str:

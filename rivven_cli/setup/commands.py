@@ -22,6 +22,7 @@ from rivven_cli.commands.profile import DEFAULT_MECHANISM
 from rivven_cli.exit_codes import CommandFailed, Exit
 from rivven_cli.output import output_option, report_done, warn
 from rivven_cli.setup.certificates import OwnCertificates, copy_certificates, issue_certificates
+from rivven_cli.setup.host_names import find_unresolved
 from rivven_cli.setup.node_files import (
     ADMIN,
     ADMIN_PORT,
@@ -88,7 +89,7 @@ def setup(
     with its certificate, its configuration, the systemd unit and install.sh, which you run on that host.
     Without --certificate, a new CA issues the certificates, and its key stays in DIR/pki.
 
-    The command connects to nothing, and replaces no file.
+    The command connects to no node, and replaces no file. It warns if a name does not resolve.
     """
     hosts = _parse_hosts(hosts)
     own = _own_certificates(certificates, keys, ca, len(hosts))
@@ -101,6 +102,11 @@ def setup(
             undo.pop_all()
     except OSError as error:
         raise CommandFailed(f"{out} cannot be written: {why_failed(error)}") from None
+    for host in find_unresolved(hosts):
+        warn(
+            f"warning: {host} does not resolve on this machine. If it is mistyped, remove {out},"
+            f" run `rivven profile delete {name}`, and run this command again."
+        )
     if len(hosts) == 2:
         warn("warning: two nodes tolerate no failure; three tolerate one")
     _report_setup(
@@ -132,6 +138,10 @@ def _parse_host(text: str) -> str:
         raise refusal
     if host in ("0.0.0.0", "::"):  # noqa: S104 - they are refused
         raise refusal
+    if isinstance(name, x509.DNSName) and host.rstrip(".").rpartition(".")[2].isdigit():
+        raise click.UsageError(
+            f"{text!r} is not an IP address, and a host name's last label cannot be a number."
+        )
     return host
 
 
@@ -157,7 +167,8 @@ def _refuse_existing(out: Path, profiles: Path, name: str) -> None:
         raise CommandFailed(f"{out} already exists", "name a new folder with --out", Exit.EXISTS)
     hint = "name a new profile with --name"
     if name in {profile.name for profile in stored_profiles(profiles)}:
-        raise CommandFailed(f"the profile {name} already exists", hint, Exit.EXISTS)
+        deletion = f"or delete this one with its stored password: rivven profile delete {name}"
+        raise CommandFailed(f"the profile {name} already exists", f"{hint}, {deletion}", Exit.EXISTS)
     for setting in (_PASSWORD_SETTING, _CA_SETTING):
         if os.path.lexists(file := secret_path(profiles, name, setting)):
             raise CommandFailed(f"{file} already exists", hint, Exit.EXISTS)

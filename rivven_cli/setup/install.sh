@@ -30,9 +30,13 @@ case $rivven in
         fail "$rivven is not an absolute path of letters, digits and . _ -" "install the package in /opt/rivven" ;;
 esac
 [ -x "$rivven" ] || fail "$rivven was not found" "install the package there, or run: sh $0 PATH_OF_THE_COMMAND"
+if [ -f "$unit" ] && diff -r "$folder/etc" /etc/rivven >/dev/null 2>&1; then
+    fail "/etc/rivven already exists with this folder's files, so nothing was changed" "run: systemctl start rivven"
+fi
 for path in /etc/rivven "$unit"; do
     if [ -e "$path" ] || [ -L "$path" ]; then
-        fail "$path already exists, so nothing was changed" "if this node is installed, run: systemctl start rivven"
+        fail "$path already exists, so nothing was changed" \
+            "it is from another setup, or was changed since. To discard that node and its data, see 'Start again' in docs/reference/setup.md"
     fi
 done
 # The new configuration would encrypt another broker's data, which cannot be undone. An empty volume is fine.

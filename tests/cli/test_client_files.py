@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 from confluent_kafka import Producer
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from rivven_cli.exit_codes import Exit
 from rivven_client.profile import read_properties
@@ -134,6 +136,46 @@ def test_cas_of_a_trust_store_reach_the_new_file(rivven: Terminal, client: str) 
     )
     run_with("operator.txt", f"user create {client} --generate --client-file new --client-format {client}")
     assert f"user:{client}" in run_with("new", "whoami").out
+
+
+def write_operator_with_private_ca(rivven: Terminal) -> Path:
+    """Writes operator.txt, and returns its CA file, which also holds a key."""
+    private = Path("private.pem")
+    private.touch(0o600)
+    private.write_text(rivven.broker.pki.ca.read_text() + new_key_pem())
+    operator = rivven.broker.connection().librdkafka_file(Path("operator.txt"))
+    operator.write_text(operator.read_text().replace(str(rivven.broker.pki.ca), str(private.absolute())))
+    return private
+
+
+def new_key_pem() -> str:
+    key = ec.generate_private_key(ec.SECP256R1())
+    return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
+
+
+def test_files_outlive_the_private_ca_file_of_the_operator(rivven: Terminal) -> None:
+    private = write_operator_with_private_ca(rivven)
+    run_with("operator.txt", "user create copied --generate --client-file copied")
+    run_with("operator.txt", "auth token create --name inline --client-file inline --client-format java")
+    private.unlink()
+    assert Path("copied.ca.crt").stat().st_mode & 0o777 == 0o644
+    assert Path("copied.ca.crt").read_text() == rivven.broker.pki.ca.read_text()
+    assert "user:copied" in run_with("copied", "whoami").out
+    assert "location" not in Path("inline").read_text()
+    assert "PRIVATE KEY" not in Path("inline").read_text()
+    assert produce_with_confluent("copied", "orders") == "TOPIC_AUTHORIZATION_FAILED"
+    run_with("inline", "whoami")
+
+
+def test_copy_of_the_ca_is_reused_only_if_it_is_equal(rivven: Terminal) -> None:
+    write_operator_with_private_ca(rivven)
+    create = "user create again --generate --client-file again"
+    Path("again.ca.crt").write_text("mine")
+    run_with("operator.txt", create, Exit.EXISTS)
+    assert Path("again.ca.crt").read_text() == "mine"
+    shutil.copy(rivven.broker.pki.ca, "again.ca.crt")
+    run_with("operator.txt", create)
+    assert "user:again" in run_with("again", "whoami").out
 
 
 def test_secret_is_shown_if_the_disk_refuses_the_file(

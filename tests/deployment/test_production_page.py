@@ -154,4 +154,7 @@ def test_install_script_leaves_no_service_behind_when_it_refuses(tmp_path):
         "$ mv server.key node/etc/tls && chmod -R a+rX node && sh node/install.sh /usr/local/bin/rivven\n",
         "$ grep -q '^ExecStart=/usr/local/bin/rivven server' /etc/systemd/system/rivven.service\n",
         '$ test -z "$(find /etc/rivven -mindepth 1 -perm /077)"\n',
+        "$ sh node/install.sh  # exits with 1\n... already exists...\nhint: run: systemctl start rivven\n",
+        "$ rivven setup broker-1.example.com --out corrected --name corrected\n",
+        "$ sh corrected/node-1/install.sh  # exits with 1\n... already exists...\n...'Start again'...\n",
     )

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import os
+import socket
+import threading
 from pathlib import Path
 
 import pytest
@@ -21,6 +23,13 @@ OWN = "--certificate pki/a.crt --key pki/a.key --ca pki/ca.crt"
 def desk(private_path, monkeypatch):
     monkeypatch.chdir(private_path)
     monkeypatch.setenv("XDG_CONFIG_HOME", str(private_path / "config"))
+    monkeypatch.setattr(socket, "getaddrinfo", resolve_without_dns)
+
+
+def resolve_without_dns(host, _port):
+    if host.startswith("brokr."):
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+    return []
 
 
 def rivven(line, code=Exit.OK):
@@ -101,6 +110,31 @@ def test_setup_replaces_no_folder_no_profile_and_no_stored_password():
 )
 def test_setup_refuses_bad_arguments(arguments):
     refusal(f"setup {arguments}", Exit.USAGE)
+
+
+@pytest.mark.parametrize("host", ["10.0.0.256", "10.0.1", "broker.7", "dns:10.0.0.1"])
+def test_setup_refuses_a_name_whose_last_label_is_a_number(host):
+    assert "is not an IP address" in refusal(f"setup {host}", Exit.USAGE)
+
+
+def test_name_that_does_not_resolve_gets_a_warning_with_the_way_back():
+    [warning] = rivven("setup 1.example.org brokr.example.org node3").err.splitlines()
+    assert "brokr.example.org does not resolve" in warning
+    Path("rivven-setup").rename("mistyped")
+    assert "rivven profile delete production" in warning
+    assert "rivven profile delete production" in refusal("setup broker.example.org", Exit.EXISTS)
+    rivven("profile delete production --yes")
+    assert rivven("setup broker.example.org").err == ""
+
+
+def test_setup_does_not_wait_for_a_silent_dns_server(monkeypatch):
+    answer = threading.Event()
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_: answer.wait(60))
+    monkeypatch.setattr("rivven_cli.setup.host_names.LOOKUP_TIMEOUT_S", 0.01)
+    try:
+        assert "does not resolve" in rivven("setup a.example.org").err
+    finally:
+        answer.set()
 
 
 def test_failure_to_store_the_profile_removes_the_folder_and_the_password(monkeypatch):
