@@ -156,7 +156,8 @@ def new_key_pem() -> str:
 def test_files_outlive_the_private_ca_file_of_the_operator(rivven: Terminal) -> None:
     private = write_operator_with_private_ca(rivven)
     run_with("operator.txt", "user create copied --generate --client-file copied")
-    run_with("operator.txt", "auth token create --name inline --client-file inline --client-format java")
+    create_token = "auth token create --name inline --client-file inline --client-format java"
+    run_with("operator.txt", f"--admin-url {rivven.broker.admin_url()} {create_token}")
     private.unlink()
     assert Path("copied.ca.crt").stat().st_mode & 0o777 == 0o644
     assert Path("copied.ca.crt").read_text() == rivven.broker.pki.ca.read_text()
