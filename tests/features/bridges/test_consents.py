@@ -48,8 +48,8 @@ CARD = "4111-1111-1111-1234"
 HURRY = """
 from rivven.features.bridges import controller
 controller.ROUND_SECONDS = 0.2
-from rivven.features.bridges.serving import readers
-readers.PERIOD_SECONDS = 0.2
+from rivven.features.bridges.serving import bridge_admission
+bridge_admission.PERIOD_SECONDS = 0.2
 """
 
 
