@@ -507,12 +507,12 @@ async def test_founding_a_quorum_is_atomic_and_happens_once(
     host = Host(world, 1)
     host.files.capacity_bytes = 600
     with pytest.raises(JournalFailed):
-        await host.finish(driver.found(host.journal(), 1, records(b"a")))
+        await host.finish(driver.create_quorum(host.journal(), 1, records(b"a")))
     host.files.capacity_bytes = ROOM
     with pytest.raises(JournalCorrupt, match="never received"):
         await host.finish(driver.recover(host.journal(), 1))
-    await host.finish(driver.found(host.journal(), 1, records(b"b")))
+    await host.finish(driver.create_quorum(host.journal(), 1, records(b"b")))
     with pytest.raises(JournalCorrupt, match="already belongs"):
-        await host.finish(driver.found(host.journal(), 1, records(b"c")))
+        await host.finish(driver.create_quorum(host.journal(), 1, records(b"c")))
     await host.start()
     assert (host.runner.applied_index, host.runner.committed.blobs) == (1, [b"b" * 1_000])

@@ -125,7 +125,7 @@ RULES = {
     "a crashed node is in doubt": (partition_state, "after_restart", _trusting),
     "the longest log leads": (partition_state, "after_log_comparison", _first_leads),
     "late replicas are waited for": (post_crash_elections, "ABSENT_SECONDS", 0),
-    "replicas outside the ISR count": (PartitionRow, "comparable", property(lambda row: row.synced)),
+    "replicas outside the ISR count": (PartitionRow, "election_candidates", property(lambda row: row.synced)),
 }
 
 

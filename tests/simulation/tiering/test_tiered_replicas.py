@@ -265,7 +265,7 @@ RULES = [
     Rule(
         a_new_replica_skips_the_remote_part_with_its_producers_and_epochs,
         RemotePart,
-        "boundary",
+        "bootstrap_offset",
         NOTHING,
         "the remote part was not skipped",
     ),
