@@ -8,7 +8,7 @@ from pathlib import Path
 
 import click
 
-from rivven_cli.exit_codes import CommandFailed
+from rivven_cli.exits import CommandFailed
 from rivven_client.profile import ADMIN_FILE, Profile
 from rivven_shared.gitignore import make_ignored_directory
 from rivven_shared.symlinks import file_to_replace

@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 
 import click
 
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import warn
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest

@@ -16,7 +16,7 @@ import os
 from contextlib import closing
 from pathlib import Path
 
-from rivven_cli.exit_codes import CommandFailed
+from rivven_cli.exits import CommandFailed
 
 ANSWER_SECONDS = 5
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from rivven_cli.exit_codes import CommandFailed, Exit, print_error
+from rivven_cli.exits import CommandFailed, Exit, print_error
 
 if TYPE_CHECKING:
     from rivven.config.models import Config

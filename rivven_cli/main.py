@@ -10,7 +10,7 @@ from collections.abc import Sequence
 import click
 
 from rivven_cli.connect_options import connection_options
-from rivven_cli.exit_codes import CommandFailed, Exit, from_client_failure, print_error
+from rivven_cli.exits import CommandFailed, Exit, from_client_failure, print_error
 from rivven_cli.lazy_group import LazyCommand, LazyGroup
 from rivven_client.error_wording import from_system
 from rivven_client.failures import ClientFailed

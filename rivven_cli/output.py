@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 import click
 
 from rivven.text import cell, json_text, visible, yaml_text
-from rivven_cli.exit_codes import print_error
+from rivven_cli.exits import print_error
 from rivven_cli.pasted_commands import add_typed_options
 from rivven_cli.unit_options import size_text
 

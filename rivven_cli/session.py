@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 
 import click
 
-from rivven_cli.exit_codes import CommandFailed, from_client_failure
+from rivven_cli.exits import CommandFailed, from_client_failure
 from rivven_cli.pasted_commands import TYPED, add_typed_options
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind

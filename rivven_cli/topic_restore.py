@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import Any
 
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import report_done, report_dry_run, warn
 from rivven_cli.session import CliSession
 from rivven_client.admin.deleted_topics import deleted_topics, restore_topic

@@ -22,7 +22,7 @@ from rivven_cli.applying.strimzi import (
     strip_kubernetes_fields,
 )
 from rivven_cli.applying.subjects import SubjectEntry
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import warn
 
 APPLY_FILE_BYTES_MAX = 16 << 20

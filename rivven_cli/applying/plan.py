@@ -16,7 +16,7 @@ from rivven_cli.applying.queues import refuse_overlaps
 from rivven_cli.applying.resources import ApplySite, DeclaredResource, PlannedChange, ResourceKey
 from rivven_cli.applying.unknown_names import warn_of_unknown_names
 from rivven_cli.applying.unowned_resources import NOTED_KINDS, unowned_label_key, unowned_resources_in
-from rivven_cli.exit_codes import CommandFailed, Exit, from_client_failure
+from rivven_cli.exits import CommandFailed, Exit, from_client_failure
 from rivven_client.admin import rest
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind

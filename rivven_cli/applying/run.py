@@ -19,7 +19,7 @@ from rivven_cli.applying.handlers import HANDLERS, SECTIONS
 from rivven_cli.applying.limits import warn_of_missing_topics
 from rivven_cli.applying.plan import ApplyPlan
 from rivven_cli.applying.resources import ApplySite, Members, PlannedChange, ResourceKey
-from rivven_cli.exit_codes import CommandFailed, Exit, from_client_failure
+from rivven_cli.exits import CommandFailed, Exit, from_client_failure
 from rivven_cli.output import advice_text, show_one, show_rows, warn
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest

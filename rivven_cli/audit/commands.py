@@ -20,7 +20,7 @@ from rivven.text import cell
 from rivven_cli.audit.follow import follow_logs
 from rivven_cli.audit.remote import RemoteSearch, remote_events, verify_remote, warn_of_missing_trails
 from rivven_cli.audit.tenant import download, is_tenant, tenant_events, write_rosters
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import did_you_mean, output_option, report_done, show_next, show_one, show_rows, warn
 from rivven_cli.session import CliSession, pass_session, session_of
 from rivven_cli.unit_options import AuditMoment, warn_of_empty_range

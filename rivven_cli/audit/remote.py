@@ -14,7 +14,7 @@ import click
 
 from rivven.text import cell
 from rivven_cli.audit.follow import FOLLOW_SECONDS
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_cli.output import show_one, show_rows, warn
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest

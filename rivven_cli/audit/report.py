@@ -15,7 +15,7 @@ from typing import Any
 import click
 
 from rivven.text import audit_csv_line, visible
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import show_one, show_rows
 from rivven_client.admin.calls import Item
 from rivven_client.audit.access_verdicts import CANNOT_TELL, NEEDED, UNUSED, USED

@@ -42,7 +42,7 @@ from rivven.audit.verify import LOST_LINES, AuditReport, Verifier
 from rivven.log.files import OsFiles
 from rivven.log.identity import LOCK_NAME
 from rivven_cli.audit.missing_trails import last_line, read_roster
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import warn
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest

@@ -12,7 +12,7 @@ import click
 from rivven.text import hide_secrets, token_id_in
 from rivven_cli.access_removal import AccessChange
 from rivven_cli.client_file import ClientFile, client_file_options, reserving
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import (
     confirm,
     dry_run_option,

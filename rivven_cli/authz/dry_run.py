@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from rivven_cli.audit.commands import log_paths
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import output_option, show_one, show_rows
 from rivven_cli.unit_options import AuditMoment
 

@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from rivven.text import duration_text
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import (
     confirm,
     dry_run_option,

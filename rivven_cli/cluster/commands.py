@@ -25,7 +25,7 @@ from rivven_cli.cluster.status import (
 )
 from rivven_cli.cluster.unclean_election import elect_uncleanly
 from rivven_cli.commands.remote import restore
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import (
     confirm,
     dry_run_option,

@@ -12,7 +12,7 @@ import click
 from rivven_cli.cluster.status import format_count
 from rivven_cli.commands.server import processes_option, ready_file_option, serve, start_failures
 from rivven_cli.data_directory import data_dir_option, load_config_and_data_dir
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import confirm, dry_run_option, output_option, report_done, yes_option
 from rivven_cli.unit_options import Time
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import click
 
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 
 POLL_SECONDS = 0.1
 QUIET_SECONDS = 20

@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from rivven_cli.cluster.status import Status, format_count, is_retriable, poll_status, within_option
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_cli.output import confirm, dry_run_option, output_option, report_done, show_rows, warn, yes_option
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session

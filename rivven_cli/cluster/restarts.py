@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import advice_text, output_option, show_one, show_rows
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest

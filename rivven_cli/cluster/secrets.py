@@ -18,7 +18,7 @@ import click
 
 from rivven_cli.cluster.status import fetch_status, is_retriable
 from rivven_cli.data_directory import load_config
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import (
     Command,
     confirm,

@@ -11,7 +11,7 @@ from rivven_cli.cluster.audit_trails import save_option, save_trails, warn_of_tr
 from rivven_cli.cluster.racks import warn_of_lost_racks
 from rivven_cli.cluster.secrets import advice_for_removal
 from rivven_cli.cluster.status import Status, format_count, poll_status, within_option
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import confirm, dry_run_option, output_option, report_done, yes_option
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest

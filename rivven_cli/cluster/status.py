@@ -14,7 +14,7 @@ from rivven_cli.cluster.configuration import Problem, config_problems
 from rivven_cli.cluster.mismatched_secrets import LOCKOUT_CURE, nodes_with_other_secret
 from rivven_cli.cluster.rack_losses import has_enough_racks, rack_advice
 from rivven_cli.cluster.restarts import RestartGuard, Verdict, fetch_restart_verdicts, restart_objections
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import advice_text, output_option, show_one, show_rows
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.unit_options import Time

@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import confirm, report_done, show_rows
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest

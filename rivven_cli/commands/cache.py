@@ -9,7 +9,7 @@ from base64 import b64encode
 import click
 
 from rivven.text import visible
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import (
     confirm,
     dry_run_option,

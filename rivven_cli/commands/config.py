@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from rivven_cli.data_directory import has_data, load_config, load_config_and_data_dir
-from rivven_cli.exit_codes import CommandFailed, Exit, print_error
+from rivven_cli.exits import CommandFailed, Exit, print_error
 from rivven_cli.output import output_option, show_one, warn
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import report_done
 from rivven_cli.session import CliSession, pass_session
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import click
 
 from rivven_cli.client_directory import write_directory
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import output_option, report_done, warn
 from rivven_cli.passwords import generated_password
 from rivven_cli.pasted_commands import typed_options

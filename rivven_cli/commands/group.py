@@ -13,7 +13,7 @@ import click
 
 from rivven.text import duration_text, visible
 from rivven_cli.every_node import EveryNode
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.name_value_pairs import parse_name_values
 from rivven_cli.output import (
     confirm,

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 import click
 
 from rivven_cli.data_directory import has_data
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.file_ownership import restore_ownership_at_exit
 from rivven_cli.output import (
     confirm,

@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from rivven.core.permission_actions import BUILT_IN_ROLES
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.known_names import parse_known_names
 from rivven_cli.output import output_option, show_one, show_rows
 from rivven_cli.session import CliSession, pass_session

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.name_value_pairs import parse_name_values
 from rivven_cli.output import (
     confirm,

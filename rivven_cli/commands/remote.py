@@ -12,7 +12,7 @@ import click
 
 from rivven_cli.commands.server import start_failures
 from rivven_cli.data_directory import data_dir_option, load_config, load_config_and_data_dir
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import dry_run_option, output_option, report_done, show_one, show_rows, warn
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest

@@ -10,7 +10,7 @@ import click
 
 from rivven_cli.access_removal import AccessChange, role_sources, sources_in
 from rivven_cli.acl_parsing import RESOURCE_TYPES
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.known_names import known_names, normalize_principal, other_spellings
 from rivven_cli.output import (
     confirm,

@@ -19,7 +19,7 @@ from rivven_cli.data_directory import (
     load_config_and_data_dir,
     translating_config_errors,
 )
-from rivven_cli.exit_codes import CommandFailed, Exit, print_error
+from rivven_cli.exits import CommandFailed, Exit, print_error
 from rivven_cli.output import output_option, report_done, show_one, warn
 
 if TYPE_CHECKING:

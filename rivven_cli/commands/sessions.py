@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.live_sessions import LiveSessions
 from rivven_cli.output import confirm, dry_run_option, output_option, report_done, show_rows, warn, yes_option
 from rivven_cli.session import CliSession, pass_session

@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from rivven_cli.exit_codes import CommandFailed, from_client_failure
+from rivven_cli.exits import CommandFailed, from_client_failure
 from rivven_cli.name_value_pairs import parse_name_values
 from rivven_cli.output import (
     confirm,

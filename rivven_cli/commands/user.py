@@ -11,7 +11,7 @@ import click
 
 from rivven_cli.access_removal import AccessChange, sources_in
 from rivven_cli.client_file import ClientFile, client_file_options, reserving
-from rivven_cli.exit_codes import CommandFailed, Exit, from_client_failure
+from rivven_cli.exits import CommandFailed, Exit, from_client_failure
 from rivven_cli.known_names import existing_user, plain_name
 from rivven_cli.output import (
     confirm,

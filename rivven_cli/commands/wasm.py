@@ -11,7 +11,7 @@ from typing import BinaryIO
 
 import click
 
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import (
     confirm,
     dry_run_option,

@@ -15,7 +15,7 @@ from rivven.text import escape_json, json_text, visible
 from rivven_cli import shell_completion
 from rivven_cli.consume.record_format import RecordFormat
 from rivven_cli.consume.stop_signals import closing_on_signal
-from rivven_cli.exit_codes import CommandFailed
+from rivven_cli.exits import CommandFailed
 from rivven_cli.output import output_option, show_next, text_or_base64, warn
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session

@@ -15,7 +15,7 @@ import click
 
 from rivven.text import hide_tokens, json_text
 from rivven_cli.debug.nodes import DebugNodes
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_client.admin import rest
 from rivven_client.failures import FailureKind
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import output_option, report_done, show_rows, warn
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.unit_options import Time

@@ -16,7 +16,7 @@ from rivven.protocol.api import ApiKey
 from rivven.protocol.exceptions import ProtocolError
 from rivven_cli.doctor.findings import FAILED, SKIPPED, CheckFinding
 from rivven_cli.error_hints import denial_hint
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_cli.kafka_sockets import SocketDialler
 from rivven_client.admin import rest
 from rivven_client.admin.discovery import find_admin_url

@@ -25,7 +25,7 @@ from rivven_cli.doctor.revocations import check_revocations
 from rivven_cli.doctor.rules import check_rules
 from rivven_cli.doctor.tokens import token_findings
 from rivven_cli.error_hints import login_hint
-from rivven_cli.exit_codes import Exit, from_client_failure
+from rivven_cli.exits import Exit, from_client_failure
 from rivven_cli.output import output_option
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.shell_completion import topics

@@ -6,7 +6,7 @@ from dataclasses import asdict, dataclass
 
 import click
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_cli.output import advice_text, show_rows
 from rivven_cli.pasted_commands import add_typed_options
 

@@ -16,7 +16,7 @@ from typing import NamedTuple
 from cryptography import x509
 
 from rivven_cli.doctor.findings import FAILED, WARNING, CheckFinding
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 
 KAFKA_PORT = 9092
 ENDS_SOON = timedelta(days=14)

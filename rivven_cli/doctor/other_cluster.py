@@ -11,7 +11,7 @@ from contextlib import closing
 
 from rivven_cli.doctor.findings import FAILED, CheckFinding
 from rivven_cli.doctor.network import ServerAddress, parse_servers
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
 

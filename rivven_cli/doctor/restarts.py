@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from rivven_cli.cluster.restarts import Verdict, fresh_verdicts, restart_objections
 from rivven_cli.doctor.configuration import config_findings
 from rivven_cli.doctor.findings import FAILED, SKIPPED, WARNING, CheckFinding
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind

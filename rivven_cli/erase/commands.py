@@ -14,7 +14,7 @@ from rivven.text import visible
 from rivven_cli.erase.data_subjects import payloads_of, people_of, people_options
 from rivven_cli.erase.reapply import reapply
 from rivven_cli.erase.records import reading_progress, records
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import (
     advice_text,
     confirm,

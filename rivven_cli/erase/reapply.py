@@ -9,7 +9,7 @@ import click
 
 from rivven.text import shell_word
 from rivven_cli.erase.records import describe_erasure_wait, next_steps, reading_progress
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import (
     advice_text,
     confirm,

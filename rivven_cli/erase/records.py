@@ -12,7 +12,7 @@ import click
 from rivven.text import duration_text, shell_word
 from rivven_cli.erase.data_subjects import named_people, payloads_of, people_options
 from rivven_cli.erase.plan import show_plan
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import (
     confirm,
     dry_run_option,

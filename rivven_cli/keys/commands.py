@@ -14,7 +14,7 @@ import click
 from rivven.text import visible
 from rivven_cli.data_directory import data_dir_option, load_config_and_data_dir
 from rivven_cli.erasure_certificates import require_unused_path, save_certificate, write_certificate
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.keys.move import move
 from rivven_cli.keys.passphrase import passphrase
 from rivven_cli.keys.reencrypt_plaintext import reencrypt_plain

@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_cli.output import dry_run_option, output_option, report_done
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest

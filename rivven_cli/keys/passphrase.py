@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from rivven_cli.data_directory import data_dir_option, load_config_and_data_dir
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import output_option, report_done
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest

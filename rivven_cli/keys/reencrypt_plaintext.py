@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.keys.reencrypt_progress import wait_for_reencryption
 from rivven_cli.output import report_done
 from rivven_cli.session import CliSession

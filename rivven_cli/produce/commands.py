@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import click
 
-from rivven_cli.exit_codes import CommandFailed, from_client_failure
+from rivven_cli.exits import CommandFailed, from_client_failure
 from rivven_cli.output import output_option, report_done, warn
 from rivven_cli.produce.documents import csv_rows, json_values, with_format_warning
 from rivven_cli.produce.json_records import record_from_json

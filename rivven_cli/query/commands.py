@@ -13,7 +13,7 @@ from typing import IO, TYPE_CHECKING, Any
 
 import click
 
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import FORMATS, warn
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session

@@ -11,7 +11,7 @@ from typing import IO, Any
 import pyarrow as pa
 
 from rivven.text import cell, csv_line, escape_json, json_text, yaml_text
-from rivven_cli.exit_codes import CommandFailed
+from rivven_cli.exits import CommandFailed
 from rivven_cli.output import table_lines
 from rivven_client.tables.engine import QueryEngine
 

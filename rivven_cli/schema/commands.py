@@ -14,7 +14,7 @@ from uuid import UUID
 import click
 
 from rivven.text import visible
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import (
     Command,
     confirm,

@@ -17,7 +17,7 @@ from uuid import UUID
 import click
 import msgspec
 
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import warn
 from rivven_cli.session import CliSession
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 import click
 
-from rivven_cli.exit_codes import CommandFailed, Exit, from_client_failure
+from rivven_cli.exits import CommandFailed, Exit, from_client_failure
 from rivven_cli.output import output_option, report_done, warn
 from rivven_cli.passwords import read_password
 from rivven_cli.session import CliSession, pass_session

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from rivven.tls import pki
 from rivven_cli.data_directory import translating_config_errors
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import warn
 from rivven_cli.setup.node_files import CERTIFICATE_FILE, CONFIG_FILE, KEY_FILE
 from rivven_cli.tls.authority import create_authority, issue_certificate

@@ -19,7 +19,7 @@ from cryptography import x509
 
 from rivven.tls import pki
 from rivven_cli.commands.profile import DEFAULT_MECHANISM
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import output_option, report_done, warn
 from rivven_cli.setup.certificates import OwnCertificates, copy_certificates, issue_certificates
 from rivven_cli.setup.host_names import find_unresolved

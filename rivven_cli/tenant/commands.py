@@ -17,7 +17,7 @@ from rivven_cli.commands.namespace import (
     quota_option,
     remove_quota_option,
 )
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import (
     confirm,
     dry_run_option,

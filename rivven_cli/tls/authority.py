@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from rivven.tls import pki
 from rivven.tls.pki import Authority
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import dry_run_option, output_option, report_dry_run, show_one, warn
 from rivven_cli.tls.files import format_time
 from rivven_cli.tls.key_files import (

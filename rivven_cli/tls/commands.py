@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 
 from rivven_cli.data_directory import load_config
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import output_option, show_one
 from rivven_cli.pem import certificate_in
 from rivven_cli.tls.authority import crl, init_ca, issue, renew

@@ -11,7 +11,7 @@ import click
 from click.core import ParameterSource
 
 from rivven_cli.data_directory import load_config
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import output_option, show_one, show_rows
 from rivven_cli.unit_options import DURATION_DAYS
 

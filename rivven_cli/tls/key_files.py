@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from rivven.tls import pki
 from rivven.tls.pki import Authority
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import warn
 from rivven_shared.file_owners import why_failed
 from rivven_shared.gitignore import make_ignored_directory

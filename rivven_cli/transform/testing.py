@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from rivven_cli.aliases import TransformCommand
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import show_next, text_or_base64
 from rivven_cli.produce.commands import records_of_files
 from rivven_cli.unit_options import Size, Time

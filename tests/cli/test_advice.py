@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_cli.main import run
 from rivven_client import sync
 from tests.conformance.client import fresh

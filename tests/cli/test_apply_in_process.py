@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from tests.cli.in_process import Terminal, quick_broker
 from tests.features.data_rules.masks import mask
 from tests.shipped.registry import record

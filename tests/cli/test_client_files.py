@@ -15,7 +15,7 @@ from confluent_kafka import Producer
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_client.profile import read_properties
 from tests.cli.in_process import QUICK_LOGINS, Printed, Terminal, run_command
 from tests.shipped.broker import ShippedBroker

@@ -9,7 +9,7 @@ from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, Permission, ResourceType
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_cli.main import run
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed

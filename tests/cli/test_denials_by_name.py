@@ -7,7 +7,7 @@ import pytest
 from confluent_kafka.admin import AdminClient
 
 from rivven.types import Operation, Permission, ResourceType
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from tests.cli.in_process import QUICK_LOGINS, Terminal
 from tests.conformance.bearer import LISTENER
 from tests.conformance.client import Client, fresh

@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_client.failures import ClientFailed
 from tests.features.transforms.modules import import_module
 from tests.shipped.broker import ShippedBroker

@@ -13,7 +13,7 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 from rivven.types import Operation, ResourceType
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from tests.cli.in_process import Terminal, quick_broker, run_command
 from tests.conformance.client import Client, fresh, now_ms
 from tests.conformance.web import web_of

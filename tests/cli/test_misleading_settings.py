@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_client import TLS, NotAllowed
 from rivven_client.admin.http import AdminApi
 from rivven_client.profile import Profile

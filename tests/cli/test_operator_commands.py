@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from tests.cli.in_process import Terminal, quick_broker, run_command
 from tests.features.bridges.sites import Site
 from tests.features.data_rules.masks import CARD, mask

@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 import pytest
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_cli.main import cli
 from rivven_cli.pasted_commands import TYPED, add_typed_options
 from tests.cli.in_process import Terminal, quick_broker, run_command

@@ -21,7 +21,7 @@ import yaml
 from confluent_kafka.serialization import SerializationContext
 
 from rivven.testing import Broker
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_cli.main import run
 from rivven_client import ClientFailed, NotAllowed, Query, Refused
 from rivven_client.admin import rest

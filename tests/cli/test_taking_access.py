@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_client.admin.security import put_user
 from rivven_client.connection import Connection
 from rivven_client.profile import find_profile

@@ -2,7 +2,7 @@
 
 import pytest
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_client import Consumer, Producer, ProfileError, Refused, sync
 from rivven_client.profile import read_properties
 from tests.cli.in_process import Terminal, quick_broker, run_command

@@ -12,7 +12,7 @@ from itertools import islice
 
 import pytest
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_client import TLS, ClientFailed, Unavailable, sync
 from rivven_client.client_thread import in_thread
 from rivven_client.connection import UNREACHABLE_AFTER_S, Connection

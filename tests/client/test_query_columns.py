@@ -5,7 +5,7 @@ from datetime import UTC, date, datetime
 
 import pytest
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_client import JSON, Query, Refused, sync
 from tests.cli.in_process import run_command
 

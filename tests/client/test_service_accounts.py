@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_client import TLS, sync
 from tests.conformance.bearer import LISTENER, login, refusal, works
 from tests.shipped.broker import ShippedBroker

@@ -2,7 +2,7 @@
 
 import pytest
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from tests.shipped.broker import FOR_EARLIER_COMMITS
 from tests.shipped.bundle import bundle_of, log_level
 from tests.shipped.cluster import ShippedCluster

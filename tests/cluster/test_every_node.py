@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_client import ClientFailed, FailureCode
 from rivven_client.admin import rest
 from tests.cli.in_process import run_command

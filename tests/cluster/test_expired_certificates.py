@@ -3,7 +3,7 @@
 import pytest
 
 from rivven.peers.certificates import node_name
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from tests.cli.in_process import Terminal
 from tests.shipped.authority import DAY_S, Authority
 from tests.shipped.cluster import ShippedCluster

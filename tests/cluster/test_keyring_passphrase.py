@@ -2,7 +2,7 @@
 
 import pytest
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from tests.cluster.processes import Machine
 from tests.cluster.served import write
 from tests.conformance.keys_commands import MARKER, KeysCommand

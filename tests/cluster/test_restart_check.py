@@ -10,7 +10,7 @@ import socket
 
 import pytest
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from tests.architecture.source import ROOT
 from tests.cluster.machines import Site
 from tests.dev.runbook import blocks

@@ -2,7 +2,7 @@
 
 import pytest
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from tests.cli.in_process import Terminal
 from tests.console.pages import Console
 from tests.shipped.browser import CHROMIUM

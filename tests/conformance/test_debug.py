@@ -12,7 +12,7 @@ from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_client.failures import ClientFailed, FailureKind
 from tests.conformance.client import Client
 from tests.shipped.broker import ShippedBroker

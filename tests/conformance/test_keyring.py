@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_keys.keyring_file import keyring_at
 from tests.conformance.keys_commands import MARKER, EncryptedPlace, encrypted, found_in
 from tests.shipped.plain_texts import leave_plain_texts, plain_files

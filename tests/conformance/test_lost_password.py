@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from tests.conformance.client import Client
 from tests.conformance.wire import Refused
 from tests.shipped.broker import RIVVEN, ShippedBroker

@@ -13,7 +13,7 @@ from urllib.request import urlopen
 import pytest
 import yaml
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from tests.cli.in_process import run_command
 from tests.conformance.client import Client
 from tests.shipped.broker import BrokerDidNotStart, ShippedBroker

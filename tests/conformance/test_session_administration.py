@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from rivven.types import Operation, ResourceType
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_client import TLS, sync
 from rivven_client.admin.http import AdminApi, path
 from rivven_client.failures import ClientFailed, FailureKind

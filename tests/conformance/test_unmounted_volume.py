@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from tests.conformance.client import Client
 from tests.shipped.broker import ADMIN, BrokerDidNotStart, ShippedBroker
 from tests.shipped.cluster import ShippedCluster

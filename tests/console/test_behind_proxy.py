@@ -13,7 +13,7 @@ from dataclasses import replace
 
 import pytest
 
-from rivven_cli.exit_codes import Exit, from_client_failure
+from rivven_cli.exits import Exit, from_client_failure
 from rivven_client.admin.discovery import find_admin_url
 from rivven_client.admin.http import AdminApi
 from rivven_client.failures import ClientFailed

@@ -13,7 +13,7 @@ import pytest
 from confluent_kafka import Consumer
 
 from rivven.records.batch import Record, build_batch
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from tests.conformance.client import Client, now_ms, read_all
 from tests.conformance.encrypted import encryption
 from tests.conformance.sharing import ACCEPT, Sharer, configure

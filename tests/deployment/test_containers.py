@@ -23,7 +23,7 @@ from aiokafka.errors import KafkaError
 from rivven.app.container import prepare_volume
 from rivven.config.container import container_profile
 from rivven_cli.container_health import check_health
-from rivven_cli.exit_codes import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.main import run
 from rivven_client.profile import read_pairs
 from tests.architecture.source import ROOT

@@ -11,7 +11,7 @@ import pytest
 from rivven.core.start_failures import ExitCode
 from rivven_cli import data_directory
 from rivven_cli.data_directory import UNIT_CONFIG, UNIT_DATA, load_config_and_data_dir
-from rivven_cli.exit_codes import CommandFailed
+from rivven_cli.exits import CommandFailed
 from tests.architecture.source import ROOT
 from tests.conformance.client import Client
 from tests.conformance.prepared_command import program

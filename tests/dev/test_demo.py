@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_cli.main import run
 from rivven_shared.gitignore import make_ignored_directory
 from tests.dev.runbook import blocks

@@ -5,7 +5,7 @@ import os
 import pytest
 import yaml
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from tests.conformance.key_sites import running_openbao
 from tests.dev.key_operator import DOCS, GUIDE, MARKER, RUNBOOKS, KeyOperator, scripts_below
 from tests.dev.runbook import blocks

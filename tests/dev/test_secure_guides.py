@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from tests.dev.key_operator import DOCS, GUIDE, KeyOperator
 from tests.dev.runbook import blocks
 from tests.dev.transcript import parse_steps

@@ -17,7 +17,7 @@ from confluent_kafka.schema_registry import Schema, SchemaRegistryError
 from confluent_kafka.schema_registry.avro import AvroSerializer
 from confluent_kafka.serialization import SerializationContext
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_cli.main import run
 from rivven_client import TEXT, TLS, NotAllowed, Reject, sync
 from rivven_client.client_thread import in_thread

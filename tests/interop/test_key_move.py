@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from tests.cluster.processes import Machine
 from tests.cluster.served import write
 from tests.conformance.encrypted import EncryptedUse

@@ -15,7 +15,7 @@ import pytest
 
 from rivven.errors import ErrorCode
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from tests.cli.operating import Cli
 from tests.conformance.client import Client
 from tests.conformance.encrypted import encryption

@@ -12,7 +12,7 @@ import yaml
 from confluent_kafka import OFFSET_STORED, Consumer, KafkaException, Producer
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_client.admin.http import path
 from tests.dev.runbook import blocks
 from tests.features.bridges.following import PAGE, fill, numbered, types

@@ -9,7 +9,7 @@ import pytest
 import yaml
 from confluent_kafka import Producer, TopicPartition
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from tests.dev.runbook import blocks
 from tests.features.bridges.following import PAGE, fill, numbered, types, until_told
 from tests.features.bridges.sites import SECONDS, Site

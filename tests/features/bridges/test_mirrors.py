@@ -13,7 +13,7 @@ from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.records.batch import LOCAL_PRODUCER_IDS, parse_header
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from tests.cli.in_process import Terminal
 from tests.conformance.client import Client, batch
 from tests.features.bridges.following import until_told

@@ -17,7 +17,7 @@ from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
 from rivven.features.bridges.serving.share_groups import SHARE_GROUPS_KEY
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_client import Reject, sync
 from rivven_client.failures import ClientFailed
 from rivven_client.jobs.queues import create_queue

@@ -6,7 +6,7 @@ from contextlib import closing, contextmanager
 
 import confluent_kafka
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_cli.main import run
 from rivven_client import People
 from rivven_client.erasure.unmasked_reads import ends_of, starts_of, stored_records

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from tests.dev.runbook import blocks
 from tests.features.erasure.desk import Desk
 from tests.features.erasure.restoring import (

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_client import People
 from rivven_client.admin.groups import commit_offsets
 from tests.conformance.client import Client, fresh

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_client import People, Refused, Unavailable
 from rivven_client.admin import rest
 from rivven_client.erasure import tombstones

@@ -15,7 +15,7 @@ from google.protobuf.message_factory import GetMessageClass
 from rivven.schemas.protobuf.files import load
 from rivven.schemas.schema import PROTOBUF, SchemaSource
 from rivven.types import Operation, Permission, ResourceType
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_client import People
 from tests.conformance.client import Client, fresh
 from tests.connect.postgres import Postgres

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_cli.main import run
 from tests.conformance.client import Client
 from tests.conformance.sharing import send_dead_letters

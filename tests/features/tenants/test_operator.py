@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from rivven.errors import ErrorCode
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_client.admin.http import path
 from rivven_client.admin.security import Rule
 from rivven_client.failures import ClientFailed, FailureKind

@@ -12,7 +12,7 @@ from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import KAFKA_OPERATIONS, Operation
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_client import TLS, Admin
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import ProfileError

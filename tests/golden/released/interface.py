@@ -16,7 +16,7 @@ from pathlib import Path
 import click
 import yaml
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_cli.main import cli
 from tests.conformance.web import web_of
 from tests.shipped.broker import ShippedBroker

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_cli.main import run
 
 CERTIFICATE = Path(__file__).with_name("baa3ebb4-erased-records.json")

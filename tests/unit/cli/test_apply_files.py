@@ -10,7 +10,7 @@ import pytest
 from rivven_cli.applying.files import read_entries
 from rivven_cli.applying.retention_changes import settings_reducing_retention
 from rivven_cli.applying.topics import setting_text
-from rivven_cli.exit_codes import CommandFailed
+from rivven_cli.exits import CommandFailed
 
 TOPICS = "topics:\n  - name: no\n    partitions: 3\n  - name: 010\n  - name: 1e3\n"
 STREAM = "apiVersion: felix.io/v1\nkind: Stream\nmetadata: {name: a}\nspec:\n"

@@ -13,7 +13,7 @@ from rivven.audit.events import AuditEvent, encode
 from rivven.rights.authorizer import Action, Decision, Subject
 from rivven.types import WILDCARD, Operation, Principal, ResourceType
 from rivven_cli.authz.dry_run import recorded_decision
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_cli.main import run
 
 HOUR_MS = 3_600_000

@@ -7,7 +7,7 @@ import pytest
 
 from rivven_cli.cluster import rebalance as cluster_rebalance
 from rivven_cli.cluster import status as cluster_status
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_client.failures import ClientFailed, FailureKind
 
 PLAN = [{"topic": "t", "partition": index, "before": [1], "after": [2 + index % 2]} for index in range(4)]

@@ -14,7 +14,7 @@ import pytest
 from rivven.tls import pki
 from rivven_cli.doctor.findings import FAILED, OK, WARNING, CheckFinding
 from rivven_cli.doctor.network import ServerAddress, check_server, parse_servers, speaks_tls
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 
 TIMEOUT_S = 10.0
 Listen = Callable[[ssl.SSLContext | None], ServerAddress]

@@ -4,7 +4,7 @@ import click
 import pytest
 
 from rivven_cli.erase.data_subjects import identifiers_in, people_of
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_cli.main import run
 
 

@@ -8,7 +8,7 @@ import pytest
 from rivven.log.files import OsFiles
 from rivven.log.identity import mark_as_cluster_member, read_identity
 from rivven.machine import journal_end
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_cli.main import run
 from tests.unit.log.harness import ROOT, batch_of, broker
 from tests.unit.machine.journal_disk import KEY, PATH, Disk

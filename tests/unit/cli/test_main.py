@@ -10,7 +10,7 @@ import click
 import pytest
 
 from rivven.core.start_failures import ExitCode
-from rivven_cli.exit_codes import CommandFailed, Exit, from_client_failure
+from rivven_cli.exits import CommandFailed, Exit, from_client_failure
 from rivven_cli.main import COMMANDS, cli, run
 from rivven_client.failures import ClientFailed, FailureKind
 from tests.unit.cli.command_tree import every_command

@@ -13,7 +13,7 @@ import pytest
 import yaml
 
 from rivven.protocol.scram import parse_verifier
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_cli.main import run
 from rivven_cli.output import show_one, show_rows, visible
 from rivven_cli.produce.commands import _headers, _split_key_and_value

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from rivven.rights.cedar.vocabulary import schema_text
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_cli.main import run
 
 TEMPLATES = Path(__file__).resolve().parents[3] / "config" / "policies"

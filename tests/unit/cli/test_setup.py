@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from rivven.config.load import load
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_client.profile import ProfileError, profiles_path, read_profile
 from tests.architecture.source import ROOT
 from tests.cli.in_process import run_command

@@ -6,7 +6,7 @@ import pytest
 
 from rivven_cli.cluster.racks import warn_of_lost_racks
 from rivven_cli.cluster.shrink import _take_next_step
-from rivven_cli.exit_codes import CommandFailed
+from rivven_cli.exits import CommandFailed
 
 
 def test_refused_cluster_shrink_cancels_only_the_drains_that_it_started():

@@ -11,7 +11,7 @@ import pytest
 from cryptography import x509
 
 from rivven.testing.canary import leaks
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_cli.main import run
 
 PASSPHRASE = "Canary-88-open-sesame"

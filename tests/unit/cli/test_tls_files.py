@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_cli.main import run
 from tests.shipped.authority import DAY_S, Authority
 from tests.shipped.pki import Pki

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
 from rivven.tls.dev_pki import ensure_dev_pki
-from rivven_cli.exit_codes import Exit
+from rivven_cli.exits import Exit
 from rivven_cli.main import run
 from tests.conformance.client import now_ms
 from tests.shipped.authority import DAY_S, Authority, Issued, rsa_key

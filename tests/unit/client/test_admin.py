@@ -19,7 +19,7 @@ from rivven.http.admin.pagination import LIMIT_MAX, Listing, PageQuery, page
 from rivven.http.admin.problem_details import Problem, from_error
 from rivven.http.admin.routes import AdminRequest, Input, Media, Raw, Route
 from rivven.keys.operations import KeysBusy
-from rivven_cli.exit_codes import Exit, from_client_failure
+from rivven_cli.exits import Exit, from_client_failure
 from rivven_client.admin.http import AdminApi, path
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, OutcomeUnknown, Unavailable

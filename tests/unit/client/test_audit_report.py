@@ -25,7 +25,7 @@ from rivven.rights.authorizer import Action
 from rivven.rights.roles import member_text
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
 from rivven_cli.audit.report import csv_lines, html_lines, report_of_files, show_report
-from rivven_cli.exit_codes import CommandFailed
+from rivven_cli.exits import CommandFailed
 from rivven_client.audit import usage as audit_uses
 from rivven_client.audit.chain import ChainReading, TrailGaps
 from rivven_client.audit.report import ReportDraft, month_period, period_of
