@@ -33,6 +33,7 @@ SETTINGS = {
     "group.consumer.min.heartbeat.interval.ms": 200,
     "group.consumer.heartbeat.interval.ms": 200,
 }
+FILE_MS = 900_000  # The shared members and transactions last through the file, also on a slow machine.
 HOUR_MS = 3_600_000
 
 
@@ -90,12 +91,15 @@ def start_groups(site, protocol, stack):
     kafka, admin = site.kafka, site.broker.connection()
 
     def member(story, connection=admin, **settings):
-        consumer = subscribe(connection, f"{story}-{protocol}", protocol, **settings)
+        consumer = subscribe(
+            connection, f"{story}-{protocol}", protocol, max_poll_interval_ms=FILE_MS, **settings
+        )
         return stack.enter_context(closing(consumer))
 
     # A marker and an aborted record follow the commit. They count as lag, but no record waits.
     name = kafka.create_topic(f"healthy-{protocol}")
-    producer = stack.enter_context(Producer(admin.librdkafka(transactional_id=f"writer-{protocol}")))
+    writer = admin.librdkafka(transactional_id=f"writer-{protocol}", transaction_timeout_ms=FILE_MS)
+    producer = stack.enter_context(Producer(writer))
     producer.init_transactions(60)
     for end in (producer.commit_transaction, producer.abort_transaction):
         producer.begin_transaction()

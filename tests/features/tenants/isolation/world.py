@@ -42,6 +42,7 @@ SETTINGS = NO_RETENTION_CHECK | {
     "offsets.topic.num.partitions": 1,
     "transaction.state.log.num.partitions": 1,
     # Nothing ends by itself during a test.
+    "offsets.retention.check.interval.ms": 3_600_000,
     "group.share.record.lock.duration.ms": kafka.LONG_MS,
     "group.share.max.record.lock.duration.ms": kafka.LONG_MS,
     **{
