@@ -54,7 +54,7 @@ HAS_DRY_RUN = dict(walk(cli))
 
 READS = r".*\b(list|describe|status|check|verify|test|usage)"
 TAKES_NOTHING_AWAY = {
-    "": "produce consume query demo export completion version doctor top connect whoami",
+    "": "produce consume query demo export completion version doctor top connect whoami setup",
     "server": "health init reload reset-password",  # The password is already lost.
     "topic": "export exports import imports",
     "schema": "compatibility contexts create diff mode versions",
