@@ -24,7 +24,7 @@ for program in systemctl useradd setpriv; do
     command -v "$program" >/dev/null || fail "$program was not found" "use a Linux host with systemd, and root's PATH"
 done
 case $rivven in
-    /home/* | /root/* | /tmp/* | /var/tmp/*)
+    /home/* | ~root/* | /tmp/* | /var/tmp/*)
         fail "the unit hides the directory of $rivven from the service" "install the package in /opt/rivven" ;;
     [!/]* | *[!A-Za-z0-9/._-]*)
         fail "$rivven is not an absolute path of letters, digits and . _ -" "install the package in /opt/rivven" ;;
