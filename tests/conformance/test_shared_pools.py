@@ -128,7 +128,9 @@ def test_one_user_cannot_take_all_fetch_sessions(admin, greedy):
 
 
 @pytest.mark.nightly
-@pytest.mark.skipif(not has_native_checks(), reason="the checks in Python refuse such a batch")
+@pytest.mark.skipif(
+    not has_native_checks(), reason="such a batch needs the record checks in C, which need a C compiler"
+)
 def test_slow_compaction_of_one_topic_does_not_delay_other_topics(broker, admin, greedy):
     settings = {"cleanup.policy": "compact", "segment.ms": "1", "min.cleanable.dirty.ratio": "0"}
     slow, other = admin.create_topic(**settings), admin.create_topic(**settings)

@@ -21,7 +21,10 @@ from tests.deployment.programs import required
 from tests.dev.runbook import blocks
 from tests.shipped.command import RIVVEN
 
-needs_root = pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="it takes root on Linux")
+needs_root = pytest.mark.skipif(
+    sys.platform != "linux" or os.geteuid() != 0,
+    reason="installing a service, even in a sandbox, needs root on Linux",
+)
 
 SYSTEMCTL = Path(__file__).with_name("systemctl.py")
 HOSTS = [f"broker-{node}.example.com" for node in (1, 2, 3)]

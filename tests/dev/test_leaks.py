@@ -11,7 +11,12 @@ import pytest
 from tests.architecture.source import ROOT
 from tests.shipped.waiting import until
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="it needs /proc")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(
+        sys.platform != "linux", reason="leaked processes are found through /proc, which only Linux has"
+    ),
+]
 
 FIXTURES = """
 import subprocess, threading

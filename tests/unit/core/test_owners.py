@@ -25,7 +25,10 @@ from rivven_shared.file_owners import user_name, why_failed, with_ownership_hint
 from tests.architecture.source import ROOT
 from tests.shipped.command import RIVVEN, execute
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="it takes root on Linux")
+pytestmark = pytest.mark.skipif(
+    sys.platform != "linux" or os.geteuid() != 0,
+    reason="installing a service, even in a sandbox, needs root on Linux",
+)
 
 SERVICE, OTHER = 54321, 54322
 

@@ -58,7 +58,9 @@ async def test_any_two_peer_tls_engines_exchange_frames_of_all_sizes(nodes, no_t
     assert {mark(wire) for wire in wires(one) + wires(two)} == {1}
 
 
-@pytest.mark.skipif(not socket_low_water._HONOURED, reason="this system has no low-water mark")
+@pytest.mark.skipif(
+    not socket_low_water._HONOURED, reason="the broker does not use SO_RCVLOWAT on this system"
+)
 @pytest.mark.parametrize("engine", BOTH)
 async def test_socket_receive_low_water_mark_is_raised_only_for_a_cluster_members_partial_frame(
     nodes, no_timer, engine

@@ -17,7 +17,9 @@ from tests.unit.waiting import until
 
 __all__ = ["pki", "run"]
 
-pytestmark = pytest.mark.skipif(not socket_low_water._HONOURED, reason="this system gets no low-water mark")
+pytestmark = pytest.mark.skipif(
+    not socket_low_water._HONOURED, reason="the broker does not use SO_RCVLOWAT on this system"
+)
 
 MARK_BYTES_MAX = 128 * 1024
 """Below the real one, so that the frames around it stay cheap."""
