@@ -194,15 +194,14 @@ def test_user_created_by_cli_logs_in_with_its_password_until_deleted(
 ) -> None:
     from tests.shipped.connection import Account
 
-    patient = "--timeout", "50s"  # The default rounds take seconds of processor time.
-    made = cli.json("user", "create", "cli-bob", "--generate", *patient)
+    made = cli.json("user", "create", "cli-bob", "--generate")
     assert made["mechanisms"] == ["SCRAM-SHA-256", "SCRAM-SHA-512"]
     bob = broker.connection(account=Account("cli-bob", made["password"]))
     assert make_cli(bob).json("topic", "list") == []
     cli.refused(14, "user", "create", "cli-bob", "--generate")
     (tmp_path / "password").write_text("Wonder-land 42!\n")
     replace = "user", "create", "cli-bob", "--replace", "--password-file", str(tmp_path / "password")
-    cli.ok(*replace, *patient)
+    cli.ok(*replace)
     users = {item["user"]: item["iterations"] for item in cli.json("user", "list")}
     assert users["cli-bob"] == {"SCRAM-SHA-256": 600000, "SCRAM-SHA-512": 600000}
     if rounds:  # With the default, librdkafka computes for a second at each connection.

@@ -12,7 +12,10 @@ from typing import Any
 from tests.shipped.broker import RIVVEN
 from tests.shipped.command import execute
 
-COMMAND_SECONDS_MAX = 60
+COMMAND_SECONDS_MAX = 120
+RESPONSE_TIMEOUT = "60s"
+"""On a busy machine, librdkafka computes the 600,000 rounds of SCRAM for longer than the default of 15 s.
+It does so for an unknown user too, whose challenge looks like that of the known ones."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,7 +27,7 @@ class Cli:
 
     def __call__(self, *arguments: str, text: str | None = None) -> subprocess.CompletedProcess[str]:
         environment = {name: value for name, value in os.environ.items() if not name.startswith("RIVVEN_")}
-        command = [RIVVEN, "--command-config", self.properties, *arguments]
+        command = [RIVVEN, "--command-config", self.properties, "--timeout", RESPONSE_TIMEOUT, *arguments]
         return execute(command, input=text, timeout=COMMAND_SECONDS_MAX, cwd=self.home, env=environment)
 
     def ok(self, *arguments: str, text: str | None = None) -> str:
