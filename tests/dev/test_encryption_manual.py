@@ -146,7 +146,9 @@ def test_passphrase_runbook_works_as_written(encrypted: KeyOperator) -> None:
     assert "was already sealed" in encrypted.types(stopped)
 
     # The broker is gone between the second line of step 2 and its third.
+    (encrypted.directory / "old.passphrase").unlink()
     encrypted.types("\n".join(change.splitlines()[:2]))
+    encrypted.types("\n".join(change.splitlines()[:2]), code=1)  # A second run keeps the old passphrase.
     start, *read = restart.strip().splitlines()
     assert "rivven keys passphrase" in encrypted.types(start, code=KEYS_FAILED)
     assert "is now sealed" in encrypted.types(stopped)
@@ -157,12 +159,13 @@ def test_passphrase_runbook_works_as_written(encrypted: KeyOperator) -> None:
 def test_encrypted_backup_restore_runbook_works_as_written(encrypted: KeyOperator) -> None:
     encrypted.stops()
     back_up, back_up_keyring, put_back, put_back_keyring, read = scripts(RESTORE)
-    encrypted.types(back_up + back_up_keyring)
+    for _ in range(2):
+        encrypted.types(back_up + back_up_keyring)
     places = encrypted.directory / "mounts"
     for archive in ("data-backup/data.tar", "key-backup/key-store.tar"):
         with tarfile.open(places / archive) as packed:
             assert not {Path(name).name for name in packed.getnames()} & {"keyring", "encryption.key"}
-    assert [file.name for file in (places / "keyring-backup").iterdir()] == ["keyring.tar"]
+    assert [file.name for file in (places / "keyring-backup").iterdir()] == ["keyring"]
     assert all(file.stat().st_mode & 0o077 == 0 for file in places.glob("*/*"))
     assert "exists" in encrypted.types(put_back, code=1), "a restore overwrites no data and no keys"
     encrypted.loses_data_and_keys()

@@ -98,11 +98,15 @@ def test_documented_backup_restore_brings_back_only_the_earlier_records(tmp_path
         somebody.types("rivven topic create kept\nrivven produce kept before")
     somebody.types(back_up)
     with broker:
+        somebody.types("rivven produce kept between")
+    somebody.types(back_up)
+    with broker:
         somebody.types("rivven produce kept after")
-    somebody.types(restore)
+    for _ in range(2):
+        somebody.types(restore)
     with broker:
         printed = somebody.types("rivven consume kept --from-beginning --exit-at-end")
-    assert "before" in printed and "after" not in printed
+    assert "before" in printed and "between" in printed and "after" not in printed
 
 
 def test_encrypted_backup_keeps_its_three_parts_apart_and_restores_the_broker(tmp_path):
