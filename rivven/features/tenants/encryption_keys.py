@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from itertools import count
 
 from rivven.app.encryption import Encryption
 from rivven.cluster.metadata.service import MetadataService
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+from rivven.keys.operations import KeyService
 from rivven_keys.keyring import is_key_name
 from rivven_keys.provider import KeyGone
 
@@ -25,7 +27,7 @@ class TenantKeys:
     def _has_keyring(self) -> bool:
         return self._encryption.provider.name == "file"
 
-    async def choose_kek_name(self, tenant: str, asked: str | None) -> str:
+    async def choose_kek_name(self, tenant: str, asked: str | None, keys: KeyService | None) -> str:
         """Returns the validated KEK name for a new tenant. Raises RivvenError."""
         encryption = self._encryption
         if self._has_keyring:
@@ -33,7 +35,7 @@ class TenantKeys:
                 raise InvalidRequest(
                     "the name of an encryption key must be at most 128 characters of A-Z a-z 0-9 . _ -"
                 )
-            return asked or f"tenant-{tenant}"
+            return asked or await self._unused_key_name(f"tenant-{tenant}", keys)
         if not asked:
             raise InvalidRequest(
                 f"a tenant needs a key of its own: make one at {encryption.provider.name}, and name it with"
@@ -48,7 +50,47 @@ class TenantKeys:
             raise RivvenError(
                 "this encryption key is in use under another name", ErrorCode.DUPLICATE_RESOURCE
             )
+        # A deleted tenant's KMS key has other names too: its ARN, and further aliases.
+        history = await asyncio.to_thread(encryption.files.keks)
+        self._metadata.image.realms.check_key_not_kept(history.get(kek, asked))
         return asked
+
+    async def _unused_key_name(self, usual: str, keys: KeyService | None) -> str:
+        """Returns `usual`, or if an earlier tenant may have had that key, one with the new tenant's number.
+
+        Erasing a tenant destroys every KEK of its key, and so would destroy those of a namesake. A restore
+        can bring back a number, so the keyring has the last word. No tenant's name has a dot.
+        """
+        if not await self._is_known_key(usual) and not await self._may_be_on_another_node(usual, keys):
+            return usual
+        numbers = count(self._metadata.image.realms.last_number + 1)
+        while await self._is_known_key(name := f"{usual}.{next(numbers)}"):
+            pass
+        return name
+
+    async def _is_known_key(self, name: str) -> bool:
+        if name in self._metadata.image.realms.kept_keys:
+            return True
+        try:
+            await asyncio.to_thread(self._encryption.provider.current_id, name)
+        except KeyGone:
+            return False
+        return True
+
+    async def _may_be_on_another_node(self, name: str, keys: KeyService | None) -> bool:
+        """Each node has a keyring of its own, with the keys of only those tenants whose topics it has had.
+        The metadata does not name the keys of tenants that 0.6.0 has deleted.
+        """
+        nodes, realms = self._metadata.image.nodes, self._metadata.image.realms
+        none_deleted = realms.last_number == len(realms.tenants) + len(realms.namespaces)
+        if none_deleted or not nodes.by_id or keys is None:
+            return False
+        if any(node.member and key not in nodes.alive for key, node in nodes.by_id.items()):
+            return True
+        try:
+            return any(kek.name == name for kek in (await keys.inventory()).keks)
+        except RivvenError:
+            return True
 
     def _is_tenant_key(self, name: str, kek: str) -> bool:
         """Whether `kek` is a tenant's key under another name: a KMS key can have many aliases."""

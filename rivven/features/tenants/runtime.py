@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
 class TenantRuntime:
     def __init__(self, s: Services) -> None:
+        self._s = s
         self._encrypts = s.config.storage.encryption.enabled
         trails = TenantTrails(s)
         self.trails = TenantTrailReader(s.metadata, trails.topics)
@@ -30,7 +31,7 @@ class TenantRuntime:
     async def new_tenant_key_name(self, tenant: str, asked: str | None) -> str | None:
         """Returns the name of a new tenant's key, or None without encryption. Raises RivvenError."""
         if self._keys is not None and self._encrypts:
-            return await self._keys.choose_kek_name(tenant, asked)
+            return await self._keys.choose_kek_name(tenant, asked, self._s.keys)
         if asked is not None:
             raise InvalidRequest(
                 "a tenant can have an encryption key only where storage.encryption is enabled"

@@ -162,6 +162,35 @@ def test_erased_tenant_cannot_be_decrypted_from_a_backup(tmp_path):
             assert client.committed("billing", "orders").committed_offset == 1
 
 
+def test_erasing_a_tenant_leaves_the_backup_of_a_deleted_namesake_readable(tmp_path):
+    keyring = {"file": {"path": str(tmp_path / "keyring" / "ring")}}
+    with ShippedBroker(tmp_path / "broker", extra=encrypted(tmp_path, **keyring)) as broker:
+        first, places = make_tenant(broker, "acme"), (broker.data, tmp_path / "key-store")
+        filled(first)
+        assert broker.stop() == 0
+        for place in places:
+            shutil.copytree(place, tmp_path / "backup" / place.name)
+        broker.start()
+        with admin_of(broker) as operator:
+            operator.delete_tenant("acme")
+            with pytest.raises(ClientFailed, match="deleted tenant"):
+                make_tenant(broker, "heir", key="tenant-acme")
+            filled(make_tenant(broker, "acme"))
+            assert operator.erase_tenant("acme")["tenant"]["key"] == "tenant-acme.4"
+
+        assert broker.stop() == 0
+        for place in places:
+            shutil.rmtree(place)
+            shutil.copytree(tmp_path / "backup" / place.name, place)
+        broker.start()
+        assert_readable(first.connection())
+        # The restored metadata gives out the number 4 again, but the keyring remembers its key.
+        with admin_of(broker) as operator:
+            operator.delete_tenant("acme")
+        make_tenant(broker, "acme")
+        assert api_of(broker).get("/v1/tenants/acme")["key"] == "tenant-acme.5"
+
+
 def test_namespace_and_tenant_can_be_deleted(broker):
     tenant = make_tenant(broker, "leaving", ("prod", "dev"))
     filled(tenant, "dev")
@@ -334,6 +363,13 @@ def test_tenant_kms_key_cannot_be_reused_by_alias_and_erasure_certificate_is_pen
                 assert "a tenant" in client.try_create_topic("thief", encryption_key=arn).error_message
             with pytest.raises(ClientFailed, match="a tenant"):
                 make_tenant(broker, "thief", key=arn)
+            kms.aliases["alias/gone"] = (kept := kms.make().arn)
+            filled(make_tenant(broker, "gone", key="alias/gone"))
+            with admin_of(broker) as operator:
+                operator.delete_tenant("gone")
+            for key in ("alias/gone", kept):
+                with pytest.raises(ClientFailed, match="deleted tenant"):
+                    make_tenant(broker, "gone", key=key)
             certificate = verified(broker, api_of(broker).post("/v1/tenants/acme/erase"))
             assert certificate["state"] == "pending" and certificate["pending_until"]
             assert [kek["key_id"] for kek in certificate["key_encryption_keys"]] == [arn]

@@ -28,6 +28,7 @@ from rivven.cluster.metadata.tenants.realms import (
     ChangeTenant,
     DropRealm,
     Realms,
+    RealmsCounted,
     Tenant,
 )
 from rivven.cluster.metadata.topic_names import COORDINATOR_TOPICS, TRAIL_TOPIC
@@ -171,6 +172,8 @@ class Endings:
         realms = image.of(Realms)
         if (found := realms.find(deletion.realm)) is not None and found.number == number:
             events = realms.decide(DropRealm(deletion.realm, number), image, now_ms)[0]
+            if isinstance(found, Tenant) and found.key and deletion.order is None:
+                events = (*events, RealmsCounted(realms.last_number, (found.key,)))
         return (*events, EndingDone(number)), None  # A namespace may have been dropped with its tenant.
 
     def _begin_deletion(self, command: BeginEnding, image: Image, now_ms: int) -> Decided:

@@ -109,6 +109,9 @@ NETWORKS_MAX = 100
 Limit (Tenants): allowed networks of a tenant. Refusal: 422.
 """
 
+KEPT_KEYS_MAX = 10_000
+"""Limit (Tenants): keys of deleted tenants that no new tenant may take. Refusal: the oldest is forgotten."""
+
 KEY_CHARACTERS_MAX = 256
 """Limit (Tenants): name of a tenant's key, in characters. Refusal: 422."""
 
@@ -230,12 +233,14 @@ class RealmDropped(Struct, frozen=True):
     realm: str
 
 
-class RealmsCounted(Struct, frozen=True):
+class RealmsCounted(Struct, frozen=True, omit_defaults=True):
     """Event: the highest number given to a tenant or namespace. Snapshots carry it, because the owner of that
     number may have been deleted.
     """
 
     number: int
+    kept_keys: tuple[str, ...] = ()
+    """Adds to `Realms.kept_keys`. It is no event of its own, so that older versions can ignore it."""
 
 
 class CreateTenant(Command[Tenant], frozen=True):
@@ -444,6 +449,10 @@ class Realms:
         self.last_number = 0
         """The highest number given to a tenant or namespace. It stays above 0 even after all tenants are
         deleted.
+        """
+        self.kept_keys: dict[str, None] = {}
+        """The keys of tenants that were deleted and not erased, oldest first. Their backups still need them,
+        and erasing another tenant with such a key would destroy it.
         """
         self.tenants: dict[str, Tenant] = {}
         self.namespaces: dict[str, Namespace] = {}
@@ -668,6 +677,7 @@ class Realms:
                 )
             if any(other.key == asked.key for other in self.tenants.values()):
                 raise RivvenError("another tenant has this encryption key", ErrorCode.DUPLICATE_RESOURCE)
+            self.check_key_not_kept(asked.key)
         tenant = replace(
             asked,
             number=self.last_number + 1,
@@ -683,6 +693,15 @@ class Realms:
         default = Namespace(f"{tenant.name}/{DEFAULT_NAMESPACE}", tenant.number + 1)
         first = self._decide_together(tenant, RealmImage(image), command.first, now_ms)
         return (tenant, default, *first), tenant
+
+    def check_key_not_kept(self, key: str) -> None:
+        """Raises DUPLICATE_RESOURCE if a deleted tenant has had this key."""
+        if key in self.kept_keys:
+            raise RivvenError(
+                f"the backups of a deleted tenant need the encryption key {key}, and erasing the new tenant"
+                " would destroy it; name another key",
+                ErrorCode.DUPLICATE_RESOURCE,
+            )
 
     def _set_up_tenant(self, command: SetUpTenant, image: Image, now_ms: int) -> Decided:
         tenant = self.tenant(command.name, command.number)
@@ -806,6 +825,7 @@ class Realms:
             return
         self.last_number = max(self.last_number, event.number)
         if isinstance(event, RealmsCounted):
+            self.kept_keys = dict.fromkeys([*self.kept_keys, *event.kept_keys][-KEPT_KEYS_MAX:])
             return
         if isinstance(event, Tenant):
             self.tenants[event.name] = event
@@ -844,7 +864,8 @@ class Realms:
     def events(self) -> Iterator[Any]:
         if not self.last_number:
             return iter(())
-        own = [RealmsCounted(self.last_number), *self.tenants.values(), *self.namespaces.values()]
+        counted = RealmsCounted(self.last_number, tuple(self.kept_keys))
+        own = [counted, *self.tenants.values(), *self.namespaces.values()]
         inner = [(realm, image.events()) for realm, image in self.images.items() if image.has_changed]
         return chain(own, (RealmEvent(realm, event) for realm, events in inner for event in events))
 

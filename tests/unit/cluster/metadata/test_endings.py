@@ -73,6 +73,17 @@ def test_every_step_of_ending_a_tenant_may_be_repeated_after_a_restart(machine, 
     assert image.realms.state_of("acme") == "active"
 
 
+@pytest.mark.parametrize("erased", [False, True])
+def test_key_of_a_deleted_tenant_goes_to_no_other_unless_it_was_erased(machine, erased):
+    for command in (ERASE if erased else BeginEnding("acme", ACME), *clearing(ACME), FinishEnding(ACME)):
+        run(machine, command)
+    machine, heir = restored(machine), CreateTenant(Tenant("heir", key="of-acme"))
+    if erased:
+        assert run(machine, heir).key == "of-acme"
+    else:
+        refusal(machine, heir, ErrorCode.DUPLICATE_RESOURCE)
+
+
 def test_tenant_erasure_may_finish_before_the_deletion_of_its_namespace(machine):
     run(machine, BeginEnding("acme/prod", PROD))
     run(machine, ERASE)
