@@ -122,6 +122,11 @@ FEATURES: Final = (
         "it asks again until you stop it",
     ),
     Feature(
+        "COPIED_SCHEMAS_LEVEL",
+        "a bridge copies [schemas of any name](bridges.md#schemas) before their records, and names conflicts",
+        "it copies them within five seconds, and names only the ids that it finds in records",
+    ),
+    Feature(
         "TRIM_WATCH_LEVEL",
         "a [redrive](../use/dead-letters.md#send-them-back) tells an expired record from a trimmed one",
         "both need `--force`",

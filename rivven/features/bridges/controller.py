@@ -61,6 +61,7 @@ from rivven.features.bridges.promotion_warnings import (
     format_note,
     join_notes,
 )
+from rivven.features.bridges.schema_sync import SchemaSync
 from rivven.features.bridges.share_group_sync import QueueMover, QueuePlan
 from rivven.features.bridges.source import SourceCluster
 from rivven.features.bridges.source_metadata import SourceGroups, Survey
@@ -131,6 +132,7 @@ class BridgeFollower:
         before = parts.nodes.findings.get(bridge.name, BridgeFindings())
         self._found = parts.nodes.findings[bridge.name] = replace(before, waiting="")
         self._source: SourceCluster | None = None
+        self._schemas = SchemaSync(bridge, parts.metadata, parts.nodes)
         self._missing: set[str] = set()
         """The mirrored topics that the source lacked in the last round."""
         self._held_up: dict[str, str] = {}
@@ -209,6 +211,7 @@ class BridgeFollower:
         bridge, metadata = self.bridge, self._metadata
         # Probe with one topic first, so that no mirror is created without consent or in a forbidden region.
         await self._parts.agree(source, bridge, dict.fromkeys([*survey.topics][:1], ""))
+        await self._schemas.copy_schemas(source)
         await survey.read_settings()
         for name, mirror in self._mirrors().items():
             if not mirror.source_id.int and (theirs := survey.topics.get(name)) and theirs.topic_id.int:
@@ -449,6 +452,7 @@ class BridgeFollower:
             step = closing_step(partitions, {each for each, (_, report) in reports.items() if report.closed})
             self._found.waiting = step.reason
             if step.action == "close":
+                await self._schemas.reserve_sampled_ids()
                 losses = await self._loss_warnings(
                     {f"{n}-{i}": report for (n, i), (_, report) in reports.items()}
                 )

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Final, TypeVar
 from uuid import UUID
 
@@ -21,6 +21,7 @@ from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, decoded
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.bridges.mirror_plan import bridge_principal, mirrored_topics, should_copy_offset
 from rivven.features.bridges.mirroring import MirrorReport
+from rivven.features.bridges.schema_samples import NodeSample, TopicSample, merge_samples
 from rivven.groups.commands import CommitOffsets, MemberRefused, OffsetToCommit, ShareRequest
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.share.commands import CopyProgress
@@ -74,6 +75,8 @@ class BridgeQuestion(Struct, frozen=True):
     offsets: dict[str, _Offsets] | None = None
     renew: bool = False
     progress: CopiedProgress | None = None
+    samples: bool = False
+    """Asks for a list of `NodeSample` instead. A node of 0.6.0 ignores this, and counts as silent."""
 
 
 class BridgeAnswer(Struct, frozen=True):
@@ -90,7 +93,9 @@ class BridgeNodes:
         groups: GroupCoordinator,
         links: Links | None,
         reports: Callable[[], list[MirrorReport]],
+        sample: Callable[[str], Awaitable[list[NodeSample]]],
     ) -> None:
+        self._sample = sample
         self._metadata, self._groups, self._links, self._reports = metadata, groups, links, reports
         self.findings: dict[str, BridgeFindings] = {}
 
@@ -117,6 +122,14 @@ class BridgeNodes:
                         if not rows or rows[report.index].leader == node:
                             reports[name, report.index] = node, report
         return reports, findings
+
+    async def sample_schemas(self, bridge: Bridge) -> dict[str, TopicSample]:
+        """Collects from all nodes, by mirror, the schema ids that its records name."""
+        nodes = {self._metadata.node_id, *self._metadata.image.nodes.alive}
+        question = BridgeQuestion(bridge.name, samples=True)
+        answers = await asyncio.gather(*(self._ask_node(node, question, list[NodeSample]) for node in nodes))
+        samples = (each for answer in answers for each in answer or ())
+        return merge_samples(mirrored_topics(bridge, self._metadata.image), samples)
 
     async def store_offsets(
         self,
@@ -194,6 +207,8 @@ class BridgeNodes:
         return [await self._answer_request(decoded(request, BridgeQuestion))]
 
     async def _answer_request(self, question: BridgeQuestion) -> bytes:
+        if question.samples:
+            return msgpack.encode(await self._sample(question.bridge))
         if question.progress is not None:
             return msgpack.encode(await self._store_progress(question.bridge, question.progress))
         if question.offsets is None:

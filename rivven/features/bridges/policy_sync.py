@@ -20,6 +20,7 @@ from rivven.api.configs import BRIDGE_RESOURCE, ConfigResource
 from rivven.api.request_context import BRIDGE_CLIENT
 from rivven.cluster.metadata.data_rules import DataRules, PutDataRules
 from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.mirrors.bridges import Bridges
 from rivven.cluster.metadata.mirrors.inherited_rules import Inheritances, Inherited, adopt_rules, merge_rules
 from rivven.cluster.metadata.registry.records import CopySchemas
 from rivven.cluster.metadata.service import MetadataService
@@ -82,11 +83,17 @@ def client_id(region: str | None) -> str:
 
 
 def encode_policy_stamps(image: MetadataImage, topics: Iterable[str]) -> str:
-    """Returns a Fetch's `rack_id`: the stamp (policy version digest) of each mirror, by stored topic name."""
-    if not (inherited := image.inherited):
+    """Returns a Fetch's `rack_id` for these stored topics, which are mirrors of one bridge: the stamp (policy
+    version digest) of each, and then the stamp of the bridge's other schemas.
+    """
+    inherited, inheritances = image.inherited, image.of(Inheritances)
+    if not inherited and not inheritances.schemas:
         return ""
-    known = (image.topics[name].topic_id for name in dict.fromkeys(topics) if name in image.topics)
-    return "".join(inherited[key].stamp for key in known if key in inherited)[: STAMPS_MAX * STAMP_LENGTH]
+    known = [image.topics[name].topic_id for name in dict.fromkeys(topics) if name in image.topics]
+    stamps = "".join(inherited[key].stamp for key in known if key in inherited)[: STAMPS_MAX * STAMP_LENGTH]
+    name = next((image.mirrors[key].bridge for key in known if key in image.mirrors), "")
+    bridge = image.of(Bridges).by_name.get(name)
+    return stamps if bridge is None else stamps + inheritances.schemas_of(bridge).stamp
 
 
 async def sync_policies(

@@ -24,6 +24,7 @@ from rivven.features.bridges.mirroring import Mirroring
 from rivven.features.bridges.mirroring_audit import CopyAudit
 from rivven.features.bridges.node_calls import BridgeNodes
 from rivven.features.bridges.policy_sync import SourceLifts, client_id, sync_policies
+from rivven.features.bridges.schema_samples import SchemaSampler
 from rivven.features.bridges.service import BridgeService
 from rivven.features.bridges.share_group_sync import QueueMover
 from rivven.features.bridges.source import SourceCluster
@@ -54,7 +55,8 @@ class LiveBridges:
             RuleCheck(s.metadata, s.client_workers, data_rules.own_rules, data_rules.topic_rules_from),
             audit.record_gap,
         )
-        self.nodes = BridgeNodes(s.metadata, s.groups, s.links, mirroring.reports)
+        sampler = SchemaSampler(s.metadata, s.replicas, s.client_workers)
+        self.nodes = BridgeNodes(s.metadata, s.groups, s.links, mirroring.reports, sampler.sample)
         self._parts = BridgeParts(
             s.metadata,
             s.clock,

@@ -10,6 +10,7 @@ from msgspec import MsgspecError, ValidationError, json
 
 from rivven.cluster.metadata.registry.index import SubjectIndex
 from rivven.cluster.metadata.registry.records import (
+    CONTEXT_NAME,
     RegistryCommand,
     RegistryRefusal,
     in_context,
@@ -32,7 +33,6 @@ SUBJECT_BYTES_MAX = 512
 Limit (Schema registry): name of a subject, in bytes. Refusal: 42208.
 """
 
-_CONTEXT = re.compile(r"(\.[A-Za-z0-9._~-]+)?")
 _NUMBER = re.compile(r"-?[0-9]{1,10}")
 
 T = TypeVar("T")
@@ -147,7 +147,7 @@ class RegistryRequest(RegistryView):
     def check_name(self, subject: str, *, scope: bool = False) -> None:
         """Raises RegistryRefusal for an invalid subject name. With `scope`, a bare context is valid too."""
         context, name = split_subject(subject)
-        legal = subject.isprintable() and _CONTEXT.fullmatch(context) and not context.startswith(IMPORTED)
+        legal = subject.isprintable() and CONTEXT_NAME.fullmatch(context) and not context.startswith(IMPORTED)
         # These names stand for all subjects, in listings, settings and the audit trail.
         if name in ("*", "__GLOBAL") or name.startswith(":*:") or (name and context == ".__GLOBAL"):
             legal = False

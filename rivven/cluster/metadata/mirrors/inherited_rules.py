@@ -13,11 +13,12 @@ from itertools import count
 from typing import Any, ClassVar
 from uuid import UUID
 
-from msgspec import json
+from msgspec import Struct, json
 from msgspec.structs import replace
 
 from rivven.cluster.metadata.data_rules import DataRules, RulesRevision, check_size
 from rivven.cluster.metadata.interfaces import Decided, EventCodec, struct_codec
+from rivven.cluster.metadata.mirrors.bridges import Bridge, Bridges
 from rivven.cluster.metadata.regions import checked_regions
 from rivven.errors import ErrorCode, RivvenError
 from rivven.machine.command import Command
@@ -30,6 +31,22 @@ INHERITED_BYTES_MAX = 16 << 20
 Pool (Metadata): data rules that mirrors inherit, in the root or in one tenant, in bytes. Refusal: copying of
 the topic pauses; the status says why. Share: none: only administrators add to it.
 """
+
+COPIED_SCHEMAS_LEVEL = 11
+"""From this cluster level on, every controller keeps a bridge's `CopiedSchemas` current. An outdated
+stamp would stop the bridge.
+"""
+
+
+class CopiedSchemas(Struct, frozen=True, omit_defaults=True):
+    """How far a bridge has copied the schemas that are in no topic's policy."""
+
+    stamp: str = ""
+    """The source's identifier of those schemas. Empty if the source offers none."""
+    problems: tuple[tuple[str, str], ...] = ()
+    """What could not be copied: a subject or a topic, and the reason."""
+    withheld: int = 0
+    """How many subjects that are named after no topic the source keeps back."""
 
 
 class Inherited(Command[None], frozen=True, omit_defaults=True):
@@ -46,6 +63,10 @@ class Inherited(Command[None], frozen=True, omit_defaults=True):
     subjects: tuple[str, ...] = ()
     """The schema subjects that the inherited data rules need."""
     regions: tuple[str, ...] = ()
+    schemas: CopiedSchemas | None = None
+    """Makes this the entry of a whole bridge, whose id is in `topic_id`. 0.6.0 takes it for an empty entry,
+    so a single node can still go back.
+    """
 
 
 class Inheritances:
@@ -59,12 +80,20 @@ class Inheritances:
     def __init__(self) -> None:
         self.version = 0
         self.by_topic: dict[UUID, Inherited] = {}
+        self.schemas: dict[UUID, CopiedSchemas] = {}
+        """By the bridge's id."""
         self._bytes = Counter[str]()
 
     def of(self, topic_id: UUID) -> Inherited:
         return self.by_topic.get(topic_id) or Inherited(topic_id)
 
+    def schemas_of(self, bridge: Bridge) -> CopiedSchemas:
+        return self.schemas.get(bridge.bridge_id) or CopiedSchemas()
+
     def decide(self, command: Inherited, image: Any, now_ms: int) -> Decided:
+        if command.schemas is not None:
+            exists = any(each.bridge_id == command.topic_id for each in image.of(Bridges).by_name.values())
+            return ((command,) if exists else ()), None
         if command.topic_id not in image.mirrors:
             raise RivvenError(
                 "the topic is not a mirror, so it cannot inherit a source's rules", ErrorCode.POLICY_VIOLATION
@@ -82,6 +111,11 @@ class Inheritances:
 
     def apply(self, event: Inherited, version: int) -> None:
         self.version = version
+        if event.schemas is not None:
+            self.schemas[event.topic_id] = event.schemas
+            if event.schemas == CopiedSchemas():
+                del self.schemas[event.topic_id]
+            return
         self._bytes[tenant_of(event.realm or self.of(event.topic_id).realm)] += self._added_bytes(event)
         if event.stamp or event.rules or event.regions:
             self.by_topic[event.topic_id] = event
@@ -89,7 +123,8 @@ class Inheritances:
             self.by_topic.pop(event.topic_id, None)
 
     def events(self) -> Iterator[Inherited]:
-        return iter(list(self.by_topic.values()))
+        of_bridges = (Inherited(bridge_id, schemas=each) for bridge_id, each in self.schemas.items())
+        return iter([*self.by_topic.values(), *of_bridges])
 
 
 def _size(entry: Inherited) -> int:

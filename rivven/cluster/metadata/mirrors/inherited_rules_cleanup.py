@@ -9,8 +9,13 @@ from msgspec.structs import replace
 
 from rivven.cluster.metadata.data_rules import DataRules
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.mirrors.bridges import MirrorDropped
-from rivven.cluster.metadata.mirrors.inherited_rules import Inherited, adopt_rules
+from rivven.cluster.metadata.mirrors.bridges import BridgeDropped, Bridges, MirrorDropped
+from rivven.cluster.metadata.mirrors.inherited_rules import (
+    CopiedSchemas,
+    Inheritances,
+    Inherited,
+    adopt_rules,
+)
 from rivven.cluster.metadata.tenants.realms import RealmEvent
 from rivven.cluster.metadata.topics import TopicDeleted, TopicRenamed
 from rivven.errors import InvalidRequest
@@ -18,7 +23,13 @@ from rivven.protocol.namespaces import strip_namespace_prefix
 
 
 def ended_inheritances(events: Sequence[Any], image: MetadataImage, now_ms: int) -> Iterator[Any]:
-    """Yields the events that drop or adopt the inherited data rules of the mirrors that `events` end."""
+    """Yields the events that drop or adopt the inherited data rules of the mirrors that `events` end, and
+    that drop the notes on the schemas of their bridges.
+    """
+    if schemas := image.of(Inheritances).schemas:
+        bridges = image.of(Bridges).by_name
+        dropped = (bridges[event.name].bridge_id for event in events if isinstance(event, BridgeDropped))
+        yield from (Inherited(key, schemas=CopiedSchemas()) for key in dropped if key in schemas)
     if not (entries := image.inherited):
         return
     deleted = {event.topic_id for event in events if isinstance(event, TopicDeleted)}

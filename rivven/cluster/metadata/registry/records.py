@@ -5,6 +5,7 @@ A subject outside the default context is called ``:.context:name``. The default 
 
 from __future__ import annotations
 
+import re
 from uuid import UUID
 
 from msgspec import Struct
@@ -17,6 +18,8 @@ READWRITE, READONLY, READONLY_OVERRIDE, IMPORT = MODES = (
     "READONLY_OVERRIDE",
     "IMPORT",
 )
+
+CONTEXT_NAME = re.compile(r"(\.[A-Za-z0-9._~-]+)?")
 
 
 class RegistryRefusal(Exception):
@@ -105,10 +108,12 @@ class RegisterSchema(RegistryCommand[SubjectVersion], frozen=True):
 
 class CopySchemas(RegistryCommand[None], frozen=True):
     """Command: a bridge imports `versions` with their source's schema ids, and reserves the (id, digest)
-    pairs in `ids`."""
+    pairs in `ids`. `highest_ids` reserves, by context, every id up to that one.
+    """
 
     versions: tuple[tuple[SubjectVersion, StoredSchema], ...] = ()
     ids: tuple[tuple[int, str], ...] = ()
+    highest_ids: tuple[tuple[str, int], ...] = ()
 
 
 class DeleteVersions(RegistryCommand[list[int]], frozen=True):

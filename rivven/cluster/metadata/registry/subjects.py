@@ -18,6 +18,7 @@ from rivven.cluster.metadata.nodes import Nodes
 from rivven.cluster.metadata.registry.deletion_guards import check_no_rule_needs
 from rivven.cluster.metadata.registry.index import SubjectIndex
 from rivven.cluster.metadata.registry.records import (
+    CONTEXT_NAME,
     IMPORT,
     READONLY,
     READONLY_OVERRIDE,
@@ -66,6 +67,7 @@ then retries.
 """
 
 _DIGEST_LENGTH = 64
+_CONTEXT_LENGTH = 512
 
 
 class Subjects(SubjectIndex):
@@ -167,28 +169,36 @@ class Subjects(SubjectIndex):
         Raises POLICY_VIOLATION if one conflicts with an existing schema.
         """
         events: list[Any] = []
+        added = SubjectIndex()  # A command's versions must agree with each other too.
         for version, schema in command.versions:
-            self._check_copy(version, schema)
+            self._check_copy(version, schema, len(added.subjects.get(version.subject, ())))
             self._has_same_schema(schema.context, schema.id, schema.digest)
-            there = self.subjects.get(version.subject, {}).get(version.version)
-            if there is not None and there.id != schema.id:
-                raise _schema_conflict(f"version {version.version} of {version.subject}")
-            if any(other.digest != schema.digest for other in self.with_guid(schema.guid.bytes)):
-                raise _schema_conflict(f"the GUID {schema.guid}")
-            if there is None:
-                events += [version] if self.by_id(schema.id, schema.context) else [schema, version]
+            _check_no_conflict(self, version, schema)
+            _check_no_conflict(added, version, schema)
+            if not any(version.version in each.subjects.get(version.subject, ()) for each in (self, added)):
+                is_stored = any(each.by_id(schema.id, schema.context) for each in (self, added))
+                events += [version] if is_stored else [schema, version]
+                added.apply(schema, 0)
+                added.apply(version, 0)
         events += [SchemaRetired("", *each) for each in command.ids if not self._has_same_schema("", *each)]
-        if (highest := max(dict(command.ids), default=0)) > self.last_ids.get("", 0):
-            events.append(ContextCounted("", highest))
+        highest = dict(command.highest_ids)
+        highest[""] = max([highest.get("", 0), *dict(command.ids)])
+        for context, last in highest.items():
+            if last > NUMBER_MAX or len(context) > _CONTEXT_LENGTH or not CONTEXT_NAME.fullmatch(context):
+                raise InvalidRequest("the bridge's source has sent an invalid context or highest id")
+            if last > self.last_ids.get(context, 0):
+                events.append(ContextCounted(context, last))
         return tuple(events)
 
-    def _check_copy(self, version: SubjectVersion, schema: StoredSchema) -> None:
-        """Validates a version from a bridge's source, which is untrusted, as a registration would be."""
+    def _check_copy(self, version: SubjectVersion, schema: StoredSchema, added: int) -> None:
+        """Validates a version from a bridge's source, which is untrusted, as a registration would be. The
+        same command has already `added` so many versions to its subject.
+        """
         versions = self.subjects.get(version.subject, {})
         if (
             (split_subject(version.subject)[0], version.id) != (schema.context, schema.id)
             or not (0 < version.version <= NUMBER_MAX and 0 <= version.created_ms < 2**63)
-            or (version.version not in versions and len(versions) >= SUBJECT_VERSIONS_MAX)
+            or (version.version not in versions and len(versions) + added >= SUBJECT_VERSIONS_MAX)
             or schema.type not in SCHEMA_TYPES
             or len((schema.text + schema.metadata + schema.rule_set).encode()) > SCHEMA_BYTES_MAX
             or not all(0 < each.version <= NUMBER_MAX for each in schema.references)
@@ -277,6 +287,18 @@ class Subjects(SubjectIndex):
             if any(map(self.live, within)):
                 raise RegistryRefusal(42205, "Cannot import since found existing subjects")
         return (() if command.mode == own.mode else (replace(own, mode=command.mode),)), own.mode
+
+
+def _check_no_conflict(index: SubjectIndex, version: SubjectVersion, schema: StoredSchema) -> None:
+    """Raises POLICY_VIOLATION if the id, the version's number or the GUID means another schema in `index`."""
+    holder = index.by_id(schema.id, schema.context)
+    if holder is not None and holder.digest != schema.digest:
+        raise _schema_conflict(f"the schema id {schema.id}")
+    there = index.subjects.get(version.subject, {}).get(version.version)
+    if there is not None and there.id != schema.id:
+        raise _schema_conflict(f"version {version.version} of {version.subject}")
+    if any(other.digest != schema.digest for other in index.with_guid(schema.guid.bytes)):
+        raise _schema_conflict(f"the GUID {schema.guid}")
 
 
 def _schema_conflict(what: str) -> RivvenError:

@@ -23,6 +23,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.partition import Partition
 from rivven.errors import RivvenError, UnknownTopicOrPartition
+from rivven.features.bridges.serving.schemas import SCHEMA_STAMP_LENGTH, SCHEMAS_KEY, ServedSchemas
 from rivven.features.bridges.serving.share_groups import SHARE_GROUPS_KEY, ServedShareGroups
 from rivven.features.bridges.serving.topic_governance import (
     ASK_AGAIN,
@@ -80,6 +81,7 @@ class BridgeReaders:
         share_groups: ServedShareGroups,
     ) -> None:
         self._share_groups = share_groups
+        self._schemas = ServedSchemas(metadata)
         self._metadata = metadata
         self._handles = handles
         self._guard = guard
@@ -158,6 +160,12 @@ class BridgeReaders:
         reader = self._admit(context)
         if topic is None and asked.startswith(SHARE_GROUPS_KEY):
             return _split_config_value(SHARE_GROUPS_KEY, await self._share_groups.answer(context, asked))
+        if topic is None and asked.startswith(SCHEMAS_KEY):
+            if context.terms_bytes >= TERMS_BYTES_MAX:
+                raise RivvenError("the response has no room for more schemas; ask again", ASK_AGAIN)
+            context.terms_bytes = TERMS_BYTES_MAX  # One answer may be that large.
+            text = await self._schemas.answer(context, reader.realm, reader.region, asked)
+            return _split_config_value(asked.partition("=")[0], text)
         if topic is None:
             return [(REGION_KEY, self._guard.region or "")]
         _, stamp = self._topic_policy_and_digest(context, reader, topic)
@@ -207,11 +215,13 @@ class BridgeReaders:
         this call and finalizing the response's records.
         """
         agreed = {stamps[at : at + STAMP_LENGTH] for at in range(0, len(stamps), STAMP_LENGTH)}
+        # A target of 0.6.0 shows no stamp of schemas, and copies only those in the policies.
+        schemas = stamps[-SCHEMA_STAMP_LENGTH:] if len(stamps) % STAMP_LENGTH == SCHEMA_STAMP_LENGTH else ""
         readers: dict[str, BridgeReader | None] = {}
         refused = set()
         for partition, offset, size in read:
             if (name := partition.topic_name) not in readers:
-                readers[name] = self._reader_of(context, name, agreed)
+                readers[name] = self._reader_of(context, name, agreed, schemas)
             if (reader := readers[name]) is None or (context.masks or {}).get(partition):
                 refused.add(partition)
                 continue
@@ -224,15 +234,18 @@ class BridgeReaders:
             self._readings.clear()
         return refused
 
-    def _reader_of(self, context: RequestContext, stored: str, agreed: set[str]) -> BridgeReader | None:
+    def _reader_of(
+        self, context: RequestContext, stored: str, agreed: set[str], schemas: str
+    ) -> BridgeReader | None:
         try:
             reader = self._admit(context)
             terms, stamp = self._topic_policy_and_digest(context, reader, stored)
             self._check_unmask(context, reader, stored)
+            has_schemas = schemas in ("", self._schemas.stamp(reader.realm))
         except RivvenError:
             return None
         if _is_bridge_client(context):
-            return reader if not stamp or stamp in agreed else None
+            return reader if has_schemas and (not stamp or stamp in agreed) else None
         if terms.masked:
             self._refuse(
                 reader,
@@ -255,6 +268,7 @@ class BridgeReaders:
         """
         ended, self._readings = self._readings, {}
         self._terms.clear()
+        self._schemas.forget()
         for (reader, topic), readings in ended.items():
             moved = sorted(
                 (i, each) for i, each in readings.items() if each.size or each.position > each.first

@@ -69,21 +69,13 @@ def topic_policy(
     """
     named = [f"{name}-key", f"{name}-value"]
     named += [subject for rule in rules for subject in getattr(rule.config, "subjects", ())]
-    versions: dict[SubjectVersion, StoredSchema] = {}
-
-    def add(subjects: Iterable[str]) -> None:
-        for version in (each for subject in subjects for each in registry.versions(subject)):
-            schema = registry.schema_of(version)
-            for _, needed in registry.needs(schema.context, schema.references):
-                versions.setdefault(needed, registry.schema_of(needed))
-            versions.setdefault(version, schema)
-
     own = [in_context("", subject) for subject in named]
-    add(own)
-    if any(isinstance(rule.config, MaskField) and (rule.config.fields or rule.config.tags) for rule in rules):
+    versions = versions_with_references(registry, own)
+    if has_field_mask(rules):
         # Masks take names and tags from all versions of related subjects, and must do so at the target.
         referenced = {version.subject for version in versions}
-        add(sorted((referenced | _record_subjects(registry, versions.values())).difference(own)))
+        related = (referenced | _record_subjects(registry, versions.values())).difference(own)
+        versions |= versions_with_references(registry, sorted(related))
     terms = TopicTerms(
         tuple(replace(rule, topics=(name,)) for rule in rules), tuple(versions.items()), (), regions
     )
@@ -92,6 +84,25 @@ def topic_policy(
     sent = {schema.id for schema in versions.values() if not schema.context}
     others = ((key, digest) for key, digest in registry.digests() if key not in sent)
     return replace(terms, other_ids=tuple(sorted(others)))
+
+
+def has_field_mask(rules: Iterable[DataRule]) -> bool:
+    """Whether a mask selects by names or tags, which it takes from schemas."""
+    masks = (rule.config for rule in rules if isinstance(rule.config, MaskField))
+    return any(mask.fields or mask.tags for mask in masks)
+
+
+def versions_with_references(
+    registry: Subjects, subjects: Iterable[str]
+) -> dict[SubjectVersion, StoredSchema]:
+    """Returns all versions of these subjects, each after the versions that it references."""
+    versions: dict[SubjectVersion, StoredSchema] = {}
+    for version in (each for subject in subjects for each in registry.versions(subject)):
+        schema = registry.schema_of(version)
+        for _, needed in registry.needs(schema.context, schema.references):
+            versions.setdefault(needed, registry.schema_of(needed))
+        versions.setdefault(version, schema)
+    return versions
 
 
 def _record_subjects(registry: Subjects, schemas: Iterable[StoredSchema]) -> set[str]:

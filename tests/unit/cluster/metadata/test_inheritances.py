@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from rivven.cluster.metadata.commands import DeleteTopic, RestoreTopic
 from rivven.cluster.metadata.data_rules import DataRules
 from rivven.cluster.metadata.mirrors import inherited_rules
-from rivven.cluster.metadata.mirrors.bridges import CreateBridge
-from rivven.cluster.metadata.mirrors.inherited_rules import Inherited
+from rivven.cluster.metadata.mirrors.bridges import CreateBridge, DeleteBridge
+from rivven.cluster.metadata.mirrors.inherited_rules import CopiedSchemas, Inheritances, Inherited
 from rivven.cluster.metadata.registry.records import (
     CopySchemas,
     SchemaReference,
@@ -28,6 +28,7 @@ from rivven.features.data_rules.plan_builder import TopicPlan
 from rivven.features.transforms.rights import TransformRights
 from rivven.rules.rule import DataRule, MaskField
 from tests.unit.cluster.metadata.bridging import THEIRS, WEST, follow, run
+from tests.unit.cluster.metadata.deciding import restored
 
 DIGEST = "d" * 64
 VERSION, SCHEMA = SubjectVersion("orders-value", 1, 7), StoredSchema("", 7, UUID(int=7), DIGEST, "AVRO", "1")
@@ -57,6 +58,8 @@ def test_total_size_of_rules_and_schemas_that_mirrors_inherit_is_bounded(machine
         CopySchemas(((VERSION, replace(SCHEMA, text="x" * 600_000)),)),
         CopySchemas(((VERSION, replace(SCHEMA, type="XML")),)),
         CopySchemas(ids=((2**40, DIGEST),)),
+        CopySchemas(highest_ids=(("", 2**40),)),
+        CopySchemas(highest_ids=(("no context", 1),)),
         CopySchemas(ids=((1, DIGEST * 10_000),)),
     ],
 )
@@ -74,6 +77,23 @@ def test_undeleted_mirror_topic_keeps_its_inherited_masks_as_ordinary_data_rules
     run(machine, RestoreTopic(topic_id, image.topics_by_id[topic_id].kept.deleted_ms, "again"))
     assert image.of(DataRules).rules == (replace(CARDS, topics=("again",)),)
     assert not image.inherited
+
+
+def test_versions_in_one_command_share_their_schema_and_must_not_contradict_each_other(machine):
+    second, registry = replace(VERSION, version=2), machine.image.of(Subjects)
+    assert registry.copied(CopySchemas(((VERSION, SCHEMA), (second, SCHEMA)))) == (SCHEMA, VERSION, second)
+    with pytest.raises(RivvenError, match="schema id 7"):
+        run(machine, CopySchemas(((VERSION, SCHEMA), (second, replace(SCHEMA, digest="e" * 64)))))
+    assert not registry.subjects
+
+
+def test_note_on_copied_schemas_outlasts_a_snapshot_and_ends_with_its_bridge(machine):
+    bridge, copied = run(machine, CreateBridge(WEST)), CopiedSchemas("stamped", (("shop.Paid", "why"),))
+    run(machine, Inherited(bridge.bridge_id, schemas=copied))
+    assert restored(machine).image.of(Inheritances).schemas_of(bridge) == copied
+    run(machine, DeleteBridge(bridge.name, bridge.bridge_id))
+    run(machine, Inherited(bridge.bridge_id, schemas=copied))
+    assert not machine.image.of(Inheritances).schemas
 
 
 def test_chained_bridges_pass_on_the_schema_ids_reserved_for_a_masked_topic(machine):

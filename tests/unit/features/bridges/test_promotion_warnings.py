@@ -53,7 +53,7 @@ class ControllerNode:
         image = SimpleNamespace(of=lambda family: SimpleNamespace(mirrors_of=lambda name: []))
         parts = SimpleNamespace(
             metadata=SimpleNamespace(image=image, submit=self._submit),
-            nodes=SimpleNamespace(findings={}, gather=self._gather),
+            nodes=SimpleNamespace(findings={}, gather=self._gather, sample_schemas=self._sample_schemas),
             queues=SimpleNamespace(writer_warnings=lambda bridge: self.letter_warnings),
             audit=SimpleNamespace(record_change=self._audit),
         )
@@ -75,6 +75,9 @@ class ControllerNode:
 
     async def _gather(self, bridge):
         return {}, None
+
+    async def _sample_schemas(self, bridge):
+        return {}
 
     def _audit(self, bridge, action, result, reason):
         self.audited[action] = reason

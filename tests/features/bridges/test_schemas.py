@@ -1,0 +1,171 @@
+"""The schemas and schema ids that cross a bridge, as Confluent's serializers name and use them."""
+
+from __future__ import annotations
+
+import json
+from contextlib import closing
+
+import pytest
+from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
+from confluent_kafka.schema_registry import (
+    Schema,
+    SchemaReference,
+    header_schema_id_serializer,
+    record_subject_name_strategy,
+    topic_record_subject_name_strategy,
+)
+from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerializer
+from confluent_kafka.serialization import MessageField, SerializationContext
+
+from rivven.features.bridges.serving.schemas import SCHEMAS_KEY, SUBJECT_KEY
+from tests.conformance import wire
+from tests.conformance.client import Client
+from tests.features.bridges.sites import SECONDS, Site, told_to_bridge
+from tests.shipped.broker import ShippedBroker
+from tests.shipped.registry import RegistryHttp, confluent_client, record, user_with
+from tests.shipped.tenants import make_tenant
+
+pytestmark = pytest.mark.slow
+
+BY_RECORD = {"subject.name.strategy": record_subject_name_strategy}
+BY_TOPIC_AND_RECORD = {"subject.name.strategy": topic_record_subject_name_strategy}
+IN_HEADER = {"schema.id.serializer": header_schema_id_serializer}
+
+
+@pytest.fixture(scope="module")
+def source(tmp_path_factory):
+    with ShippedBroker(tmp_path_factory.mktemp("source")).unharmed() as broker:
+        yield broker
+
+
+@pytest.fixture(scope="module")
+def target(tmp_path_factory):
+    with ShippedBroker(tmp_path_factory.mktemp("target")).unharmed() as broker:
+        yield broker
+
+
+def namespace_at(broker, tenant):
+    return Site(broker, make_tenant(broker, tenant).account())
+
+
+def write(site, topic, schema, value, **settings):
+    context, producer = SerializationContext(topic, MessageField.VALUE, []), Producer(site.settings())
+    with confluent_client(site.served, site.account) as registry:
+        payload = AvroSerializer(registry, schema, conf=settings)(value, context)
+    producer.produce(topic, payload, headers=context.headers)
+    assert not producer.flush(SECONDS)
+
+
+def decoded(site, topic, count):
+    """The first values, each decoded as soon as it can be read."""
+    values = []
+
+    def polled():
+        for message in consumer.consume(count, 0.05):
+            if not message.error():
+                context = SerializationContext(topic, MessageField.VALUE, message.headers())
+                values.append(AvroDeserializer(registry)(message.value(), context))
+        return len(values) >= count
+
+    with (
+        closing(Consumer(site.settings(group_id="reader", enable_auto_commit=False))) as consumer,
+        confluent_client(site.served, site.account) as registry,
+    ):
+        consumer.assign([TopicPartition(topic, 0, 0)])
+        site.until(polled)
+    return values
+
+
+def test_records_of_every_naming_strategy_decode_after_a_forced_promotion(source, target):
+    here, there = namespace_at(source, "shop"), namespace_at(target, "shop")
+    paid, money = record("order", "cents", name="shop.Paid"), record("cents", name="shop.Money")
+    refund = Schema(
+        record({"name": "sum", "type": "shop.Money"}, name="shop.Refund"),
+        "AVRO",
+        [SchemaReference("shop.Money", "prices-value", 1)],
+    )
+    values = [{"order": "7", "cents": "1999"}, {"sum": {"cents": "5"}}, {"reason": "late"}]
+    with RegistryHttp(source, here.account) as theirs, RegistryHttp(target, there.account) as ours:
+        for topic in ("events", "letters", "payroll"):
+            here.create(topic)
+        theirs.register("prices-value", money)
+        theirs.register(":.eu:events-key", '"string"')
+        write(here, "events", paid, values[0], **BY_TOPIC_AND_RECORD)
+        write(here, "events", refund, values[1], **BY_RECORD, **IN_HEADER)
+        assert theirs.ask("DELETE", "/subjects/events-shop.Paid") == [1]
+        # A dead letter has the schema of the topic that it comes from.
+        letter = theirs.register("jobs-value", record("job", name="Job"))
+        assert not here.produce("letters", [b"\0" + letter.to_bytes(4) + b"\2a"])
+        theirs.register("unused-value", record("unused", name="Unused"))
+        for subject in ("payroll-value", "payroll-hr.Salary", ":.eu:payroll-value"):
+            theirs.register(subject, record("salary", name="hr.Salary"))
+
+        login = here.allow("west", ["events", "letters", "jobs", "unused"])
+        file = login.librdkafka_file(target.directory / "west.properties")
+        words = "--from", file, "--topics", "events", "--topics", "letters", "--into", "shop/prod"
+        there.rivven("bridge", "create", "west", *words)
+        there.caught_up("west")
+        write(here, "events", record("reason", name="shop.Late"), values[2], **BY_RECORD)
+        assert decoded(there, "events", 3) == values
+        there.until(lambda: "jobs-value" in ours.read("/subjects"))
+        there.rivven("bridge", "promote", "west", "--force", "--yes")
+
+        assert decoded(there, "letters", 1) == [{"job": "a"}]
+        assert set(ours.read("/subjects", deleted=True)) == {
+            *("events-shop.Paid", "shop.Refund", "shop.Late", "prices-value", "jobs-value"),
+            ":.eu:events-key",
+        }
+        for subject in ("new-value", ":.eu:new-value"):
+            assert ours.register(subject, '"long"') == theirs.register(subject, '"long"')
+
+
+def test_source_offers_no_subject_that_the_consent_or_its_user_does_not_cover(source, monkeypatch):
+    rights = {"cluster": ["alter", "describe"], "topic:*": ["consume", "describe_configs"]}
+    giver = user_with(source, rights)
+    operator = Site(source)
+    for hidden in ("hr.Salary", "events-secret.Note"):
+        operator.rivven(
+            *("acl", "create", "--principal", f"User:{giver.user}", "--resource", f"topic:{hidden}"),
+            *("--action", "*", "--deny"),
+        )
+    operator.create("events")
+    assert not operator.produce("events", ["one"])
+    with RegistryHttp(source) as registry:
+        for subject in ("hr.Salary", "events-secret.Note", "payroll-value", "shop.Order", "events-shop.Paid"):
+            registry.register(subject, record("a", name=subject.replace("-", "_")))
+        login = Site(source, giver).allow("narrow", ["events"])
+        text = told_to_bridge(login, SCHEMAS_KEY)
+        listing = json.loads(text)
+        assert [each["name"] for each in listing["subjects"]] == ["events-shop.Paid", "shop.Order"]
+        assert (listing["withheld"], listing["highest_ids"]) == ({"": 1, "events": 1}, {"": 5})
+        for subject in ("hr.Salary", "events-secret.Note", "payroll-value"):
+            assert subject not in text and not told_to_bridge(login, f"{SUBJECT_KEY}={subject}")
+
+        # A target gets no records under an outdated stamp. One of 0.6.0 shows none.
+        monkeypatch.setattr(wire, "CLIENT_ID", "rivven-bridge/")
+        with Client(login) as bridge:
+            assert bridge.fetch("events", 0, rack_id=listing["stamp"]).records
+            registry.register("shop.Later", record("a", name="Later"))
+            refused = bridge.fetch("events", 0, rack_id=listing["stamp"])
+            assert (refused.error_code, bytes(refused.records)) == (KafkaError.POLICY_VIOLATION, b"")
+            assert bridge.fetch("events", 0).records
+
+
+def test_bridge_names_the_schemas_that_it_cannot_copy_and_reserves_their_ids(source, target):
+    here, there = namespace_at(source, "busy"), namespace_at(target, "busy")
+    with RegistryHttp(source, here.account) as theirs, RegistryHttp(target, there.account) as ours:
+        here.create("events")
+        assert ours.register("local-value", '"int"') == 1
+        write(here, "events", record("order", name="shop.Paid"), {"order": "7"}, **BY_RECORD)
+        outside = theirs.register("outside-value", '"string"')
+        # The second id is from a registry that the source knows nothing of, as with Apache Kafka.
+        assert not here.produce("events", [b"\0" + each.to_bytes(4) + b"\2a" for each in (outside, 900)])
+        there.bridge("busy", here, ["events"], into="busy/prod")
+        there.caught_up("busy")
+        target.restart()
+        there.caught_up("busy")
+        for words in (("describe",), ("promote", "--dry-run"), ("promote", "--force", "--yes")):
+            said = there.rivven("bridge", *words, "busy")
+            assert "shop.Paid" in said and "schema id 1 is another" in said and f"({outside}, 900)" in said
+    with RegistryHttp(target, there.account) as ours:
+        assert ours.register("events-value", '"long"') == 901

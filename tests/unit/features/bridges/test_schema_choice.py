@@ -1,0 +1,125 @@
+"""Which schemas a bridge offers, copies and misses, and which ids it finds in records."""
+
+import random
+from uuid import UUID
+
+import pytest
+
+from rivven.cluster.metadata.mirrors.inherited_rules import CopiedSchemas
+from rivven.cluster.metadata.registry.index import SubjectIndex
+from rivven.cluster.metadata.registry.records import SchemaReference, StoredSchema, SubjectVersion
+from rivven.features.bridges.missing_schemas import list_missing_schemas
+from rivven.features.bridges.schema_samples import SeenNames, TopicSample
+from rivven.features.bridges.schema_sync import choose_subjects
+from rivven.features.bridges.serving.schemas import (
+    ListedSubject,
+    ListedVersion,
+    SchemaListing,
+    owning_topic,
+    related_subjects,
+)
+from rivven.records.batch import batch_body, batch_spans, build_batch, parse_header
+from rivven.records.record import Record
+
+GUID = UUID(int=77)
+
+
+def registry_with(*versions):
+    """Each is a subject, a schema id, and perhaps the subjects whose first versions it references."""
+    registry = SubjectIndex()
+    for subject, number, *needed in versions:
+        references = tuple(SchemaReference(each, each, 1) for each in needed)
+        registry.apply(StoredSchema("", number, UUID(int=number), str(number), "AVRO", "", references), 0)
+        registry.apply(SubjectVersion(subject, len(registry.versions(subject)) + 1, number), 0)
+    return registry
+
+
+def seen_in(*records):
+    batch = build_batch([Record(offset, 0, *each) for offset, each in enumerate(records)])
+    header, seen = parse_header(batch), SeenNames()
+    body = batch_body(batch, 0, header)
+    for span in batch_spans(header, body):
+        seen.add_record(body, span, span.offset_delta, 0)
+    return seen
+
+
+def prefixed(number):
+    return b"\0" + number.to_bytes(4) + b"text"
+
+
+@pytest.mark.parametrize(
+    ("subject", "topic"),
+    [
+        ("gone-value", "gone"),
+        (":.eu:events-key", "events"),
+        ("events-shop.Paid", "events"),
+        ("events-eu-shop.Paid", "events-eu"),
+        ("events-my-shop.Paid", "events"),
+        ("my-shop.Paid", ""),
+        ("events", ""),
+    ],
+)
+def test_subject_belongs_to_the_longest_topic_that_it_is_named_after(subject, topic):
+    assert owning_topic(subject, {"events", "events-eu"}.__contains__) == topic
+
+
+def test_masked_subject_needs_what_it_references_and_what_shares_its_schemas():
+    registry = registry_with(
+        ("card", 1),
+        ("shop.Order", 2, "card"),
+        ("old-value", 3),
+        ("old-value", 2, "card"),
+        ("apart", 4, "card"),
+    )
+    assert related_subjects(registry, "shop.Order") == ["shop.Order", "card", "old-value"]
+
+
+def test_subject_of_another_topic_is_copied_only_for_an_id_that_no_own_subject_has():
+    def listed(name, topic, number):
+        return ListedSubject(name, (ListedVersion(1, number, UUID(int=number), ""),), topic)
+
+    listing = SchemaListing(
+        subjects=(
+            listed("a-value", "a", 1),
+            listed("a-shop.Paid", "a", 2),
+            listed("shop.Late", "", 3),
+            listed("b-value", "b", 1),
+            listed("c-value", "c", 77),
+            listed("d-value", "d", 5),
+        )
+    )
+    chosen = choose_subjects(listing, "a".__eq__, {1, GUID})
+    assert [each.name for each in chosen] == ["a-shop.Paid", "shop.Late", "c-value"]
+
+
+def test_ids_are_found_before_keys_and_values_and_in_headers_until_their_records_expire():
+    seen = seen_in(
+        (prefixed(1), prefixed(100_002)),
+        (None, prefixed(9), [("__value_schema_id", b"\1" + GUID.bytes)]),
+        (b"plain", None, [("__key_schema_id", b"\0\0\0\0\3")]),
+    )
+    assert seen.names(0) == {1, 100_002, GUID, 3}
+    assert seen.names(2) == {3}
+
+
+def test_times_and_random_bytes_are_not_taken_for_ids():
+    chance = random.Random(1)
+    noise = [(None, b"\0" + chance.randbytes(20)) for _ in range(50)]
+    assert not seen_in(*noise, (None, prefixed(4)), ((1_800_000_000_000).to_bytes(8), None)).names(0)
+
+
+def test_nothing_is_missing_while_the_registry_has_every_id_that_records_name():
+    samples = {"a": TopicSample(frozenset({1, UUID(int=1)}), complete=False)}
+    assert list_missing_schemas(CopiedSchemas("stamped"), samples, registry_with(("a-value", 1))) == []
+
+
+def test_missing_ids_of_a_source_without_a_registry_point_to_the_import():
+    samples = {"a": TopicSample(frozenset({1, 2, GUID}), complete=True)}
+    [missing] = list_missing_schemas(CopiedSchemas(), samples, registry_with(("a-value", 1)))
+    assert missing.name == "a" and f"({GUID}, 2)" in missing.reason and "Apache Kafka" in missing.reason
+
+
+def test_withheld_subjects_count_only_for_topics_that_were_not_read_whole():
+    samples = {"large": TopicSample(frozenset(), False), "small": TopicSample(frozenset(), True)}
+    missing = list_missing_schemas(CopiedSchemas("stamped", withheld=2), samples, SubjectIndex())
+    assert [each.name for each in missing] == ["large"]
