@@ -65,6 +65,7 @@ def import_(
     except ClientFailed as failure:
         hint = "Run the command again. It resumes, and ends the mode IMPORT if that has stayed."
         raise CommandFailed(failure.reason, hint, from_client_failure(failure).code) from None
+    _list(plan.not_copied)
     if refused:
         _list(refused)
         hint = "All else is copied. Mend these in the source, and run the command again."
@@ -79,6 +80,7 @@ def import_(
         "copied": len(plan.to_add),
         "deleted": len(plan.to_delete),
         "settings": len(plan.settings),
+        "not_copied": plan.not_copied,
         "dry_run": dry_run,
     }
     message = "{copied} of {versions} versions in {subjects} subjects, and {settings} settings.".format(

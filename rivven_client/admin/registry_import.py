@@ -16,7 +16,13 @@ from rivven_client.admin.calls import Item
 from rivven_client.admin.http import ApiCall, Query
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.formats.registry import RegistryApi, context_of, in_context, registry_path
+from rivven_client.formats.registry import (
+    SCHEMAS_PER_PAGE,
+    RegistryApi,
+    context_of,
+    in_context,
+    registry_path,
+)
 
 NOTES = "__rivven_import"
 """The name of the subject in whose settings an import saves the target registry's original modes.
@@ -34,11 +40,15 @@ _SETTINGS = (
         "compatibilityPolicy",
         "compatibilityGroup",
         "validateFields",
+        "validateNewSchemas",
         "alias",
         "normalize",
     ),
     *("defaultMetadata", "overrideMetadata", "defaultRuleSet", "overrideRuleSet"),
 )
+
+_OPTIONAL = (FailureKind.NOT_FOUND, FailureKind.INVALID, FailureKind.DENIED, FailureKind.OTHER)
+"""How a registry refuses a question that it does not know, or that this user may not ask."""
 
 Versions = dict[tuple[str, int], Item]
 """Schema versions by subject and version number. Each has a `deleted` flag."""
@@ -81,6 +91,10 @@ class ImportPlan:
     modes: dict[str, str] = field(default_factory=dict)
     """The target registry's modes that are set to IMPORT during the import, and restored afterwards."""
     conflicts: list[str] = field(default_factory=list)
+    highest_ids: dict[str, int] = field(default_factory=dict)
+    """By context: the highest id that the source has given out, where no schema here has as high a one."""
+    not_copied: list[str] = field(default_factory=list)
+    """What the source has, or may have, and the import leaves out."""
 
 
 def plan_import(source: RegistryApi, target: RegistryApi, keep_settings: bool = False) -> ImportPlan:
@@ -92,11 +106,17 @@ def plan_import(source: RegistryApi, target: RegistryApi, keep_settings: bool = 
         plan = ImportPlan(_sort_references_first(_versions(source)))
         subjects = sorted({subject for subject, _ in plan.found})
         contexts = sorted({in_context(context_of(subject), "") for subject in subjects} - {""})
-        wanted = {scope: _settings(source, scope) for scope in (_ALL, *contexts, *subjects)}
+        scopes = dict.fromkeys((_ALL, *contexts, *subjects, *_read_aliases(source, plan)))
+        wanted = {scope: _read_settings(source, scope, plan) for scope in scopes}
+        modes = {scope: _read_mode(source, scope) for scope in scopes}
+        highest = _read_highest_ids(source, plan)
     there = _versions(target)
     _compare_versions(plan, there, target)
+    _note_modes(plan, modes, target)
+    here = _highest_ids(there)
+    plan.highest_ids = {context: last for context, last in highest.items() if last > here.get(context, 0)}
     for scope, settings in wanted.items():
-        own = _settings(target, scope) if settings else {}
+        own = _known_settings(_own_setting(target, "config", scope)) if settings else {}
         differing = [name for name in settings if own.get(name, settings[name]) != settings[name]]
         # If the target has no schemas of its own, the source's level may replace its default level.
         if (
@@ -112,7 +132,7 @@ def plan_import(source: RegistryApi, target: RegistryApi, keep_settings: bool = 
             plan.settings[scope] = changes
     changing = {subject for subject, _ in plan.to_add + plan.to_delete} | plan.settings.keys()
     if changing:
-        for scope in (_ALL, *contexts, *sorted(changing & set(subjects))):
+        for scope in (_ALL, *contexts, *sorted(changing - {_ALL, *contexts})):
             mode = _own_setting(target, "mode", scope).get("mode", "")
             if mode.startswith("READONLY"):
                 plan.conflicts.append(f"{_scope_label(scope)} is in the mode {mode}")
@@ -137,12 +157,16 @@ def run_import(plan: ImportPlan, target: RegistryApi) -> list[str]:
                 raise
             refused.append(f"{what}: {failure.reason}")
 
+    # This comes first, so that no new schema takes an id of the source even if the import fails halfway.
+    unreserved = _reserve_ids(plan.highest_ids, target)
     with _in_import_mode(target, plan.modes):
         for subject, number in plan.to_add:
             version = plan.found[subject, number]
             with collect_refusal(f"version {number} of {subject}"):
                 body = _pick_fields(version, *_SCHEMA, "guid") | {"id": version["id"], "version": number}
                 target.register(subject, body)
+                if version["id"] >= plan.highest_ids.get(context_of(subject), 0):
+                    unreserved.pop(context_of(subject), None)  # The highest id reserves the others.
         for subject, number in plan.to_delete:
             with collect_refusal(f"the deletion of version {number} of {subject}"):
                 target.remove(subject, number)
@@ -151,7 +175,102 @@ def run_import(plan: ImportPlan, target: RegistryApi) -> list[str]:
             body = {name.removesuffix("Level"): value for name, value in settings.items()}
             with collect_refusal(f"the settings of {_scope_label(scope)}"):
                 target.change_setting("config", _subject(scope), body)
-    return refused
+    return [*refused, *unreserved.values()]
+
+
+def _reserve_ids(highest_ids: Mapping[str, int], target: RegistryApi) -> dict[str, str]:
+    """Keeps the target from giving out these ids or lower ones. Returns its refusals by context."""
+    refusals = {}
+    for context, last in highest_ids.items():
+        within = ("contexts", f".{context}") if context else ()
+        try:
+            target.put(registry_path(*within, "schemas", "max-id"), {"maxId": last})
+        except ClientFailed as failure:
+            if failure.kind not in (FailureKind.INVALID, FailureKind.NOT_FOUND):
+                raise
+            is_old = failure.kind is FailureKind.NOT_FOUND
+            reason = "this broker cannot reserve ids; upgrade it" if is_old else failure.reason
+            refusals[context] = (
+                f"the reservation of the ids up to {last} in {_context_label(context)}: {reason}"
+            )
+    return refusals
+
+
+def _highest_ids(versions: Versions) -> dict[str, int]:
+    highest: dict[str, int] = {}
+    for (subject, _), version in versions.items():
+        highest[context_of(subject)] = max(version["id"], highest.get(context_of(subject), 0))
+    return highest
+
+
+def _read_highest_ids(source: RegistryApi, plan: ImportPlan) -> dict[str, int]:
+    """Returns each context's highest id, which a deleted or unreadable schema may have. A registry tells it
+    only along with a schema.
+    """
+    highest = _highest_ids(plan.found)
+    examples = {context_of(subject): (subject, each["id"]) for (subject, _), each in plan.found.items()}
+    for context in sorted({"", *highest}):
+        told = None
+        if context in examples:
+            subject, schema_id = examples[context]
+            query = {"fetchMaxId": "true"} | ({"subject": subject} if context else {})
+            told = (_get_if_answered(source, registry_path("schemas", "ids", schema_id), query) or {}).get(
+                "maxId"
+            )
+        if told is not None:
+            highest[context] = max(highest[context], int(told))
+        elif context in examples or not examples:
+            plan.not_copied.append(
+                f"the source does not tell the highest id of {_context_label(context)}: if it has given"
+                f" out one above {highest.get(context, 0)}, reserve that with PUT /schemas/max-id"
+            )
+    return highest
+
+
+def _read_aliases(source: RegistryApi, plan: ImportPlan) -> list[str]:
+    """Returns the source's aliases. They have no versions, so the list of subjects lacks them."""
+    aliases: dict[str, list[str]] = {}
+    query = {"aliases": "true", "latestOnly": "true", "deleted": "true", "limit": str(SCHEMAS_PER_PAGE)}
+    while plan.found:
+        page = _get_if_answered(source, registry_path("schemas"), query | {"offset": str(len(aliases))})
+        if page is None:
+            plan.not_copied.append("the source does not list its aliases: if it has any, set them here")
+            break
+        before = len(aliases)
+        aliases |= {each["subject"]: list(each.get("aliases") or ()) for each in page}
+        if len(page) < SCHEMAS_PER_PAGE or len(aliases) == before:
+            break
+    return sorted({str(alias) for names in aliases.values() for alias in names})
+
+
+def _read_settings(source: RegistryApi, scope: str, plan: ImportPlan) -> Item:
+    """Returns a scope's settings, and notes those that this registry does not have."""
+    config = _own_setting(source, "config", scope)
+    if unknown := sorted(name for name, value in config.items() if value and name not in _SETTINGS):
+        plan.not_copied.append(
+            f"{_scope_label(scope)} has settings that are not supported: {', '.join(unknown)}"
+        )
+    if config.get("alias") and any(subject == scope for subject, _ in plan.found):
+        plan.not_copied.append(f"{scope} is an alias of {config['alias']}, which hides its own versions")
+    return _known_settings(config)
+
+
+def _read_mode(registry: RegistryApi, scope: str) -> str:
+    path = registry_path("mode", *(() if scope == _ALL else (scope,)))
+    return str((_get_if_answered(registry, path) or {}).get("mode") or "")
+
+
+def _note_modes(plan: ImportPlan, modes: Mapping[str, str], target: RegistryApi) -> None:
+    """Names the source's read-only modes. They are not copied, because a source is often frozen for the move,
+    and the next import could then add nothing.
+    """
+    for scope, mode in modes.items():
+        if mode.startswith("READONLY") and mode != _read_mode(target, scope):
+            named = "" if scope == _ALL else f" {scope}"
+            plan.not_copied.append(
+                f"{_scope_label(scope)} is in the mode {mode} in the source: after the last import,"
+                f" `rivven schema mode{named} --set {mode.lower()}` sets it here"
+            )
 
 
 @contextmanager
@@ -265,12 +384,22 @@ def _get_or_none(registry: RegistryApi, *parts: str) -> Any:
         return None
 
 
+def _get_if_answered(registry: RegistryApi, path: str, query: Query | None = None) -> Any:
+    try:
+        return registry.get(path, query)
+    except ClientFailed as failure:
+        if failure.kind not in _OPTIONAL:
+            raise
+        return None
+
+
 def _own_setting(registry: RegistryApi, kind: str, scope: str) -> Item:
     return dict(_get_or_none(registry, kind, *(() if scope == _ALL else (scope,))) or {})
 
 
-def _settings(registry: RegistryApi, scope: str) -> Item:
-    return _pick_fields(_own_setting(registry, "config", scope), *_SETTINGS)
+def _known_settings(config: Item) -> Item:
+    """Returns the settings that are set. `false` counts, because it overrides a default or a wider scope."""
+    return {name: config[name] for name in _SETTINGS if config.get(name) or config.get(name) is False}
 
 
 def _pick_fields(item: Item, *names: str) -> Item:
@@ -283,3 +412,7 @@ def _subject(scope: str) -> str | None:
 
 def _scope_label(scope: str) -> str:
     return "the registry" if scope == _ALL else scope
+
+
+def _context_label(context: str) -> str:
+    return f"the context .{context}" if context else "the default context"

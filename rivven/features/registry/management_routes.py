@@ -11,11 +11,13 @@ from rivven.cluster.metadata.registry.records import (
     IMPORT,
     MODES,
     ConfigureSubject,
+    CopySchemas,
     DeleteVersions,
     RegistryRefusal,
     SetSubjectMode,
     split_subject,
 )
+from rivven.cluster.metadata.registry.subjects import NUMBER_MAX
 from rivven.features.registry.data_contracts import Metadata, RuleSet
 from rivven.features.registry.request import RegistryRequest
 from rivven.http.admin.routes import Raw
@@ -48,6 +50,21 @@ class OfferedSettings(Struct, omit_defaults=True, rename="camel"):
 
 class OfferedMode(Struct):
     mode: str | None
+
+
+class OfferedMaxId(Struct, rename="camel"):
+    max_id: int
+
+
+async def reserve_ids(request: RegistryRequest) -> Any:
+    """Keeps new schemas of a context from getting any id up to `maxId`. An import may still use those."""
+    request.check_name(request.named, scope=True)
+    context, highest = request.context or "", request.document(OfferedMaxId, 42207).max_id
+    if not 0 <= highest <= NUMBER_MAX:
+        raise RegistryRefusal(42207, f"maxId must be between 0 and {NUMBER_MAX}")
+    request.call.outcome = {"max_id": highest}
+    await request.submit(CopySchemas(highest_ids=((context, highest),)))
+    return {"maxId": max(highest, request.own.last_ids.get(context, 0))}
 
 
 async def delete_subject_or_version(request: RegistryRequest) -> Any:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 from uuid import UUID
 
@@ -99,13 +99,13 @@ def _requested_versions(request: RegistryRequest, index: SubjectIndex, subject: 
     return index.versions(subject) if request.flag("deleted") else index.live(subject)
 
 
-async def _readable_subjects(request: RegistryRequest) -> list[str]:
-    """Returns the readable subjects that begin with the query parameter `subjectPrefix`."""
+async def _readable_subjects(request: RegistryRequest, among: Iterable[str]) -> list[str]:
+    """Returns those of the subjects that are readable and begin with the query parameter `subjectPrefix`."""
     prefix = request.text("subjectPrefix", _EVERY_CONTEXT if request.context is None else "")
     everywhere = prefix.startswith(_EVERY_CONTEXT)
     context, begin = split_subject(in_context(request.context or "", prefix.removeprefix(_EVERY_CONTEXT)))
     found = []
-    async for subject in request.visible(sorted(request.own.subjects)):
+    async for subject in request.visible(sorted(among)):
         within, name = split_subject(subject)
         if (everywhere or within == context) and name.startswith(begin) and not request.import_of(subject):
             found.append(subject)
@@ -113,7 +113,7 @@ async def _readable_subjects(request: RegistryRequest) -> list[str]:
 
 
 async def list_subjects(request: RegistryRequest) -> Any:
-    subjects, own = await _readable_subjects(request), request.own
+    subjects, own = await _readable_subjects(request, request.own.subjects), request.own
     live = {
         name
         async for some in current_time_slice().slices(subjects)
@@ -134,14 +134,24 @@ async def list_contexts(request: RegistryRequest) -> Any:
     )
 
 
+async def _readable_aliases(request: RegistryRequest) -> dict[str, list[str]]:
+    """Returns the readable aliases that begin with `subjectPrefix`, by their readable targets."""
+    aliases: dict[str, list[str]] = {}
+    async for some in current_time_slice().slices(await _readable_subjects(request, request.own.settings)):
+        for alias in some:
+            target = request.resolve_alias(alias)
+            if target != alias and not request.import_of(target) and request.sees(target):
+                aliases.setdefault(target, []).append(alias)
+    return aliases
+
+
 async def list_schemas(request: RegistryRequest) -> Any:
-    if request.flag("aliases") or request.text("ruleType"):
-        raise RegistryRefusal(
-            400, "The parameters aliases and ruleType are not supported when listing schemas"
-        )
+    if request.text("ruleType"):
+        raise RegistryRefusal(400, "The parameter ruleType is not supported when listing schemas")
+    aliases = await _readable_aliases(request) if request.flag("aliases") else {}
     turn, first = current_time_slice(), -1 if request.flag("latestOnly") else 0
     found: list[tuple[SubjectVersion, StoredSchema]] = []
-    for name in await _readable_subjects(request):
+    for name in sorted({*await _readable_subjects(request, request.own.subjects), *aliases}):
         own = request.own  # A version is paired with its schema before a pause, in which both may be deleted.
         found += [
             (version, own.schema_of(version)) for version in _requested_versions(request, own, name)[first:]
@@ -152,7 +162,11 @@ async def list_schemas(request: RegistryRequest) -> Any:
     size = sum(1024 + len(each.text) + len(each.metadata) + len(each.rule_set) for _, each in wanted)
     if size > LISTING_BYTES_MAX:
         raise RegistryRefusal(42209, "The list is too large; read it in pages, with offset and limit")
-    return [version_json(*pair) async for some in turn.slices(wanted, 100) for pair in some]
+    listed = [version_json(*pair) async for some in turn.slices(wanted, 100) for pair in some]
+    return [
+        each | {"aliases": aliases[each["subject"]]} if each["subject"] in aliases else each
+        for each in listed
+    ]
 
 
 # -- by subject ----------------------------------------------------------------------------------------------

@@ -41,6 +41,7 @@ ROUTES = (
     RegistryRoute("GET", "/v1/metadata/version", read_routes.server_version),
     RegistryRoute("GET", "/schemas", read_routes.list_schemas),
     RegistryRoute("GET", "/schemas/types", read_routes.schema_types),
+    RegistryRoute("PUT", "/schemas/max-id", management_routes.reserve_ids, _SETTINGS),
     RegistryRoute("GET", "/schemas/guids/{guid}", read_routes.get_by_guid),
     RegistryRoute("GET", "/schemas/guids/{guid}/ids", read_routes.ids_of_guid),
     RegistryRoute("GET", "/schemas/ids/{id}", read_routes.get_by_id),

@@ -140,6 +140,39 @@ def test_killed_schema_import_resumes_and_old_records_decode_on_every_node(old, 
         )
 
 
+def test_schema_import_reserves_deleted_ids_and_copies_or_names_every_setting(old, tmp_path):
+    giver, taker = (make_tenant(old, name).account() for name in ("giver", "taker"))
+    theirs, ours = registry_of(old, giver), registry_of(old, taker)
+    for context in ("", ":.eu:"):
+        theirs.register(f"{context}users-value", {"schema": avro("a")})
+        theirs.register(f"{context}scrap", {"schema": '"int"'})
+        theirs.remove(f"{context}scrap", permanent=True)
+    settings = {
+        None: {"normalize": True},
+        "users-value": {"normalize": False, "validateNewSchemas": False},
+        "people-value": {"alias": "users-value"},
+    }
+    for scope, own in settings.items():
+        theirs.change_setting("config", scope, own)
+    theirs.change_setting("mode", "users-value", {"mode": "READONLY"})
+    (password := tmp_path / "password").write_text(giver.password)
+    password.chmod(0o600)
+    words = [*import_from(old)[:6], "--from-user", giver.user, "--from-password-file", password, "-o", "json"]
+    for copied in (2, 0):
+        done = rivven_as(old, taker, *words)
+        assert done.returncode == 0, done.stderr
+        facts = json.loads(done.stdout)
+        [note] = facts["not_copied"]
+        assert facts["copied"] == copied and "users-value is in the mode READONLY" in note
+        assert "READONLY" in done.stderr
+    assert [ours.setting("config", each) for each in settings] == [
+        theirs.setting("config", each) for each in settings
+    ]
+    assert ours.version("people-value", 1)["subject"] == "users-value"
+    for context in ("", ":.eu:"):
+        assert ours.register(f"{context}fresh", {"schema": '"long"'})["id"] == 3
+
+
 def test_schema_import_leaves_a_conflicting_target_registry_unchanged(old):
     account = make_tenant(old, "busy").account()
     registry = registry_of(old, account)
@@ -201,6 +234,7 @@ def test_schema_import_names_a_refused_schema_and_copies_the_others(old):
         registry.change_setting("mode", None, {"mode": "IMPORT"}, force=True)
         done = rivven_as(old, account, "schema", "import", "--from", url)
         assert done.stdout.startswith("Copied 1 of 2 versions"), done.stderr
+        assert "does not tell the highest id" in done.stderr and "does not list its aliases" in done.stderr
         assert registry.setting("mode") == {"mode": "IMPORT"}
         answers["/subjects/good/versions/4"] = ["no version"]
         assert "does not answer as" in rivven_as(old, account, "schema", "import", "--from", url).stderr

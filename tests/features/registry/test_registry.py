@@ -116,7 +116,7 @@ def test_registry_errors_have_the_confluent_body_format_and_error_code(broker, h
 
 def test_registry_schema_listing_refuses_unsupported_parameters(http):
     queries = ("aliases=true", "ruleType=ENCRYPT", "aliases=false")
-    assert [http.get(f"/schemas?{query}").status_code for query in queries] == [400, 400, 200]
+    assert [http.get(f"/schemas?{query}").status_code for query in queries] == [200, 400, 200]
 
 
 def test_registry_port_serves_no_routes_besides_the_registry(broker, http):

@@ -10,7 +10,7 @@ from urllib.parse import parse_qsl, quote, urlencode
 import msgspec
 
 from rivven.features.registry import route_table as registry
-from rivven.features.registry.management_routes import OfferedMode, OfferedSettings
+from rivven.features.registry.management_routes import OfferedMaxId, OfferedMode, OfferedSettings
 from rivven.features.registry.registration_routes import OfferedSchema
 from tests.features.tenants.isolation.aims import SHARED
 
@@ -20,6 +20,7 @@ MARK = "CANARY"
 _REGISTRY_BODIES = {
     "/config": (OfferedSettings, {}),
     "/mode": (OfferedMode, {"mode": "READWRITE"}),
+    "/schemas/max-id": (OfferedMaxId, {"maxId": 0}),
     "/": (OfferedSchema, {"schema": '"string"'}),
 }
 _REGISTRY_QUERY = dict.fromkeys(("subject", "subjectPrefix", "key", "value", "format", MARK), MARK)

@@ -188,6 +188,7 @@ def _of_the_registry():
     for path in (subject, version):
         yield route(f"DELETE /registry{path}", f"delete {TOPIC}", subject="{name}-key")
     yield route("DELETE /registry/contexts/{context}", "alter-configs cluster", context=".missing")
+    yield route("PUT /registry/schemas/max-id", "alter-configs cluster")
     for setting in ("config", "mode"):
         yield route(f"GET /registry/{setting}/{{subject}}", reading)
         for method in ("PUT", "DELETE"):
