@@ -109,6 +109,7 @@ def test_java_group_and_transactional_producer_migrate_from_kafka_without_gap_or
     before.stop("producing")
     assert before.tool.process.wait(120) == 0
     assert source.has_open_transaction("orders")
+    follow(manual, source, "3. Stop the producers")
     assert re.search(
         r"aborted here.*: \S+ of producer \d+ \(in orders-", follow(manual, source, "4. Promote")
     )

@@ -144,6 +144,20 @@ def test_bridge_export_writes_the_source_acls_and_quotas_to_a_file(source, targe
     assert (ours["acls"], ours["quotas"]) == (theirs["acls"], access["quotas"])
     assert len(ours["acls"]) == 3
 
+    # A second run removes what the source has revoked, even one action of several.
+    with admin_of(source.node) as admin:
+        admin.remove_rules(principal="User:ann")
+        admin.set_quota({"user": None, "client-id": "no"}, request_percentage=None)
+    given.write_text(yaml.safe_dump({"acls": [access["acls"][0] | {"actions": ["READ"]}]}))
+    source.rivven("apply", "-f", given)
+    (tmp_path / name).write_text(target.rivven(*words.split()[1:]))
+    target.rivven(*apply.replace(name, str(tmp_path / name)).split()[1:])
+    theirs, ours = (
+        yaml.safe_load(site.rivven("export").partition("rivven: ")[0]) for site in (source, target)
+    )
+    assert (ours["acls"], ours.get("quotas", [])) == (theirs["acls"], [])
+    assert "DESCRIBE_CONFIGS" not in str(ours["acls"]).upper()
+
     source.allow("narrow", ["a"]).librdkafka_file(file)
     assert "Describe on the cluster" in target.rivven("bridge", "export", "--from", file, code=Exit.REFUSED)
 
