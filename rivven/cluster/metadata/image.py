@@ -128,6 +128,7 @@ class MetadataImage(Image):
         self._acls = self.of(Acls)
         self._topics, self._holders = topics, self.of(Holders)
         self._identity = object()
+        self.bridges = self.of(Bridges).by_name
         self.inherited = self.of(Inheritances).by_topic
         self.realms = self.of(Realms)
         self.realms.root = weakref.ref(self)

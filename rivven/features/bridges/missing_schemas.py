@@ -51,7 +51,9 @@ async def find_missing_schemas(
     samples = await nodes.sample_schemas(bridge)
     if (registry := registry_of(bridge, metadata.image)) is None:
         return []
-    return list_missing_schemas(metadata.image.of(Inheritances).schemas_of(bridge), samples, registry)
+    return list_missing_schemas(
+        metadata.image.of(Inheritances).schemas_of(bridge.bridge_id), samples, registry
+    )
 
 
 def list_missing_schemas(

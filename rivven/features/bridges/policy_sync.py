@@ -93,7 +93,7 @@ def encode_policy_stamps(image: MetadataImage, topics: Iterable[str]) -> str:
     stamps = "".join(inherited[key].stamp for key in known if key in inherited)[: STAMPS_MAX * STAMP_LENGTH]
     name = next((image.mirrors[key].bridge for key in known if key in image.mirrors), "")
     bridge = image.of(Bridges).by_name.get(name)
-    return stamps if bridge is None else stamps + inheritances.schemas_of(bridge).stamp
+    return stamps if bridge is None else stamps + inheritances.schemas_of(bridge.bridge_id).stamp
 
 
 async def sync_policies(

@@ -88,7 +88,10 @@ def merge_samples(topics: Mapping[str, Topic], samples: Iterable[NodeSample]) ->
     merged = {}
     for name, topic in topics.items():
         own = by_topic.get(topic.topic_id, [])
-        names = set[SchemaName]().union(*(each.ids for each in own), *(each.guids for each in own))
+        names: list[SchemaName] = []
+        for each in own:
+            names += each.ids
+            names += each.guids
         complete = {index for each in own for index in each.complete}
         merged[name] = TopicSample(frozenset(names), len(complete) >= topic.partitions)
     return merged

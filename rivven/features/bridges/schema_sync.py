@@ -182,7 +182,7 @@ class SchemaSync:
         results = (await source.send(DescribeConfigsRequest(resources=[resource]))).results
         code = next((each.error_code for each in results if each.error_code), 0)
         # Kafka always refuses the resource's name. From a source that has offered schemas, it is a failure.
-        if code and self._metadata.image.of(Inheritances).schemas_of(self._bridge).stamp:
+        if code and self._metadata.image.of(Inheritances).schemas_of(self._bridge.bridge_id).stamp:
             raise SourceFailed(
                 "protocol", f"the source answers {error_name(code)} when asked for its schemas"
             )
@@ -233,7 +233,7 @@ class SchemaSync:
             kept.append((f"{more} more subjects", "they cannot be copied either"))
         withheld = min(max(listing.withheld.get("", 0), 0), NUMBER_MAX)
         outcome = CopiedSchemas(listing.stamp, tuple(kept), withheld)
-        if outcome != image.of(Inheritances).schemas_of(bridge):
+        if outcome != image.of(Inheritances).schemas_of(bridge.bridge_id):
             await self._metadata.submit(Inherited(bridge.bridge_id, schemas=outcome))
 
 

@@ -18,7 +18,6 @@ from msgspec.structs import replace
 
 from rivven.cluster.metadata.data_rules import DataRules, RulesRevision, check_size
 from rivven.cluster.metadata.interfaces import Decided, EventCodec, struct_codec
-from rivven.cluster.metadata.mirrors.bridges import Bridge, Bridges
 from rivven.cluster.metadata.regions import checked_regions
 from rivven.errors import ErrorCode, RivvenError
 from rivven.machine.command import Command
@@ -87,12 +86,12 @@ class Inheritances:
     def of(self, topic_id: UUID) -> Inherited:
         return self.by_topic.get(topic_id) or Inherited(topic_id)
 
-    def schemas_of(self, bridge: Bridge) -> CopiedSchemas:
-        return self.schemas.get(bridge.bridge_id) or CopiedSchemas()
+    def schemas_of(self, bridge_id: UUID) -> CopiedSchemas:
+        return self.schemas.get(bridge_id) or CopiedSchemas()
 
     def decide(self, command: Inherited, image: Any, now_ms: int) -> Decided:
         if command.schemas is not None:
-            exists = any(each.bridge_id == command.topic_id for each in image.of(Bridges).by_name.values())
+            exists = any(each.bridge_id == command.topic_id for each in image.bridges.values())
             return ((command,) if exists else ()), None
         if command.topic_id not in image.mirrors:
             raise RivvenError(

@@ -90,7 +90,7 @@ def test_versions_in_one_command_share_their_schema_and_must_not_contradict_each
 def test_note_on_copied_schemas_outlasts_a_snapshot_and_ends_with_its_bridge(machine):
     bridge, copied = run(machine, CreateBridge(WEST)), CopiedSchemas("stamped", (("shop.Paid", "why"),))
     run(machine, Inherited(bridge.bridge_id, schemas=copied))
-    assert restored(machine).image.of(Inheritances).schemas_of(bridge) == copied
+    assert restored(machine).image.of(Inheritances).schemas_of(bridge.bridge_id) == copied
     run(machine, DeleteBridge(bridge.name, bridge.bridge_id))
     run(machine, Inherited(bridge.bridge_id, schemas=copied))
     assert not machine.image.of(Inheritances).schemas
