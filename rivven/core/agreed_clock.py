@@ -236,6 +236,11 @@ class AgreedClock:
         """The time on which a majority of machines agrees, from their direct reports. 0 without one."""
         return 0 if self._majority is None else round(self._majority + self._elapsed() * 1000)
 
+    def date_skew_ms(self) -> int:
+        """Like `skew_ms`, but for `now_ms`, which replaces a clock that is far off by the agreed time."""
+        is_replaced = self._agreed is not None and abs(self.skew_ms) > OFFSET_MS_MAX
+        return 0 if is_replaced else self.skew_ms
+
     def alternative_times_ms(self) -> tuple[int, ...]:
         """The dates that may be right if `now_ms` is wrong: this machine's own, and the latest that has
         certainly been reached."""

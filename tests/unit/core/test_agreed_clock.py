@@ -49,6 +49,7 @@ def test_slightly_fast_local_clock_is_used_for_timestamps_but_expires_nothing_ea
     node.own.leap(50_000)
     node.run(1)
     assert (node.errors, node.clock.skew_ms) == ((50_000, 0), 50_000)
+    assert node.clock.date_skew_ms() == 50_000
     assert [node.clock.offset_ms(each) for each in (None, 0, 7)] == [50_000, 0, None]
 
 

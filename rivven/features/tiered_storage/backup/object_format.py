@@ -70,6 +70,8 @@ class WriterHeartbeat(Label, frozen=True, kw_only=True):
     stopped: bool = False
     turned_off: bool = False
     """Whether the node has since run with the backup off. It may still tier here, without a heartbeat."""
+    skew_ms: int | None = None
+    """How far this node's dates are ahead of the cluster's agreed time. 0.6.0 does not write it."""
 
 
 L = TypeVar("L", bound=Label)
@@ -160,7 +162,10 @@ class Contents(NamedTuple):
 
     @property
     def complete_ms(self) -> int:
-        """The time up to which the backup is complete by all nodes' heartbeats, or 0 if it never was."""
+        """The time up to which the backup is complete by all nodes' heartbeats, or 0 if it never was.
+
+        It is a date of the slowest clock, so that it holds for whatever any node has dated before it.
+        """
         if (snapshot := self.snapshot) is None:
             return 0
         beats = {
@@ -169,9 +174,11 @@ class Contents(NamedTuple):
         stored = {label.node for label in self.stores.values() if label.generation == snapshot.generation}
         newest = max(beats.values(), key=lambda beat: beat.taken_ms, default=None)
         awaited = () if newest is None else (newest.node, *newest.awaited)
-        return min(
-            (beats[node].complete_ms if node in stored & beats.keys() else 0 for node in awaited), default=0
-        )
+        if not awaited or not (stored & beats.keys()).issuperset(awaited):
+            return 0
+        slowest_ms = min(beat.skew_ms or 0 for beat in beats.values())
+        agreed_ms = min(beats[node].complete_ms - (beats[node].skew_ms or 0) for node in awaited)
+        return max(0, agreed_ms + slowest_ms)
 
 
 async def read_contents(bucket: Bucket, keys: Iterable[str] | None = None) -> Contents:

@@ -48,6 +48,7 @@ def start_backup(s: Services, remote: RemoteStore, tiering: Tiering, secret: Agr
         copy,
         lambda: (store.changes, metadata_key.wrapped),
         settings.backup_interval,
+        skew_ms=s.clock.date_skew_ms,
     )
     encryption.copies.upload = writer.renew
     tiering.flush_ms = round(settings.backup_interval * 1000)

@@ -87,6 +87,7 @@ class BackupWriter:
         copy: Callable[[], StoreCopy],
         version: Callable[[], object],
         interval_s: float,
+        skew_ms: Callable[[], int] = lambda: 0,
     ) -> None:
         self._store = store
         self._metadata = metadata
@@ -95,6 +96,7 @@ class BackupWriter:
         self._secret = secret
         self._copy = copy
         self._version = version
+        self._skew_ms = skew_ms
         self._now_ms = store.clock.now_ms
         self._period_s = min(PERIOD_SECONDS_MAX, interval_s / 2)
         self._generation = metadata.image.of(Identifiers).generation
@@ -370,6 +372,7 @@ class BackupWriter:
             complete_ms=self.complete_ms,
             awaited=tuple(sorted(image.nodes.alive.union(*(row.synced for row in rows)))),
             stopped=stopped,
+            skew_ms=self._skew_ms(),
         )
         await self._store.put(object_format.heartbeat_key(self._generation, beat.node), [json.encode(beat)])
 
