@@ -13,6 +13,7 @@ import click
 from rivven_cli.commands.server import start_failures
 from rivven_cli.data_directory import data_dir_option, load_config, load_config_and_data_dir
 from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.moved_positions import describe_moved_positions
 from rivven_cli.output import dry_run_option, output_option, report_done, show_one, show_rows, warn
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
@@ -198,6 +199,8 @@ def restore(
             f"revocations, denials and masks after {_time(found['metadata_ms'])}, and trims and tombstones of"
             " any time, may not be in force: repeat them"
         )
+    for line in describe_moved_positions(found, dry_run=dry_run):
+        warn(line)
     verb = "can be" if dry_run else "is"
     message = f"cluster {found['cluster_id']} with {found['topics']} topics {verb} restored"
     message += f", complete until {until}" if until else ", from a backup that was never complete"

@@ -130,7 +130,7 @@ def check_slot(name: str, slot: dict[str, Any] | None, lsn: int) -> int:
     elif slot.get("wal_status") == "lost" or slot.get("invalidation_reason"):
         fault = "is lost: the database has invalidated it (see max_slot_wal_keep_size)"
     elif (confirmed := lsn_of(slot["confirmed_flush_lsn"] or "FFFFFFFF/0")) > lsn:
-        fault = "is ahead of the stored position"
+        fault = "is ahead of the stored position, as after a restore of the broker"
     else:
         return confirmed
     raise SourceStopped(f"the slot {name} {fault}, so changes are missing; {START_OVER}")

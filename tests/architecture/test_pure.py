@@ -35,6 +35,8 @@ PURE = (
     "rivven.features.tenants.rbac",
     "rivven.features.tenants.signing_keys",
     "rivven.features.tenants.usage.cpu_shares",
+    "rivven.features.tiered_storage.backup.*_positions",
+    "rivven.features.tiered_storage.backup.position_history",
     "rivven.machine.state_machine",
     "rivven.cluster.metadata",
     "!rivven.cluster.metadata.service",  # drives the machine

@@ -155,14 +155,17 @@ def test_restored_share_group_resumes_and_skips_no_new_record(node, tmp_path):
         for topic in POLICIES:
             produce(node.connection(), topic, [b"0", b"1", b"2"], key=b"key")
             assert configure(client, topic, auto_offset_reset="earliest") == 0
+        orders = Sharer(client, "orders")
+        assert len(orders.wait()) == 3
+        assert orders.acknowledge((0, 0, ACCEPT), (1, 2, RELEASE)) == 0
+        stock = Sharer(client, "stock")
+        assert len(stock.wait()) == 3
+        assert stock.acknowledge((0, 2, ACCEPT)) == 0
         wait_for_backup(node)
         send(hanging, "stock", b"never in the bucket")
         held_back = until(lambda: status(node)["waiting_bytes"])
-        for topic, acks in (("orders", [(0, 0, ACCEPT), (1, 2, RELEASE)]), ("stock", [(0, 3, ACCEPT)])):
-            member, got = Sharer(client, topic), []
-            while len(got) <= acks[-1][1]:
-                got += member.wait()
-            assert member.acknowledge(*acks) == 0
+        assert len(stock.wait()) == 1
+        assert stock.acknowledge((3, 3, ACCEPT)) == 0
     until(lambda: status(node)["waiting_bytes"] == held_back, 30, lambda: f"{held_back} {status(node)}")
     node.stop()
     del hanging
@@ -177,7 +180,7 @@ def test_restored_share_group_resumes_and_skips_no_new_record(node, tmp_path):
 
 
 def test_restore_from_backup_loads_correct_group_offsets_through_the_offsets_index(node, tmp_path):
-    groups = ("idle", "ahead", "deleted", "committed", "aborted", "hanging")
+    groups = ("idle", "ahead", "deleted", "committed", "aborted", "late", "hanging")
     # Group ids in one partition, so that one index lists them all and one transaction holds back the upload.
     named = {group: next(in_first_shard(group)) for group in (*groups, "busy")}
     create_topics(node)
@@ -186,17 +189,21 @@ def test_restore_from_backup_loads_correct_group_offsets_through_the_offsets_ind
         for group in groups:
             assert client.commit(named[group], "orders", 10_000 if group == "ahead" else 1) == 0
         wait_for_backup(node)
-        producers = {name: Transactional(client, name) for name in ("committed", "aborted", "hanging")}
+        producers = {name: Transactional(client, name) for name in groups[3:]}
         for name in ("committed", "aborted"):
             assert producers[name].init() == producers[name].send_offset(named[name], "orders", 2) == 0
         for _ in range(INDEX_AFTER_MIN):
             assert client.commit(named["busy"], "orders", 3) == 0
         assert worst(settled(client, 2, m.DeleteGroupsRequest(groups_names=[named["deleted"]]))) == 0
-        for _ in range(20):  # More bytes than may still wait below, so the deletion is in the bucket.
-            assert client.commit(named["busy"], "orders", 3) == 0
+        assert producers["committed"].end() == producers["aborted"].end(False) == 0
+        for name in ("committed", "aborted"):
+            until(lambda name=name: isinstance(stable_offset(client, named[name], "orders"), int))
+        wait_for_backup(node)
+        late = producers["late"]
+        assert late.init() == late.send_offset(named["late"], "orders", 2) == 0
         hanging = producers["hanging"]
         assert hanging.init() == hanging.send_offset(named["hanging"], "orders", 2) == 0
-        assert producers["committed"].end() == producers["aborted"].end(False) == 0
+        assert late.end() == 0  # Its offset reaches the bucket, and its marker does not.
     until(lambda: status(node)["waiting_bytes"] < 1_000, why=lambda: status(node))
     node.stop()
     come_back(node, tmp_path)
@@ -208,6 +215,7 @@ def test_restore_from_backup_loads_correct_group_offsets_through_the_offsets_ind
         "deleted": -1,
         "committed": 2,
         "aborted": 1,
+        "late": 1,
         "hanging": 1,
         "busy": 3,
     }

@@ -7,12 +7,13 @@ from msgspec.structs import replace
 
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.topics import TopicCreated
-from rivven.features.tiered_storage.backup.log_restore import GroupOffsets
+from rivven.features.tiered_storage.backup.group_positions import GroupPositions, RestoredPartition
 from rivven.groups import stored_records
 from rivven.groups.commands import CommitOffsets, MatchTopicIds, OffsetToCommit
 from rivven.groups.events import OffsetRemoved
 from rivven.groups.groups import GroupMachine
 from rivven.groups.settings import GroupSettings
+from rivven.records.batch import build_batch, parse_header
 from rivven.records.control import Marker
 from rivven.records.record import Record
 from rivven.shards.transactional_records import ProducerEpoch, TransactionEnded
@@ -93,9 +94,12 @@ def test_offsets_load_keeps_the_offset_of_an_open_transaction(earlier, pending):
 def test_topic_restore_removes_an_offset_of_another_topic_id_and_caps_the_others(topic_id, offset):
     [event] = Shard().commit(topic_id)
     headers = (("topic_id", topic_id.bytes),) if topic_id else ()
-    offsets = GroupOffsets(lambda topic, _index: {"orders": 60, NEW: 60}.get(topic))
-    offsets.track(Record(0, 0, *stored_records.encode(event), headers))
-    [record] = offsets.capped.values()
+    orders = RestoredPartition("orders", NEW, 0, 60)
+    offsets = GroupPositions(2000, lambda topic, _index: {"orders": orders, NEW: orders}.get(topic), {})
+    records = [Record(0, 1000, *stored_records.encode(event), headers)]
+    offsets.history.follow(parse_header(build_batch(records)), records)
+    offsets.correct(3000)
+    [record] = offsets.corrections.values()
     restored = stored_records.decode(stored_records.JournalRecord(record.key, record.value))
     assert (None if record.value is None else restored.committed.offset) == offset
     assert record.headers == headers

@@ -26,6 +26,7 @@ from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.errors import RivvenError
 from rivven.features.tiered_storage.backup import object_format
 from rivven.features.tiered_storage.backup.bucket_check import Unreported, read_backup_status
+from rivven.features.tiered_storage.backup.position_plan import plan_positions
 from rivven.features.tiered_storage.backup.reader import KeksMissing, OpenedBackup
 from rivven.features.tiered_storage.backup.restore_preparation import Restoration, writing_nodes
 from rivven.features.tiered_storage.backup.restored_directory import check_empty, fill_directory
@@ -111,7 +112,9 @@ async def _restore(config: Config, options: RestoreOptions) -> dict[str, Any]:
         restoration = await _check_backup(config, store, backup, options.without)
         generation = max(owner.generation if owner else 0, snapshot.generation) + 1
         facts = _restore_summary(config, restoration, backup, generation) | {"metadata_ms": snapshot.taken_ms}
-        if not options.dry_run:
+        if options.dry_run:
+            positions = await plan_positions(restoration, store.clock.now_ms())
+        else:
             complete_ms = contents.complete_ms
             details: dict[str, Fact] = {
                 "generation": generation,
@@ -119,10 +122,10 @@ async def _restore(config: Config, options: RestoreOptions) -> dict[str, Any]:
                 "forced": options.force,
                 "without": sorted(options.without),
             }
-            await fill_directory(
+            positions = await fill_directory(
                 config, restoration, OwnerMark(snapshot.cluster_id, generation), etag, details
             )
-        return facts | {"restored": not options.dry_run}
+        return facts | positions.summary() | {"restored": not options.dry_run}
 
 
 async def _require_no_writers(store: RemoteStore, contents: object_format.Contents, generation: int) -> None:

@@ -176,7 +176,7 @@ class Restoration:
         return max(uploaded, rows[index].leader_epoch if rows else 0, 0) + RECOVERY_LEAP
 
     def end_of(self, topic: str | UUID, index: int) -> int | None:
-        """Returns a partition's restored end offset, or None if it is not restored. See `logs.Ends`."""
+        """Returns a partition's restored end offset, or None if it is not restored."""
         if isinstance(topic, str):
             found = owner_of(self.image, topic, None)
         else:

@@ -26,7 +26,7 @@ from rivven.audit.events import INTENT, SUCCESS, AuditEvent, Fact
 from rivven.clock import SystemClock
 from rivven.cluster.metadata import records
 from rivven.cluster.metadata.bucket_key_holders import FormerKeks, RemoteKeys
-from rivven.cluster.metadata.topic_names import GROUP_TOPIC, TRAIL_TOPIC
+from rivven.cluster.metadata.topic_names import TRAIL_TOPIC
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.config.models import Config
 from rivven.config.processes import PROCESSES_NAME
@@ -34,6 +34,7 @@ from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.errors import StorageFailed
 from rivven.features.tiered_storage.backup import log_restore
 from rivven.features.tiered_storage.backup.bucket_check import run_concurrently
+from rivven.features.tiered_storage.backup.position_plan import PositionPlan, plan_positions
 from rivven.features.tiered_storage.backup.reader import OpenedBackup
 from rivven.features.tiered_storage.backup.restore_preparation import Restoration
 from rivven.features.tiered_storage.backup.restored_metadata import restored_events, topics_once_unencrypted
@@ -42,7 +43,6 @@ from rivven.keys.former_keks import FORMER_KEKS_NAME
 from rivven.keys.key_store import STATE_NAME, open_key_store
 from rivven.keys.key_store_backup import keks_in, restore_remote_keys
 from rivven.keys.secrets import AUDIT_SIGNING, ERASURE_SIGNING, PLAIN_FILES
-from rivven.log.epochs import LeaderEpochs
 from rivven.log.files import OsFiles
 from rivven.log.identity import LOCK_NAME, lock_directory
 from rivven.machine.journal_frames import chunk_records
@@ -107,7 +107,7 @@ def _clear_for_restore(config: Config, cluster_id: str, now_ms: int) -> None:
 
 async def fill_directory(
     config: Config, restoration: Restoration, owner: OwnerMark, etag: str | None, details: dict[str, Fact]
-) -> None:
+) -> PositionPlan:
     """Fills the data directory from the backup. `etag` is that of the bucket's owner object, as the old
     cluster left it. Raises StartFailed, RivvenError, OSError.
     """
@@ -130,11 +130,12 @@ async def fill_directory(
             await _restore_metadata(config, storage, restoration, owner.generation)
         # Reopen the storage, because topic keys are loaded only when the directory is opened.
         async with offline_storage(config, restoring=owner.cluster_id) as (storage, _):
-            await _restore_logs(storage, restoration)
+            positions = await _restore_logs(storage, restoration)
         await auditing.trail.result(result)
     finally:
         await auditing.trail.close()
     key_file.remove(OsFiles(), str(config.data_dir / RESTORING_NAME))
+    return positions
 
 
 def _restore_keys(
@@ -221,8 +222,8 @@ async def _restore_metadata(
     await storage.metadata_opened()
 
 
-async def _restore_logs(storage: Storage, restoration: Restoration) -> None:
-    """Creates all local logs.
+async def _restore_logs(storage: Storage, restoration: Restoration) -> PositionPlan:
+    """Creates all local logs, and returns how it has moved groups and sources back.
 
     Compacted topics and most internal ones are downloaded, because they are read locally. So is a partition
     in a former folder, which will be deleted. The others begin empty, and are read from the bucket.
@@ -236,28 +237,31 @@ async def _restore_logs(storage: Storage, restoration: Restoration) -> None:
     )
     for topic_id, why in keys.waiting().items():
         raise StorageFailed(f"topic {restoration.image.topics_by_id[topic_id].name} gets no keys: {why}")
+    now_ms = SystemClock().now_ms()
+    positions = await plan_positions(restoration, now_ms)
 
     async def restore_log(partition: tuple[Topic, int]) -> None:
         topic, index = partition
         config, archive = configs[topic.topic_id], restoration.archive_of(topic.topic_id, index)
         log = await directory.open_partition(topic.topic_id, index, config)
         epoch = restoration.epoch_of(topic.topic_id, index)
+        corrections = positions.batches_for(topic.topic_id, index, now_ms)
         if archive is None:
-            await directory.renew(log, 0, LeaderEpochs([(epoch, 0)]))
+            await log_restore.start_empty_log(directory, log, epoch, corrections, now_ms)
             return
-        markers = await restoration.markers_of(topic.topic_id, archive)
+        appended = await restoration.markers_of(topic.topic_id, archive) + corrections
         read_locally = config.compacted or (topic.internal and topic.name != TRAIL_TOPIC)
         if read_locally or restoration.is_in_former_folder(topic, archive):
-            offsets = log_restore.GroupOffsets(restoration.end_of) if topic.name == GROUP_TOPIC else None
             start = restoration.start_of(topic.topic_id, index)
-            await log_restore.Download(directory, log, archive, start, offsets).run(epoch, markers)
+            await log_restore.Download(directory, log, archive, start).run(epoch, appended)
         else:
-            if not markers and topic.topic_id not in restoration.image.mirrors:  # A mirror adds no offset.
-                markers = await log_restore.gap_filler_batch(archive)
+            if not appended and topic.topic_id not in restoration.image.mirrors:  # A mirror adds no offset.
+                appended = await log_restore.gap_filler_batch(archive)
             await log_restore.start_log_at_remote_end(
-                directory, log, archive, restoration.era(topic), epoch, markers
+                directory, log, archive, restoration.era(topic), epoch, appended
             )
 
     await run_concurrently(
         ((topic, index) for topic in restoration.topics for index in range(topic.partitions)), restore_log
     )
+    return positions
