@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 
+from rivven.cluster.metadata.retention_changes import LIMITS, settings_reducing_retention
 from rivven.cluster.metadata.topic_settings import CLEANUP_POLICY, TIERED
 from rivven_cli.applying.resources import ApplySite, ResourceKey
 from rivven_client.admin import topics
 from rivven_client.failures import ClientFailed
 
-_LIMITS = ("retention.bytes", "retention.ms")
-_KEEPING = (CLEANUP_POLICY, *_LIMITS)
+_KEEPING = (CLEANUP_POLICY, *LIMITS)
 _MS_PER_UNIT = {"ms": 1, "minutes": 60_000, "hours": 3_600_000}
 
 
@@ -28,20 +28,6 @@ def settings_that_lose_records(
     return settings_reducing_retention(
         old, {**old, **{name: defaults.get(name) for name in removed}, **after}
     )
-
-
-def settings_reducing_retention(old: Mapping[str, str], new: Mapping[str, str | None]) -> list[str]:
-    """Returns the topic settings whose change from `old` to `new` may make the topic keep fewer records.
-
-    Both are effective settings. None stands for an unknown default, which may be any value.
-    """
-    policy = new[CLEANUP_POLICY]
-    policies = {"compact", "delete"} if policy is None else set(policy.split(","))
-    added = policies - set(old[CLEANUP_POLICY].split(","))
-    limits = {name: limit for name in _LIMITS if "delete" in policies and (limit := int(new[name] or 0)) >= 0}
-    found = [CLEANUP_POLICY] if "compact" in added or ("delete" in added and limits) else []
-    found += [name for name, limit in limits.items() if not 0 <= int(old[name]) <= limit]
-    return [*found, TIERED] if (old.get(TIERED), new.get(TIERED)) == ("true", "false") else found
 
 
 def _defaults(site: ApplySite) -> dict[str, str | None]:
