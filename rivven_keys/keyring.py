@@ -151,6 +151,16 @@ def is_key_name(name: str) -> bool:
     return _NAME.fullmatch(name) is not None
 
 
+def key_name_in(key_id: str) -> str:
+    """Returns the name under which a keyring has the KEK with this id."""
+    return key_id.rpartition(":")[0]
+
+
+def is_first_kek(key_id: str) -> bool:
+    """Whether this is the id of a keyring's first KEK of its name, which no rotation has made."""
+    return key_id.rpartition(":")[2].startswith("k1-")
+
+
 def decode(content: bytes | bytearray) -> Keyring:
     """The keyring in the bytes of a file. Raises KeyringUnreadable."""
     reader = _FieldReader(content)

@@ -435,11 +435,14 @@ class KeyringFile:
             )
 
 
-def keyring_at(path: str | Path, passphrase: SecretReference | None = None) -> KeyringFile:
+def keyring_at(
+    path: str | Path, passphrase: SecretReference | None = None, *, read_only: bool = False
+) -> KeyringFile:
     """Returns a `KeyringFile` on the real file system, for programs other than the broker. The file is
     neither opened nor created yet.
     """
-    return KeyringFile(PrivateFiles(), str(path), passphrase.reveal if passphrase is not None else None)
+    reveal = passphrase.reveal if passphrase is not None else None
+    return KeyringFile(PrivateFiles(), str(path), reveal, read_only=read_only)
 
 
 def _read_passphrase(passphrase: Callable[[], str]) -> str:

@@ -42,6 +42,7 @@ from rivven.cluster.peer_interfaces import Call, Peer
 from rivven.cluster.replicas import Replicas
 from rivven.cluster.replication.service import Replication
 from rivven.cluster.replication.unclean_elections import UncleanElections
+from rivven.config.broker_settings import BROKER_SETTINGS, OFFSETS_RETENTION
 from rivven.config.models import Config
 from rivven.config.topic_settings import TOPIC_DEFAULTS
 from rivven.config.value_types import Address
@@ -486,10 +487,10 @@ class Cluster:
 
 def registered_defaults(config: Config) -> dict[str, str]:
     """The settings that a node tells its cluster, because all nodes must agree on them."""
-    return (
-        dict(config.topic_defaults.items() - TOPIC_DEFAULTS.items())
-        | configured_location(config).as_defaults()
-    )
+    found = dict(config.topic_defaults.items() - TOPIC_DEFAULTS.items())
+    if config.broker[OFFSETS_RETENTION] != BROKER_SETTINGS[OFFSETS_RETENTION].default:
+        found[OFFSETS_RETENTION] = str(config.broker[OFFSETS_RETENTION])
+    return found | configured_location(config).as_defaults()
 
 
 def bucket_location(config: Config) -> str:

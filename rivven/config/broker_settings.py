@@ -18,6 +18,7 @@ MS_PER_HOUR = 3_600_000
 MS_PER_MINUTE = 60_000
 
 HAS_BUCKET = "remote.log.storage.system.enable"
+OFFSETS_RETENTION = "offsets.retention.minutes"
 DEAD_LETTER_AUTO_CREATE = "errors.deadletterqueue.auto.create.topics.enable"
 DEAD_LETTER_PREFIX = "errors.deadletterqueue.topic.name.prefix"
 
@@ -171,7 +172,7 @@ _GROUPS = (
         maximum=32_767,
     ),
     _static_setting(
-        "offsets.retention.minutes",
+        OFFSETS_RETENTION,
         SettingKind.INT,
         10_080,
         "How long offsets are kept after their group became empty.",

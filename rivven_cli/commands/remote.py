@@ -107,6 +107,8 @@ def _show_status(found: dict[str, Any]) -> None:
         "complete_until": _time(found["complete_ms"]),
         "keks": found["keks"],
     }
+    if found.get("saved_keks"):
+        facts["saved_keks"] = found["saved_keks"]
     if found.get("backup_partitions") is not None:
         facts["partitions"] = found["backup_partitions"]
     show_one("table", facts)
@@ -148,6 +150,15 @@ def verify(session: CliSession, topic: str | None, quick: bool, output: str) -> 
         )
 
 
+def _warn_of_defaults(changed: list[dict[str, Any]]) -> None:
+    for each in changed:
+        if each["was"] is not None:
+            effect = ", so less is kept" if each["shorter"] else ""
+            warn(f"{each['name']} was {each['was']}, and is {each['now']} in this configuration{effect}")
+    if unknown := [f"{each['name']}={each['now']}" for each in changed if each["was"] is None]:
+        warn(f"the backup does not have these defaults, so check them before the start: {', '.join(unknown)}")
+
+
 @click.command()
 @click.option(
     "--config",
@@ -170,6 +181,11 @@ def verify(session: CliSession, topic: str | None, quick: bool, output: str) -> 
 @click.option(
     "--force", is_flag=True, help="Continue even if the old cluster is still writing, and fence it."
 )
+@click.option(
+    "--accept-shorter-defaults",
+    is_flag=True,
+    help="Continue even if the file's defaults delete records or offsets that the old cluster kept.",
+)
 @dry_run_option
 @output_option
 def restore(
@@ -178,6 +194,7 @@ def restore(
     keyrings: tuple[Path, ...],
     without: tuple[str, ...],
     force: bool,
+    accept_shorter_defaults: bool,
     dry_run: bool,
     output: str,
 ) -> None:
@@ -185,8 +202,14 @@ def restore(
     from rivven.features.tiered_storage.backup import restore
 
     config = load_config_and_data_dir(path, data_dir)
+    options = restore.RestoreOptions(dry_run, force, keyrings, without, accept_shorter_defaults)
     with start_failures():
-        found = restore.restore(config, restore.RestoreOptions(dry_run, force, keyrings, without))
+        found = restore.restore(config, options)
+    _warn_of_defaults(found["changed_defaults"])
+    for problem in found["node_problems"]:
+        warn(f"the real restore would refuse this node: {problem}")
+    for node in found["new_keyrings"]:
+        warn(f"no keyring of node {node} was given, so copy its new one once it has started")
     until, others = _time(found["complete_ms"]), ", ".join(map(str, found["other_nodes"]))
     if found["left_out"]:
         warn(f"left out: {', '.join(found['left_out'])}")

@@ -53,6 +53,8 @@ JUDGE_BY_THE_DATE = {
         transactions.markers""",
     "announce ends, which are dates": """
         app.credential_expiry core.credential_expiries http.admin.credential_expiries""",
+    "foretells what retention would delete, and only refuses": """
+        features.tiered_storage.backup.restored_defaults""",
     "pauses between early counts; too early does no harm": "audit.decision_counts",
     "date counts, estimate growth, or repeat a look or a warning; too early does no harm": """
         app.audit_retention audit.flood_guard audit.repeated_change_counts audit.disk_space

@@ -110,6 +110,21 @@ class RemoteKeyState(Struct, frozen=True, omit_defaults=True):
         ]
 
 
+class SavedKek(Struct, frozen=True, omit_defaults=True):
+    """A key-encryption key (KEK) of a keyring from before a restore, which goes on opening a node's backup.
+
+    The node encrypts its keys of `key_name` to `public`. `wrapped` is the private half, under the KEK `kek`.
+    """
+
+    node: int
+    key_name: str
+    kek: str
+    public: bytes
+    wrapped: bytes
+    successor: str = ""
+    """The node's own KEK for which it stands in. Empty for the first one that the node makes as it joins."""
+
+
 class FormerKeks(Struct, frozen=True):
     """Event of a restore from remote storage: the key-encryption keys of the original cluster's nodes, each
     with its key name if known.
@@ -121,6 +136,7 @@ class FormerKeks(Struct, frozen=True):
     name: str = "all"
     histories: dict[UUID, History] | None = None
     """The restored topics that were not always encrypted. None if the restore did not record them."""
+    saved: tuple[SavedKek, ...] = ()
 
 
 class HoldRemoteKey(Command[None], frozen=True):
@@ -201,6 +217,7 @@ class RemoteKeys:
         self.by_topic: dict[UUID, RemoteKeyState] = {}
         self.former_keks: dict[str, str | None] = {}
         self.histories: dict[UUID, History] | None = None
+        self.saved_keks: tuple[SavedKek, ...] = ()
 
     def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
         topic, nodes = image.of(Topics).by_id.get(command.topic_id), image.of(Nodes)
@@ -234,15 +251,23 @@ class RemoteKeys:
         nodes.require_level(REMOTE_KEYS_LEVEL, "remote keys")
         return (new,), reply
 
+    def decide_rotation(self, key_name: str) -> tuple[FormerKeks, ...]:
+        """Returns the event that keeps a node which joins after a rotation from serving a saved keyring."""
+        left = tuple(each for each in self.saved_keks if each.successor or each.key_name != key_name)
+        if left == self.saved_keks:
+            return ()
+        return (FormerKeks(self.former_keks, histories=self.histories, saved=left),)
+
     def apply(self, event: RemoteKeyState | FormerKeks, version: int) -> None:
         self.version = version
         if isinstance(event, FormerKeks):
             self.former_keks, self.histories = event.keks, event.histories
+            self.saved_keks = event.saved
         else:
             self.by_topic[event.topic_id] = event
 
     def events(self) -> Iterator[RemoteKeyState | FormerKeks]:
-        former = FormerKeks(self.former_keks, histories=self.histories)
+        former = FormerKeks(self.former_keks, histories=self.histories, saved=self.saved_keks)
         return iter([*self.by_topic.values(), *([] if former == FormerKeks({}) else [former])])
 
 

@@ -245,7 +245,8 @@ class KeyOrders:
         if order.operation != "shred":
             order = replace(order, members=tuple(filter(nodes.has_member, self.keys)))
             renewed = () if bucket is None else remote.decide(RenewRemoteKey(bucket.topic_id), image, 0)[0]
-            return (*self._drop_finished(finished), order, *renewed), order
+            outdated = remote.decide_rotation(order.name) if order.operation == "rotate" else ()
+            return (*self._drop_finished(finished), order, *renewed, *outdated), order
         if isinstance(order, TenantOrder):
             # Address all members ever: the holders of the tenant's deleted topics are no longer known.
             order = replace(order, members=tuple(self.keys))

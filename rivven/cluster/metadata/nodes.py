@@ -130,7 +130,7 @@ class Node(Struct, frozen=True, omit_defaults=True):
     software: str = ""
     levels: tuple[int, int] = (1, 1)
     defaults: dict[str, str] = {}
-    """The topic defaults in the node's configuration file that differ from the built-in ones."""
+    """The topic defaults and the offsets' retention in the node's file, unless they are the built-in ones."""
     wants_approval: bool = False
     """Whether the node demands approval of new nodes. One such node, even if down, makes it required."""
     default_factor: int | None = None

@@ -54,7 +54,7 @@ from rivven.cluster.metadata.topics import (
     check_node_room,
     rules_of,
 )
-from rivven.config.broker_settings import synonyms_of
+from rivven.config.broker_settings import BROKER_SETTINGS, OFFSETS_RETENTION, synonyms_of
 from rivven.config.topic_settings import TOPIC_DEFAULTS
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError, UnknownTopicOrPartition
 from rivven.machine.command import Command
@@ -411,6 +411,8 @@ def _register(draft: _Draft, command: RegisterNode) -> int:
     nodes.check_encryption(node.node_id, node.encrypts)
     check_location(draft.image, node.node_id, Location.of(node))
     check_settings(draft.image, nodes, node)
+    if not old.epoch and draft.image.of(Identifiers).generation:
+        _check_offsets_retention(node, nodes)
     draining = node.surplus or (old.draining and not old.surplus)
     if node.beside is not None:
         nodes.check_processes()
@@ -449,6 +451,22 @@ def _check_defaults(node: Node, others: Iterable[Node], dynamic: Mapping[str, st
                 raise InvalidConfig(
                     f"{key} is {own} on node {node.node_id} and {theirs} on node {other.node_id}"
                 )
+
+
+def _check_offsets_retention(node: Node, nodes: Nodes) -> None:
+    """Refuses a node that joins a restored cluster with a file by which restored offsets would expire.
+
+    Later the nodes may differ in this setting, so that a rolling restart can change it.
+    """
+    built_in = str(BROKER_SETTINGS[OFFSETS_RETENTION].default)
+    own = int(node.defaults.get(OFFSETS_RETENTION, built_in))
+    for other in nodes.by_id.values():
+        if not other.alive or other.software != node.software:  # Up to 0.6.0 a node does not tell the value.
+            continue
+        if own < (theirs := int(other.defaults.get(OFFSETS_RETENTION, built_in))):
+            raise InvalidConfig(
+                f"{OFFSETS_RETENTION} is {own} on node {node.node_id} and {theirs} on node {other.node_id}"
+            )
 
 
 def _fence(draft: _Draft, command: FenceNode) -> None:

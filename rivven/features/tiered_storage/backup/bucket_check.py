@@ -70,6 +70,7 @@ async def read_backup_status(bucket: Bucket, now_ms: Callable[[], int]) -> dict[
         "complete_ms": complete_ms or None,
         "age_seconds": max(0, now_ms() - complete_ms) / 1000 if complete_ms else None,
         "keks": sorted({kek for label in contents.stores.values() for kek in label.keks}),
+        "saved_keks": sorted({kek for label in contents.stores.values() for kek in label.saved_keks}),
         "key_stores": stores,
     }
 

@@ -11,7 +11,7 @@ import hmac
 import os
 import re
 import zlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Final, NamedTuple, TypeVar
 
@@ -19,6 +19,8 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from msgspec import Struct, json
 
+from rivven.config.broker_settings import OFFSETS_RETENTION, synonyms_of, topic_defaults
+from rivven.config.settings import SettingValue
 from rivven.remote.bucket import Altered, Bucket, Missing
 from rivven.remote.store import BACKUP_FOLDER
 
@@ -45,6 +47,25 @@ class Label(Struct, frozen=True, kw_only=True):
 
 class SnapshotLabel(Label, frozen=True, kw_only=True):
     index: int
+    defaults: dict[str, str] | None = None
+    """The result of `defaults_in_force` on the node that wrote it. None up to 0.6.0."""
+
+
+def defaults_in_force(broker: Mapping[str, SettingValue]) -> dict[str, str]:
+    """Returns the topic defaults that these broker settings give, and the retention of groups' offsets."""
+    found = {name: text for name, text in topic_defaults(broker).items() if synonyms_of(name)}
+    return found | {OFFSETS_RETENTION: str(broker[OFFSETS_RETENTION])}
+
+
+class Envelope(Struct, frozen=True):
+    """Keys of a node that are encrypted for a saved keyring. See `envelopes`."""
+
+    kek: str
+    wrapped: bytes
+    """The recipient's private key, under the saved KEK `kek`."""
+    sender: bytes
+    """A public key that is used only for this envelope."""
+    sealed: bytes
 
 
 class StoreLabel(Label, frozen=True, kw_only=True):
@@ -59,6 +80,10 @@ class StoreLabel(Label, frozen=True, kw_only=True):
     remote_keys: tuple[str, ...]
     uploaded: dict[str, tuple[int, ...]]
     """By topic folder: the partitions that the node knows to have a manifest."""
+    saved_keks: tuple[str, ...] = ()
+    """The ids of the KEKs from before a restore that open what the node's own KEKs of their names open."""
+    envelopes: tuple[Envelope, ...] = ()
+    """The metadata key, for each of those that has the default name."""
 
 
 class WriterHeartbeat(Label, frozen=True, kw_only=True):

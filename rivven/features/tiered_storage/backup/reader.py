@@ -7,6 +7,8 @@ Each step yields the key for the next:
 3. That secret decrypts the metadata snapshot, so one node's KEK is enough for it.
 4. A topic's remote keys are in the key stores of its replicas, wrapped by a KEK again (`keys_of`).
 
+After a restore, a saved keyring takes steps 1 and 4 through the key store's `envelopes`.
+
 Nothing is written. Where a KEK is missing, the error names the KEKs that would help.
 """
 
@@ -15,6 +17,7 @@ from __future__ import annotations
 import asyncio
 from base64 import b64decode
 from collections.abc import Sequence
+from itertools import product
 from typing import NamedTuple
 from uuid import UUID
 
@@ -24,8 +27,8 @@ from rivven.cluster.metadata import records
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.shared_secrets import SharedSecrets, secret_digest
 from rivven.errors import StorageFailed
-from rivven.features.tiered_storage.backup import object_format
-from rivven.features.tiered_storage.backup.object_format import Contents, SnapshotLabel, StoreLabel
+from rivven.features.tiered_storage.backup import envelopes, object_format
+from rivven.features.tiered_storage.backup.object_format import Contents, Envelope, SnapshotLabel, StoreLabel
 from rivven.keys.bootstrap import MetadataKey
 from rivven.keys.key_file import VERSION, PrivateOsFiles
 from rivven.keys.key_store import SECRET_MAGIC, STATE_MAGIC, STATE_NAME, StoredTopic
@@ -52,6 +55,8 @@ class OpenedStore(NamedTuple):
     files: dict[str, bytes]
     topics: dict[UUID, StoredTopic]
     secrets: dict[str, bytes]
+    envelopes: dict[str, list[Envelope]]
+    """By key name: the remote keys, once for each saved KEK."""
 
 
 class OpenedBackup:
@@ -59,13 +64,15 @@ class OpenedBackup:
 
     def __init__(self, bucket: Bucket, contents: Contents, providers: Sequence[KeyProvider]) -> None:
         self._bucket = bucket
-        self._providers = providers
+        self.providers = providers
         self.contents = contents
         self.stores: list[OpenedStore] = []
         """The key stores that the providers could decrypt, newest first."""
         self.image = MetadataImage()
         self._refusals: dict[str, str] = {}
         """By KEK id: the reason why no provider could use that KEK."""
+        self._enclosed: dict[tuple[int, int, str], dict[UUID, list[TopicKey]]] = {}
+        """By generation, member and key name: the remote keys from a key store's envelopes."""
 
     async def open(self, snapshot: SnapshotLabel) -> None:
         """Decrypts every key store that a provider has the KEK for, and then the metadata snapshot."""
@@ -100,23 +107,42 @@ class OpenedBackup:
             raise Altered(
                 f"the backup object {key} is not what was written: it is damaged or was altered"
             ) from None
-        for provider in self._providers:
+        secret = self._unwrap_metadata_key(wrapped, cluster_id)
+        if secret is None:
+            secret = self._open_any_envelope(label.envelopes, cluster_id)
+        if secret is None:
+            return None
+        self._refusals.pop(wrapped.key_id, None)
+        metadata_key = MetadataKey(PrivateOsFiles(), "", cluster_id, wrapped, bytearray(secret))
+        content = object_format.unseal(key, stored[: -object_format.TAG_BYTES], metadata_key.backup_key())
+        shared, files = msgpack.decode(content, type=tuple[bytes, dict[str, bytes]])
+        object_format.check_hmac(key, stored, shared)
+        opened = {
+            name: open_secret(metadata_key.secrets_key(), name, _payload(path, files[path]))
+            for path in files
+            if (name := path.removeprefix("secrets/")) in PLAIN_FILES
+        }
+        secrets = opened | {BACKUP_SEALING: shared}
+        return OpenedStore(label, files, topics_in(files), secrets, envelopes.envelopes_in(files))
+
+    def _unwrap_metadata_key(self, wrapped: WrappedKey, cluster_id: str) -> bytes | None:
+        for provider in self.providers:
             try:
-                secret = bytearray(provider.unwrap(wrapped, KeyContext(cluster_id).metadata()))
+                return provider.unwrap(wrapped, KeyContext(cluster_id).metadata())
             except (KeyGone, KeyRefused, KeyMismatch) as error:
                 self._refusals[wrapped.key_id] = str(error)
+        return None
+
+    def _open_any_envelope(self, alternatives: Sequence[Envelope], cluster_id: str) -> bytes | None:
+        """Returns the content of the first envelope whose saved KEK a provider has."""
+        for envelope, provider in product(alternatives, self.providers):
+            try:
+                content = envelopes.open_envelope(envelope, provider, cluster_id)
+            except (KeyGone, KeyRefused, KeyMismatch) as error:
+                self._refusals[envelope.kek] = str(error)
                 continue
-            self._refusals.pop(wrapped.key_id, None)
-            metadata_key = MetadataKey(PrivateOsFiles(), "", cluster_id, wrapped, secret)
-            content = object_format.unseal(key, stored[: -object_format.TAG_BYTES], metadata_key.backup_key())
-            shared, files = msgpack.decode(content, type=tuple[bytes, dict[str, bytes]])
-            object_format.check_hmac(key, stored, shared)
-            opened = {
-                name: open_secret(metadata_key.secrets_key(), name, _payload(path, files[path]))
-                for path in files
-                if (name := path.removeprefix("secrets/")) in PLAIN_FILES
-            }
-            return OpenedStore(label, files, topics_in(files), opened | {BACKUP_SEALING: shared})
+            self._refusals.pop(envelope.kek, None)
+            return content
         return None
 
     def _describe_keks(self, labels: Sequence[StoreLabel]) -> str:
@@ -125,24 +151,33 @@ class OpenedBackup:
         choices = [f"{', '.join(keks)} of node {node}" for node, keks in sorted(lacking) if keks]
         if not choices:
             return "a key store that is not in the bucket"
+        saved = {kek for label in labels for kek in label.saved_keks if kek in self._refusals}
+        choices += [f"{kek} from before the last restore" for kek in sorted(saved)]
         reason = next(self._refusals[kek] for _, keks in lacking for kek in keks)
         return f"the KEK {' or '.join(choices)} ({reason})"
 
     def keys_of(self, topic_id: UUID) -> list[TopicKey]:
         """Returns those remote keys of a topic that the providers can unwrap. Blocks."""
         found: dict[bytes, TopicKey] = {}
-        for stored in filter(None, (store.topics.get(topic_id) for store in self.stores)):
-            if not set(stored.remote_ids) - found.keys():
-                continue  # This store has no further key, so no provider need be asked.
-            for provider in self._providers:
-                try:
-                    found |= {
-                        key.key_id: key for key in remote_keys_in(stored, provider, self.image.cluster_id)
-                    }
-                    break
-                except (KeyGone, KeyRefused, KeyMismatch) as error:
-                    self._refusals[stored.wrapped.key_id] = str(error)
+        for store in self.stores:
+            stored = store.topics.get(topic_id)
+            # No provider is asked for a store that has no further key.
+            if stored is not None and set(stored.remote_ids) - found.keys():
+                found |= {key.key_id: key for key in self._unwrap_remote_keys(store, stored)}
         return list(found.values())
+
+    def _unwrap_remote_keys(self, store: OpenedStore, stored: StoredTopic) -> list[TopicKey]:
+        cluster_id = self.image.cluster_id
+        for provider in self.providers:
+            try:
+                return remote_keys_in(stored, provider, cluster_id)
+            except (KeyGone, KeyRefused, KeyMismatch) as error:
+                self._refusals[stored.wrapped.key_id] = str(error)
+        place = store.label.generation, store.label.member, stored.key_name
+        if place not in self._enclosed:
+            content = self._open_any_envelope(store.envelopes.get(stored.key_name, ()), cluster_id)
+            self._enclosed[place] = {} if content is None else envelopes.decode_remote_keys(content)
+        return self._enclosed[place].get(stored.topic_id, [])
 
     def secret(self, name: str) -> bytes | None:
         """Returns the key stores' copy of a secret that matches the metadata's digest, or the newest."""

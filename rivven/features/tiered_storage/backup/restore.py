@@ -1,7 +1,7 @@
 """`rivven cluster restore`: fills a data directory from the bucket. Its first start founds the cluster.
 
-Steps: check the directory, open the backup, check every manifest (a dry run ends here), mark the directory,
-fence the old cluster, restore keys, metadata and logs, and remove the marker file.
+Steps: check the directory, open the backup, check every manifest and the defaults (a dry run ends here), mark
+the directory, fence the old cluster, restore keys, metadata and logs, and remove the marker file.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection, Sequence
 from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -22,14 +23,16 @@ from rivven.cluster.metadata.regions import location_violation
 from rivven.config.models import Config
 from rivven.config.processes import PROCESSES_NAME
 from rivven.core.plugin_lookup import UnknownExtension
-from rivven.core.start_failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed, failures_of
 from rivven.errors import RivvenError
 from rivven.features.tiered_storage.backup import object_format
 from rivven.features.tiered_storage.backup.bucket_check import Unreported, read_backup_status
 from rivven.features.tiered_storage.backup.position_plan import plan_positions
 from rivven.features.tiered_storage.backup.reader import KeksMissing, OpenedBackup
 from rivven.features.tiered_storage.backup.restore_preparation import Restoration, writing_nodes
+from rivven.features.tiered_storage.backup.restored_defaults import ChangedDefault, compare_defaults
 from rivven.features.tiered_storage.backup.restored_directory import check_empty, fill_directory
+from rivven.features.tiered_storage.backup.saved_keyrings import choose_saved_keks
 from rivven.keys.keyring_file import KEYRING_NAME
 from rivven.keys.loader import load_provider
 from rivven.remote.s3 import S3Bucket
@@ -46,6 +49,7 @@ class RestoreOptions(NamedTuple):
     force: bool = False
     keyrings: Sequence[Path] = ()
     without: Collection[str] = ()
+    accept_shorter_defaults: bool = False
 
 
 def offline_status(config: Config) -> dict[str, Any]:
@@ -93,7 +97,7 @@ async def _restore(config: Config, options: RestoreOptions) -> dict[str, Any]:
     async with AsyncExitStack() as stack:
         bucket = _bucket(config)
         stack.push_async_callback(bucket.close)
-        _check_node(config)
+        node_problems = _check_node(config, options)
         store = RemoteStore(bucket, Unreported(), SystemClock())
         owner, etag = await read_owner(bucket)
         contents = await object_format.read_contents(bucket)
@@ -110,8 +114,11 @@ async def _restore(config: Config, options: RestoreOptions) -> dict[str, Any]:
         backup = OpenedBackup(bucket, contents, _providers(config, options.keyrings, stack))
         await backup.open(snapshot)
         restoration = await _check_backup(config, store, backup, options.without)
+        changed = await _check_defaults(config, snapshot, restoration, options.accept_shorter_defaults)
+        restoration.saved_keks = await asyncio.to_thread(choose_saved_keks, config, backup)
         generation = max(owner.generation if owner else 0, snapshot.generation) + 1
         facts = _restore_summary(config, restoration, backup, generation) | {"metadata_ms": snapshot.taken_ms}
+        facts |= {"changed_defaults": [each._asdict() for each in changed], "node_problems": node_problems}
         if options.dry_run:
             positions = await plan_positions(restoration, store.clock.now_ms())
         else:
@@ -121,6 +128,7 @@ async def _restore(config: Config, options: RestoreOptions) -> dict[str, Any]:
                 "complete_until": timestamp(complete_ms) if complete_ms else None,
                 "forced": options.force,
                 "without": sorted(options.without),
+                "shorter_defaults": [each.name for each in changed if each.shorter],
             }
             positions = await fill_directory(
                 config, restoration, OwnerMark(snapshot.cluster_id, generation), etag, details
@@ -143,10 +151,21 @@ async def _require_no_writers(store: RemoteStore, contents: object_format.Conten
         raise StartFailed(reason, "stop the old cluster; --force fences it instead", ExitCode.CLUSTER)
 
 
-def _check_node(config: Config) -> None:
+def _check_node(config: Config, options: RestoreOptions) -> list[str]:
+    """Raises StartFailed if this node cannot be restored.
+
+    A forced dry run is meant for any running node. It returns the reasons that only say so instead.
+    """
     assert config.storage.remote is not None
     if not config.storage.remote.backup:
         raise StartFailed("a restored cluster needs storage.remote.backup", "set it to true", ExitCode.CONFIG)
+    failures = failures_of([partial(_check_founder, config), partial(check_empty, config)])
+    if failures and not (options.dry_run and options.force):
+        raise failures[0]
+    return [failure.reason for failure in failures]
+
+
+def _check_founder(config: Config) -> None:
     cluster = config.cluster
     if cluster and cluster.join and cluster.join[0] != (cluster.listener.advertised or cluster.listener.bind):
         hint = "restore the first node of that list, or remove cluster.join here"
@@ -155,19 +174,21 @@ def _check_node(config: Config) -> None:
             hint,
             ExitCode.CONFIG,
         )
-    check_empty(config)
 
 
 def _providers(config: Config, keyrings: Sequence[Path], stack: AsyncExitStack) -> list[KeyProvider]:
-    """Returns the key providers to try: the node's own, its extra processes' keyrings, and `keyrings`."""
+    """Returns the key providers to try: the node's own, its extra processes' keyrings, and `keyrings`.
+
+    They only read, because a passphrase in the configuration would otherwise seal a saved keyring.
+    """
     settings = config.storage.encryption
     previous = settings.previous
     keyring = previous.file if previous is not None and settings.key_source != "file" else settings.file
     own = keyring.path or settings.key_directory_of(config.data_dir) / KEYRING_NAME
     paths = [*sorted(own.parent.glob(f"{PROCESSES_NAME}/*/{own.name}")), *keyrings]
     providers: list[BuiltInProvider] = [
-        load_provider(settings, config.data_dir),
-        *(keyring_at(path, keyring.passphrase) for path in paths),
+        load_provider(settings, config.data_dir, read_only=True),
+        *(keyring_at(path, keyring.passphrase, read_only=True) for path in paths),
     ]
     for provider in providers:
         stack.callback(provider.close)
@@ -213,11 +234,27 @@ async def _check_backup(
     return restoration
 
 
+async def _check_defaults(
+    config: Config, snapshot: object_format.SnapshotLabel, restoration: Restoration, accept_shorter: bool
+) -> list[ChangedDefault]:
+    changed = await compare_defaults(config, snapshot, restoration, SystemClock().now_ms())
+    shorter = [each.describe() for each in changed if each.shorter]
+    if shorter and not accept_shorter:
+        raise StartFailed(
+            f"this configuration would delete what the backup has kept: {'; '.join(shorter)}",
+            "set the old values under `broker` on every node, or pass --accept-shorter-defaults",
+            ExitCode.CONFIG,
+        )
+    return changed
+
+
 def _restore_summary(
     config: Config, restoration: Restoration, backup: OpenedBackup, generation: int
 ) -> dict[str, Any]:
     image, restored = backup.image, {topic.name for topic in restoration.topics}
     others = [node.node_id for node in image.nodes.by_id.values() if node.beside is None and config.cluster]
+    covered = {each.node for each in restoration.saved_keks if not each.key_name}
+    uncovered = {config.node.id, *others} - covered
     return {
         "cluster_id": image.cluster_id,
         "generation": generation,
@@ -226,4 +263,5 @@ def _restore_summary(
         "left_out": sorted(image.topics.keys() - restored),
         "unknown": [each.key for each in restoration.check.findings if each.problem == "unknown"],
         "other_nodes": [node for node in others if node != config.node.id],
+        "new_keyrings": sorted(uncovered) if config.storage.encryption.key_source == "file" else [],
     }

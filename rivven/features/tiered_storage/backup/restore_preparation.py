@@ -20,7 +20,7 @@ from msgspec import json
 from msgspec.structs import replace
 
 from rivven.cluster.metadata.bucket_folders import RemoteFolders
-from rivven.cluster.metadata.bucket_key_holders import RemoteKeyState
+from rivven.cluster.metadata.bucket_key_holders import RemoteKeyState, SavedKek
 from rivven.cluster.metadata.placement import RECOVERY_LEAP
 from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC
 from rivven.cluster.metadata.topic_settings import running_config
@@ -85,6 +85,8 @@ class Restoration:
         self._split: dict[Archive, SplitTransactions] = {}
         self.locked: dict[str, str] = {}
         """By topic name: a description of the KEKs that are missing to decrypt it."""
+        self.saved_keks: list[SavedKek] = []
+        """The KEKs of saved keyrings that are to open the restored cluster's backup too."""
 
     def config_of(self, topic: Topic) -> TopicConfig:
         return running_config(topic.configs, self._defaults)

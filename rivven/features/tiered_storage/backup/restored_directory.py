@@ -38,6 +38,7 @@ from rivven.features.tiered_storage.backup.position_plan import PositionPlan, pl
 from rivven.features.tiered_storage.backup.reader import OpenedBackup
 from rivven.features.tiered_storage.backup.restore_preparation import Restoration
 from rivven.features.tiered_storage.backup.restored_metadata import restored_events, topics_once_unencrypted
+from rivven.features.tiered_storage.backup.saved_keyrings import name_successors
 from rivven.keys import key_file
 from rivven.keys.former_keks import FORMER_KEKS_NAME
 from rivven.keys.key_store import STATE_NAME, open_key_store
@@ -170,9 +171,11 @@ def _restore_keys(
         }
         encryption.files.remember_keks(mine)
         former = {kek: name for kek, name in former.items() if kek not in mine}
-    image.apply(
-        FormerKeks(image.of(RemoteKeys).former_keks | former, histories=topics_once_unencrypted(image))
-    )
+    saved = tuple(name_successors(restoration.saved_keks, config.node.id, provider))
+    # A saved KEK goes on opening new uploads, so certificates must name it even if it has wrapped nothing.
+    of_saved: dict[str, str | None] = {each.kek: each.key_name for each in saved}
+    former = of_saved | image.of(RemoteKeys).former_keks | former
+    image.apply(FormerKeks(former, histories=topics_once_unencrypted(image), saved=saved))
     for topic in restoration.topics:
         stored = [store.topics[topic.topic_id] for store in backup.stores if topic.topic_id in store.topics]
         for name in {restoration.config_of(topic).encryption_key, *(old.key_name for old in stored[:1])}:

@@ -46,6 +46,7 @@ class RemoteStatus(BaseModel):
     age_seconds: float | None = Field(default=None, description="Null while there is no complete backup.")
     metadata_ms: int | None = Field(default=None, description="When the metadata was last uploaded.")
     keks: list[str] = Field(default=[], description="With these KEKs, a restore opens everything.")
+    saved_keks: list[str] = Field(default=[], description="KEKs from before a restore that still open it.")
     key_stores: list[BackedUpStore] = []
     backup_partitions: int | None = Field(
         default=None, description="The partitions of all nodes that the backup covers; null without a backup."

@@ -7,6 +7,8 @@ from contextlib import suppress
 from uuid import UUID
 
 from rivven.app.services import Services, Stage
+from rivven.cluster.metadata.bucket_key_holders import RemoteKeys
+from rivven.features.tiered_storage.backup.envelopes import seal_envelopes
 from rivven.features.tiered_storage.backup.status_and_verify import RemoteInspection
 from rivven.features.tiered_storage.backup.writer import BackupWriter, StoreCopy
 from rivven.features.tiered_storage.service import Tiering
@@ -33,11 +35,15 @@ def start_backup(s: Services, remote: RemoteStore, tiering: Tiering, secret: Agr
         encryption.store,
         encryption.metadata_key,
     )
+    cluster_id, node_id = s.metadata.image.cluster_id, s.metadata.node_id
+    saved_keks = [each for each in s.metadata.image.of(RemoteKeys).saved_keks if each.node == node_id]
 
     def copy() -> StoreCopy:
         with disk_failures(str(bootstrap)):
             wrapped = bootstrap.read_bytes()
-        return StoreCopy(export_store(PrivateOsFiles(), store.path), wrapped, metadata_key.backup_key())
+        files = export_store(PrivateOsFiles(), store.path)
+        envelopes = seal_envelopes(saved_keks, files, metadata_key.wrapped, encryption.provider, cluster_id)
+        return StoreCopy(files, wrapped, metadata_key.backup_key(), envelopes)
 
     writer = BackupWriter(
         remote,

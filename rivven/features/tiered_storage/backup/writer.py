@@ -42,6 +42,7 @@ from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import RivvenError, StorageFailed
 from rivven.features.tiered_storage.backup import object_format
 from rivven.features.tiered_storage.backup.backlog import UploadBacklog, UploadProgress
+from rivven.features.tiered_storage.backup.envelopes import Envelopes
 from rivven.features.tiered_storage.backup.object_format import L, SnapshotLabel, StoreLabel, WriterHeartbeat
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.key_store_backup import topics_in
@@ -68,6 +69,7 @@ class StoreCopy(NamedTuple):
     files: dict[str, bytes]
     bootstrap: bytes
     secret: bytes
+    envelopes: Envelopes = Envelopes()
 
 
 class BackupWriter:
@@ -300,8 +302,11 @@ class BackupWriter:
             keks=tuple(sorted(keks)),
             remote_keys=tuple(key_id.hex() for stored in topics for key_id in stored.remote_ids),
             uploaded={folder: tuple(indexes) for folder, indexes in heads.items()},
+            saved_keks=copy.envelopes.saved_keks,
+            envelopes=copy.envelopes.of_metadata_key,
         )
-        sealed = object_format.seal(label, copy.secret, msgpack.encode((secret, copy.files)))
+        files = {**copy.files, **copy.envelopes.files}
+        sealed = object_format.seal(label, copy.secret, msgpack.encode((secret, files)))
         return sealed + object_format.hmac_of(sealed, secret)
 
     async def _upload_metadata(self, secret: bytes, *, even_as_follower: bool) -> None:
@@ -323,7 +328,8 @@ class BackupWriter:
             if not even_as_follower:
                 self._saved_ms = max(self._saved_ms, found.taken_ms if found else 0)
                 return
-        label = SnapshotLabel(**self._label_fields(), index=self._metadata.index)
+        defaults = object_format.defaults_in_force(self._metadata.broker_values)
+        label = SnapshotLabel(**self._label_fields(), index=self._metadata.index, defaults=defaults)
         changes, events = self._changes, self._metadata.image.events()
         encoded = [records.encode(event) async for event in iterate_with_pauses(events)]
         if not self._metadata.image.nodes.by_id:

@@ -1,0 +1,142 @@
+"""Compares the defaults that a backup's topics and groups lived under with those of the restoring node.
+
+The configuration file is not in the backup, and a line that is missing from the new one must not expire what
+was just restored: retention would delete it from the bucket too. Both sides are effective values, so a
+dynamic setting counts as much as the file, and a topic's own setting makes the default irrelevant.
+
+Backups of 0.6.0 and earlier have no defaults. A cluster's metadata has those of its topics all the same. Of a
+single node only the dynamic ones are known, and for the others the records decide: see `_expiring_at_once`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final, NamedTuple
+
+from rivven.cluster.metadata.effective_broker_configs import CLUSTER_SCOPE, BrokerValues
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.retention_changes import settings_reducing_retention
+from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC
+from rivven.cluster.metadata.topic_settings import CLEANUP_POLICY
+from rivven.cluster.metadata.topic_state import Topic
+from rivven.config.broker_settings import OFFSETS_RETENTION, synonyms_of
+from rivven.config.models import Config
+from rivven.config.topic_settings import TOPIC_DEFAULTS
+from rivven.features.tiered_storage.backup.object_format import SnapshotLabel, defaults_in_force
+from rivven.features.tiered_storage.backup.restore_preparation import Restoration
+from rivven.remote.manifest_reader import Archive
+
+_TOPICS_NAMED: Final = 5
+_OF_COMPACTION: Final = ("delete.retention.ms", "max.compaction.lag.ms", "min.compaction.lag.ms")
+_DELETING: Final = (CLEANUP_POLICY, "retention.bytes", "retention.ms", *_OF_COMPACTION, OFFSETS_RETENTION)
+
+
+class ChangedDefault(NamedTuple):
+    """A default that differs from the backup's, or that deletes and is unknown to the backup."""
+
+    name: str
+    """The broker setting."""
+    was: str | None
+    now: str
+    shorter: bool
+    """Whether it would delete what the old cluster kept."""
+    topics: list[str]
+    """The topics that would keep less."""
+
+    def describe(self) -> str:
+        was = "is not in the backup" if self.was is None else f"was {self.was}"
+        text = f"{self.name} {was} and would be {self.now}"
+        if not self.topics:
+            return text
+        named, others = self.topics[:_TOPICS_NAMED], self.topics[_TOPICS_NAMED:]
+        more = f" and {len(others)} more" if others else ""
+        return f"{text}, for topic {', '.join(named)}{more}"
+
+
+async def compare_defaults(
+    config: Config, snapshot: SnapshotLabel, restoration: Restoration, now_ms: int
+) -> list[ChangedDefault]:
+    """Returns what the configuration changes for a surveyed backup. Raises BucketError."""
+    old, new = _old_defaults(snapshot, restoration.image), _new_defaults(config, restoration.image)
+    shortened: dict[str, list[str]] = {}
+    for topic in restoration.topics:
+        if topic.name != TRANSACTION_TOPIC:
+            names = set(_keeping_less({**new, **old, **topic.configs}, {**new, **topic.configs}))
+            unknown = new.keys() - old.keys() - topic.configs.keys()
+            names |= await _expiring_at_once(restoration, topic, unknown, now_ms)
+            for name in names:
+                shortened.setdefault(name, []).append(topic.name)
+    if int(new[OFFSETS_RETENTION]) < int(old.get(OFFSETS_RETENTION, 0)):
+        shortened[OFFSETS_RETENTION] = []
+
+    changed = [name for name in new if name in old and old[name] != new[name]]
+    changed += [name for name in _DELETING if name not in old]
+    return sorted(
+        ChangedDefault(
+            _broker_name(name), old.get(name), new[name], name in shortened, sorted(shortened.get(name, ()))
+        )
+        for name in changed
+    )
+
+
+def _broker_name(name: str) -> str:
+    return name if name == OFFSETS_RETENTION else synonyms_of(name)[0]
+
+
+def _new_defaults(config: Config, image: MetadataImage) -> dict[str, str]:
+    dynamic = image.broker_configs
+    if config.cluster:  # What a single node had set for its own id does not reach the nodes that join.
+        dynamic = {CLUSTER_SCOPE: dynamic.get(CLUSTER_SCOPE, {})}
+    return defaults_in_force(BrokerValues(config.node.id, config.broker).values(dynamic))
+
+
+def _old_defaults(snapshot: SnapshotLabel, image: MetadataImage) -> dict[str, str]:
+    if snapshot.defaults is not None:
+        return snapshot.defaults
+    found: dict[str, str] = {}
+    registered = max(image.nodes.by_id.values(), key=lambda node: node.epoch, default=None)
+    if registered is not None and registered.epoch:
+        found = {name: registered.defaults.get(name, text) for name, text in TOPIC_DEFAULTS.items()}
+    for scope in (CLUSTER_SCOPE, str(snapshot.node)):
+        dynamic = image.broker_configs.get(scope, {})
+        for name in TOPIC_DEFAULTS:
+            if (synonyms := synonyms_of(name)) and synonyms[0] in dynamic:
+                found[name] = dynamic[synonyms[0]]
+    return found
+
+
+def _keeping_less(old: Mapping[str, str], new: Mapping[str, str]) -> Iterator[str]:
+    """Yields the settings by which a topic with the `new` effective ones loses records sooner."""
+    yield from settings_reducing_retention(old, new)
+    if "compact" in new[CLEANUP_POLICY].split(","):
+        yield from (name for name in _OF_COMPACTION if int(new[name]) < int(old[name]))
+
+
+async def _expiring_at_once(
+    restoration: Restoration, topic: Topic, unknown: set[str], now_ms: int
+) -> set[str]:
+    """Returns those of the `unknown` defaults that would delete records of the topic at its first check."""
+    config, found = restoration.config_of(topic), set()
+    for index in range(topic.partitions):
+        archive = restoration.archive_of(topic.topic_id, index)
+        if archive is None or archive.start == archive.end:
+            continue
+        if CLEANUP_POLICY in unknown and config.compacted:
+            found.add(CLEANUP_POLICY)
+        if not config.deletes:
+            continue
+        if "retention.bytes" in unknown and 0 <= config.retention_bytes < archive.size_bytes:
+            found.add("retention.bytes")
+        if "retention.ms" in unknown and config.retention_ms >= 0:
+            oldest_ms = await _first_piece_ms(archive)
+            if oldest_ms is not None and oldest_ms < now_ms - config.retention_ms:
+                found.add("retention.ms")
+    return found
+
+
+async def _first_piece_ms(archive: Archive) -> int | None:
+    """Returns the timestamp by which the oldest records of a partition expire, or None if it has none."""
+    async for piece in archive.pieces(archive.start):
+        if piece.size:
+            return piece.max_timestamp
+    return None
