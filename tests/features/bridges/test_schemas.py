@@ -21,7 +21,9 @@ from rivven.features.bridges.serving.schemas import SCHEMAS_KEY, SUBJECT_KEY
 from tests.conformance import wire
 from tests.conformance.client import Client
 from tests.features.bridges.sites import SECONDS, Site, told_to_bridge
-from tests.shipped.broker import ShippedBroker
+from tests.shipped.broker import FOR_EARLIER_COMMITS, ShippedBroker
+from tests.shipped.cluster import ShippedCluster
+from tests.shipped.earlier import RELEASED, program_of
 from tests.shipped.registry import RegistryHttp, confluent_client, record, user_with
 from tests.shipped.tenants import make_tenant
 
@@ -167,3 +169,55 @@ def test_bridge_names_the_schemas_that_it_cannot_copy_and_reserves_their_ids(sou
         there.rivven("bridge", "promote", "busy", "--force", "--yes")
     with RegistryHttp(target, there.account) as ours:
         assert ours.register("events-value", '"long"') == 901
+
+
+@pytest.mark.nightly
+def test_bridges_from_and_to_the_last_release_copy_records_and_reserve_the_ids_in_them(tmp_path):
+    old = ShippedBroker(tmp_path / "old", settings=FOR_EARLIER_COMMITS)
+    old.program = program_of(RELEASED, tmp_path)
+    old.init()
+    new = ShippedBroker(tmp_path / "new", settings=FOR_EARLIER_COMMITS)
+    paid, value = record("order", name="shop.Paid"), {"order": "seven"}
+    with old, new:
+        for site, topic in ((Site(old), "from-old"), (namespace_at(new, "shop"), "from-new")):
+            site.create(topic)
+            write(site, topic, paid, value, **BY_RECORD)
+        Site(old).bridge("to-old", site, ["from-new"])
+        assert Site(old).read("from-new", 1)
+        Site(new).bridge("to-new", Site(old), ["from-old"])
+        Site(new).caught_up("to-new")
+        Site(new).rivven("bridge", "promote", "to-new", "--force", "--yes")
+        with RegistryHttp(new) as registry:
+            assert (registry.read("/schemas/ids/1"), registry.register("new", '"int"')) == ("E40403", 2)
+
+
+@pytest.mark.nightly
+def test_single_node_with_a_bridge_can_go_back_to_the_last_release(source, tmp_path):
+    here, broker = namespace_at(source, "back"), ShippedBroker(tmp_path / "target")
+    here.create("events")
+    write(here, "events", record("order", name="shop.Paid"), {"order": "seven"}, **BY_RECORD)
+    with broker:
+        Site(broker).bridge("back", here, ["events"])
+        Site(broker).caught_up("back")
+    write(here, "events", record("order", name="shop.Paid"), {"order": "eight"}, **BY_RECORD)
+    broker.program = program_of(RELEASED, tmp_path)
+    with broker:
+        assert decoded(Site(broker), "events", 2) == [{"order": "seven"}, {"order": "eight"}]
+
+
+@pytest.mark.nightly
+@pytest.mark.cluster
+def test_cluster_copies_schemas_first_and_finds_ids_on_every_leader(source, tmp_path):
+    here = namespace_at(source, "wide")
+    here.create("events", 3)
+    write(here, "events", record("order", name="shop.Paid"), {"order": "seven"}, **BY_RECORD)
+    for index in range(3):
+        assert not here.produce("events", [b"\0" + (901 + index).to_bytes(4) + b"\2a"], index)
+    with ShippedCluster(tmp_path) as cluster:
+        there = Site(cluster)
+        there.bridge("wide", here, ["events"])
+        there.caught_up("wide")
+        there.rivven("bridge", "promote", "wide", "--force", "--yes")
+        with RegistryHttp(there.node) as registry:
+            assert registry.read("/subjects") == ["shop.Paid"]
+            assert registry.register("new", '"int"') == 904
