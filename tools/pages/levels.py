@@ -64,6 +64,11 @@ FEATURES: Final = (
         "a clone of the cluster can overwrite and delete objects",
     ),
     Feature(
+        "LEFT_TOKENS_LEVEL",
+        "the return from a [mistyped prefix](bucket.md#old-copies-and-clones)",
+        "the cluster is fenced as if it were an old copy",
+    ),
+    Feature(
         "PLACEMENT_LEVEL",
         "[transforms](../use/transforms.md#deployments) that partition by `murmur2`, "
         "and count `--start latest` from `create`",

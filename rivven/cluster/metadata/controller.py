@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from rivven.cluster.metadata import records
+from rivven.cluster.metadata.bucket_fencing_token import BucketFence
 from rivven.cluster.metadata.bucket_folders import RemoteFolders
 from rivven.cluster.metadata.commands import DeleteTopic, PurgeTopic, RestoreTopic
 from rivven.cluster.metadata.effective_broker_configs import BrokerValues
@@ -68,6 +69,7 @@ class MetadataMachine:
         # Other families add their consequences, which are committed together with the command's own events.
         events = self.image.of(Bridges).with_follow_up_events(asked, events, self.image, now_ms)
         events = (*events, *self.image.of(RemoteFolders).with_follow_up_events(events, self.image, now_ms))
+        events = (*events, *self.image.of(BucketFence).with_follow_up_events(events))
         events = (*events, *ended_inheritances(events, self.image, now_ms))
         return Outcome(events=(*dropped_labels(events, self.image), *events), replies=((ticket, reply),))
 

@@ -1,0 +1,70 @@
+"""Which fencing tokens a cluster knows after it has run with another prefix."""
+
+from msgspec import to_builtins
+
+from rivven.cluster.metadata.bucket_fencing_token import PREFIXES_REMEMBERED, AdvanceFence, BucketFence
+from rivven.cluster.metadata.controller import MetadataMachine
+from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.erasure_orders import ErasureStatus
+from rivven.cluster.metadata.nodes import EnrolNode, Nodes, UpgradeCluster
+from rivven.config.broker_settings import broker_defaults
+
+
+class Cluster:
+    def __init__(self):
+        self.machine = MetadataMachine(BrokerValues(1, broker_defaults()))
+        self.fence = self.machine.image.of(BucketFence)
+
+    def decide(self, command):
+        for event in self.machine.decide(command, 0, 0).events:
+            self.machine.apply(event)
+
+    def advance(self, seen, *tokens):
+        for token in tokens:
+            self.decide(AdvanceFence(seen, token))
+            seen = token
+
+    def stray(self, *tokens):
+        """The cluster finds no token, writes its newest one there, and goes on."""
+        self.decide(AdvanceFence("", "unused"))
+        self.advance(self.fence.newest.token, *tokens)
+
+
+def test_cluster_goes_on_from_the_token_that_it_has_left_but_from_no_earlier_one():
+    cluster = Cluster()
+    cluster.advance("", "a", "b", "c")
+    cluster.stray("x", "y", "z")
+    assert [token for token in ("", *"abcxyz") if cluster.fence.knows(token)] == ["b", "c", "y", "z"]
+    cluster.advance("c", "d")
+    assert (cluster.fence.newest.token, cluster.fence.newest.previous) == ("d", "c")
+    cluster.advance("d", "e")
+    assert not cluster.fence.knows("c")
+
+
+def test_prefix_that_an_erasure_has_not_reached_stays_fenced():
+    cluster = Cluster()
+    cluster.advance("", "a")
+    cluster.stray("x", "y")
+    assert not list(cluster.fence.with_follow_up_events([ErasureStatus("order", "waiting")]))
+    [event] = cluster.fence.with_follow_up_events([ErasureStatus("order", "running")])
+    cluster.machine.apply(event)
+    assert not cluster.fence.knows("a") and cluster.fence.knows("y")
+
+
+def test_only_the_last_prefixes_are_remembered():
+    cluster = Cluster()
+    cluster.advance("", "first")
+    for number in range(PREFIXES_REMEMBERED + 1):
+        assert cluster.fence.knows("first")
+        cluster.stray(f"{number}a", f"{number}b")
+    assert not cluster.fence.knows("first")
+
+
+def test_cluster_with_older_nodes_stores_nothing_that_they_cannot_read():
+    cluster = Cluster()
+    cluster.decide(EnrolNode(1, "key", "", (1, 10), approved=True))
+    cluster.decide(UpgradeCluster())
+    assert cluster.machine.image.of(Nodes).level == 10
+    cluster.advance("", "a")
+    cluster.stray("x", "y")
+    assert to_builtins(cluster.fence.newest) == {"number": 3, "token": "y", "previous": "x"}
