@@ -292,8 +292,8 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: The backup lacks records or changes that are older than twice its interval.
-          # What to do: [`rivven remote status`](docs/operate/backup.md#watch-the-backup) names the node and its faults. Without a
-          # fault, look for a transaction that hangs.
+          # What to do: [`rivven remote status`](docs/operate/backup.md#watch-the-backup) names the node, its faults and the
+          # objects that the bucket has lost. Without any, look for a transaction that hangs.
         - alert: RivvenDeadLettersBlocked
           expr: rivven_dead_letters_blocked > 0
           for: 5m

@@ -135,6 +135,12 @@ class Archive:
         pieces: Sequence[Piece] | None = self.store.get_cached(self.key(span))
         return None if pieces is None else entries_ending_after(pieces, offset)[0]
 
+    async def has_entry(self, span: ManifestEntry) -> bool:
+        """Whether the manifest still lists this page or piece."""
+        if isinstance(span, Page):
+            return span in self.head.pages
+        return await self.piece_at(span.base_offset) == span
+
     def first_missing_offset(self, offset: int) -> int | None:
         """The base offset of the first missing or damaged object that may hold records from `offset` on, or
         None.

@@ -23,7 +23,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import Any
 from uuid import UUID
@@ -65,6 +65,8 @@ class HeadWriter(Archive):
         self.epoch = epoch
         self.taken = False
         """True once this writer has put its id into the manifest head, which fences earlier leaders."""
+        self.found_no_head = False
+        """True if the partition had no manifest when this writer came: it is new, or has lost it."""
         self.closed = False
         self.doomed: deque[tuple[float, Sequence[str]]] = deque()
         """Pending deletions, as (due time, object keys). If a crash loses them, the next comparison of the
@@ -103,6 +105,33 @@ class HeadWriter(Archive):
         async with self._lock_for_change():
             await self._write(self.head)
 
+    async def put_head_back(self, confirm_leadership: Callable[[], Awaitable[None]]) -> None:
+        """Writes the head that this writer knows, if the bucket's is missing, damaged or an earlier version.
+
+        Such a head cannot tell that a later leader has come. So `confirm_leadership` must raise then. It is
+        called after the read on which the write is conditional.
+        """
+        key = self.folder + HEAD_NAME
+        async with self._lock, self.store.changing:
+            self._current = False
+            try:
+                await self.load()
+            except (Missing, Altered):
+                etag = await self._read_etag(key)
+            else:
+                return
+            await confirm_leadership()
+            self._etag = etag
+            await self._write(self.head)
+        self.store.faults.clear(key)
+
+    async def _read_etag(self, key: str) -> str | None:
+        with self.store.reporting_faults("reading manifests"):
+            try:
+                return (await self.store.bucket.get(key, 0, 1)).etag
+            except Missing:
+                return None
+
     @asynccontextmanager
     async def _lock_for_change(self) -> AsyncIterator[None]:
         """Holds the lock for one change of the manifest, after making sure that the cached head is current
@@ -125,6 +154,7 @@ class HeadWriter(Archive):
         fences earlier leaders.
         """
         exists = await self.load()
+        self.found_no_head = self.found_no_head or not exists
         if self.head.writer != self._writer:
             await self._write(self.head if exists else replace(self.head, swept_ms=self.store.clock.now_ms()))
         self.taken = self._current = True
@@ -246,7 +276,7 @@ class HeadWriter(Archive):
 
     async def delete_unlisted(self) -> None:
         """Deletes the unlisted objects whose delay is over, and compares the bucket with the manifest once a
-        day. An idle partition makes no requests.
+        day if something was written since.
         """
         while self.doomed and self.doomed[0][0] <= self.store.clock.monotonic():
             async with self._lock, self.store.changing:
@@ -281,7 +311,11 @@ class HeadWriter(Archive):
             faults = self.store.faults
             for key in [key for key in found & faults.open.keys() if faults.open[key][0] == Missing.reason]:
                 faults.clear(key)
-            for key in sorted(listed - found)[:MISSING_SHOWN]:
+            for key in self._choose_reported(sorted(listed - found)):
                 faults.report(key, Missing.reason, "the manifest lists it, and the bucket does not have it")
             self._swept = listed <= found
         return listed, found
+
+    def _choose_reported(self, missing: list[str]) -> list[str]:
+        """Returns those of the sorted keys of missing objects that get a fault."""
+        return missing[:MISSING_SHOWN]

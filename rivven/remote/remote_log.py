@@ -18,7 +18,8 @@ One `RemoteLog` serves one leadership, on the event loop. `features.tiered_stora
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from bisect import bisect_left
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import nullcontext
 
 from msgspec.structs import replace
@@ -27,7 +28,7 @@ from rivven.config.settings import LONG_MAX
 from rivven.log.files import Buffer
 from rivven.log.partition_log import PartitionLog
 from rivven.remote.bucket import BucketError, Missing
-from rivven.remote.manifest import Epochs, ManifestHead, Piece, joined_epochs
+from rivven.remote.manifest import Epochs, ManifestEntry, ManifestHead, Piece, joined_epochs
 from rivven.remote.manifest_writer import HeadWriter
 from rivven.remote.piece import build_entry_and_footer, split_into_blocks
 from rivven.remote.reader import RemoteReader
@@ -73,6 +74,8 @@ class RemoteLog(HeadWriter):
         super().__init__(store, log.topic_id, log.partition, epoch, keys, era)
         self.log = log
         self.reader = RemoteReader(self, log.context.opener)
+        self.kept_from = LONG_MAX
+        """The offset from which the replicas keep their segments, because the bucket may have lost them."""
         self._log_start = log_start
         self._inherited_end = log.log_end_offset
         """The local log's end when this leadership began."""
@@ -112,6 +115,12 @@ class RemoteLog(HeadWriter):
                 f"the manifest's head {state}, but the local log begins at {self.log.log_start_offset},"
                 " so the records before that are in neither"
             )
+
+    def _choose_reported(self, missing: list[str]) -> list[str]:
+        """Adds the first objects whose records the disk has, because their faults keep those segments."""
+        local = bisect_left(missing, f"{self.folder}{self.log.log_start_offset:020d}")
+        first = super()._choose_reported(missing)
+        return first + missing[max(len(first), local - 1) : local + 1]
 
     # -- consistency of the local and the remote log ---------------------------------------------------------
 
@@ -256,21 +265,62 @@ class RemoteLog(HeadWriter):
         """Re-uploads the remote part from the compacted local log. Returns False if compaction interfered."""
         async with self.store.uploading, self._lock_for_change():
             await self._advance_start(self._log_start())
-            at = self.start
-            new = []
-            segments = []
-            while at < self.end:
-                pending = await read_next_piece(self.log, at, self.end, self.store.sizes.piece_bytes)
-                if pending is None:
-                    break
+            if (new := await self._upload_range(self.start, self.end, or_empty=False)) is None:
+                return False
+            await self._replace(0, self.end, new)
+        return True
+
+    async def _upload_range(self, start: int, end: int, *, or_empty: bool) -> list[Piece] | None:
+        """Uploads the local log between two offsets as pieces that the manifest does not list yet. Returns
+        None if the log has changed meanwhile.
+        """
+        new: list[Piece] = []
+        segments = []
+        at, limit, is_whole = start, self.store.sizes.piece_bytes, False
+        try:
+            while at < end and (
+                pending := await read_next_piece(self.log, at, end, limit, or_empty=or_empty)
+            ):
                 new.append(await self._upload_piece(at, pending))
                 segments.append(pending.segment)
                 at = pending.end_offset
             # Segments of different rounds of compaction could hold a record without its tombstone.
-            if at < self.end or any(segment.retired for segment in segments):
+            is_whole = at >= end and not any(segment.retired for segment in segments)
+        finally:
+            if not is_whole:
                 self._schedule_deletion([self.key(piece) for piece in new])
+        return new if is_whole else None
+
+    def has_local_copy(self, offset: int) -> bool:
+        """Whether the local log has all undeleted records from `offset` on."""
+        return max(offset, self.start, self._log_start()) >= self.log.log_start_offset
+
+    async def upload_again(self, lost: Sequence[ManifestEntry], *, compacted: bool) -> bool:
+        """Replaces adjacent pieces and pages that the bucket has lost by the records that the local log has
+        there now, so nothing that was trimmed or erased comes back. Returns False if it cannot do so now.
+
+        A `compacted` log is uploaded whole. It may have dropped a tombstone whose record an older piece has.
+        """
+        await self.log.wait_to_open()
+        async with self.store.uploading, self._lock_for_change():
+            self._check_continues_remote()
+            for span in lost:
+                if not await self.has_entry(span):
+                    return False
+            base, end = (0, self.end) if compacted else (lost[0].base_offset, lost[-1].end_offset)
+            start = max(base, self.start, self._log_start())
+            if start >= end:
+                await self._advance_start(end)
+                return True
+            if not self.has_local_copy(start) or uploadable_end(self.log) < end:
                 return False
-            await self._replace(0, self.end, new)
+            if (new := await self._upload_range(start, end, or_empty=True)) is None:
+                return False
+            if start > base:
+                await self._replace(0, end, new, start=start, epochs=self._epochs(start, self.end))
+            else:
+                await self._replace(base, end, new)
+        self.reader.forget(base, end)
         return True
 
     async def reseal(

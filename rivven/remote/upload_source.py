@@ -59,11 +59,14 @@ def uploadable_end(log: PartitionLog) -> int:
     return min(high_watermark, log.stable_end(high_watermark), log.durable_end)
 
 
-async def read_next_piece(log: PartitionLog, start: int, bound: int, limit: int) -> PendingPiece | None:
+async def read_next_piece(
+    log: PartitionLog, start: int, bound: int, limit: int, *, or_empty: bool = False
+) -> PendingPiece | None:
     """Reads the batches for the next upload: at most `limit` bytes of one segment, from offset `start` to at
     most `bound`.
 
-    Returns None if no batch ends below `bound`, or the segment was deleted. Raises KAFKA_STORAGE_ERROR.
+    Returns None if the segment was deleted, or no batch ends below `bound`. With `or_empty`, the latter gives
+    a piece without batches that reaches `bound`. Raises KAFKA_STORAGE_ERROR.
     """
     # Read the aborted transactions before the records, because their index is deleted after the records.
     entries = await log.reader.aborted_entries(start, min(bound, _segment_at(log, start)[1]))
@@ -89,12 +92,12 @@ async def read_next_piece(log: PartitionLog, start: int, bound: int, limit: int)
         if not isinstance(error, OSError):
             log.take_offline(f"{segment.data.path}, {error}")
         raise StorageFailed(f"{segment.data.path} cannot be read: {error}") from error
-    if segment.retired or not (blocks or ends_segment):
+    if segment.retired or not (blocks or ends_segment or or_empty):
         return None
     if segment is not log.usable().active:
         context.index_memory.touch(segment)
     # A segment's last piece also covers the offsets that compaction has removed from its end.
-    end = bound if ends_segment else blocks[-1].end_offset
+    end = bound if ends_segment or not blocks else blocks[-1].end_offset
     if segment.wrong_timestamps:
         blocks = tuple(block._replace(max_timestamp=segment.max_timestamp) for block in blocks)
     aborted = tuple(overlapping_aborts(decode_entries(entries), start, end))

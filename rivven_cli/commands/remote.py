@@ -68,7 +68,7 @@ def remote() -> None:
 @output_option
 @pass_session
 def status(session: CliSession, path: Path | None, output: str) -> None:
-    """Show how old the backup is, and which KEKs a restore needs."""
+    """Show how old the backup is, whether it is damaged, and which KEKs a restore needs."""
     if path is None:
         from rivven_client.admin.remote_storage import ANSWER_SECONDS
 
@@ -85,6 +85,12 @@ def status(session: CliSession, path: Path | None, output: str) -> None:
         show_one(output, found)
     if problem := found.get("problem"):
         raise CommandFailed(f"the bucket cannot be read: {problem}", "check storage.remote", Exit.STORAGE)
+    if count := found.get("damaged_objects"):
+        warn(f"a restore would fail: {count} objects of the backup are missing or altered")
+    if excluded := found.get("excluded_topics"):
+        warn(
+            f"the backup lacks the new records of topics with remote.log.copy.disable: {', '.join(excluded)}"
+        )
     if _has_fault(found, "foreign_prefix"):
         warn("the prefix is another cluster's, and so is any backup that is shown here")
     if _has_fault(found, "superseded"):
@@ -98,6 +104,10 @@ def _has_fault(found: dict[str, Any], reason: str) -> bool:
 def _show_status(found: dict[str, Any]) -> None:
     age = found["age_seconds"]
     lacking = "not complete yet" if found["key_stores"] or found.get("backup") else "none"
+    if found.get("damaged_objects"):
+        lacking = "damaged"
+    elif found.get("uploaded_ms") and not found.get("checked_ms"):
+        lacking = "not checked yet"
     if _has_fault(found, "superseded") or _has_fault(found, "foreign_prefix"):
         lacking = "none of this node"
     facts = {
@@ -105,6 +115,7 @@ def _show_status(found: dict[str, Any]) -> None:
         "generation": found["generation"],
         "backup": "unknown" if found.get("problem") else lacking if age is None else f"{age:.0f} s old",
         "complete_until": _time(found["complete_ms"]),
+        "checked": _time(found.get("checked_ms")),
         "keks": found["keks"],
     }
     if found.get("saved_keks"):
@@ -122,6 +133,9 @@ def _show_status(found: dict[str, Any]) -> None:
             for row in stores
         ]
         show_rows("table", times, ("node", "generation", "heartbeat", "stopped", "complete_until", "keks"))
+    if damage := found.get("damage"):
+        click.echo()
+        show_rows("table", damage, ("problem", "key", "topic"))
     if faults := found.get("faults"):
         click.echo()
         show_rows("table", faults, ("reason", "subject", "message"))

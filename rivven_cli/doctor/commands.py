@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 import click
 
 from rivven_cli.doctor.audit_trail import space_findings, trail_findings
+from rivven_cli.doctor.backup import backup_findings
 from rivven_cli.doctor.disk import disk_findings
 from rivven_cli.doctor.expiries import expiry_findings
 from rivven_cli.doctor.findings import FAILED, SKIPPED, WARNING, CheckFinding, CheckReport
@@ -66,7 +67,7 @@ def doctor(session: CliSession, topic: str | None, output: str) -> int:
 
     For an administrator it also shows each node's sync latency, reports when a disk is the bottleneck, and
     searches the audit trail for valid tokens. Each node also checks whether it would start again, and whether
-    it runs the configuration in its file.
+    it runs the configuration in its file. With a backup in a bucket, it says whether a restore would succeed.
     """
     connection = session.connection
     ids, profile = session.client_ids(), connection.profile
@@ -90,6 +91,7 @@ def doctor(session: CliSession, topic: str | None, output: str) -> int:
             disk_findings(session, nodes),
             space_findings(session, nodes),
             trail_findings(session, nodes),
+            backup_findings(session),
             restart_findings(session),
         ):
             report.add(finding)

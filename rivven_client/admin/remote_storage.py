@@ -27,7 +27,7 @@ class RemoteCalls(Calls):
     @reads
     def remote_status(self) -> Item:
         """Returns the state of the backup in object storage: its `age_seconds`, the key encryption keys
-        (`keks`) that a restore needs, and the node's `faults`."""
+        (`keks`) that a restore needs, the `damage` that would fail it, and the node's `faults`."""
         return dict(rest.remote_status(self._long_timeout_api()))
 
     @reads

@@ -21,12 +21,18 @@ from rivven.log.remote_start import RemoteStart
 from rivven.log.retention import delete_expired, delete_records_before
 
 if TYPE_CHECKING:
+    from rivven.config.topic_settings import TopicConfig
     from rivven.log.partition_log import PartitionLog
     from rivven.remote.remote_log import RemoteLog
 
 HEAD_SECONDS = 10.0
 """How long DeleteRecords waits for the bucket."""
 POLL_SECONDS = 0.05
+
+
+def uploads_records(config: TopicConfig) -> bool:
+    """Whether a topic uploads its records, which remote.log.copy.disable turns off for a tiered one."""
+    return not (config.remote_storage_enable and config.remote_log_copy_disable)
 
 
 class TieredPartition(Protocol):
@@ -52,6 +58,7 @@ class RemotePart:
         "checked_epoch",
         "era",
         "has_bucket",
+        "highest_end",
         "log",
         "retention_due",
         "writer",
@@ -76,6 +83,8 @@ class RemotePart:
         """
         self.retention_due = False
         """Set by each retention pass, so that the leader applies retention to the remote log too."""
+        self.highest_end = 0
+        """The highest remote end that earlier leaders have had. A manifest that ends below it was lost."""
         self._told_end = 0
         self.reload()
 
@@ -128,10 +137,13 @@ class RemotePart:
         It is 0 while the partition's manifest is missing or belongs to another log, because a segment may
         then be the last copy.
         """
-        if self.writer is not None and self.writer.store.faults.open:
+        if self.writer is None:
+            return self.end
+        end = min(self.end, self.writer.kept_from)
+        if self.writer.store.faults.open:
             lost = self.writer.first_missing_offset(self._partition.log.log_start_offset)
-            return self.end if lost is None else min(lost, self.end)
-        return self.end
+            return end if lost is None else min(lost, end)
+        return end
 
     @property
     def waiting_bytes(self) -> int:
@@ -143,6 +155,7 @@ class RemotePart:
 
     def learn_end(self, end: int) -> None:
         self._told_end = end
+        self.highest_end = max(self.highest_end, end)
 
     def lacks(self, start: int) -> bool:
         """Whether the leader's log `start` lies in tiered records that this follower does not know of.
@@ -156,6 +169,7 @@ class RemotePart:
 
     def drop_remote_log(self) -> None:
         """Drops the remote log when the leadership ends, and remembers the trusted end offset."""
+        self.highest_end = max(self.highest_end, self.end)
         self._told_end = self.trusted_end
         self.log = self.writer = None
 

@@ -53,6 +53,7 @@ def start_remote(
 
     node_id, membership = s.config.node.id, s.membership
     tiering = Tiering(s.replicas, store, node_id, partial(register_folder, s.metadata), s.tasks)
+    tiering.awaits_check = s.replicas.backs_up
     _set_up_keys(s, store, tiering)
 
     def may_delete_folders() -> bool:

@@ -32,7 +32,7 @@ from uuid import UUID
 
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
-from rivven.cluster.tiering.remote_log_view import RemotePart
+from rivven.cluster.tiering.remote_log_view import RemotePart, uploads_records
 from rivven.cluster.tiering.replica_bootstrap import snapshot_saver
 from rivven.config.settings import LONG_MAX
 from rivven.core.tasks import Tasks
@@ -132,6 +132,10 @@ class Tiering:
         self.keys_of: Callable[[Partition], PieceKeys] = lambda _partition: NoKeys()
         self.flush_ms: int | None = None
         """With a backup: the interval at which partly filled pieces are uploaded."""
+        self.awaits_check = False
+        """Whether a new leader lets no further local segment go until the backup's check has seen its
+        manifest. That check ends the wait, with `RemoteLog.kept_from`.
+        """
         self._stop_at = -math.inf
         """The monotonic time at which the shutdown last asked for a flush, or minus infinity before the
         shutdown.
@@ -186,6 +190,8 @@ class Tiering:
         if led is None and part is not None and self._is_elected(partition):
             keys, epoch = self.keys_of(partition), partition.leader_epoch
             remote = RemoteLog(self._store, partition.log, epoch, lambda: part.saved_start, keys, part.era)
+            if self.awaits_check:
+                remote.kept_from = part.end
             led = self.led[partition] = LedPart(partition, part, remote)
         if (
             led is not None
@@ -306,6 +312,7 @@ class Tiering:
             compacted_end = await run_on_worker(context.threads, context.readers, load)
             self._check_current(led)
             led.compacted_end = compacted_end if compacted_end > remote.end else 0
+        part.highest_end = min(part.highest_end, partition.log_end_offset)  # After an unclean election.
         part.log, part.checked_epoch = remote, remote.epoch
         partition.log.notify_progress()
         if self._replicas.review is not None:
@@ -383,12 +390,13 @@ class Tiering:
             await remote.replace_from_log()
         with suppress(BucketError):  # Already reported. Uploads do not need the permission to delete.
             await remote.delete_unlisted()
+            # Without the check of a backup, nothing else finds what an idle partition has lost.
+            if self.flush_ms is None and remote.is_sweep_due():
+                await remote.sweep()
 
 
 def _is_upload_enabled(led: LedPart) -> bool:
-    """Whether the partition uploads records, which remote.log.copy.disable turns off for a tiered topic."""
-    config = led.remote.log.config
-    return not (config.remote_storage_enable and config.remote_log_copy_disable)
+    return uploads_records(led.remote.log.config)
 
 
 def _is_bucket_behind(led: LedPart) -> bool:

@@ -58,4 +58,4 @@ class TieredStorageFeature:
             raise BucketNotConfigured("this node has no storage.remote")
         from rivven.features.tiered_storage.backup.runtime import build_inspection
 
-        return build_inspection(self._s, *self._remote, self.secret)
+        return build_inspection(self._s, *self._remote, self.secret, self._backup)

@@ -437,6 +437,7 @@ def test_remote_verify_spans_many_responses_and_unknown_objects_hide_no_damage(s
         wait_for_backup(node)
     with admin_of(node) as admin:
         whole = admin.verify_remote("orders")
+    node.change(**backed_up(remote | {"backup_interval": 600}))  # No regular check mends the damage first.
     hurried(node, "rivven.features.tiered_storage.backup.status_and_verify", "VERIFY_SECONDS")
     assert api_of(node).post(path("remote", "verify"), {"topic": "orders"})["next"]
     with admin_of(node) as admin:

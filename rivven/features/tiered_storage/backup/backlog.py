@@ -6,10 +6,17 @@ Producers set record timestamps, so the age is measured by watching each partiti
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from rivven.cluster.tiering.remote_log_view import uploads_records
+
+if TYPE_CHECKING:
+    from rivven.cluster.partition import Partition
+    from rivven.cluster.tiering.remote_log_view import RemotePart
 
 STEPS_MAX: Final = 64
 """The most (offset, time) samples kept per partition. Later records get the time of the last sample."""
+_UNKNOWN: Final = -1
 
 
 class UploadProgress(NamedTuple):
@@ -19,6 +26,27 @@ class UploadProgress(NamedTuple):
     uploaded: int
     in_sync: bool
     """Whether this replica is in the ISR, and so leads or may be elected at any moment."""
+    excluded: bool = False
+    """Whether the topic's uploads are turned off. The status names such a topic, and it has no part in the
+    age.
+    """
+    new_manifest: bool = False
+    """Whether the manifest was begun anew, so that the backup's earlier age says nothing about it."""
+    lost: bool = False
+    """Whether the bucket lacks records that it once had, of whatever age."""
+
+
+def upload_progress(partition: Partition, part: RemotePart, *, in_sync: bool) -> UploadProgress:
+    log = part.log
+    return UploadProgress(
+        partition.log.key,
+        partition.high_watermark,
+        part.end,
+        in_sync,
+        excluded=not uploads_records(partition.log.config),
+        new_manifest=log is not None and log.found_no_head,
+        lost=log is not None and log.taken and log.end < part.highest_end,
+    )
 
 
 class UploadBacklog:
@@ -31,11 +59,11 @@ class UploadBacklog:
 
     def sample(self, partitions: Iterable[UploadProgress], now_ms: int, earlier_ms: int) -> int:
         """Samples the partitions' upload progress. Returns the time up to which all records of this node's
-        in-sync replicas are in the bucket. `earlier_ms` is the time assumed for records that already existed
-        at the first call.
+        in-sync replicas are in the bucket, or 0 if there is none. `earlier_ms` is the time assumed for
+        records that already existed at the first call.
         """
         waiting, complete_ms = {}, now_ms
-        for partition, end, uploaded, in_sync in partitions:
+        for partition, end, uploaded, in_sync, excluded, new_manifest, lost in partitions:
             if end <= uploaded:
                 continue
             steps = [step for step in self._waiting.get(partition, ()) if step[0] > uploaded]
@@ -43,8 +71,10 @@ class UploadBacklog:
                 steps[-1] = end, steps[-1][1]
             elif not steps or end > steps[-1][0]:
                 steps.append((end, self._sampled_ms))
+            if lost or (not steps[0][1] and (excluded or new_manifest)):
+                steps[0] = steps[0][0], _UNKNOWN
             waiting[partition] = steps
-            if in_sync:
-                complete_ms = min(complete_ms, steps[0][1] or earlier_ms)
+            if in_sync and not excluded:
+                complete_ms = min(complete_ms, max(0, steps[0][1] or earlier_ms))
         self._waiting, self._sampled_ms = waiting, now_ms
         return complete_ms

@@ -1,4 +1,4 @@
-"""Read-only checks of the bucket's contents: for `rivven remote status`, `verify`, and before a restore.
+"""Read-only checks of the bucket's contents: for the regular check, `rivven remote`, and a restore.
 
 A *finding* is an object that is missing, altered, or unknown to the cluster. A cluster may be writing during
 the check, so the order of reads matters: see `find_unknown_objects` and `load_manifest`. For the same reason,
@@ -12,12 +12,18 @@ import re
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final, Literal, NamedTuple, TypeVar
+from uuid import UUID
 
 from rivven.cluster.metadata.bucket_folders import RemoteFolders
+from rivven.cluster.metadata.bucket_key_holders import RemoteKeyState
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.topic_state import Topic
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.features.tiered_storage.backup import object_format
-from rivven.features.tiered_storage.backup.object_format import Contents
+from rivven.features.tiered_storage.backup.object_format import CheckResult, Contents
+from rivven.features.tiered_storage.backup.verdict import verdict_of
+from rivven.keys.topic_keyring import TopicKey
+from rivven.remote import sealing
 from rivven.remote.bucket import Altered, Bucket, Missing
 from rivven.remote.faults import BucketFaults
 from rivven.remote.manifest import HEAD_NAME, ManifestEntry, Piece, entries_ending_after, topic_folder
@@ -28,6 +34,7 @@ PARTITIONS_AT_ONCE: Final = 16
 _SPAN: Final = re.compile(r"[0-9]{20}-[0-9]{1,10}-[0-9a-f]{16}(\.page)?")
 
 T = TypeVar("T")
+KeyOf = Callable[[UUID, bytes], TopicKey | None]
 
 
 class ObjectFinding(NamedTuple):
@@ -44,11 +51,37 @@ class Unreported(BucketFaults):
         return
 
 
-async def read_backup_status(bucket: Bucket, now_ms: Callable[[], int]) -> dict[str, Any]:
-    """Returns the backup's status from its plaintext labels, which needs no key. Raises BucketError."""
+class HeldKeys(sealing.NoKeys):
+    """Verifies manifest signatures with local keys only: a node must not fetch other topics' keys."""
+
+    def __init__(self, key_of: KeyOf, topic_id: UUID, partition: int, state: RemoteKeyState | None) -> None:
+        self._key_of = key_of
+        self._topic_partition = topic_id, partition
+        self._state = state
+        self.unchecked = False
+
+    async def verify(self, stored: bytes) -> bytes:
+        if (signer := sealing.signer_of(stored)) is None:
+            if self._state is not None and not self._state.plain:
+                raise Altered("the manifest of an encrypted topic has no signature")
+        elif (key := self._key_of(self._topic_partition[0], signer)) is not None:
+            return sealing.verify_head(stored, *self._topic_partition, key.tag)
+        elif self._state is None or signer.hex() not in self._state.holders:
+            raise Altered("the manifest is signed with a key that the topic does not have")
+        self.unchecked = signer is not None
+        return sealing.strip_signature(stored)
+
+
+async def read_backup_status(
+    bucket: Bucket, now_ms: Callable[[], int], own: Callable[[], CheckResult] | None = None
+) -> dict[str, Any]:
+    """Returns the backup's status from its plaintext labels, which needs no key. `own` returns what the
+    answering node has found, which its heartbeat may lack yet. Raises BucketError.
+    """
     owner, _ = await read_owner(bucket)
     contents = await object_format.read_contents(bucket)
-    snapshot, complete_ms = contents.snapshot, contents.complete_ms
+    snapshot, verdict = contents.snapshot, verdict_of(contents, own() if own else None)
+    complete_ms = contents.complete_ms if verdict.is_good else 0
     beats = {(beat.generation, beat.node): beat for beat in contents.heartbeats.values()}
     stores = []
     for label in sorted(contents.stores.values(), key=lambda each: (each.node, each.generation, each.member)):
@@ -69,6 +102,11 @@ async def read_backup_status(bucket: Bucket, now_ms: Callable[[], int]) -> dict[
         "metadata_ms": snapshot and snapshot.taken_ms,
         "complete_ms": complete_ms or None,
         "age_seconds": max(0, now_ms() - complete_ms) / 1000 if complete_ms else None,
+        "uploaded_ms": contents.complete_ms or None,
+        "checked_ms": verdict.checked_ms or None,
+        "damaged_objects": verdict.damaged,
+        "damage": [{"problem": each.problem, "key": each.key, "topic": ""} for each in verdict.damage],
+        "excluded_topics": list(verdict.excluded),
         "keks": sorted({kek for label in contents.stores.values() for kek in label.keks}),
         "saved_keks": sorted({kek for label in contents.stores.values() for kek in label.saved_keks}),
         "key_stores": stores,
@@ -107,19 +145,27 @@ class BucketCheck:
         reported as a loss.
         """
         self.findings: list[ObjectFinding] = []
+        self.lost: list[ManifestEntry] = []
+        """The pages and pieces among the findings."""
         self.objects = self.bytes = self.unlisted = 0
         """The counts of checked objects and of their bytes. `unlisted` counts the objects that no manifest
         names: running or failed uploads, and objects that wait for deletion.
         """
 
     @contextmanager
-    def _errors_as_findings(self, key: str, topic: str = "") -> Iterator[None]:
+    def _errors_as_findings(
+        self, key: str, topic: str = "", span: ManifestEntry | None = None
+    ) -> Iterator[None]:
         try:
             yield
         except Missing:
             self.findings.append(ObjectFinding("missing", key, topic, "it is not in the bucket"))
         except Altered as error:
             self.findings.append(ObjectFinding("altered", key, topic, error.message))
+        else:
+            return
+        if span is not None:
+            self.lost.append(span)
 
     def _report_unknown(self, keys: Iterable[str], topic: str, detail: str) -> None:
         self.findings += (ObjectFinding("unknown", key, topic, detail) for key in keys)
@@ -202,16 +248,16 @@ class BucketCheck:
         spans: list[ManifestEntry] = [*archive.head.pages, *archive.head.pieces]
         listed: list[Piece] = []
         for span in spans:
-            with self._errors_as_findings(archive.key(span), topic):
+            with self._errors_as_findings(archive.key(span), topic, span):
                 listed += await archive.entries(span)
         if not offset:
             others = sizes.keys() - {archive.folder + HEAD_NAME, *map(archive.key, (*spans, *listed))}
             strange = {key for key in others if not _SPAN.fullmatch(key.removeprefix(archive.folder))}
             self._report_unknown(sorted(strange), topic, "no manifest lists it")
             self.unlisted += len(others - strange)
-        for piece in entries_ending_after(listed, max(offset, archive.start)):
+        async for piece in iterate_with_pauses(entries_ending_after(listed, max(offset, archive.start))):
             key, size = archive.key(piece), piece.size + piece.footer_size
-            with self._errors_as_findings(key, topic):
+            with self._errors_as_findings(key, topic, piece):
                 if sizes.get(key, size) != size:
                     raise Altered(f"the object has {sizes[key]} bytes instead of {size}")
                 await check(piece)

@@ -13,7 +13,7 @@ import re
 import zlib
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, Literal, NamedTuple, TypeVar
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -86,6 +86,25 @@ class StoreLabel(Label, frozen=True, kw_only=True):
     """The metadata key, for each of those that has the default name."""
 
 
+class Damage(Struct, frozen=True):
+    """An object because of which a restore would fail."""
+
+    problem: Literal["missing", "altered"]
+    key: str
+
+
+class CheckResult(Struct, frozen=True):
+    """What a node's regular check has found. Labels are not encrypted, so it has no topic's name."""
+
+    checked_ms: int
+    """The time since which the node has checked all its objects, or 0 while some are in doubt."""
+    damaged: int = 0
+    damage: tuple[Damage, ...] = ()
+    """The first of the `damaged` objects."""
+    excluded: tuple[str, ...] = ()
+    """The first ids of topics that upload no records."""
+
+
 class WriterHeartbeat(Label, frozen=True, kw_only=True):
     period_ms: int
     complete_ms: int
@@ -97,6 +116,8 @@ class WriterHeartbeat(Label, frozen=True, kw_only=True):
     """Whether the node has since run with the backup off. It may still tier here, without a heartbeat."""
     skew_ms: int | None = None
     """How far this node's dates are ahead of the cluster's agreed time. 0.6.0 does not write it."""
+    check: CheckResult | None = None
+    """What the node's regular check has found. None from a version without that check."""
 
 
 L = TypeVar("L", bound=Label)

@@ -35,6 +35,14 @@ class RemoteFault(BaseModel):
     message: str
 
 
+class DamagedObject(BaseModel):
+    """An object because of which a restore would fail."""
+
+    problem: Literal["missing", "altered"]
+    key: str = Field(description="Its name below the prefix.")
+    topic: str = Field(description="Empty for the metadata, a key store or a heartbeat.")
+
+
 class RemoteStatus(BaseModel):
     """The status of the backup in the bucket, and of remote storage on the answering node."""
 
@@ -43,7 +51,22 @@ class RemoteStatus(BaseModel):
     cluster_id: str | None = Field(default=None, description="The cluster that owns the prefix.")
     generation: int | None = Field(default=None, description="It rises with each restore.")
     complete_ms: int | None = Field(default=None, description="A restore would have all up to this time.")
-    age_seconds: float | None = Field(default=None, description="Null while there is no complete backup.")
+    age_seconds: float | None = Field(
+        default=None,
+        description="Null, like `complete_ms`, unless the backup is complete, checked and whole.",
+    )
+    uploaded_ms: int | None = Field(
+        default=None, description="All up to this time was uploaded, whatever became of it."
+    )
+    checked_ms: int | None = Field(
+        default=None, description="Every partition was checked against the bucket since this time."
+    )
+    interval_seconds: float | None = Field(default=None, description="storage.remote.backup_interval.")
+    damaged_objects: int = Field(default=0, description="A restore would fail unless this is 0.")
+    damage: list[DamagedObject] = Field(default=[], description="Up to 20 of those objects for each node.")
+    excluded_topics: list[str] = Field(
+        default=[], description="Those with remote.log.copy.disable. The times do not hold for them."
+    )
     metadata_ms: int | None = Field(default=None, description="When the metadata was last uploaded.")
     keks: list[str] = Field(default=[], description="With these KEKs, a restore opens everything.")
     saved_keks: list[str] = Field(default=[], description="KEKs from before a restore that still open it.")

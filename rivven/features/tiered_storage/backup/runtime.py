@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from contextlib import suppress
+from functools import partial
 from uuid import UUID
 
 from rivven.app.services import Services, Stage
 from rivven.cluster.metadata.bucket_key_holders import RemoteKeys
 from rivven.features.tiered_storage.backup.envelopes import seal_envelopes
+from rivven.features.tiered_storage.backup.regular_check import RegularCheck
 from rivven.features.tiered_storage.backup.status_and_verify import RemoteInspection
 from rivven.features.tiered_storage.backup.writer import BackupWriter, StoreCopy
 from rivven.features.tiered_storage.service import Tiering
@@ -58,7 +61,16 @@ def start_backup(s: Services, remote: RemoteStore, tiering: Tiering, secret: Agr
     )
     encryption.copies.upload = writer.renew
     tiering.flush_ms = round(settings.backup_interval * 1000)
-    s.metrics.watch_backup(writer.age_seconds, lambda: settings.backup_interval)
+    check = writer.check = RegularCheck(
+        remote, s.metadata, tiering, writer, partial(_held_key, s), secret.get, settings.backup_interval
+    )
+    check.start(s.tasks)
+
+    def age_seconds() -> float:
+        result = check.result()
+        return writer.age_seconds() if result.checked_ms and not result.damaged else math.inf
+
+    s.metrics.watch_backup(age_seconds, lambda: settings.backup_interval)
     running = s.tasks.spawn(writer.run(), "backup")
 
     async def stop() -> None:
@@ -77,12 +89,15 @@ async def flush_backup(s: Services, tiering: Tiering) -> None:
             await tiering.flush_for_stop()
 
 
-def build_inspection(
-    s: Services, remote: RemoteStore, tiering: Tiering, secret: AgreedSecret
-) -> RemoteInspection:
-    def key_of(topic_id: UUID, key_id: bytes) -> TopicKey | None:
-        with suppress(KeyUnavailable):
-            return keys.remote_key(topic_id, key_id) if (keys := s.storage.topic_keys) else None
-        return None
+def _held_key(s: Services, topic_id: UUID, key_id: bytes) -> TopicKey | None:
+    with suppress(KeyUnavailable):
+        return keys.remote_key(topic_id, key_id) if (keys := s.storage.topic_keys) else None
+    return None
 
-    return RemoteInspection(remote, s.metadata, tiering, key_of, secret.get if s.replicas.backs_up else None)
+
+def build_inspection(
+    s: Services, remote: RemoteStore, tiering: Tiering, secret: AgreedSecret, writer: BackupWriter | None
+) -> RemoteInspection:
+    get_secret = secret.get if s.replicas.backs_up else None
+    check = writer.check if writer else None
+    return RemoteInspection(remote, s.metadata, tiering, partial(_held_key, s), get_secret, check)

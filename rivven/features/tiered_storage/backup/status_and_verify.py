@@ -9,18 +9,28 @@ from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from rivven.cluster.metadata.bucket_folders import RemoteFolders
-from rivven.cluster.metadata.bucket_key_holders import RemoteKeyState
 from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC
 from rivven.cluster.metadata.topic_state import Topic
+from rivven.cluster.tiering.remote_log_view import uploads_records
 from rivven.errors import UnknownTopicOrPartition
 from rivven.features.tiered_storage.backup import object_format
-from rivven.features.tiered_storage.backup.bucket_check import BucketCheck, Unreported, read_backup_status
+from rivven.features.tiered_storage.backup.bucket_check import (
+    BucketCheck,
+    HeldKeys,
+    KeyOf,
+    ObjectFinding,
+    Unreported,
+    read_backup_status,
+)
+from rivven.features.tiered_storage.backup.object_format import Contents
+from rivven.features.tiered_storage.backup.partition_check import head_fault
+from rivven.features.tiered_storage.backup.regular_check import RegularCheck
+from rivven.features.tiered_storage.backup.verdict import folder_of, topic_of, verdict_of
 from rivven.features.tiered_storage.service import Tiering
-from rivven.keys.topic_keyring import TopicKey
-from rivven.remote import sealing
-from rivven.remote.bucket import Altered, BucketError
+from rivven.remote.bucket import BucketError
+from rivven.remote.manifest import HEAD_NAME
 from rivven.remote.manifest_reader import Archive
 from rivven.remote.store import RemoteStore
 
@@ -31,8 +41,6 @@ LISTED_MAX: Final = 1_000
 """The most faults in a status, and the most findings in one `verify` response."""
 _FOUND: Final = "verifying "
 
-KeyOf = Callable[[UUID, bytes], TopicKey | None]
-
 
 class VerifiedUpTo(NamedTuple):
     """The position at which a verification continues."""
@@ -42,29 +50,10 @@ class VerifiedUpTo(NamedTuple):
     offset: int = 0
 
 
-class _HeldKeys(sealing.NoKeys):
-    """Verifies manifest signatures with local keys only: a node must not fetch other topics' keys."""
-
-    def __init__(self, key_of: KeyOf, topic_id: UUID, partition: int, state: RemoteKeyState | None) -> None:
-        self._key_of = key_of
-        self._topic_partition = topic_id, partition
-        self._state = state
-        self.unchecked = False
-
-    async def verify(self, stored: bytes) -> bytes:
-        if (signer := sealing.signer_of(stored)) is None:
-            if self._state is not None and not self._state.plain:
-                raise Altered("the manifest of an encrypted topic has no signature")
-        elif (key := self._key_of(self._topic_partition[0], signer)) is not None:
-            return sealing.verify_head(stored, *self._topic_partition, key.tag)
-        elif self._state is None or signer.hex() not in self._state.holders:
-            raise Altered("the manifest is signed with a key that the topic does not have")
-        self.unchecked = signer is not None
-        return sealing.strip_signature(stored)
-
-
 class RemoteInspection:
-    """Reports on and verifies the bucket. `secret` returns the backup's key, and is None without a backup."""
+    """Reports on and verifies the bucket. `secret` returns the backup's key. It and `regular` are None
+    without a backup.
+    """
 
     def __init__(
         self,
@@ -73,7 +62,9 @@ class RemoteInspection:
         tiering: Tiering,
         key_of: KeyOf,
         secret: Callable[[], Awaitable[bytes]] | None,
+        regular: RegularCheck | None = None,
     ) -> None:
+        self._regular = regular
         self._store = store
         self._metadata = metadata
         self._tiering = tiering
@@ -83,15 +74,23 @@ class RemoteInspection:
     async def status(self) -> dict[str, Any]:
         """Returns the status of remote storage. A bucket error is reported in `problem`, not raised."""
         found: dict[str, Any] = {"backup": self._secret is not None, "node": self._metadata.node_id}
+        own = self._regular.result if self._regular else None
         try:
-            found |= await read_backup_status(self._store.bucket, self._store.clock.now_ms)
+            found |= await read_backup_status(self._store.bucket, self._store.clock.now_ms, own)
         except BucketError as error:
             found["problem"] = error.message
         if found.get("complete_ms") and not await self._owns_backup(found["generation"]):
             # The backup is another copy's, not this node's.
             found |= {"complete_ms": None, "age_seconds": None}
+        for each in found.get("damage", ()):
+            topic = topic_of(self._metadata.image, each["key"])
+            each["topic"] = topic.name if topic else ""
+        if self._regular is not None:
+            found["interval_seconds"] = self._regular.backup_interval_s
         if self._secret is not None:
             topics = self._metadata.image.topics.values()
+            excluded = (topic for topic in topics if not uploads_records(self._metadata.topic_config(topic)))
+            found["excluded_topics"] = sorted(topic.name for topic in excluded)[:LISTED_MAX]
             found["backup_partitions"] = sum(
                 topic.partitions for topic in topics if topic.name != TRANSACTION_TOPIC
             )
@@ -128,6 +127,7 @@ class RemoteInspection:
         until, contents = clock.monotonic() + VERIFY_SECONDS, await object_format.read_contents(bucket)
         check, unchecked = BucketCheck(bucket, contents), 0
         check.heads.update(remote.folder for remote in self._tiering.logs() if remote.end)
+        bad_heads = self._known_bad_heads(contents)
         faults = self._store.faults
         if after is None and name is None:
             for subject in [] if quick else [each for each in faults.open if each.startswith(_FOUND)]:
@@ -153,7 +153,9 @@ class RemoteInspection:
             ):
                 left.popleft()
                 continue
-            offset, was_unchecked = await self._verify_partition(check, topic, position, quick, may_continue)
+            offset, was_unchecked = await self._verify_partition(
+                check, topic, position, quick, may_continue, bad_heads
+            )
             unchecked += was_unchecked and not position.offset
             position = (
                 position._replace(offset=offset)
@@ -162,9 +164,8 @@ class RemoteInspection:
             )
             if not may_continue():
                 break
-        for finding in check.findings:
-            if finding.problem != "unknown":
-                faults.report(_FOUND + finding.key, f"{finding.problem}_object", finding.detail)
+        damage = (each for each in check.findings if each.problem != "unknown")
+        self._report([each for each in damage if folder_of(each.key) not in bad_heads], ended=not left)
         check.findings.sort(key=lambda finding: finding.problem == "unknown")  # Damage survives the cut-off.
         counts = {"objects": check.objects, "bytes": check.bytes, "unlisted": check.unlisted}
         return counts | {
@@ -173,19 +174,52 @@ class RemoteInspection:
             "next": position._asdict() if left else None,
         }
 
+    def _known_bad_heads(self, contents: Contents) -> dict[str, ObjectFinding]:
+        """Returns the heads that the status lists as damaged, by folder. Only a partition's leader can tell
+        that an empty folder had a head, or that a valid head is outdated.
+        """
+        detail = "the partition's leader reports that"
+        reported = verdict_of(contents, None).damage if self._regular else ()
+        found = {
+            folder_of(each.key): ObjectFinding(each.problem, each.key, "", detail)
+            for each in reported
+            if each.key.endswith(f"/{HEAD_NAME}")
+        }
+        for led in self._tiering.led.values():
+            found.pop(led.remote.folder, None)
+            if finding := head_fault(led):
+                found[led.remote.folder] = finding
+        return found
+
+    def _report(self, damage: list[ObjectFinding], *, ended: bool) -> None:
+        """Raises the alert. With a backup, the regular check does that, and repairs what it can."""
+        if self._regular is None:
+            for each in damage:
+                self._store.faults.report(_FOUND + each.key, f"{each.problem}_object", each.detail)
+            return
+        self._regular.note_damage(damage)
+        if ended:
+            self._regular.check_damage_now()
+
     @property
     def _folder_versions(self) -> dict[UUID, int]:
         return self._metadata.image.of(RemoteFolders).eras
 
     async def _verify_partition(
-        self, check: BucketCheck, topic: Topic, position: VerifiedUpTo, quick: bool, go_on: Callable[[], bool]
+        self,
+        check: BucketCheck,
+        topic: Topic,
+        position: VerifiedUpTo,
+        quick: bool,
+        go_on: Callable[[], bool],
+        bad_heads: dict[str, ObjectFinding],
     ) -> tuple[int | None, bool]:
         """Verifies a partition. Returns the resume offset, and whether its signature was not checked."""
         state, era = (
             self._metadata.image.remote_keys.get(topic.topic_id),
             self._folder_versions[topic.topic_id],
         )
-        keys = _HeldKeys(self._key_of, topic.topic_id, position.partition, state)
+        keys = HeldKeys(self._key_of, topic.topic_id, position.partition, state)
         # A separate store has no cached manifest pages or footers, so everything is read from the bucket.
         store = RemoteStore(self._store.bucket, Unreported(), self._store.clock)
         archive, offset = Archive(store, topic.topic_id, position.partition, keys, era), None
@@ -195,6 +229,9 @@ class RemoteInspection:
         if (sizes := await check.load_manifest(archive, topic.name)) is not None:
             read_piece = archive.footer if quick else archive.download
             offset = await check.verify_pieces(archive, topic.name, sizes, read_piece, position.offset, go_on)
+        bad_head = None if position.offset else bad_heads.get(archive.folder)
+        if bad_head and all(each.key != bad_head.key for each in check.findings[known:]):
+            check.findings.append(bad_head._replace(topic=topic.name))
         if self._folder_versions.get(topic.topic_id) != era:  # The folder was abandoned and is being deleted.
             del check.findings[known:]
         return offset, keys.unchecked

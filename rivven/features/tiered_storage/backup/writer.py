@@ -41,9 +41,10 @@ from rivven.cluster.replicas import Replicas
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import RivvenError, StorageFailed
 from rivven.features.tiered_storage.backup import object_format
-from rivven.features.tiered_storage.backup.backlog import UploadBacklog, UploadProgress
+from rivven.features.tiered_storage.backup.backlog import UploadBacklog, UploadProgress, upload_progress
 from rivven.features.tiered_storage.backup.envelopes import Envelopes
 from rivven.features.tiered_storage.backup.object_format import L, SnapshotLabel, StoreLabel, WriterHeartbeat
+from rivven.features.tiered_storage.backup.regular_check import RegularCheck
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.key_store_backup import topics_in
 from rivven.machine.journal_frames import payload_of
@@ -115,7 +116,18 @@ class BackupWriter:
         self._cleaned: tuple[object, float] = None, 0
         self.complete_ms = 0
         """The time up to which this node's backup is complete, or 0 while that is unknown."""
+        self.check: RegularCheck | None = None
         metadata.on_commit(self._on_commit)
+
+    @property
+    def has_uploaded(self) -> bool:
+        """Whether the bucket has had this node's key store and the metadata since the start."""
+        return self._saved_ms > 0
+
+    def upload_all_again(self) -> None:
+        """Makes the next round upload the key store and the metadata, even if they are unchanged."""
+        self._uploaded = None
+        self._changes += 1
 
     def age_seconds(self) -> float:
         return max(0, self._now_ms() - self.complete_ms) / 1000 if self.complete_ms else math.inf
@@ -186,11 +198,13 @@ class BackupWriter:
         try:
             await self._claim_bucket()
             if self._earlier_ms is None:
-                self._earlier_ms = (await object_format.read_contents(self._store.bucket)).complete_ms
+                contents = await object_format.read_contents(self._store.bucket)
+                self._earlier_ms = contents.complete_ms
+                if self.check is not None:
+                    self.check.resume(contents)
             if (now := self._store.clock.monotonic()) - self._renewed_at >= RENEWAL_SECONDS:
                 self._renewed_at = now
-                self._uploaded = None
-                self._changes += 1
+                self.upload_all_again()
             await self.upload(with_metadata=True, stopping=stopped)
             if self._saved_changes == self._changes:
                 self._saved_ms = began_ms
@@ -220,7 +234,7 @@ class BackupWriter:
                 yield UploadProgress(remote, remote.saved_start, remote.log.start, True)
             if partition.high_watermark > remote.start:
                 in_sync = partition.row is None or self._metadata.node_id in partition.row.synced
-                yield UploadProgress(partition.log.key, partition.high_watermark, remote.end, in_sync)
+                yield upload_progress(partition, remote, in_sync=in_sync)
 
     async def renew(self) -> None:
         """Returns once the bucket has the current key store. Raises RivvenError."""
@@ -254,7 +268,7 @@ class BackupWriter:
     async def _upload_store(self, secret: bytes) -> None:
         heads: dict[str, list[int]] = {}
         for partition in self._replicas:
-            if (remote := partition.remote) is not None and remote.end:
+            if (remote := partition.remote) is not None and (remote.end or remote.noted):
                 heads.setdefault(topic_folder(partition.topic_id, remote.era), []).append(partition.index)
         version, fields = (self._version(), heads), self._label_fields()
         if version == self._uploaded:
@@ -365,6 +379,8 @@ class BackupWriter:
             try:
                 return await object_format.read_label(self._store.bucket, key, kind)
             except Missing:
+                if self.check is not None:
+                    self.check.note_loss(key)
                 return None, None
             except Altered:
                 return None, (await self._store.bucket.get(key, 0, 1)).etag
@@ -379,6 +395,7 @@ class BackupWriter:
             awaited=tuple(sorted(image.nodes.alive.union(*(row.synced for row in rows)))),
             stopped=stopped,
             skew_ms=self._skew_ms(),
+            check=self.check.result() if self.check else None,
         )
         await self._store.put(object_format.heartbeat_key(self._generation, beat.node), [json.encode(beat)])
 
