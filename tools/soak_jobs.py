@@ -95,6 +95,7 @@ SERIES = [
     ("simulation/replication/test_random_nodes.py", f"{CLUSTER} log workers", 100, 1_000),
     ("simulation/replication/test_rules.py", CLUSTER, 10_000, 100_000),
     ("simulation/rights/test_revoking_unused.py", ACCESS_REPORT, 300, 6_000),
+    ("simulation/tiering/test_lost_objects.py", f"{CLUSTER} remote", 40, 1_000),
     ("simulation/tiering/test_operator_simulation.py", f"{CLUSTER} remote", 40, 1_000),
     ("simulation/tiering/test_tiering_simulation.py", f"{CLUSTER} log remote", 30, 1_000),
     ("simulation/transactions/test_transactions_simulation.py", TRANSACTIONS, 345, 1_000),

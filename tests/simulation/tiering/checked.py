@@ -79,6 +79,9 @@ class CheckedWorld(TieredWorld):
         folder = self.folder(name=name)
         return [folder + piece.name for piece in self.objects.pieces[folder]]
 
+    def store_key(self, node):
+        return object_format.store_key(0, self.image.nodes.by_id[node].member)
+
     def refuse_uploads(self):
         """Returns the function that lets pieces through again."""
         put, flowing = self.bucket.put, asyncio.Event()

@@ -54,13 +54,18 @@ def test_idle_cluster_uploads_each_kind_of_lost_or_altered_object_again():
             world.objects[f"{world.folder()}head"],
         )
         world.lose(folder + world.head().pages[0].name, pieces[-1], "backup/0/metadata")
-        world.spoil("backup/0/keys-2", -40)
+        world.spoil(world.store_key(2), -40)
         await world.assert_restorable()
         assert world.head().start == 1
         assert not (await world.up[1].inspection.verify(None, None, quick=False))["findings"]
 
         dict.__setitem__(world.objects, f"{folder}head", older_head)
         world.spoil(world.piece_keys_of()[0], 100)
+        await world.assert_restorable()
+        await world.fill(9)
+        world.spoil(footer := world.piece_keys_of()[-3], -9)
+        assert await world.refusals() == [footer]
+        await world.until(lambda: footer not in world.piece_keys_of(), 8 * INTERVAL_SECONDS)
         await world.assert_restorable()
         assert not [fault for process in world.up.values() for fault in process.store.faults.open]
 
@@ -175,7 +180,7 @@ def test_verify_names_a_lost_head_that_only_the_leader_misses():
         await world.fill(4)
         await world.until(lambda: world.leader().local_start_offset == 3)
         await world.stop(1)
-        world.lose(*objects_in(world, world.folder()), "backup/0/keys-1")
+        world.lose(*objects_in(world, world.folder()), world.store_key(1))
         await world.start(1)
         head = f"{world.folder()}head"
         assert await world.damaged(1) == await world.damaged(3) == [("missing", head, "t")]
@@ -273,11 +278,12 @@ def test_manual_states_the_requests_that_the_check_makes():
             setattr(bucket, name, counted(name, getattr(bucket, name)))
         await asyncio.sleep(2 * INTERVAL_SECONDS)
         folders = [world.folder(name=name).partition("/")[0] for name in ("t", "paged")]
+        paged_reads = calls.pop(("get", folders[1])) / 2 - len(world.head(name="paged").pages)
+        assert 2 < paged_reads <= of_a_partition - 1, "a turn through the pieces may end early"
         assert {call: count / 2 for call, count in calls.items()} == {
             ("list", folders[0]): 1,
             ("get", folders[0]): of_a_partition - 1,
             ("list", folders[1]): 1,
-            ("get", folders[1]): of_a_partition - 1 + len(world.head(name="paged").pages),
             # With such a short interval, there is one look in each.
             ("list", "backup"): nodes * 2,
             ("get", "backup"): nodes * (of_a_look + of_the_rest - 2),
