@@ -25,6 +25,7 @@ from tests.features.tiered_storage.backups import (
 )
 from tests.features.tiered_storage.tiered import QUICK, TIERED, consume, delete_records, produce, segments
 from tests.shipped.broker import ShippedBroker
+from tests.shipped.cluster import ShippedCluster
 from tests.shipped.erasures import NO_WAIT, let_erase
 from tests.shipped.tenants import admin_of, api_of
 
@@ -134,3 +135,29 @@ def test_backup_goes_on_after_a_start_with_a_mistyped_prefix(seaweed, remote, tm
         node.stop()
         come_back(node, tmp_path)
         assert consume(node.connection(), "orders") == {0: list(enumerate(ORDERS * 2))}
+
+
+@pytest.mark.nightly
+@pytest.mark.cluster
+def test_cluster_fills_its_emptied_bucket_again(seaweed, remote, tmp_path):
+    with ShippedCluster(tmp_path, settings=FEW_PARTITIONS, extra=backed_up(remote)) as cluster:
+        cluster.create_topic(name="orders", replicas=[[1, 2, 3], [2, 3, 1], [3, 1, 2]])
+        for index in range(3):
+            produce(cluster.connection(), "orders", ORDERS, index)
+        wait_for_backup(cluster[1])
+        nodes = list(cluster.nodes.values())
+        for key in seaweed.keys(remote["prefix"]):
+            seaweed.delete(key)
+        for index, node in enumerate(nodes):
+            node.until(
+                lambda index=index: any(f"backup of orders-{index}" in each.logged() for each in nodes)
+            )
+        for node in nodes:
+            assert wait_for_backup(node)["damage"] == []
+        for node in nodes:
+            node.kill()
+        keyrings = [lose_disks(node, tmp_path / f"keyring-{number}") for number, node in enumerate(nodes)]
+        done = restore(cluster[1], "--force", *(word for each in keyrings for word in ("--keyring", each)))
+        assert done.returncode == 0, done.stderr
+        cluster.start(1)
+        assert list(consume(cluster.connection(), "orders", range(3)).values()) == [[*enumerate(ORDERS)]] * 3
