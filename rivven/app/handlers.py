@@ -49,12 +49,13 @@ from rivven.app.share_groups import share_handler
 from rivven.app.streams_groups import streams_handler
 from rivven.audit.events import FAILURE, INTENT, SUCCESS
 from rivven.audit.trail import AuditTrail
+from rivven.cluster.metadata.mirrors.bridges import Bridges
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.peer_interfaces import Call
 from rivven.cluster.replicas import Replicas
 from rivven.core.tasks import Tasks
-from rivven.errors import ErrorCode, RivvenError
+from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
 from rivven.identity.authentication_setup import load_mechanisms
 from rivven.identity.token_service import TokenService
 from rivven.telemetry import Metrics
@@ -229,6 +230,9 @@ def _auto_create(
         return None
 
     async def create(name: str) -> Topic:
+        # An empty topic would take the name for good, so the client waits for the bridge's mirror.
+        if metadata.image.of(Bridges).reserves(name):
+            raise UnknownTopicOrPartition
         await trail.intent(topic_mention_event(name, INTENT))
         try:
             topic = await metadata.create_default_topic(name)

@@ -17,7 +17,11 @@ class BridgeMetrics(Registry):
             for name, doc in (
                 ("paused", "1 while the bridge is paused."),
                 ("source_up", "1 while the source of the bridge responds and the consent is valid."),
-                ("lag_records", "Offsets at the source that are not copied yet, as last measured."),
+                (
+                    "lag_records",
+                    "Offsets at the source that are not copied yet, as last measured."
+                    " It is absent instead of 0 while a topic's lag is unknown.",
+                ),
                 ("stopped_partitions", "Partitions that are stopped, or that their leaders fail to copy."),
                 ("skipped", "Topics and groups that match the bridge, but cannot follow the source."),
             )
@@ -30,7 +34,9 @@ class BridgeMetrics(Registry):
 
     def show(self, bridge: str, paused: bool, up: bool, lag: int | None, stopped: int, skipped: int) -> None:
         for gauge, value in zip(self._gauges, (paused, up, lag, stopped, skipped), strict=True):
-            if value is not None:
+            if value is None:
+                gauge.forget(bridge)
+            else:
                 gauge.labelled(bridge).set(int(value))
 
     def copied(self, bridge: str, size: int) -> None:

@@ -116,7 +116,7 @@ def list_bridges(session: CliSession, output: str) -> None:
 @output_option
 @pass_session
 def describe(session: CliSession, name: str, output: str) -> None:
-    """Show the lag of each partition of the bridge NAME, and everything that is not being copied."""
+    """Show the lag of each partition of the bridge NAME, and what a fail-over now would lose."""
     found = rest.get_bridge(session.admin, name)
     if output != "table":
         show_one(output, found)
@@ -142,8 +142,9 @@ def describe(session: CliSession, name: str, output: str) -> None:
         if rows := [{kind: key, "problem": text} for key, text in found[f"{kind}_problems"].items()]:
             click.echo()
             show_rows(output, rows, (kind, "problem"))
-    for warning in found.get("queue_warnings", ()):
-        warn(warning)
+    if found["state"] != "promoted":  # Then the note tells.
+        for warning in found.get("loss_summary", found.get("queue_warnings", ())):
+            warn(warning)
 
 
 @bridge.command("pause")
@@ -164,7 +165,10 @@ def pause(session: CliSession, name: str, output: str) -> None:
 @pass_session
 def resume(session: CliSession, name: str, accept_gaps: list[str] | None, output: str) -> None:
     """Resume the bridge NAME, and retry its stopped partitions."""
-    report_done(output, f"resumed the bridge {name}", bridges.resume(session.admin, name, accept_gaps or ()))
+    resumed = bridges.resume(session.admin, name, accept_gaps or ())
+    if resumed["note"]:
+        warn(resumed["note"])
+    report_done(output, f"resumed the bridge {name}", resumed)
 
 
 @bridge.command("export")
@@ -203,11 +207,15 @@ def promote(
 ) -> None:
     """Make the topics of the bridge NAME writable once everything is copied.
 
-    Stop the source's producers first.
+    Stop the source's producers first. The command begins with what would be lost or left behind.
     """
     effects = bridges.preview_promotion(session.admin, name, force)
-    warnings = effects["queue_warnings"]
-    notices = [*warnings, *_dead_letter_notices(effects)]
+    shown = effects["loss_summary"]
+    notices = [*shown, *_dead_letter_notices(effects)]
+    if effects["losses"] is None:
+        warn(
+            "there is no full list of what is lost or left behind before all nodes and the level are upgraded"
+        )
     for notice in notices:
         warn(notice)
     if dry_run:
@@ -226,14 +234,13 @@ def promote(
     for notice in _dead_letter_notices(found):
         if notice not in notices:  # The source has changed meanwhile.
             warn(notice)
-    note = found["note"]
-    for warning in warnings:
+    note = found["note"]  # It has all that was lost in fact. Only what is new in it is printed.
+    for warning in shown:
         note = note.replace(f"{warning}; ", "").removesuffix(warning).removesuffix("; ")
     if note:
         warn(note)
-    report_done(
-        output, f"promoted the bridge {name}: its topics take producers", found | {"queue_warnings": warnings}
-    )
+    facts = found | {"queue_warnings": effects["queue_warnings"]}
+    report_done(output, f"promoted the bridge {name}: its topics take producers", facts)
 
 
 def _dead_letter_notices(effects: dict[str, Any]) -> list[str]:
@@ -251,11 +258,9 @@ def _dead_letter_notices(effects: dict[str, Any]) -> list[str]:
 @pass_session
 def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
     """Delete the bridge NAME. Its mirrors become ordinary topics, with the records that they have."""
-    if _copies_groups(session, name):
-        warn(
-            "queues, if the bridge copies any, keep the progress that was copied last: jobs that were"
-            " finished since then run again, and dead letters wait; `promote` avoids both"
-        )
+    found = next((each for each in rest.list_bridges(session.admin) if each["name"] == name), None)
+    if found and found["state"] != "promoted":
+        _warn_of_deletion(session, found)
     if dry_run:
         rest.delete_bridge(session.admin.dry_run(), name)
         report_dry_run(
@@ -267,9 +272,15 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
     report_done(output, f"deleted the bridge {name}; its topics stay", {"name": name})
 
 
-def _copies_groups(session: CliSession, name: str) -> bool:
-    every = rest.list_bridges(session.admin)
-    return any(each["name"] == name and each["groups"] and each["state"] != "promoted" for each in every)
+def _warn_of_deletion(session: CliSession, found: dict[str, Any]) -> None:
+    """A bridge that is deleted before its promotion loses what a forced promotion does."""
+    for warning in rest.get_bridge(session.admin, found["name"]).get("loss_summary", ()):
+        warn(warning)
+    if found["groups"]:
+        warn(
+            "queues, if the bridge copies any, keep the progress that was copied last: jobs that were"
+            " finished since then run again, and dead letters wait; `promote` avoids both"
+        )
 
 
 for _command in (allow, consents, revoke):

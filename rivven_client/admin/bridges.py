@@ -56,7 +56,7 @@ def promote(
     Raises ClientFailed.
     """
     found, deadline = rest.promote_bridge(api, name, force), time.monotonic() + seconds
-    begun, effects = found["since_ms"], _queue_warnings_in(found)
+    begun, effects = found["since_ms"], _effects_in(found)
     while found["state"] in ("promoting", "closing") or found["since_ms"] < begun:  # an outdated node
         if time.monotonic() > deadline:
             reason = f"the promotion goes on: {found.get('waiting') or 'see its status'}"
@@ -72,25 +72,29 @@ def promote(
     if found["state"] != "promoted":
         reason = found["note"] or f"the bridge is {found['state']} again"
         raise ClientFailed(f"the bridge {name} is not promoted: {reason}", FailureKind.INVALID)
-    return {**found, **effects}
+    # The promoted bridge tells what was lost in fact, unless its cluster stores no such list.
+    final = {} if found.get("losses") is None else {key: found[key] for key in ("losses", "loss_summary")}
+    return {**found, **effects, **final}
 
 
 def preview_promotion(api: AdminApi, name: str, force: bool) -> Item:
-    """Returns the `queue_warnings` and `dead_letter_topics` of a promotion, and changes nothing.
+    """Returns the `losses`, `queue_warnings` and `dead_letter_topics` of a promotion, and changes nothing.
 
     Raises ClientFailed.
     """
     try:
-        return _queue_warnings_in(rest.get_promotion(api, name, query={"force": str(force).lower()}))
+        return _effects_in(rest.get_promotion(api, name, query={"force": str(force).lower()}))
     except ClientFailed as failure:
         if failure.code != FailureCode.NO_SUCH_ROUTE:
             raise
-        return _queue_warnings_in({"queue_warnings": [_OLDER_NODE]})
+        return _effects_in({"queue_warnings": [_OLDER_NODE]})
 
 
-def _queue_warnings_in(answer: Item) -> Item:
-    """Returns what an answer about a promotion says of queues. A broker before 0.6.0 says nothing."""
+def _effects_in(answer: Item) -> Item:
+    """Returns what an answer says of a promotion's effects. 0.6.0 tells only of queues, and 0.5.0 nothing."""
     return {
+        "losses": answer.get("losses"),
+        "loss_summary": answer.get("loss_summary", answer.get("queue_warnings", [])),
         "queue_warnings": answer.get("queue_warnings", []),
         "dead_letter_topics": answer.get("dead_letter_topics", {}),
     }
@@ -151,7 +155,7 @@ class BridgeCalls(Calls):
 
     @reads
     def bridge_status(self, name: str) -> Item:
-        """A bridge with its `lag`, its `partitions` and its problems."""
+        """A bridge with its `lag`, its `partitions`, its problems, and the `losses` of a fail-over now."""
         return dict(rest.get_bridge(self.api, name))
 
     @changes
@@ -174,7 +178,8 @@ class BridgeCalls(Calls):
     def promote_bridge(self, name: str, *, force: bool = False, timeout: float = PROMOTION_SECONDS) -> Item:
         """Promotes a bridge: makes its mirror topics writable once they have caught up.
 
-        The result has `queue_warnings`, and the `dead_letter_topics` that are now written with your rights.
+        The result has the `losses`, the `queue_warnings`, and the `dead_letter_topics` that are now written
+        with your rights. `bridge_status` tells the losses beforehand.
         Raises Refused while clients still write to the source cluster.
         """
         return promote(self.api, name, force, timeout)

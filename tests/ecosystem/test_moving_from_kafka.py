@@ -111,7 +111,7 @@ def test_java_group_and_transactional_producer_migrate_from_kafka_without_gap_or
     assert source.has_open_transaction("orders")
     follow(manual, source, "3. Stop the producers")
     assert re.search(
-        r"aborted here.*: \S+ of producer \d+ \(in orders-", follow(manual, source, "4. Promote")
+        r"aborted here.*: orders-\d+ \(\S+ of producer \d+", follow(manual, source, "4. Promote")
     )
     assert stored(manual.topics, "orders") == stored(source, "orders")
     assert not manual.topics.has_open_transaction("orders")

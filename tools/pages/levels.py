@@ -213,6 +213,11 @@ FEATURES: Final = (
         "and [where it was saved](../secure/audit.md#save-a-nodes-trail)",
         "`audit save` works, but the cluster goes on warning",
     ),
+    Feature(
+        "LOSSES_LEVEL",
+        "a bridge stores [what a fail-over loses](bridges.md#what-a-fail-over-loses)",
+        "a restart forgets what was last known of the source, and a promoted bridge has only its note",
+    ),
 )
 
 HEAD: Final = """\

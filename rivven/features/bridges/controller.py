@@ -3,11 +3,12 @@
 The records themselves are copied by the partitions' leaders, in `partition_mirror`. This task works in
 *rounds*: it asks the source for its topics, end offsets and groups, changes the mirrors to match, asks the
 leaders how far they have copied, and stores the groups' offsets. `queues` does the same for share groups.
+Each round also notes what a fail-over would lose, for the day when the source no longer answers.
 
 | bridge's state | what the task does                                                                       |
 |----------------|------------------------------------------------------------------------------------------|
 | following      | a round every ROUND_SECONDS                                                              |
-| paused         | the same, but it changes no topic and reads no group                                     |
+| paused         | the same, but it changes no topic and no group                                           |
 | promoting      | rapid rounds; to `closing` once all is copied, or back to `following` if that cannot be  |
 | closing        | waits until every leader has closed its partitions; then to `promoted`                   |
 
@@ -42,29 +43,45 @@ from rivven.cluster.metadata.mirrors.bridges import (
     ForMirror,
     Mirror,
     MoveBridge,
+    ReviveMirror,
     StopMirror,
+    StoredLosses,
+    StoreLosses,
 )
 from rivven.cluster.metadata.service import MetadataService
 from rivven.errors import DiskFull, RivvenError
 from rivven.features.bridges.data_rule_check import RULE_WAIT
-from rivven.features.bridges.mirror_plan import NAME_TAKEN, RETRIABLE_ERRORS, mirrored_topics, plan_topics
-from rivven.features.bridges.mirroring import MirrorReport
+from rivven.features.bridges.loss_assessment import LossAssessor, SourceState, SourceView
+from rivven.features.bridges.losses import (
+    BridgeNote,
+    Cause,
+    format_note,
+    pack_losses,
+    summarize_losses,
+    unpack_losses,
+)
+from rivven.features.bridges.mirror_lag import Reports, measure_mirrors, mirrors_by_name, total_lag
+from rivven.features.bridges.mirror_plan import (
+    NAME_TAKEN,
+    RETRIABLE_ERRORS,
+    has_reappeared,
+    mirrored_topics,
+    plan_topics,
+)
 from rivven.features.bridges.mirroring_audit import CopyAudit
-from rivven.features.bridges.node_calls import HAS_MEMBERS, NO_COORDINATOR, BridgeFindings, BridgeNodes
+from rivven.features.bridges.node_calls import (
+    HAS_MEMBERS,
+    NO_COORDINATOR,
+    BridgeFindings,
+    BridgeNodes,
+    SourceKnowledge,
+)
 from rivven.features.bridges.policy_sync import UnwelcomeSource
 from rivven.features.bridges.promotion import abbreviate_list, closing_step, group_by_problem, promotion_step
-from rivven.features.bridges.promotion_warnings import (
-    BridgeNote,
-    BridgeWarning,
-    WarningKind,
-    build_warnings,
-    format_note,
-    join_notes,
-)
 from rivven.features.bridges.schema_sync import SchemaSync
-from rivven.features.bridges.share_group_sync import QueueMover, QueuePlan
+from rivven.features.bridges.share_group_sync import QueueMover
 from rivven.features.bridges.source import SourceCluster
-from rivven.features.bridges.source_metadata import SourceGroups, Survey
+from rivven.features.bridges.source_metadata import Survey
 from rivven.protocol.messages.transactions import ListTransactionsRequest
 from rivven.telemetry.bridge_metrics import BridgeMetrics
 from rivven.text import visible
@@ -79,6 +96,17 @@ _FIRST_RECORDS_SECONDS: Final = 1.0
 _STEP_SECONDS: Final = 0.5
 _PATIENCE_SECONDS: Final = 5.0
 """How long a promotion waits for a failing source before it is refused."""
+_STORE_SECONDS: Final = 60.0
+"""The least time between two metadata records of a bridge's losses, since a source's groups come and go."""
+
+_PASSING: Final = (
+    *(Cause.GROUPS_PENDING, Cause.GROUPS_ACTIVE_AT_SOURCE, Cause.QUEUES_ACTIVE_AT_SOURCE),
+    Cause.SOURCE_PARTLY_SILENT,
+)
+"""The losses of a following bridge that are outdated within seconds, and not worth a metadata record."""
+_SKIPPED: Final = (Cause.TOPICS_ENDED, Cause.TOPICS_HIDDEN, Cause.GROUPS_HIDDEN)
+"""The losses that count as skipped, beside the topics and groups that a round has failed to copy."""
+_NOT_COPIED: Final = (Cause.GROUPS_AHEAD_HERE, Cause.GROUPS_PENDING, Cause.GROUPS_ACTIVE_HERE)
 
 
 @dataclass(frozen=True)
@@ -90,6 +118,7 @@ class BridgeParts:
     entropy: Callable[[int], bytes]
     nodes: BridgeNodes
     queues: QueueMover
+    losses: LossAssessor
     metrics: BridgeMetrics
     audit: CopyAudit
     source_of: Callable[[Bridge], Awaitable[SourceCluster]]
@@ -106,8 +135,8 @@ class FollowerMemory:
 
     problems: set[str] = field(default_factory=set)
     """The problems that are logged already."""
-    note: BridgeNote | None = None
-    """The note of the last change of state that this node has submitted."""
+    closing: StoredLosses | None = None
+    """The losses with which this node began to close the bridge. Below `LOSSES_LEVEL` only it has them."""
 
 
 @dataclass
@@ -117,9 +146,7 @@ class _Round:
     partitions: list[PartitionByName]
     ends: dict[PartitionByName, int]
     copied: dict[PartitionByName, int]
-    groups: SourceGroups = field(default_factory=SourceGroups)
-    all_topics: set[str] = field(default_factory=set)
-    queues: QueuePlan = field(default_factory=QueuePlan)
+    view: SourceView
 
 
 class BridgeFollower:
@@ -139,6 +166,12 @@ class BridgeFollower:
         """By mirror partition: the reason why its leader temporarily cannot copy records from the source."""
         self._compared: set[PartitionByName] = set()
         """The partitions whose leaders have found that their newest records match the source's."""
+        self._reports: Reports = {}
+        self._learnt: SourceState | None = None
+        """What the last round that got an answer has learnt of the source."""
+        self._stored, self._store_at = bridge.losses or (), 0.0
+        """The losses in the metadata, and when they may be replaced."""
+        self._known: SourceKnowledge | None = None
 
     async def run(self) -> None:
         try:
@@ -158,53 +191,75 @@ class BridgeFollower:
         while True:
             due, mirrors = self._parts.clock.monotonic() + ROUND_SECONDS, len(self._metadata.image.mirrors)
             await self._sync_round()
+            await self._store_losses()
             # Group offsets in a new mirror can be stored only after its first records, so sync again soon.
             left = 0 if len(self._metadata.image.mirrors) > mirrors else due - self._parts.clock.monotonic()
             await asyncio.sleep(max(_FIRST_RECORDS_SECONDS, left))
 
+    async def _store_losses(self) -> None:
+        """Stores the losses that the source has shown, so that they outlast a restart without the source."""
+        bridge, now = self.bridge, self._parts.clock.monotonic()
+        if self._learnt is None or now < self._store_at:
+            return
+        passing = _PASSING if bridge.state == "following" else ()
+        losses = pack_losses(each for each in self._learnt.losses if each.cause not in passing)
+        if losses != self._stored:
+            with suppress(RivvenError):  # The next round tries again.
+                await self._metadata.submit(StoreLosses(bridge.name, bridge.bridge_id, losses))
+                self._stored, self._store_at = losses, now + _STORE_SECONDS
+
     async def _sync_round(self) -> _Round | None:
-        """Runs one sync round; a paused bridge only measures its lag. Returns None if the source failed."""
+        """Runs one sync round; a paused bridge only looks. Returns None if the source failed."""
         bridge, found, seen = self.bridge, self._found, None
         try:
             source = self._source = self._source or await self._parts.source_of(bridge)
             survey = await Survey.fetch(source, bridge, mirrored_topics(bridge, self._metadata.image))
             if bridge.fetches:
                 found.topics = await self._follow_topics(source, survey)
-            image = self._metadata.image
-            topics = {
-                name: topic
-                for name, topic in mirrored_topics(bridge, image).items()
-                if name in survey.topics
-                and image.mirrors[topic.topic_id].copies(survey.topics[name].topic_id)
-                if WHOLE_TOPIC not in image.mirrors[topic.topic_id].stopped
-            }
-            groups = SourceGroups() if bridge.state == "paused" else await survey.groups(topics)
+            topics = survey.followed_topics(self._metadata.image)
+            groups = await survey.groups(topics)
             mirrors = self._mirrors()
             live = [
                 at
                 for at in survey.partitions(topics)
                 if at[0] in mirrors and not mirrors[at[0]].has_ended(at[1])
             ]
-            ends = await survey.end_offsets(topics)
-            ends = {at: ends[at] for at in live if at in ends}
+            view = SourceView(survey, await survey.end_offsets(topics), groups)
+            ends = {at: view.ends[at] for at in live if at in view.ends}
             # The mirrors are asked after the source, so that a mirror that is level shows no lag.
-            seen = _Round(live, ends, await self._mirror_end_offsets(), groups, survey.all_topics)
+            seen = _Round(live, ends, await self._mirror_end_offsets(), view)
             await self._copy_queues(source, seen, topics)
             await self._store_offsets(seen, renew=bridge.forced)
+            await self._assess_losses(view)
             silent = [f"{name}-{index}" for name, index in seen.partitions if (name, index) not in seen.ends]
-            found.problem = (
-                groups.failure
-                or seen.queues.failure
-                or (f"no leader at the source for {abbreviate_list(silent)}" if silent else "")
-            )
+            copies_groups = bridge.groups and topics and bridge.state != "paused"
+            found.problem = (groups.problem or view.queues.failure) if copies_groups else ""
+            if silent and not found.problem:
+                found.problem = f"no leader at the source for {abbreviate_list(silent)}"
         except RivvenError as error:
             found.problem = error.message
             # The source would go on serving the leaders' fetches, so only a pause stops the copying.
             if isinstance(error, UnwelcomeSource):
                 with suppress(RivvenError):  # The next round tries again.
-                    await self._submit_state("paused", BridgeNote(error.message, error.message))
+                    await self._submit_state("paused", error.message)
         self._report_status(seen)
         return None if found.problem else seen
+
+    async def _assess_losses(self, view: SourceView) -> None:
+        """Notes what a fail-over would lose. A failure here must not hold the copying up."""
+        bridge, found, assessor = self.bridge, self._found, self._parts.losses
+        is_promoting = bridge.state in ("promoting", "closing")
+        try:
+            if not bridge.fetches:  # Otherwise the round has read them.
+                await view.survey.read_settings()
+            await assessor.complete_view(bridge, view, self._known, fresh=is_promoting)
+        except RivvenError as error:
+            view.failure = error.message
+        self._learnt = assessor.learn(bridge, view, replace(found, known=self._known))
+        if bridge.state != "paused":
+            copied = view.groups.offsets.keys() | {each.group.name for each in view.queues.followers}
+            behind = {each.name for each in self._learnt.losses if each.cause in _NOT_COPIED}
+            found.copied_groups = len(copied - found.groups.keys() - behind)
 
     async def _follow_topics(self, source: SourceCluster, survey: Survey) -> dict[str, str]:
         """Creates and changes mirrors to match the source. Returns, by topic, why one cannot follow."""
@@ -217,6 +272,7 @@ class BridgeFollower:
             if not mirror.source_id.int and (theirs := survey.topics.get(name)) and theirs.topic_id.int:
                 with suppress(RivvenError):  # Without the id, a recreated topic counts as truncated.
                     await metadata.submit(AdoptSourceId(mirror.topic_id, theirs.topic_id))
+        await self._revive_mirrors(survey)
         plan = plan_topics(
             bridge, survey.topics, metadata.image, metadata.topic_defaults, metadata.new_topic_id
         )
@@ -258,11 +314,21 @@ class BridgeFollower:
         )
         return {**{name: each.reason for name, each in plan.missing.items()}, **plan.problems, **waiting}
 
+    async def _revive_mirrors(self, survey: Survey) -> None:
+        """Lets the mirrors go on that have ended because their topics were hidden for a while."""
+        for name, own in mirrored_topics(self.bridge, self._metadata.image).items():
+            mirror = self._metadata.image.mirrors.get(own.topic_id)
+            if mirror is not None and has_reappeared(mirror, own, survey.topics.get(name)):
+                await self._metadata.submit(ReviveMirror(own.topic_id))
+                text = f"{name}: the source shows the same topic again, so its mirror goes on"
+                self._parts.audit.record_change(self.bridge, "resume", SUCCESS, text)
+
     async def _mirror_end_offsets(self) -> dict[PartitionByName, int]:
         """Asks the leaders of the mirror partitions how far they have copied, and returns each partition's
         end offset.
         """
-        reports, _ = await self._parts.nodes.gather(self.bridge)
+        reports, findings = await self._parts.nodes.gather(self.bridge)
+        self._reports, self._known = reports, findings.known
         every = ((f"{name}-{index}", report.problem) for (name, index), (_, report) in reports.items())
         self._held_up = {name: problem for name, problem in every if problem}
         self._compared = {partition for partition, (_, report) in reports.items() if report.compared}
@@ -282,10 +348,12 @@ class BridgeFollower:
 
     async def _copy_queues(self, source: SourceCluster, seen: _Round, topics: Collection[str]) -> None:
         bridge, queues = self.bridge, self._parts.queues
-        # A promotion names the share groups that stay behind, even if the bridge copies no group.
-        if bridge.state == "paused" or not topics or (bridge.state == "following" and not bridge.groups):
+        if not topics:
             return
-        seen.queues = await queues.plan(bridge, source, topics, forced=bridge.state == "closing")
+        # The plan names the share groups that stay behind, even if the bridge copies no group.
+        plan = seen.view.queues = await queues.plan(bridge, source, topics, forced=bridge.state == "closing")
+        if bridge.state == "paused":
+            return
         # A topic that was made anew at the source is not among `topics`: its offsets name other records.
         # The same may hold for a mirror that is no longer compared with its source, as in a forced promotion.
         compared = self._compared if bridge.fetches else set()
@@ -294,23 +362,19 @@ class BridgeFollower:
             for at, end in self._trusted_end_offsets(seen).items()
             if at[0] in topics and at in compared
         }
-        await queues.copy(bridge, source, seen.queues, ends)
-        if not bridge.groups:
-            seen.queues.failure = ""
+        await queues.copy(bridge, source, plan, ends)
 
     async def _store_offsets(self, seen: _Round, *, renew: bool) -> None:
         """Stores the source's group offsets in this cluster, and notes the groups that do not follow."""
-        offsets, ends = seen.groups.offsets, self._trusted_end_offsets(seen)
+        if self.bridge.state == "paused":
+            self._found.groups, self._found.copied_groups = {}, 0
+            return
+        offsets, ends = seen.view.groups.offsets, self._trusted_end_offsets(seen)
         problems = await self._parts.nodes.store_offsets(self.bridge, offsets, ends, renew=renew)
-        self._found.groups = problems | seen.queues.problems
-        queues = {follower.group.name for follower in seen.queues.followers}
-        self._found.copied_groups = len((offsets.keys() | queues) - self._found.groups.keys())
+        self._found.groups = problems | seen.view.queues.problems
 
     def _mirrors(self) -> dict[str, Mirror]:
-        image = self._metadata.image
-        return {
-            name: image.mirrors[own.topic_id] for name, own in mirrored_topics(self.bridge, image).items()
-        }
+        return mirrors_by_name(self.bridge, self._metadata.image)
 
     def _stop_reasons(self, *, ended: bool = False) -> dict[str, str]:
         """Returns why mirrors have stopped, by topic or partition name.
@@ -328,6 +392,14 @@ class BridgeFollower:
         groups = self._found.groups.items()
         return {f"group {name}": text for name, text in groups if text not in (HAS_MEMBERS, NO_COORDINATOR)}
 
+    def _measure_lag(self, *, source_answers: bool) -> int | None:
+        """Returns the lag for the metric. What is known of an unknown lag still counts, unless that is 0."""
+        if self._learnt is None:
+            return None
+        rows = measure_mirrors(self.bridge, self._metadata.image, self._reports, self._learnt.ends)
+        total = total_lag(rows, self._mirrors(), self._learnt.losses) if source_answers else None
+        return sum(row.lag or 0 for row in rows) or total
+
     def _report_status(self, seen: _Round | None) -> None:
         """Updates the bridge's metrics, and logs and audits each new problem once."""
         bridge, found, image = self.bridge, self._found, self._metadata.image
@@ -339,16 +411,14 @@ class BridgeFollower:
         )
         held_up = {} if seen is None else self._held_up  # A failing source counts as one problem.
         skipped = {**found.topics, **self._refused_groups()}
-        lag = (
-            None
-            if seen is None
-            else sum(max(0, end - seen.copied.get(at, end)) for at, end in seen.ends.items())
-        )
+        for each in self._learnt.losses if self._learnt else ():
+            if each.cause in _SKIPPED:
+                skipped[f"group {each.name}" if each.kind == "group" else each.name] = each.reason
         self._parts.metrics.show(
             bridge.name,
             bridge.state == "paused",
             not found.problem,
-            lag,
+            self._measure_lag(source_answers=seen is not None),
             stopped + len(held_up),
             len(skipped),
         )
@@ -392,7 +462,7 @@ class BridgeFollower:
                     # here.
                     await self._store_offsets(seen, renew=True)
                     if set(found.groups.values()) <= {HAS_MEMBERS}:
-                        await self._change_state("closing", format_note(self._warnings(seen)))
+                        await self._begin_closing(seen)
                     found.waiting = "waiting for the coordinators of groups here"
             await asyncio.sleep(_STEP_SECONDS)
 
@@ -411,96 +481,61 @@ class BridgeFollower:
             if gap.cause == "truncated" and max(end, copied[name, index]) <= gap.end
         }
 
-    def _warnings(self, seen: _Round) -> list[BridgeWarning]:
-        """Returns a promotion's warnings about the groups and topics that were not copied."""
-        taken = {name for name, text in self._found.topics.items() if text == NAME_TAKEN}
-        members = [name for name, text in self._found.groups.items() if text == HAS_MEMBERS]
-        warnings = build_warnings(
-            {
-                WarningKind.GROUPS_ACTIVE_AT_SOURCE: seen.groups.active,
-                WarningKind.GROUPS_ACTIVE_HERE: members,
-                WarningKind.EXISTING_TOPICS: taken,
-            }
-        )
-        if not seen.groups.offsets and not seen.queues.followers:
-            warnings.append(BridgeWarning(WarningKind.NO_OFFSETS))
-        left = {
-            WarningKind.TOPICS_NOT_COPIED: seen.all_topics - self._mirrors().keys() - taken,
-            WarningKind.GROUPS_NOT_COPIED: (
-                seen.groups.left | seen.queues.left | self._found.groups.keys() - {*members}
-            ),
-        }
-        return [*warnings, *seen.queues.warnings, *build_warnings(left)]
+    async def _begin_closing(self, seen: _Round) -> None:
+        """Takes the step that cannot be undone, and stores with it what the source has shown last."""
+        findings = replace(self._found, known=self._known)
+        losses = self._parts.losses.learn(self.bridge, seen.view, findings).losses
+        # The next follower may start before the reply arrives.
+        self._memory.closing = pack_losses(losses)
+        await self._change_state("closing", format_note(losses), self._memory.closing)
 
     async def _close(self) -> None:
         """The last step of promoting a bridge's mirrors to ordinary topics: waits until all partition leaders
         have stopped mirroring, and then marks the bridge as promoted.
         """
-        bridge, note = self.bridge, self._stored_note()
+        bridge = self.bridge
         # A forced promotion has skipped `_promote`, so try once to copy the newest group offsets.
         if bridge.forced and not bridge.deleted:
-            stale = [BridgeWarning(WarningKind.STALE_OFFSETS), BridgeWarning(WarningKind.STALE_QUEUES)]
-            note = format_note(stale)
             with suppress(TimeoutError):
                 async with asyncio.timeout(_PATIENCE_SECONDS):
-                    if (seen := await self._sync_round()) is not None:
-                        note = format_note(self._warnings(seen))
+                    await self._sync_round()
         while True:
-            reports, _ = await self._parts.nodes.gather(bridge)
+            reports, findings = await self._parts.nodes.gather(bridge)
             topics = mirrored_topics(bridge, self._metadata.image).items()
             partitions = ((name, index) for name, topic in topics for index in range(topic.partitions))
             step = closing_step(partitions, {each for each, (_, report) in reports.items() if report.closed})
             self._found.waiting = step.reason
             if step.action == "close":
                 await self._schemas.reserve_sampled_ids()
-                losses = await self._loss_warnings(
-                    {f"{n}-{i}": report for (n, i), (_, report) in reports.items()}
-                )
-                letters = self._parts.queues.writer_warnings(bridge)
-                # The note may be an earlier controller's, of which only the text is stored.
-                letters = [each for each in letters if each.text not in note.for_operator]
-                await self._change_state("promoted", join_notes(format_note([*losses, *letters]), note))
+                await self._finish_closing(reports, findings.known)
             await asyncio.sleep(_STEP_SECONDS / 5)
 
-    def _stored_note(self) -> BridgeNote:
-        """Returns the bridge's note for both of its readers.
-
-        The metadata has only the operator's text, which may name other tenants' topics and groups. So a
-        tenant gets nothing of another controller's note: that controller has audited the tenant's part.
-        """
-        own = self._memory.note
-        if own is not None and own.for_operator == self.bridge.note:
-            return own
-        return BridgeNote(for_operator=self.bridge.note, for_tenant="")
-
-    async def _loss_warnings(self, reports: Mapping[str, MirrorReport]) -> list[BridgeWarning]:
-        """Returns a promotion's warnings about what the mirrors may lack: aborted transactions, offset gaps,
-        and stopped partitions.
-        """
-        aborted_in: dict[int, list[str]] = {}
-        for partition, report in reports.items():
-            for producer_id in report.aborted:
-                aborted_in.setdefault(producer_id, []).append(partition)
-        ids = await self._transactional_ids([*aborted_in]) if aborted_in and not self.bridge.deleted else {}
-        stopped = self._stop_reasons() | self._stop_reasons(ended=True)
-        stopped |= {at: each.problem for at, each in reports.items() if each.problem.startswith(RULE_WAIT)}
-        return build_warnings(
-            {
-                WarningKind.ABORTED_TRANSACTIONS: [
-                    f"{ids.get(key, f'producer {key}')} (in {abbreviate_list(own, 3)})"
-                    for key, own in aborted_in.items()
-                ],
-                WarningKind.ACCEPTED_GAPS: [
-                    f"{name}-{index} ({gap.text})"
-                    for name, mirror in self._mirrors().items()
-                    for index, gaps in mirror.gaps.items()
-                    for gap in gaps
-                ],
-                WarningKind.INCOMPLETE_PARTITIONS: [
-                    f"{at} lacks records ({text})" for at, text in stopped.items()
-                ],
-            }
-        )
+    async def _finish_closing(self, reports: Reports, known: SourceKnowledge | None) -> None:
+        """Marks the bridge as promoted, with all that was lost. `reports` are those of the closed mirrors."""
+        bridge, assessor = self.bridge, self._parts.losses
+        stored = self._memory.closing if bridge.losses is None else bridge.losses
+        if bridge.forced:  # A deletion does not ask the source, which therefore is not silent.
+            source = self._learnt or assessor.recall(bridge, known, reports, answers=bridge.deleted)
+        else:  # The promotion has seen each mirror reach the source's end.
+            ends = {partition: report.end for partition, (_, report) in reports.items()}
+            source = SourceState(unpack_losses(stored or ()), ends)
+        # The promoter may have become a writer since the source was last asked.
+        kept = [each for each in source.losses if each.cause is not Cause.LETTERS_WITHOUT_WRITER]
+        source = source._replace(losses=kept)
+        schemas = await assessor.find_schema_losses(bridge, fresh=True)
+        others = [*schemas, *self._parts.queues.writer_losses(bridge)]
+        aborted = {each for _, report in reports.values() for each in report.aborted}
+        ids = await self._transactional_ids([*aborted]) if aborted and not bridge.deleted else {}
+        losses = assessor.list_losses(bridge, source, reports, others, forced=True, transactional_ids=ids)
+        note = format_note(losses)
+        if bridge.forced or stored is not None:
+            await self._change_state("promoted", note, pack_losses(losses))
+        else:
+            # Of another controller's list only the note is left, which may name other tenants' topics and
+            # groups. That controller has audited the tenant's part.
+            new = [each for each in summarize_losses(losses) if each not in bridge.note]
+            text = "; ".join(filter(None, [*new, bridge.note]))
+            await self._change_state("promoted", note._replace(for_operator=text))
 
     async def _transactional_ids(self, producer_ids: list[int]) -> dict[int, str]:
         """Looks up transactional ids by producer id, best effort. Needs Kafka 3.0 and Describe on the ids."""
@@ -519,7 +554,9 @@ class BridgeFollower:
     async def _refuse_promotion(self, reason: str) -> None:
         await self._change_state("following", BridgeNote(for_operator=reason, for_tenant=reason))
 
-    async def _change_state(self, state: BridgeState, note: BridgeNote) -> None:
+    async def _change_state(
+        self, state: BridgeState, note: BridgeNote, losses: StoredLosses | None = None
+    ) -> None:
         """Changes the bridge's state; callers retry after a failure. The command is shielded from
         cancellation, because its success cancels this task.
         """
@@ -527,7 +564,7 @@ class BridgeFollower:
 
         async def submit_and_audit() -> None:
             with suppress(RivvenError):
-                await self._submit_state(state, note)
+                await self._submit_state(state, note.for_operator, losses)
                 action = {"following": "promote", "closing": "close"}.get(state, "promoted")
                 text = note.for_tenant if bridge.realm else note.for_operator
                 self._parts.audit.record_change(
@@ -536,10 +573,8 @@ class BridgeFollower:
 
         await asyncio.shield(submit_and_audit())
 
-    async def _submit_state(self, state: BridgeState, note: BridgeNote) -> None:
+    async def _submit_state(self, state: BridgeState, note: str, losses: StoredLosses | None = None) -> None:
         bridge = self.bridge
-        # The next follower may start before the reply arrives.
-        self._memory.note = note
         await self._metadata.submit(
-            MoveBridge(bridge.name, bridge.bridge_id, state, bridge.step, note.for_operator)
+            MoveBridge(bridge.name, bridge.bridge_id, state, bridge.step, note, losses=losses)
         )

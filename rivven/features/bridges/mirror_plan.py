@@ -26,17 +26,17 @@ from rivven.cluster.metadata.mirrors.bridges import (
     Bridge,
     Bridges,
     ForMirror,
+    Mirror,
     StopMirror,
 )
 from rivven.cluster.metadata.nodes import DEAD_LETTERS_LEVEL
-from rivven.cluster.metadata.topic_names import RESERVED_TOPICS
 from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.config.settings import INT_MAX, LONG_MAX
 from rivven.config.topic_settings import TOPIC_DEFAULTS, TOPIC_SETTINGS
 from rivven.errors import ErrorCode, InvalidConfig
 from rivven.groups.events import CommittedOffset
-from rivven.protocol.namespaces import resembles_prefixed_name, strip_namespace_prefix
+from rivven.protocol.namespaces import strip_namespace_prefix
 
 NAME_TAKEN: Final = "a topic of this name is here already, and is left alone"
 
@@ -61,6 +61,9 @@ _NO_LIMIT: Final = {
 _WITHOUT_LOSS: Final = ("compression.type", "min.cleanable.dirty.ratio", "message.timestamp.type")
 """Settings that never delete a record, so the default can replace a source value that is invalid here."""
 
+_ALWAYS_STORED: Final = ("cleanup.policy", "retention.ms", "retention.bytes")
+"""A mirror never inherits these. A lowered default here would delete records that the source keeps."""
+
 
 class SourceTopic(Struct, frozen=True):
     topic_id: UUID
@@ -68,6 +71,8 @@ class SourceTopic(Struct, frozen=True):
     settings: Mapping[str, str] = {}
     problem: str = ""
     """The reason why the source did not describe the topic or its settings, or ""."""
+    overridden: frozenset[str] = frozenset()
+    """The settings that the topic has of its own, and not from the source's defaults."""
 
 
 @dataclass
@@ -86,13 +91,6 @@ def mirrored_topics(bridge: Bridge, image: MetadataImage) -> dict[str, Topic]:
     """The mirrors of a bridge, by their names at the source."""
     topics = (image.topics_by_id.get(each.topic_id) for each in image.of(Bridges).mirrors_of(bridge.name))
     return {strip_namespace_prefix(topic.name): topic for topic in topics if topic is not None}
-
-
-def should_mirror(bridge: Bridge, name: str) -> bool:
-    """Whether the bridge mirrors this topic. No wildcard matches a name that begins with two underscores."""
-    if name in RESERVED_TOPICS or resembles_prefixed_name(name):
-        return False
-    return name in bridge.topics if name.startswith("__") else bridge.takes_topic(name)
 
 
 def plan_topics(
@@ -136,6 +134,14 @@ def plan_topics(
     return plan
 
 
+def has_reappeared(mirror: Mirror, own: Topic, theirs: SourceTopic | None) -> bool:
+    """Whether the source shows the very topic whose mirror has ended. Only an id can prove that."""
+    if theirs is None or theirs.problem or not mirror.has_ended(WHOLE_TOPIC):
+        return False
+    is_same = bool(theirs.topic_id.int) and theirs.topic_id == mirror.source_id
+    return is_same and theirs.partitions >= own.partitions
+
+
 def _alignment_commands(
     stored: str,
     theirs: SourceTopic,
@@ -148,11 +154,14 @@ def _alignment_commands(
     count = theirs.partitions
     if own is not None and count > own.partitions:
         yield CreatePartitions(stored, count)
-    present = {**defaults, **(own.configs if own else {})}
     wanted = {name: text for name, text in theirs.settings.items() if name in FOLLOWED_SETTINGS}
     if wanted.get("cleanup.policy") in ("", "none"):  # The source deletes nothing.
         wanted |= {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
     wanted = {name: _nearest_valid_value(name, text) for name, text in wanted.items()}
+    # What equals a default here today may not do so tomorrow, so the topic's own settings stay its own.
+    kept = theirs.overridden.union(_ALWAYS_STORED)
+    present = {name: text for name, text in defaults.items() if name not in kept}
+    present |= own.configs if own else {}
     differing = [(name, text) for name, text in wanted.items() if present.get(name) != text]
     # A dead-letter topic stays one, unless somebody has decided otherwise here.
     undecided = own is None or TAKES_DEAD_LETTERS not in own.configs
@@ -177,6 +186,17 @@ def _nearest_valid_value(name: str, text: str) -> str:
             raise
     lowest = int(TOPIC_SETTINGS[name].minimum or 0)
     return str(lowest if 0 <= int(text) < lowest else _NO_LIMIT[name])
+
+
+def is_approximated(name: str, text: str) -> bool:
+    """Whether a mirror gets a value that means something else than the source's, which is invalid here."""
+    if name == "cleanup.policy" or (name in _NO_LIMIT and text.startswith("-")):
+        return False
+    try:
+        parsed_topic_value(name, text)
+    except InvalidConfig:
+        return True
+    return False
 
 
 def bridge_principal(bridge: str) -> str:

@@ -57,6 +57,8 @@ class MirrorReport(Struct, frozen=True):
     """Whether the source is known to have the records that the mirror ends with."""
     aborted: list[int] = []
     """The source's producer ids whose open transactions a promotion has aborted."""
+    open_producers: list[int] = []
+    """The source's producer ids whose transactions are still open."""
 
 
 class Mirroring:
@@ -104,6 +106,7 @@ class Mirroring:
                 copy.closed,
                 copy.compared or copy.awaits_source,
                 copy.aborted,
+                copy.open_producers,
             )
             for partition, copy in self._copies.items()
             if partition.leads and partition.online and copy.mirror is not None

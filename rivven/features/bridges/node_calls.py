@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from contextlib import suppress
 from typing import Final, TypeVar
 from uuid import UUID
 
 from msgspec import Struct, msgpack
+from msgspec.structs import replace
 
-from rivven.cluster.metadata.mirrors.bridges import QUEUES_LEVEL, Bridge, Bridges
+from rivven.cluster.metadata.mirrors.bridges import QUEUES_LEVEL, Bridge, Bridges, StoredLosses
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, decoded
@@ -22,7 +24,7 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.features.bridges.mirror_plan import bridge_principal, mirrored_topics, should_copy_offset
 from rivven.features.bridges.mirroring import MirrorReport
 from rivven.features.bridges.schema_samples import NodeSample, TopicSample, merge_samples
-from rivven.groups.commands import CommitOffsets, MemberRefused, OffsetToCommit, ShareRequest
+from rivven.groups.commands import CommitOffsets, DescribeGroup, MemberRefused, OffsetToCommit, ShareRequest
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.share.commands import CopyProgress
 from rivven.groups.share.partition_progress import ShareProgress
@@ -46,6 +48,26 @@ _RETRIABLE_ERRORS: Final = (
 _Offsets = list[tuple[UUID, int, int, str]]
 
 
+class SourceKnowledge(Struct, frozen=True):
+    """What a node has learnt when it last asked a bridge's source. It serves once the source is gone."""
+
+    bridge_id: UUID
+    at_ms: int
+    losses: StoredLosses
+    ends: list[tuple[str, int, int]]
+    """The source's end offsets, as topic, partition and offset."""
+    groups: list[str]
+    """The selected groups that had offsets to copy, or that the login could not see."""
+
+
+class LocalGroup(Struct, frozen=True):
+    """What a consumer group has in this cluster."""
+
+    has_members: bool
+    offsets: list[tuple[str, int, int, bool]]
+    """In the bridge's mirrors: topic, partition, offset, and whether the bridge has copied that offset."""
+
+
 class BridgeFindings(Struct):
     """The problems and progress that the controller found in a bridge's latest sync round."""
 
@@ -54,6 +76,8 @@ class BridgeFindings(Struct):
     topics: dict[str, str] = {}
     groups: dict[str, str] = {}
     copied_groups: int = 0
+    known: SourceKnowledge | None = None
+    """Set by `BridgeNodes.gather`: the newest that any node has."""
 
 
 class CopiedProgress(Struct, frozen=True):
@@ -77,11 +101,14 @@ class BridgeQuestion(Struct, frozen=True):
     progress: CopiedProgress | None = None
     samples: bool = False
     """Asks for a list of `NodeSample` instead. A node of 0.6.0 ignores this, and counts as silent."""
+    local_groups: list[str] | None = None
+    """Asks for the `LocalGroup` of each. An older node sends its `BridgeAnswer`, which counts as silence."""
 
 
 class BridgeAnswer(Struct, frozen=True):
     reports: list[MirrorReport]
     findings: BridgeFindings | None
+    known: SourceKnowledge | None = None
 
 
 class BridgeNodes:
@@ -98,6 +125,7 @@ class BridgeNodes:
         self._sample = sample
         self._metadata, self._groups, self._links, self._reports = metadata, groups, links, reports
         self.findings: dict[str, BridgeFindings] = {}
+        self.known: dict[str, SourceKnowledge] = {}
 
     async def gather(
         self, bridge: Bridge
@@ -121,7 +149,25 @@ class BridgeNodes:
                         rows = topics[name].rows
                         if not rows or rows[report.index].leader == node:
                             reports[name, report.index] = node, report
-        return reports, findings
+        every = (answer.known for answer in answers if answer)
+        known = [each for each in every if each and each.bridge_id == bridge.bridge_id]
+        return reports, replace(findings, known=max(known, key=lambda each: each.at_ms, default=None))
+
+    async def read_local_groups(self, bridge: Bridge, groups: Collection[str]) -> dict[str, LocalGroup]:
+        """Returns what these groups have here. One whose coordinator does not answer is left out."""
+        by_node, found = defaultdict[int, list[str]](list), dict[str, LocalGroup]()
+        for group in groups:
+            by_node[self._coordinator(bridge, group)].append(group)
+
+        async def read_at(node: int, names: list[str]) -> None:
+            for start in range(0, len(names), _GROUPS_AT_ONCE):
+                question = BridgeQuestion(bridge.name, local_groups=names[start : start + _GROUPS_AT_ONCE])
+                if (answer := await self._ask_node(node, question, dict[str, LocalGroup])) is None:
+                    return
+                found.update(answer)
+
+        await asyncio.gather(*(read_at(node, names) for node, names in by_node.items()))
+        return found
 
     async def sample_schemas(self, bridge: Bridge) -> dict[str, TopicSample]:
         """Collects from all nodes, by mirror, the schema ids that its records name."""
@@ -211,14 +257,34 @@ class BridgeNodes:
             return msgpack.encode(await self._sample(question.bridge))
         if question.progress is not None:
             return msgpack.encode(await self._store_progress(question.bridge, question.progress))
+        if question.local_groups is not None:
+            return msgpack.encode(await self._describe_local_groups(question.bridge, question.local_groups))
         if question.offsets is None:
             mirrors = self._metadata.image.mirrors
             known = (each for each in self._reports() if each.topic_id in mirrors)
             reports = [each for each in known if mirrors[each.topic_id].bridge == question.bridge]
-            return msgpack.encode(BridgeAnswer(reports, self.findings.get(question.bridge)))
+            findings = self.findings.get(question.bridge)
+            return msgpack.encode(BridgeAnswer(reports, findings, self.known.get(question.bridge)))
         storing = (self._commit_offsets(question, group, own) for group, own in question.offsets.items())
         problems = zip(question.offsets, await asyncio.gather(*storing), strict=True)
         return msgpack.encode({group: problem for group, problem in problems if problem})
+
+    async def _describe_local_groups(self, name: str, groups: list[str]) -> dict[str, LocalGroup]:
+        bridge, found = self._metadata.image.of(Bridges).bridge(name), {}
+        mirrors = {own.name: topic for topic, own in mirrored_topics(bridge, self._metadata.image).items()}
+        for group in groups:
+            with suppress(RivvenError):  # This node does not coordinate the group, or is still loading it.
+                stored = self.stored_group(bridge, group)
+                classic = await self._groups.submit(DescribeGroup(stored))
+                state = self._groups.consumer_group(stored) or classic
+                offsets = [
+                    (mirrors[topic], index, each.offset, each.principal == bridge_principal(name))
+                    for topic, partitions in self._groups.committed_offsets(stored).items()
+                    if topic in mirrors
+                    for index, each in partitions.items()
+                ]
+                found[group] = LocalGroup(bool(state and state.members), offsets)
+        return found
 
     def stored_group(self, bridge: Bridge, group: str) -> str:
         """Returns the stored group id. With tenants, a root id that looks like a tenant's is escaped."""

@@ -721,6 +721,11 @@ class PartitionCopy:
         transactions = self.partition.log.transactions
         return [each for each in (transactions.open if transactions else ()) if each >= LOCAL_PRODUCER_IDS]
 
+    @property
+    def open_producers(self) -> list[int]:
+        """The source's producer ids whose open transactions a promotion would abort now."""
+        return [each - LOCAL_PRODUCER_IDS for each in self._open_transactions()[:ABORTS_NAMED]]
+
     def _abort_markers(self) -> list[tuple[int, int, Marker]]:
         """Returns (producer id, epoch, abort marker) for each transaction that the source has left open."""
         producers = self.partition.log.usable().producers

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from msgspec import to_builtins
+from msgspec.structs import replace
 from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
@@ -20,6 +21,7 @@ from rivven.cluster.metadata.mirrors.bridges import (
     BridgeState,
     DeleteBridge,
     MoveBridge,
+    ends_mirror,
 )
 from rivven.cluster.metadata.service import MetadataService
 from rivven.http.admin.pagination import Listing, PageQuery, page
@@ -34,6 +36,7 @@ _Patterns = Annotated[list[str], Field(max_length=BRIDGE_PATTERNS_MAX)]
 _Label = Annotated[str, Field(max_length=256)]
 _STOPS_AUDITED = 100
 _LETTERS_AUDITED = 100
+_ENDED = "these mirrors end here for good, unless their topics were only hidden from the bridge's login"
 _PROPERTIES = "How to reach the source and log in, in librdkafka's names. Files are given by their content."
 
 
@@ -85,7 +88,7 @@ class PromotionQuery(Input):
 
 class StatusQuery(Input):
     ask_source: bool = Field(
-        default=True, description="Otherwise the lag is that of the leaders' last fetch."
+        default=True, description="Otherwise the lag and the losses are those that were last known."
     )
 
 
@@ -105,7 +108,21 @@ class BridgeInfo(BaseModel):
     note: str = Field(description="Why a promotion was refused, or what to know after one.")
 
 
-class PromotionEffectsInfo(BaseModel):
+class LossInfo(BaseModel):
+    kind: Literal["records", "topic", "group", "schema", "setting"]
+    name: str = Field(description="The partition, topic, group or subject, or the source that is silent.")
+    reason: str
+
+
+class LossListInfo(BaseModel):
+    losses: list[LossInfo] | None = Field(
+        description="What a fail-over now would lose or leave behind, or what the promotion has."
+        " Null if a promoted bridge has only its `note`."
+    )
+    loss_summary: list[str] = Field(description="The same list as one sentence for each reason.")
+
+
+class PromotionEffectsInfo(LossListInfo):
     queue_warnings: list[str] = Field(description="What the promotion costs the source's share groups.")
     dead_letter_topics: dict[str, str] = Field(
         description="By share group, the topic to which its dead letters go with the caller's rights."
@@ -128,7 +145,7 @@ class MirrorPartitionInfo(BaseModel):
     gaps: list[str] = Field(description="What it lacks, as the operator has accepted.")
 
 
-class BridgeStatusInfo(BridgeInfo):
+class BridgeStatusInfo(LossListInfo, BridgeInfo):
     lag: int | None = Field(description="Offsets that are still to be copied; null if that is unknown.")
     problem: str = Field(description="What is wrong with the source as a whole.")
     waiting: str = Field(description="What a promotion waits for.")
@@ -188,8 +205,10 @@ class _BridgeHandlers:
 
     async def status(self, call: AdminRequest[object, StatusQuery]) -> BridgeStatusInfo:
         bridge = self._bridge_in_path(call)
-        found = await self._service().status(bridge, ask_source=call.query.ask_source)
-        return BridgeStatusInfo(**self._bridge_info(bridge).model_dump(), **to_builtins(found))
+        found, losses = await self._service().status(bridge, ask_source=call.query.ask_source)
+        return BridgeStatusInfo(
+            **self._bridge_info(bridge).model_dump(), **to_builtins(found), **to_builtins(losses)
+        )
 
     async def create(self, call: AdminRequest[BridgeRequest]) -> BridgeInfo:
         made = await self._service().create(**call.body.model_dump(), author=_caller_as_author(call))
@@ -219,7 +238,8 @@ class _BridgeHandlers:
         service = self._service()
         writer = service.writer_of(call.subject, call.identity.credential.kind)
         promoter = Promoter(writer, may_write, forced, dry_run)
-        return dict(to_builtins(await service.prepare_promotion(self._bridge_in_path(call), promoter)))
+        effects, losses = await service.prepare_promotion(self._bridge_in_path(call), promoter)
+        return {**to_builtins(effects), **to_builtins(losses)}
 
     async def promotion_effects(self, call: AdminRequest[object, PromotionQuery]) -> PromotionEffectsInfo:
         return PromotionEffectsInfo(
@@ -241,15 +261,20 @@ class _BridgeHandlers:
     async def resume(self, call: AdminRequest[BridgeResumption | None]) -> BridgeInfo:
         bridge, image = self._bridge_in_path(call), self._metadata.image
         patterns = () if call.body is None else tuple(call.body.accept_gaps)
-        stops = [
+        stops = {
             strip_namespace_prefix(image.topics_by_id[topic_id].name)
-            + ("" if index == WHOLE_TOPIC else f"-{index}")
-            + f": {text}"
+            + ("" if index == WHOLE_TOPIC else f"-{index}"): text
             for (topic_id, index), text in image.of(Bridges).stops_matching(bridge, patterns, image).items()
-        ]
-        call.outcome = {"stops": stops[:_STOPS_AUDITED]} if patterns else {}
+        }
+        audited = [f"{name}: {text}" for name, text in stops.items()]
+        call.outcome = {"stops": audited[:_STOPS_AUDITED]} if patterns else {}
         command = MoveBridge(bridge.name, bridge.bridge_id, "following", accept_gaps=patterns)
-        return self._bridge_info(await self._metadata.submit(command))
+        resumed = await self._metadata.submit(command)
+        if ended := [name for name, text in stops.items() if ends_mirror(text)]:
+            from rivven.features.bridges.promotion import abbreviate_list
+
+            resumed = replace(resumed, note=f"{_ENDED}: {abbreviate_list(ended)}")
+        return self._bridge_info(resumed)
 
     async def access(self, call: AdminRequest[SourceAccessRequest]) -> SourceAccessInfo:
         return SourceAccessInfo(**to_builtins(await self._service().access(call.body.properties)))
@@ -285,11 +310,11 @@ def routes(metadata: MetadataService, service: Callable[[], BridgeService], regi
         ),
         see(
             one, handler=own.status, response=BridgeStatusInfo, query=StatusQuery,
-            summary="A bridge with its lag and problems",
+            summary="A bridge with its lag, its problems and what a fail-over would lose",
         ),
         see(
             f"{one}/promotion", handler=own.promotion_effects, response=PromotionEffectsInfo,
-            query=PromotionQuery, summary="Preview the effect on queues of a promotion by the caller",
+            query=PromotionQuery, summary="Preview what a promotion by the caller would lose",
             permission=Permission(Operation.ALTER),  # It tells groups' settings, as a dry run's refusal does.
         ),
         change("create")(

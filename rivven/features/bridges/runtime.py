@@ -12,6 +12,8 @@ from functools import partial
 from typing import Any, Final
 from uuid import UUID
 
+from msgspec.structs import replace
+
 from rivven.app.services import Services
 from rivven.cluster.metadata.mirrors.bridges import Bridge, BridgeDropped, Bridges
 from rivven.core.tasks import wait_for_event
@@ -20,6 +22,7 @@ from rivven.features.bridges.certificate_expiries import bridge_expiries
 from rivven.features.bridges.controller import BridgeFollower, BridgeParts, FollowerMemory
 from rivven.features.bridges.credentials import unseal_properties
 from rivven.features.bridges.data_rule_check import RuleCheck
+from rivven.features.bridges.loss_assessment import LossAssessor
 from rivven.features.bridges.mirroring import Mirroring
 from rivven.features.bridges.mirroring_audit import CopyAudit
 from rivven.features.bridges.node_calls import BridgeNodes
@@ -63,6 +66,7 @@ class LiveBridges:
             os.urandom,
             self.nodes,
             QueueMover(s.metadata, self.nodes, partial(unusable_topic_reason, s)),
+            LossAssessor(s.metadata, self.nodes, s.clock),
             s.metrics.bridges,
             audit,
             self._source_of,
@@ -153,7 +157,7 @@ class LiveBridges:
             leads = member is None or (member.controller == s.metadata.node_id and member.leased)
             due = {name: each for name, each in every.items() if leads and each.state != "promoted"}
             for name, (bridge, task) in list(running.items()):
-                if due.get(name) != bridge or task.done():
+                if not _is_unchanged(bridge, due.get(name)) or task.done():
                     running.pop(name)[1].cancel()
                     if name not in due or due[name].bridge_id != bridge.bridge_id:
                         del self.nodes.findings[name], memories[bridge.bridge_id]
@@ -162,4 +166,10 @@ class LiveBridges:
                 follower = BridgeFollower(due[name], self._parts, memory)
                 running[name] = due[name], s.tasks.spawn(follower.run(), f"follow the bridge {name}")
             s.metrics.bridges.keep(due, every)
+            self._parts.losses.keep([each for each in every.values() if each.state != "promoted"])
             await wait_for_event(self._changed, _POLL_SECONDS)
+
+
+def _is_unchanged(followed: Bridge, now: Bridge | None) -> bool:
+    """Whether a follower still serves the bridge as it is. Only the follower itself changes the losses."""
+    return now is not None and replace(now, losses=followed.losses) == followed

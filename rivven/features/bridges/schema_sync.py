@@ -37,7 +37,7 @@ from rivven.cluster.metadata.tenants.realm_view import RealmMetadata
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.features.bridges.connection import SourceFailed, error_name
-from rivven.features.bridges.mirror_plan import mirrored_topics, should_mirror
+from rivven.features.bridges.mirror_plan import mirrored_topics
 from rivven.features.bridges.missing_schemas import has_schema
 from rivven.features.bridges.node_calls import BridgeNodes
 from rivven.features.bridges.schema_samples import SchemaName, TopicSample, registry_of
@@ -126,7 +126,7 @@ class SchemaSync:
 
         def copies_topic(name: str) -> bool:
             is_free = self._bridge.prefix + name not in self._metadata.image.topics
-            return name in mirrors or (is_free and should_mirror(self._bridge, name))
+            return name in mirrors or (is_free and self._bridge.takes_topic(name))
 
         sampled = {name for sample in samples.values() for name in sample.names}
         async for subject in iterate_with_pauses(choose_subjects(listing, copies_topic, sampled)):

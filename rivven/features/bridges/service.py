@@ -1,11 +1,11 @@
-"""The bridge operations that contact the source: validation on create and update, and measuring the lag."""
+"""The bridge operations that contact the source: validation on create and update, status and previews."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import asynccontextmanager, closing, suppress
-from typing import Final
+from contextlib import ExitStack, asynccontextmanager, closing, suppress
+from typing import Final, NamedTuple
 from uuid import UUID
 
 from msgspec import Struct
@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from rivven.api.cluster_ids import is_id_of_cluster
 from rivven.cluster.metadata.group_configs import DeadLetterWriter
 from rivven.cluster.metadata.mirrors.bridges import (
-    WHOLE_TOPIC,
     Bridge,
     BridgeAuthor,
     ChangeBridge,
@@ -23,18 +22,35 @@ from rivven.cluster.metadata.mirrors.bridges import (
 from rivven.cluster.metadata.mirrors.write_rules import WAITS, can_block_mirror
 from rivven.errors import InvalidRequest, RivvenError
 from rivven.features.bridges.controller import BridgeParts
-from rivven.features.bridges.credentials import seal_properties, unseal_properties
+from rivven.features.bridges.credentials import seal_properties
 from rivven.features.bridges.data_rule_check import Rules
-from rivven.features.bridges.mirror_plan import NAME_TAKEN, mirrored_topics, should_mirror
+from rivven.features.bridges.loss_assessment import SourceState, SourceView
+from rivven.features.bridges.loss_rules import list_hidden_groups
+from rivven.features.bridges.losses import (
+    UNCOPIED_TOPICS,
+    Cause,
+    Loss,
+    LossKind,
+    summarize_losses,
+    unpack_losses,
+)
+from rivven.features.bridges.mirror_lag import (
+    MirrorStatus,
+    Reports,
+    lag_after_promotion,
+    measure_mirrors,
+    mirrors_by_name,
+    total_lag,
+)
+from rivven.features.bridges.mirror_plan import NAME_TAKEN, mirrored_topics
+from rivven.features.bridges.node_calls import BridgeFindings
 from rivven.features.bridges.promotion import abbreviate_list
-from rivven.features.bridges.promotion_warnings import BridgeWarning, WarningKind
 from rivven.features.bridges.properties import source_settings
 from rivven.features.bridges.share_group_sync import Promoter, QueuePlan
 from rivven.features.bridges.source import SourceCluster
 from rivven.features.bridges.source_acls import SourceAccess, read_acls_and_quotas
 from rivven.features.bridges.source_metadata import Survey
 from rivven.rights.authorizer import Subject
-from rivven.types import PartitionByName
 
 _TRY_SECONDS: Final = 12.0
 """The timeout for validating a source. It is below the 15 seconds that a CLI command waits for a response."""
@@ -50,16 +66,24 @@ Limit (Settings of bridges): client properties for a source cluster, in characte
 """
 
 
-class MirrorStatus(Struct, frozen=True):
-    topic: str
-    partition: int
-    leader: int | None
-    end: int | None
-    source_end: int | None
-    lag: int | None
-    stopped: bool
-    problem: str
-    gaps: list[str]
+class LossEntry(Struct, frozen=True):
+    kind: LossKind
+    name: str
+    reason: str
+
+
+class LossList(Struct, frozen=True):
+    """What a fail-over loses or leaves behind, as the Admin API tells it."""
+
+    losses: list[LossEntry] | None
+    """None for a promoted bridge that has stored no list."""
+    loss_summary: list[str]
+
+    @classmethod
+    def of(cls, losses: Collection[Loss]) -> LossList:
+        return cls(
+            [LossEntry(each.kind, each.name, each.reason) for each in losses], summarize_losses(losses)
+        )
 
 
 class BridgeStatus(Struct, frozen=True):
@@ -70,13 +94,26 @@ class BridgeStatus(Struct, frozen=True):
     topic_problems: dict[str, str]
     group_problems: dict[str, str]
     copied_groups: int
-    queue_warnings: list[str] = []
+    queue_warnings: list[str]
 
 
 class PromotionEffects(Struct, frozen=True):
     queue_warnings: list[str]
     dead_letter_topics: dict[str, str]
     """By share group: the topic to which its dead letters go with the promoter's rights."""
+
+
+class _Inspection(NamedTuple):
+    """What the source and the nodes here have said about a bridge."""
+
+    reports: Reports
+    findings: BridgeFindings
+    source: SourceState
+    problem: str
+    """The reason why the source did not answer this request, or ""."""
+    queues: QueuePlan | None
+    """None if the source was not asked."""
+    schemas: Collection[Loss] = ()
 
 
 class BridgeService:
@@ -131,12 +168,12 @@ class BridgeService:
         )
         asked: Bridge = await self._metadata.submit(CreateBridge(given, validate_only=True))
         self._check_regions(asked, target_region, author.principal)
-        survey = await self._validate_source(asked, properties)
+        survey, hidden = await self._validate_source(asked, properties)
         asked = replace(asked, source_cluster=survey.cluster_id)
         if not validate_only:
             sealed = seal_properties(properties, asked.bridge_id, [await self._secret()], self._parts.entropy)
             asked = await self._metadata.submit(CreateBridge(replace(asked, sealed=sealed)))
-        notes = self._warnings(asked, survey.topics)
+        notes = [*self._warnings(asked, survey.topics), *hidden]
         if not survey.topics:
             notes.insert(0, "the login sees no topic that matches yet")
         if source_settings(properties).fixed_token:
@@ -147,7 +184,7 @@ class BridgeService:
         """Returns warnings on name clashes, denials and data rules, for `found` and the named topics."""
         image = self._metadata.image
         own = mirrored_topics(bridge, image)
-        names = {*found, *(each for each in bridge.topics if "*" not in each and should_mirror(bridge, each))}
+        names = {*found, *(each for each in bridge.topics if "*" not in each and bridge.takes_topic(each))}
         taken = {each for each in names if bridge.prefix + each in image.topics and each not in own}
         covered: dict[str, list[str]] = {}
         for name in names - taken:
@@ -197,11 +234,19 @@ class BridgeService:
         )
         changed: Bridge = await self._metadata.submit(replace(change, validate_only=True))
         found: Collection[str] = ()
-        if properties is None and topics is not None:
+        hidden: list[str] = []
+        if properties is None:
             with suppress(RivvenError):  # Patterns can change while the source is down.
-                found = (await self._query_source(changed))[0].topics
-        if properties is not None:
-            found = (await self._validate_source(changed, properties)).topics
+                async with _source_timeout(_QUERY_SECONDS, bridge.address):
+                    with closing(await self._parts.source_of(changed)) as source:
+                        survey = await Survey.fetch(
+                            source, changed, mirrored_topics(bridge, self._metadata.image)
+                        )
+                        found = survey.topics
+                        hidden = await _warn_of_hidden_groups(changed, survey)
+        else:
+            survey, hidden = await self._validate_source(changed, properties)
+            found = survey.topics
             change = replace(
                 change,
                 sealed=seal_properties(
@@ -209,50 +254,95 @@ class BridgeService:
                 ),
             )
         changed = changed if validate_only else await self._metadata.submit(change)
-        notes = [] if topics is None else self._warnings(changed, found)
+        notes = hidden if topics is None else [*self._warnings(changed, found), *hidden]
         return replace(changed, note="; ".join(notes)) if notes else changed
 
-    async def _query_source(self, bridge: Bridge) -> tuple[Survey, dict[PartitionByName, int]]:
-        """Returns the source's topic metadata and end offsets."""
-        async with _source_timeout(_QUERY_SECONDS, bridge.address):
-            with closing(self._connect(unseal_properties(bridge, await self._secret()))) as source:
-                survey = await Survey.fetch(source, bridge, mirrored_topics(bridge, self._metadata.image))
-                return survey, await survey.end_offsets(survey.topics)
+    async def _inspect(self, bridge: Bridge, *, ask_source: bool, forced: bool) -> _Inspection:
+        """Gathers all that the list of losses needs. Without `ask_source`, what was last known serves."""
+        found, schemas = await asyncio.gather(
+            self._ask_source_and_nodes(bridge, ask_source=ask_source, forced=forced),
+            self._parts.losses.find_schema_losses(bridge, fresh=ask_source),
+        )
+        return found._replace(schemas=schemas)
 
-    async def _plan_queues(self, bridge: Bridge, *, forced: bool) -> QueuePlan:
-        """Returns what a promotion would now do with the source's share groups."""
+    async def _ask_source_and_nodes(self, bridge: Bridge, *, ask_source: bool, forced: bool) -> _Inspection:
+        """The source is asked first, so that a lag of 0 covers all earlier writes."""
+        view, problem, assessor = None, "", self._parts.losses
+        with ExitStack() as stack:
+            try:
+                if ask_source:
+                    async with _source_timeout(_QUERY_SECONDS, bridge.address):
+                        source = stack.enter_context(closing(await self._parts.source_of(bridge)))
+                        survey = await Survey.fetch(
+                            source, bridge, mirrored_topics(bridge, self._metadata.image)
+                        )
+                        view = SourceView(survey, await survey.end_offsets(survey.topics))
+            except RivvenError as error:
+                problem = error.message
+            reports, findings = await self._parts.nodes.gather(bridge)
+            if view is not None:
+                await self._read_details(bridge, source, view, findings, forced=forced)
+                return _Inspection(reports, findings, assessor.learn(bridge, view, findings), "", view.queues)
+        answers = not (ask_source or findings.problem or findings.known is None)
+        last = assessor.recall(bridge, findings.known, reports, answers=answers)
+        return _Inspection(reports, findings, last, problem, QueuePlan(failure=problem) if problem else None)
+
+    async def _read_details(
+        self,
+        bridge: Bridge,
+        source: SourceCluster,
+        view: SourceView,
+        findings: BridgeFindings,
+        *,
+        forced: bool,
+    ) -> None:
+        """Adds the source's queues, settings and groups to `view`, as far as the time allows."""
+        image, survey = self._metadata.image, view.survey
+        mirrored = mirrored_topics(bridge, image)
+        topics = {
+            name for name in survey.topics if name in mirrored or bridge.prefix + name not in image.topics
+        }
+        view.queues = QueuePlan(failure="the source has not told its share groups")
         try:
             async with _source_timeout(_QUERY_SECONDS, bridge.address):
-                with closing(self._connect(unseal_properties(bridge, await self._secret()))) as source:
-                    mirrored = mirrored_topics(bridge, self._metadata.image)
-                    survey = await Survey.fetch(source, bridge, mirrored)
-                    taken = self._metadata.image.topics
-                    topics = {n for n in survey.topics if n in mirrored or bridge.prefix + n not in taken}
-                    return await self._parts.queues.plan(bridge, source, topics, forced=forced)
+                view.queues = await self._parts.queues.plan(bridge, source, topics, forced=forced)
+                await survey.read_settings()
+                view.groups = await survey.groups(survey.followed_topics(self._metadata.image))
+                await self._parts.losses.complete_view(bridge, view, findings.known, fresh=True)
         except RivvenError as error:
-            return QueuePlan(failure=error.message)
+            view.failure = error.message
 
-    async def prepare_promotion(self, bridge: Bridge, promoter: Promoter) -> PromotionEffects:
+    async def prepare_promotion(
+        self, bridge: Bridge, promoter: Promoter
+    ) -> tuple[PromotionEffects, LossList]:
         """Checks the promoter's rights on the dead letters of share groups, and makes them their writer.
 
         A dry run changes nothing.
         """
-        if bridge.state in ("closing", "promoted"):
+        if bridge.state == "promoted":
             plan = QueuePlan()
-        elif promoter.forces and not promoter.dry_run:
-            plan = QueuePlan(failure="a forced promotion does not wait for the source")
-        else:  # The source may have groups that the controller has not copied yet.
-            plan = await self._plan_queues(bridge, forced=promoter.forces)
+            adopted = await self._parts.queues.adopt_dead_letters(bridge, plan, promoter)
+            return PromotionEffects(summarize_losses(plan.losses), adopted), _stored_losses(bridge)
+        is_closing, is_forcing = bridge.state == "closing", promoter.forces and not promoter.dry_run
+        found = await self._inspect(bridge, ask_source=not (is_closing or is_forcing), forced=promoter.forces)
+        # The source's plan may have groups that the controller has not copied yet.
+        plan = found.queues or QueuePlan()
+        if is_forcing and not is_closing:
+            plan.failure = "a forced promotion does not wait for the source"
         adopted = await self._parts.queues.adopt_dead_letters(bridge, plan, promoter)
-        return PromotionEffects(await self._queue_warnings(bridge, plan), adopted)
+        queues = await self._queue_losses(bridge, plan)
+        losses = self._parts.losses.list_losses(
+            bridge, found.source, found.reports, [*found.schemas, *queues], forced=promoter.forces
+        )
+        return PromotionEffects(summarize_losses(queues), adopted), LossList.of(losses)
 
-    async def _queue_warnings(self, bridge: Bridge, plan: QueuePlan) -> list[str]:
+    async def _queue_losses(self, bridge: Bridge, plan: QueuePlan) -> list[Loss]:
         if not plan.failure:
-            return [each.text for each in plan.warnings]
-        with suppress(TimeoutError):  # The last warning covers the groups that are not named.
+            return plan.losses
+        with suppress(TimeoutError):  # The last entry covers the groups that are not named.
             async with asyncio.timeout(_NAMING_SECONDS):
                 await self._parts.queues.plan_without_source(bridge, plan)
-        return [each.text for each in (*plan.warnings, BridgeWarning(WarningKind.STALE_QUEUES))]
+        return [*plan.losses, Loss(Cause.STALE_QUEUES)]
 
     async def access(self, properties: Mapping[str, str]) -> SourceAccess:
         """Returns a source's ACLs and quotas. Needs no bridge, so deny ACLs can precede the mirrors."""
@@ -261,7 +351,10 @@ class BridgeService:
             with closing(self._connect(properties)) as source:
                 return await read_acls_and_quotas(source)
 
-    async def _validate_source(self, bridge: Bridge, properties: Mapping[str, str]) -> Survey:
+    async def _validate_source(
+        self, bridge: Bridge, properties: Mapping[str, str]
+    ) -> tuple[Survey, list[str]]:
+        """Returns the source's topics, and warnings about the groups that the login may not see."""
         _check_size(properties)
         if bridge.key_id and not properties.get("security.protocol", "").upper().endswith("SSL"):
             raise InvalidRequest(
@@ -285,65 +378,59 @@ class BridgeService:
                         f"the login may not read these topics at the source: {abbreviate_list(denied)}"
                     )
                 await survey.read_settings()
+                hidden = await _warn_of_hidden_groups(bridge, survey)
         if problems := [f"{name}: {each.problem}" for name, each in survey.topics.items() if each.problem]:
             raise InvalidRequest(abbreviate_list(problems, 3))
-        return survey
+        return survey, hidden
 
-    async def status(self, bridge: Bridge, *, ask_source: bool = True) -> BridgeStatus:
-        """Returns a bridge's status. The source is asked first, so lag 0 covers all earlier writes."""
+    async def status(self, bridge: Bridge, *, ask_source: bool = True) -> tuple[BridgeStatus, LossList]:
+        """Returns a bridge's status, and what a fail-over now would lose."""
         if bridge.state == "promoted":
-            return BridgeStatus(0, "", "", [], {}, {}, 0)
-        survey, ends, problem = None, dict[PartitionByName, int](), ""
-        queue_warnings = []
-        if ask_source and bridge.state in ("following", "paused"):  # A promotion polls the source itself.
-            try:
-                survey, ends = await self._query_source(bridge)
-            except RivvenError as error:
-                problem = error.message
-            plan = QueuePlan(failure=problem) if problem else await self._plan_queues(bridge, forced=False)
-            queue_warnings = await self._queue_warnings(bridge, plan)
-        reports, findings = await self._parts.nodes.gather(bridge)
-        image, rows, lags = self._metadata.image, [], list[int | None]()
-        topics, skipped = mirrored_topics(bridge, image), dict(findings.topics)
-        if survey:
-            for name in survey.topics.keys() - topics.keys():
-                if bridge.prefix + name in image.topics:
-                    skipped[name] = NAME_TAKEN
-                else:
-                    skipped.setdefault(name, "it is not a mirror yet")
-                    lags.append(None)
-        for name, topic in sorted(topics.items()):
-            mirror, theirs = image.mirrors[topic.topic_id], survey and survey.topics.get(name)
-            ended = WHOLE_TOPIC in mirror.stopped
-            for index in range(max(topic.partitions, theirs.partitions if theirs and not ended else 0)):
-                leader, report = reports.get((name, index), (None, None))
-                end = None if report is None else report.end
-                source_end = None if ended else ends.get((name, index))
-                if survey is None and not problem and report and report.source_end >= 0:
-                    source_end = report.source_end
-                lag = None if end is None or source_end is None else max(0, source_end - end)
-                stop = mirror.stop_of(index)
-                if stop and not lag:  # A truncated source may have other records at these offsets.
-                    lag = None
-                text = stop or (report.problem if report else "no leader here has answered")
-                gaps = [gap.text for gap in mirror.gaps.get(index, ())]
-                gaps += ["it stays as it is, and is not copied any further"] * mirror.has_ended(index)
-                rows.append(MirrorStatus(name, index, leader, end, source_end, lag, bool(stop), text, gaps))
-                if not mirror.has_ended(index) and (
-                    theirs or not ended
-                ):  # A recreated topic still has to be mirrored.
-                    lags.append(lag)
-        total = None if problem or None in lags else sum(filter(None, lags))
-        return BridgeStatus(
-            total,
-            problem or findings.problem,
+            is_unknown = bridge.losses is None and bridge.forced
+            lag = None if is_unknown else lag_after_promotion(unpack_losses(bridge.losses or ()))
+            return BridgeStatus(lag, "", "", [], {}, {}, 0, []), _stored_losses(bridge)
+        asks = ask_source and bridge.state in ("following", "paused")  # A promotion polls the source itself.
+        found = await self._inspect(bridge, ask_source=asks, forced=False)
+        queues = [] if found.queues is None else await self._queue_losses(bridge, found.queues)
+        losses = self._parts.losses.list_losses(
+            bridge, found.source, found.reports, [*found.schemas, *queues], forced=bridge.forced
+        )
+        image, findings = self._metadata.image, found.findings
+        rows = measure_mirrors(bridge, image, found.reports, {} if found.problem else found.source.ends)
+        status = BridgeStatus(
+            total_lag(rows, mirrors_by_name(bridge, image), losses) if found.source.answers else None,
+            found.problem or findings.problem,
             findings.waiting,
             rows,
-            skipped,
-            findings.groups,
+            findings.topics | _problems_of(losses, UNCOPIED_TOPICS),
+            _problems_of(losses, (Cause.GROUPS_HIDDEN, Cause.GROUPS_AHEAD_HERE)) | findings.groups,
             findings.copied_groups,
-            queue_warnings,
+            summarize_losses(queues),
         )
+        return status, LossList.of(losses)
+
+
+def _stored_losses(bridge: Bridge) -> LossList:
+    return LossList(None, []) if bridge.losses is None else LossList.of(unpack_losses(bridge.losses))
+
+
+def _problems_of(losses: Collection[Loss], causes: Collection[Cause]) -> dict[str, str]:
+    """Returns the entries of these causes in the form of `topic_problems` and `group_problems`."""
+    return {each.name: _problem_of(each) for each in losses if each.cause in causes and each.name}
+
+
+def _problem_of(loss: Loss) -> str:
+    if loss.cause is Cause.EXISTING_TOPICS:
+        return NAME_TAKEN
+    return loss.detail if loss.cause is Cause.TOPICS_NOT_FOLLOWING else loss.reason
+
+
+async def _warn_of_hidden_groups(bridge: Bridge, survey: Survey) -> list[str]:
+    try:
+        hidden = await survey.hidden_groups(bridge.groups)
+    except RivvenError as error:  # A bridge can work without this answer.
+        return [f"the source does not tell whether the login sees all groups: {error.message}"]
+    return summarize_losses(list_hidden_groups(bridge, hidden))
 
 
 def _check_size(properties: Mapping[str, str]) -> None:

@@ -1,7 +1,7 @@
 """Lets the share groups of a bridge's source follow, so that a work queue survives its move.
 
 `QueueMover.plan` decides which groups follow, and says what becomes of the others. It changes nothing, so a
-bridge's status can show its warnings before a promotion. The controller carries the plan out in each round,
+bridge's status can show its losses before a promotion. The controller carries the plan out in each round,
 so that a promotion without the source finds the state of a few seconds ago.
 
 A redrive stores how far it has read the dead-letter topic in a share group of its own, its bookmark. That
@@ -45,15 +45,10 @@ from rivven.cluster.metadata.mirrors.bridges import QUEUES_LEVEL, Bridge
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
 from rivven.errors import ErrorCode, RivvenError
+from rivven.features.bridges.losses import Cause, Loss, format_names
 from rivven.features.bridges.mirror_plan import RETRIABLE_ERRORS, bridge_principal, mirrored_topics
 from rivven.features.bridges.node_calls import IN_USE, NO_COORDINATOR, BridgeNodes
 from rivven.features.bridges.promotion import abbreviate_list
-from rivven.features.bridges.promotion_warnings import (
-    BridgeWarning,
-    WarningKind,
-    build_warnings,
-    format_names,
-)
 from rivven.features.bridges.serving.share_groups import (
     COPIED_WAITING_MAX,
     FOLLOWED_PREFIXES,
@@ -84,8 +79,7 @@ class QueuePlan:
     followers: list[_Follower] = field(default_factory=list)
     settings: dict[str, dict[str, str]] = field(default_factory=dict)
     """By group: the settings that are still to be stored here."""
-    warned: dict[WarningKind, list[str]] = field(default_factory=dict)
-    """By the kind of warning: the groups or topics that it concerns."""
+    losses: list[Loss] = field(default_factory=list)
     left: set[str] = field(default_factory=set)
     """The groups that read only topics which are not copied."""
     problems: dict[str, str] = field(default_factory=dict)
@@ -93,15 +87,11 @@ class QueuePlan:
     failure: str = ""
     """The reason why some of the source's groups may be missing, or ""."""
 
-    def warn(self, kind: WarningKind, *names: str) -> None:
-        self.warned.setdefault(kind, []).extend(names)
+    def warn(self, cause: Cause, *names: str, detail: str = "") -> None:
+        self.losses += [Loss(cause, name, detail) for name in names]
 
-    def warned_names(self, kind: WarningKind) -> set[str]:
-        return set(self.warned.get(kind, ()))
-
-    @property
-    def warnings(self) -> list[BridgeWarning]:
-        return build_warnings(self.warned)
+    def warned_names(self, cause: Cause) -> set[str]:
+        return {each.name for each in self.losses if each.cause is cause}
 
 
 class QueueMover:
@@ -145,9 +135,9 @@ class QueueMover:
         letters.update(self._dead_letter_mirrors(bridge))
         for name in hidden:
             if name in letters:
-                plan.warn(WarningKind.POSITIONS_WITHOUT_CONSENT, name)
+                plan.warn(Cause.POSITIONS_WITHOUT_CONSENT, name)
             else:
-                plan.warn(WarningKind.QUEUES_WITHOUT_CONSENT, name)
+                plan.warn(Cause.QUEUES_WITHOUT_CONSENT, name)
 
     def _dead_letter_mirrors(self, bridge: Bridge) -> list[str]:
         mirrors = mirrored_topics(bridge, self._metadata.image).items()
@@ -161,9 +151,9 @@ class QueueMover:
         safe = {OFFSET_RESET: _EARLIEST, JOBS: "true"} if found.is_rivven else {OFFSET_RESET: _EARLIEST}
         for name in found.untold:
             if found.is_rivven and not found.untold.isdisjoint(_redriven_groups(name)):
-                plan.warn(WarningKind.POSITIONS_NOT_COPIED, f"{name} (upgrade the source first)")
+                plan.warn(Cause.POSITIONS_NOT_COPIED, name, detail="upgrade the source first")
                 continue
-            plan.warn(WarningKind.QUEUES_NOT_DESCRIBED, name)
+            plan.warn(Cause.QUEUES_NOT_DESCRIBED, name)
             if not _should_copy_group(bridge, name):
                 continue
             own = self._local_group_settings(bridge, name)
@@ -173,7 +163,7 @@ class QueueMover:
             self._warn_of_skipping(bridge, name, plan)
         # Such a source does not even list a queue whose first worker has not started.
         if found.is_rivven and not found.listings and not found.failure:
-            plan.warn(WarningKind.LETTERS_NOT_DESCRIBED, *self._dead_letter_mirrors(bridge))
+            plan.warn(Cause.LETTERS_NOT_DESCRIBED, *self._dead_letter_mirrors(bridge))
 
     async def _plan_bookmark(self, bridge: Bridge, follower: _Follower, plan: QueuePlan) -> None:
         """Plans for a redrive's bookmark, which has no settings and no workers to warn of."""
@@ -181,23 +171,23 @@ class QueueMover:
         if not follower.group.has_begun:
             return
         if not any(_should_copy_group(bridge, each) for each in (name, *_redriven_groups(name))):
-            plan.warn(WarningKind.POSITIONS_NOT_COPIED, f"{name} (add its queue's group to --groups first)")
+            plan.warn(Cause.POSITIONS_NOT_COPIED, name, detail="add its queue's group to --groups first")
             return
         if self._lacks_cluster_level():
-            plan.warn(WarningKind.POSITIONS_NOT_COPIED, f"{name} (run `rivven cluster upgrade` first)")
+            plan.warn(Cause.POSITIONS_NOT_COPIED, name, detail="run `rivven cluster upgrade` first")
             return
         obstacle = await self._nodes.check_progress(bridge, name)
         if obstacle == NO_COORDINATOR:
             plan.problems[name] = obstacle
         elif obstacle:
-            plan.warn(WarningKind.POSITIONS_NOT_COPIED, f"{name} ({obstacle})")
+            plan.warn(Cause.POSITIONS_NOT_COPIED, name, detail=obstacle)
             return
         else:
             plan.followers.append(follower)
         if plan.forced:
-            plan.warn(WarningKind.POSITIONS_FORCED, name)
+            plan.warn(Cause.POSITIONS_FORCED, name)
         if not self._unreliable_topics(bridge).isdisjoint(follower.group.topics):
-            plan.warn(WarningKind.POSITIONS_NOT_COPIED, f"{name} (its topic was truncated or has stopped)")
+            plan.warn(Cause.POSITIONS_NOT_COPIED, name, detail="its topic was truncated or has stopped")
 
     async def _plan_group(
         self, bridge: Bridge, follower: _Follower, topics: Collection[str], plan: QueuePlan
@@ -205,36 +195,36 @@ class QueueMover:
         group = follower.group
         name = group.name
         if not _should_copy_group(bridge, name):
-            plan.warn(WarningKind.QUEUES_NOT_MATCHED, name)
+            plan.warn(Cause.QUEUES_NOT_MATCHED, name)
             return
         self._warn_of_letter_topic(bridge, group, topics, plan)
         obstacle = await self._nodes.check_progress(bridge, name)
         if obstacle == NO_COORDINATOR:
             plan.problems[name] = obstacle
             if plan.forced:
-                plan.warn(WarningKind.QUEUES_FORCED, name)
+                plan.warn(Cause.QUEUES_FORCED, name)
             return
         if obstacle:
-            plan.warn(WarningKind.QUEUES_UNCHANGED, f"{name} ({obstacle})")
+            plan.warn(Cause.QUEUES_UNCHANGED, name, detail=obstacle)
             self._warn_of_skipping(bridge, name, plan)
             return
         if self._lacks_cluster_level():
             await self._plan_settings(bridge, name, group.settings | {OFFSET_RESET: _EARLIEST}, plan)
-            plan.warn(WarningKind.QUEUES_BELOW_LEVEL, name)
+            plan.warn(Cause.QUEUES_BELOW_LEVEL, name)
             self._warn_of_skipping(bridge, name, plan)
             return
         await self._plan_settings(bridge, name, group.settings, plan)
         plan.followers.append(follower)
         if plan.forced and group.has_begun:
-            plan.warn(WarningKind.QUEUES_FORCED, name)
+            plan.warn(Cause.QUEUES_FORCED, name)
         if group.has_members:
-            plan.warn(WarningKind.QUEUES_ACTIVE_AT_SOURCE, name)
+            plan.warn(Cause.QUEUES_ACTIVE_AT_SOURCE, name)
         if group.waiting_jobs > COPIED_WAITING_MAX:
-            plan.warn(WarningKind.QUEUES_TOO_LONG, name)
+            plan.warn(Cause.QUEUES_TOO_LONG, name)
         if not self._unreliable_topics(bridge).isdisjoint(group.topics):
-            plan.warn(WarningKind.QUEUES_TRUNCATED, name)
+            plan.warn(Cause.QUEUES_TRUNCATED, name)
         if bridge.realm and group.settings.get(DEAD_LETTER_TOPIC) and not self._has_writer(bridge, name):
-            plan.warn(WarningKind.LETTERS_WITHOUT_WRITER, name)
+            plan.warn(Cause.LETTERS_WITHOUT_WRITER, name)
 
     def _warn_of_letter_topic(
         self, bridge: Bridge, group: SourceShareGroup, topics: Collection[str], plan: QueuePlan
@@ -248,7 +238,7 @@ class QueueMover:
         if not letters:
             return
         if letters not in topics:
-            plan.warn(WarningKind.LETTERS_NOT_COPIED, f"{name} ({letters})")
+            plan.warn(Cause.LETTERS_NOT_COPIED, name, detail=letters)
         if (
             self._has_writer(bridge, name)
             and self._local_group_settings(bridge, name).get(DEAD_LETTER_TOPIC) != letters
@@ -258,13 +248,13 @@ class QueueMover:
         if letters in topics and stored not in self._metadata.image.topics:
             return  # The next round creates the mirror.
         if reason := self._unusable(stored):
-            plan.warn(WarningKind.LETTER_TOPIC_UNUSABLE, f"{name} ({reason})")
+            plan.warn(Cause.LETTER_TOPIC_UNUSABLE, name, detail=reason)
 
     def _warn_of_skipping(self, bridge: Bridge, name: str, plan: QueuePlan) -> None:
         """Names a group that gets no progress, unless it will begin at the oldest job."""
         settings = {**self._local_group_settings(bridge, name), **plan.settings.get(name, {})}
         if settings.get(OFFSET_RESET) != _EARLIEST:
-            plan.warn(WarningKind.QUEUES_SKIPPING_JOBS, name)
+            plan.warn(Cause.QUEUES_SKIPPING_JOBS, name)
 
     async def plan_without_source(self, bridge: Bridge, plan: QueuePlan) -> None:
         """Adds the groups that a forced promotion leaves as they are, because the source does not tell.
@@ -272,17 +262,15 @@ class QueueMover:
         Only those with settings are known here, as every queue has.
         """
         names = [stored.removeprefix(bridge.prefix) for stored in self._possibly_copied_groups(bridge)]
-        named = plan.warned_names(WarningKind.QUEUES_FORCED)
-        named |= plan.warned_names(WarningKind.QUEUES_BELOW_LEVEL)
+        named = plan.warned_names(Cause.QUEUES_FORCED)
+        named |= plan.warned_names(Cause.QUEUES_BELOW_LEVEL)
         names = [name for name in names if _should_copy_group(bridge, name) and name not in named]
         for start in range(0, len(names), _GROUPS_AT_ONCE):
             some = names[start : start + _GROUPS_AT_ONCE]
             obstacles = await asyncio.gather(*(self._nodes.check_progress(bridge, name) for name in some))
             copied = (name for name, obstacle in zip(some, obstacles, strict=True) if obstacle != IN_USE)
-            kind = (
-                WarningKind.QUEUES_BELOW_LEVEL if self._lacks_cluster_level() else WarningKind.QUEUES_FORCED
-            )
-            plan.warn(kind, *copied)
+            cause = Cause.QUEUES_BELOW_LEVEL if self._lacks_cluster_level() else Cause.QUEUES_FORCED
+            plan.warn(cause, *copied)
 
     def _possibly_copied_groups(self, bridge: Bridge) -> Collection[str]:
         """Returns the stored names of the share groups here that may have come over the bridge."""
@@ -316,12 +304,12 @@ class QueueMover:
             and self._lacks_cluster_level()
             and self._dead_letter_writer(bridge, name) != _placeholder_writer(bridge)
         ):
-            plan.warn(WarningKind.SETTINGS_UNCHANGED, f"{name} ({abbreviate_list(due)})")
+            plan.warn(Cause.SETTINGS_UNCHANGED, name, detail=abbreviate_list(due))
             return
         if due and await self._settings_refusal(bridge, name, due):
             for key in list(due):
                 if reason := await self._settings_refusal(bridge, name, {key: due[key]}):
-                    plan.warn(WarningKind.SETTINGS_REFUSED, f"{key} of {name} ({reason})")
+                    plan.warn(Cause.SETTINGS_REFUSED, f"{key} of {name}", detail=reason)
                     del due[key]
         if due:
             plan.settings[name] = due
@@ -437,15 +425,15 @@ class QueueMover:
             if writer == _placeholder_writer(bridge) and self._nodes.is_in_namespace(bridge, group)
         }
 
-    def writer_warnings(self, bridge: Bridge) -> list[BridgeWarning]:
-        """Returns the warning about the groups that have no writer, if there are any."""
+    def writer_losses(self, bridge: Bridge) -> list[Loss]:
+        """Returns an entry for each group that has no writer."""
         names = [group.removeprefix(bridge.prefix) for group in self.groups_without_writer(bridge)]
-        return build_warnings({WarningKind.LETTERS_WITHOUT_WRITER: names})
+        return [Loss(Cause.LETTERS_WITHOUT_WRITER, name) for name in names]
 
     async def adopt_dead_letters(self, bridge: Bridge, plan: QueuePlan, promoter: Promoter) -> dict[str, str]:
         """Makes the promoter the writer of the copied groups' dead letters, and of those in `plan`.
 
-        Returns the dead-letter topic of each such group, and adds the others to the plan's warnings. Without
+        Returns the dead-letter topic of each such group, and adds the others to the plan's losses. Without
         the rights for one of them, nothing changes, unless the promotion is forced.
         """
         letters = self.groups_without_writer(bridge)
@@ -492,8 +480,8 @@ class Promoter(NamedTuple):
 
 def _warn_of_missing_writer(bridge: Bridge, stored: Collection[str], plan: QueuePlan) -> None:
     names = {group.removeprefix(bridge.prefix) for group in stored}
-    kind = WarningKind.LETTERS_WITHOUT_WRITER
-    plan.warn(kind, *(names - plan.warned_names(kind)))
+    cause = Cause.LETTERS_WITHOUT_WRITER
+    plan.warn(cause, *(names - plan.warned_names(cause)))
 
 
 def _should_copy_group(bridge: Bridge, group: str) -> bool:

@@ -3,24 +3,27 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
 from msgspec.structs import replace
 
-from rivven.cluster.metadata.mirrors.bridges import FOLLOWED_SETTINGS, Bridge
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.mirrors.bridges import WHOLE_TOPIC, Bridge
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS
-from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.bridges.connection import error_name
-from rivven.features.bridges.mirror_plan import SourceTopic, should_mirror
+from rivven.features.bridges.mirror_plan import SourceTopic, mirrored_topics
 from rivven.features.bridges.source import EARLIEST, LATEST, SourceCluster
-from rivven.protocol.messages.configs import DescribeConfigsRequest
+from rivven.protocol.messages.configs import DescribeConfigsRequest, DescribeConfigsResponse
+from rivven.protocol.messages.group_admin import DescribeGroupsRequest
 from rivven.protocol.messages.metadata import MetadataRequest, MetadataResponse
 from rivven.types import Operation, PartitionByName, ResourceType
 
 _TOPICS_AT_ONCE: Final = 200
+_OF_THE_TOPIC: Final = 1
+"""The `config_source` of a setting that a topic has of its own."""
 _WITHOUT_MEMBERS: Final = ("", "Empty", "Dead")
 
 
@@ -32,8 +35,24 @@ class SourceGroups:
     """The groups in `offsets` that have members at the source."""
     left: set[str] = field(default_factory=set)
     """The groups that are not mirrored: unmatched ones, and those with offsets only elsewhere."""
+    listed: set[str] = field(default_factory=set)
+    """All groups that the login sees."""
+    selected: set[str] = field(default_factory=set)
+    """The consumer groups among them that the bridge's patterns match."""
+    elsewhere: dict[str, set[str]] = field(default_factory=dict)
+    """By group in `offsets`: the topics in which it has further offsets, which are not copied."""
+    denied: set[str] = field(default_factory=set)
+    """The selected groups that the source lists, but whose offsets the login may not read."""
     failure: str = ""
     """The reason why some groups may be missing, or ""."""
+
+    @property
+    def problem(self) -> str:
+        """The reason why not all offsets that should be copied are known, or ""."""
+        if self.denied and not self.failure:
+            code = error_name(ErrorCode.GROUP_AUTHORIZATION_FAILED)
+            return f"the source does not tell the offsets of {min(self.denied)}: {code}"
+        return self.failure
 
 
 class Survey:
@@ -48,9 +67,7 @@ class Survey:
         self.topics = {
             each.name: _source_topic(each)
             for each in answer.topics
-            if each.name
-            and not each.is_internal
-            and (each.name in mirrored or should_mirror(bridge, each.name))
+            if each.name and not each.is_internal and (each.name in mirrored or bridge.takes_topic(each.name))
         }
 
     @classmethod
@@ -60,6 +77,16 @@ class Survey:
             reason = f"the source is cluster {made.cluster_id}, but the bridge copies {bridge.source_cluster}"
             raise RivvenError(reason, ErrorCode.INCONSISTENT_CLUSTER_ID)
         return made
+
+    def followed_topics(self, image: MetadataImage) -> set[str]:
+        """Returns the topics whose offsets name the same records in their mirrors as at the source."""
+        return {
+            name
+            for name, own in mirrored_topics(self._bridge, image).items()
+            if name in self.topics
+            if image.mirrors[own.topic_id].copies(self.topics[name].topic_id)
+            if WHOLE_TOPIC not in image.mirrors[own.topic_id].stopped
+        }
 
     @property
     def all_topics(self) -> set[str]:
@@ -73,9 +100,7 @@ class Survey:
         for start in range(0, len(names), _TOPICS_AT_ONCE):
             resources = [
                 DescribeConfigsRequest.DescribeConfigsResource(
-                    resource_type=ResourceType.TOPIC,
-                    resource_name=name,
-                    configuration_keys=[*FOLLOWED_SETTINGS, TAKES_DEAD_LETTERS],
+                    resource_type=ResourceType.TOPIC, resource_name=name, configuration_keys=None
                 )
                 for name in names[start : start + _TOPICS_AT_ONCE]
             ]
@@ -89,10 +114,23 @@ class Survey:
                     )
                     self.topics[name] = replace(self.topics[name], problem=problem)
                 else:
-                    settings = {
-                        each.name: each.value for each in results[name].configs if each.value is not None
-                    }
-                    self.topics[name] = replace(self.topics[name], settings=settings)
+                    self.topics[name] = _with_settings(self.topics[name], results[name])
+
+    async def hidden_topics(self, names: Collection[str]) -> set[str]:
+        """Returns those of `names` that the login may not see. The source may not even have them."""
+        answered = (await self._source.metadata(names)).topics if names else []
+        denied = {each.name for each in answered if each.error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED}
+        return {name for name in names if name in denied}
+
+    async def hidden_groups(self, names: Collection[str]) -> set[str]:
+        """Returns those of `names` that the login may not see. The source may not even have them.
+
+        Any broker can tell, because it checks the permission before it looks for the group.
+        """
+        request = DescribeGroupsRequest(groups=sorted(names))
+        answered = (await self._source.send(request)).groups if names else []
+        denied = {e.group_id for e in answered if e.error_code == ErrorCode.GROUP_AUTHORIZATION_FAILED}
+        return {name for name in names if name in denied}
 
     async def unreadable_topics(self) -> list[str]:
         """Returns the matched or explicitly named topics that the bridge's login may not read."""
@@ -126,7 +164,7 @@ class Survey:
         topics = [each for each in self._answer.topics if each.name in names]
         return MetadataResponse(brokers=self._answer.brokers, topics=topics)
 
-    async def groups(self, topics: Mapping[str, object]) -> SourceGroups:
+    async def groups(self, topics: Collection[str]) -> SourceGroups:
         """Reads the source's group offsets in `topics`. A failing broker does not block the others."""
         found = SourceGroups()
 
@@ -134,33 +172,42 @@ class Survey:
             try:
                 await self._read_broker_group_offsets(node, topics, found)
             except RivvenError as error:
-                if copies:
-                    found.failure = f"node {node} of the source does not tell its groups: {error.message}"
+                found.failure = f"node {node} of the source does not tell its groups: {error.message}"
 
-        copies = bool(self._bridge.groups and topics)
-        if copies or self._bridge.state != "following":  # A promotion names the groups that it leaves behind.
-            await asyncio.gather(*(read_broker_groups(broker.node_id) for broker in self._answer.brokers))
+        await asyncio.gather(*(read_broker_groups(broker.node_id) for broker in self._answer.brokers))
         return found
 
     async def _read_broker_group_offsets(
-        self, node: int, topics: Mapping[str, object], found: SourceGroups
+        self, node: int, topics: Collection[str], found: SourceGroups
     ) -> None:
         for group in await self._source.list_broker_groups(node):
             name = group.group_id
+            found.listed.add(name)
             if group.protocol_type == "share":
                 continue  # `queues` copies these, or says why it cannot.
             if not self._bridge.takes_group(name):
                 found.left.add(name)
                 continue
+            found.selected.add(name)
             every, codes = await self._source.committed_offsets(node, name)
-            if code := next((code for topic, code in codes.items() if not topic or topic in topics), 0):
+            code = next((code for topic, code in codes.items() if not topic or topic in topics), 0)
+            if code == ErrorCode.GROUP_AUTHORIZATION_FAILED:
+                found.denied.add(name)
+            elif code:
                 found.failure = f"the source does not tell the offsets of {name}: {error_name(code)}"
             elif offsets := {partition: each for partition, each in every.items() if partition[0] in topics}:
                 found.offsets[name] = offsets
+                found.elsewhere[name] = {topic for topic, _ in every if topic not in topics}
                 if group.group_state not in _WITHOUT_MEMBERS:
                     found.active.add(name)
             elif every:
                 found.left.add(name)
+
+
+def _with_settings(topic: SourceTopic, result: DescribeConfigsResponse.DescribeConfigsResult) -> SourceTopic:
+    settings = {each.name: each.value for each in result.configs if each.value is not None}
+    overridden = frozenset(each.name for each in result.configs if each.config_source == _OF_THE_TOPIC)
+    return replace(topic, settings=settings, overridden=overridden.intersection(settings))
 
 
 def _source_topic(given: MetadataResponse.MetadataResponseTopic) -> SourceTopic:

@@ -16,6 +16,7 @@ from confluent_kafka import (
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from rivven.api.configs import BRIDGE_RESOURCE, ConfigResource
+from rivven.features.bridges.mirror_plan import NAME_TAKEN
 from rivven.protocol.api import ApiKey
 from rivven.protocol.messages.configs import DescribeConfigsRequest
 from rivven_client.admin.groups import set_start_offsets
@@ -162,4 +163,11 @@ class Site:
         return last
 
     def caught_up(self, name):
-        return self.until_status(name, lambda status: status["lag"] == 0 and status["partitions"])
+        """Waits for a lag of 0, or for that of each mirror if a taken name leaves the bridge's unknown."""
+
+        def is_level(status):
+            if set(status["topic_problems"].values()) == {NAME_TAKEN}:
+                return {row["lag"] for row in status["partitions"]} == {0}
+            return status["lag"] == 0 and status["partitions"]
+
+        return self.until_status(name, is_level)

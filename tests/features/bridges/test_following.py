@@ -62,7 +62,7 @@ def test_documented_bridge_migration_moves_a_consumer_group_without_a_gap(source
     assert "here already, and are left alone: orders-local" in said
     status = target.caught_up("from-central")
     assert [(row["topic"], row["end"]) for row in status["partitions"]] == [("orders", 10), ("orders", 0)]
-    assert list(status["topic_problems"]) == ["orders-local"]
+    assert list(status["topic_problems"]) == ["orders-local"] and status["lag"] is None
     assert setting(target, "orders", "max.message.bytes") == "54321"
     assert setting(target, "orders", "retention.ms") == "987654321"
     target.until(lambda: target.committed("billing") == {("orders", 0): 4})

@@ -108,8 +108,8 @@ def test_bridge_skips_only_purged_records_and_accepted_gaps_and_its_promotion_li
 
     said = target.rivven("bridge", "promote", "from-central")
     assert f"accepted gaps: orders-0 ({gap}), {unread}-0 ({gap})" in said
-    assert "aborted here" in said and "(in orders-0)" in said
-    assert "left behind at the source, topics: elsewhere;" in said
+    assert "aborted here even if the source commits them: orders-0 (" in said
+    assert "left behind at the source, topics: elsewhere\n" in said
     assert "left behind at the source, groups: outsider" in said
     [promoted] = trail.wait_for(target.node, lambda event: event["action"] == "promoted")
     assert gap in promoted["reason"] and "elsewhere" not in promoted["reason"]  # The tenant reads this too.
@@ -172,7 +172,8 @@ def test_mirror_of_a_topic_deleted_at_the_source_can_be_kept_and_promoted(source
     until_told(target, "gone", "deleted at the source", stopped=True)
     target.rivven("bridge", "resume", "gone", "--accept-gaps", "gone")
     target.until(lambda: target.node.metric('rivven_bridge_stopped_partitions{bridge="gone"') == 0)
-    assert "gone lacks records (the topic was deleted" in target.rivven("bridge", "promote", "gone")
+    target.until_status("gone", lambda status: status["lag"] == 0)
+    assert "to the end: gone (the topic was deleted" in target.rivven("bridge", "promote", "gone")
     fill(target, "gone", 3, 4)
     assert target.read("gone", 4) == numbered(0, 4)
 

@@ -88,7 +88,8 @@ def test_forced_bridge_promotion_names_the_write_rule_that_blocked_records(sourc
     )
     assert (event["principal"], event["details"]["count"]) == (f"bridge:{topic}", 1)
     with admin_of(target.node) as admin:
-        assert "lacks records (it waits for the rule valid" in admin.promote_bridge(topic, force=True)["note"]
+        note = admin.promote_bridge(topic, force=True)["note"]
+    assert f"not copied to the end: {topic}-0 (it waits for the rule valid" in note
 
 
 def test_warning_rules_and_pii_detection_of_the_target_apply_to_mirrored_records(source, target, topic):

@@ -166,7 +166,9 @@ def test_bridge_names_the_schemas_that_it_cannot_copy_and_reserves_their_ids(sou
         there.caught_up("busy")
         target.restart()
         there.caught_up("busy")
-        there.rivven("bridge", "promote", "busy", "--force", "--yes")
+        for words in (("describe",), ("promote", "--dry-run"), ("promote", "--force", "--yes")):
+            said = there.rivven("bridge", *words, "busy")
+            assert "shop.Paid" in said and "schema id 1 is another" in said and f"({outside}, 900)" in said
     with RegistryHttp(target, there.account) as ours:
         assert ours.register("events-value", '"long"') == 901
 

@@ -20,7 +20,8 @@ States of a mirror's partition
    the gap. Otherwise it stops again.
 
 An acceptance holds for one attempt only, so it cannot excuse a later loss. The exception is `ended`: that
-partition stays stopped, and no longer blocks a promotion.
+partition stays stopped, and no longer blocks a promotion. If the source shows the very same topic again, it
+was only hidden, and `ReviveMirror` lets the copying go on.
 """
 
 from __future__ import annotations
@@ -39,9 +40,11 @@ from rivven.cluster.metadata.commands import AlterTopicConfigs, CreatePartitions
 from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.nodes import Nodes
 from rivven.cluster.metadata.tenants.realms import RealmDropped, Realms
+from rivven.cluster.metadata.topic_names import RESERVED_TOPICS
 from rivven.cluster.metadata.topics import TopicConfigsChanged, TopicDeleted, Topics
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.machine.command import Command
+from rivven.protocol.namespaces import resembles_prefixed_name
 from rivven.types import PartitionById
 
 BRIDGES_LEVEL = 6
@@ -55,6 +58,9 @@ id.
 QUEUES_LEVEL = 10
 """From this cluster level on, every coordinator can store the progress of share groups that a bridge copies.
 """
+
+LOSSES_LEVEL = 11
+"""From this cluster level on, every node understands the list of losses that a bridge stores."""
 
 BRIDGES_MAX = 100
 """The limit on bridges. Each has connections on every node, and its own metric series.
@@ -122,6 +128,9 @@ _BEFORE: dict[BridgeState, tuple[BridgeState, ...]] = {
 """For each state of a bridge: the states from which it can be reached."""
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9._-]{0,62}")
 
+StoredLosses = tuple[tuple[str, str, str, int], ...]
+"""What a fail-over loses or leaves behind. `features/bridges/losses` reads and writes the entries."""
+
 
 class BridgeAuthor(Struct, frozen=True):
     """The login that chose a bridge's topics. No mirror is made of a topic that it is denied to create."""
@@ -167,13 +176,20 @@ class Bridge(Struct, frozen=True, omit_defaults=True):
     """True if the bridge is to be removed as soon as its mirrors are closed."""
     author: BridgeAuthor | None = None
     """None if an older version stored the bridge."""
+    losses: StoredLosses | None = None
+    """What the source's last known state adds to the losses of a fail-over. Once the bridge is promoted, all
+    that was lost. None if nothing was stored, as below `LOSSES_LEVEL`.
+    """
 
     @property
     def fetches(self) -> bool:
         return self.state in ("following", "promoting")
 
     def takes_topic(self, name: str) -> bool:
-        return bool(_compile_globs(self.topics).match(name))
+        """Whether the bridge mirrors this topic. No wildcard matches a name that begins with `__`."""
+        if name in RESERVED_TOPICS or resembles_prefixed_name(name):
+            return False
+        return name in self.topics if name.startswith("__") else bool(_compile_globs(self.topics).match(name))
 
     def takes_group(self, name: str) -> bool:
         return bool(self.groups and _compile_globs(self.groups).match(name))
@@ -302,6 +318,16 @@ class MoveBridge(Command[Bridge], frozen=True):
     forced: bool = False
     accept_gaps: tuple[str, ...] = ()
     """For `resume`: patterns of topics whose stopped partitions go on although records are missing."""
+    losses: StoredLosses | None = None
+    """If given, they replace the bridge's."""
+
+
+class StoreLosses(Command[None], frozen=True):
+    """Command: replace the losses of a bridge that is not being promoted. Reply: None."""
+
+    name: str
+    bridge_id: UUID
+    losses: StoredLosses
 
 
 class DeleteBridge(Command[None], frozen=True):
@@ -321,6 +347,12 @@ class StopMirror(Command[None], frozen=True):
     topic_id: UUID
     partition: int
     reason: str
+
+
+class ReviveMirror(Command[None], frozen=True):
+    """Command: copy a topic again whose mirror had ended as a whole. Reply: None."""
+
+    topic_id: UUID
 
 
 class AdoptSourceId(Command[None], frozen=True):
@@ -353,8 +385,8 @@ class Bridges:
         struct_codec(MirrorDropped, "mirror-dropped", "topic_id"),
     )
     commands: ClassVar[tuple[type, ...]] = (
-        *(CreateBridge, ChangeBridge, MoveBridge, DeleteBridge),
-        *(StopMirror, ForMirror, MirrorGap, MirrorCheckpoint, AdoptSourceId),
+        *(CreateBridge, ChangeBridge, MoveBridge, DeleteBridge, StoreLosses),
+        *(StopMirror, ReviveMirror, ForMirror, MirrorGap, MirrorCheckpoint, AdoptSourceId),
     )
 
     def __init__(self) -> None:
@@ -372,6 +404,14 @@ class Bridges:
     def mirrors_of(self, name: str) -> list[Mirror]:
         return [mirror for mirror in self.mirrors.values() if mirror.bridge == name]
 
+    def reserves(self, stored: str) -> bool:
+        """Whether a bridge would make a mirror with this stored name, if its source has such a topic."""
+        return any(
+            stored.startswith(bridge.prefix) and bridge.takes_topic(stored.removeprefix(bridge.prefix))
+            for bridge in self.by_name.values()
+            if bridge.state not in ("closing", "promoted")
+        )
+
     def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
         if isinstance(command, CreateBridge):
             made = self._new_bridge(command.bridge, image, now_ms)
@@ -384,7 +424,12 @@ class Bridges:
             return (command,), None
         if isinstance(command, MirrorGap | MirrorCheckpoint | AdoptSourceId):
             return self._mirror_report_events(command, image), None
+        if isinstance(command, ReviveMirror):
+            return self._revival_events(command), None
         bridge = self.bridge(command.name, command.bridge_id)
+        if isinstance(command, StoreLosses):
+            is_due = bridge.state in ("following", "paused") and stores_losses(image)
+            return ((replace(bridge, losses=command.losses),) if is_due else ()), None
         if isinstance(command, MoveBridge):
             return self._change_state(bridge, command, image, now_ms)
         if isinstance(command, DeleteBridge):
@@ -399,6 +444,14 @@ class Bridges:
         changed = replace(bridge, **{field: value for field, value in given.items() if value is not None})
         _check_patterns(changed)
         return (() if changed == bridge or command.validate_only else (changed,)), changed
+
+    def _revival_events(self, command: ReviveMirror) -> tuple[Mirror, ...]:
+        mirror = self.mirrors.get(command.topic_id)
+        if mirror is None or not mirror.has_ended(WHOLE_TOPIC) or not self.by_name[mirror.bridge].fetches:
+            return ()
+        stopped = {index: text for index, text in mirror.stopped.items() if index != WHOLE_TOPIC}
+        accepted = {index: kind for index, kind in mirror.accepted.items() if index != WHOLE_TOPIC}
+        return (replace(mirror, stopped=stopped, accepted=accepted),)
 
     def _mirror_report_events(
         self, command: MirrorGap | MirrorCheckpoint | AdoptSourceId, image: Image
@@ -484,6 +537,8 @@ class Bridges:
                 f"the bridge is {bridge.state}, and cannot become {state}", ErrorCode.POLICY_VIOLATION
             )
         moved = replace(_bridge_in_state(bridge, state, now_ms), note=command.note)
+        if command.losses is not None and stores_losses(image):
+            moved = replace(moved, losses=command.losses)
         events: list[Any] = []
         if state == "closing":
             moved = replace(moved, forced=command.forced)
@@ -564,8 +619,18 @@ class Bridges:
         return iter([*self.by_name.values(), *self.mirrors.values()])
 
 
+def stores_losses(image: Image) -> bool:
+    nodes = image.of(Nodes)
+    return not nodes.by_id or nodes.level >= LOSSES_LEVEL
+
+
 def gap_kind(reason: str) -> GapKind:
     return next((kind for start, kind in _GAP_KINDS.items() if reason.startswith(start)), "ended")
+
+
+def ends_mirror(reason: str) -> bool:
+    """Whether mirroring ends if an operator accepts the stop with this reason."""
+    return gap_kind(reason) == "ended" and not reason.startswith(PAUSED)
 
 
 @lru_cache(2 * BRIDGES_MAX)

@@ -16,6 +16,7 @@ from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.mirrors.bridges import (
     GAPS_LEVEL,
     GAPS_MAX,
+    LOSSES_LEVEL,
     WHOLE_TOPIC,
     AdoptSourceId,
     Bridge,
@@ -26,7 +27,9 @@ from rivven.cluster.metadata.mirrors.bridges import (
     MirrorCheckpoint,
     MirrorGap,
     MoveBridge,
+    ReviveMirror,
     StopMirror,
+    StoreLosses,
 )
 from rivven.cluster.metadata.nodes import Node, Nodes
 from rivven.cluster.metadata.tenants.realms import CreateTenant, DropRealm, Tenant
@@ -36,13 +39,15 @@ from rivven.features.bridges.credentials import seal_properties, unseal_properti
 from rivven.features.bridges.mirror_plan import (
     NAME_TAKEN,
     SourceTopic,
+    has_reappeared,
     plan_topics,
     should_copy_offset,
-    should_mirror,
 )
 from rivven.features.bridges.promotion import QUIET_SECONDS, closing_step, group_by_problem, promotion_step
 from rivven.groups.events import CommittedOffset
 from tests.unit.cluster.metadata.bridging import ID, THEIRS, WEST, follow, run
+
+UNLIMITED = {"retention.ms": -1, "retention.bytes": -1}
 
 
 def move(machine, state, **more):
@@ -68,6 +73,59 @@ def test_only_the_bridge_can_change_a_mirror_topics_partition_count_and_mirrored
     topic = machine.image.topics["orders"]
     assert (topic.partitions, topic.configs) == (3, {"retention.ms": "5000", "flush.ms": "7"})
     assert not follow(machine, orders=grown).commands
+
+
+def test_mirror_stores_own_settings_and_its_retention_although_they_equal_the_defaults_here(machine):
+    defaults = machine.image.broker.topic_defaults({})
+    same = {name: defaults[name] for name in ("retention.ms", "segment.ms", "max.message.bytes")}
+    run(machine, CreateBridge(WEST))
+    follow(machine, orders=SourceTopic(THEIRS, 1, same))
+    assert set(machine.image.topics["orders"].configs) == {"retention.ms"}
+    overriding = SourceTopic(THEIRS, 1, same, overridden=frozenset({"segment.ms"}))
+    follow(machine, orders=overriding)
+    assert set(machine.image.topics["orders"].configs) == {"retention.ms", "segment.ms"}
+    assert not follow(machine, orders=overriding).commands
+
+
+def test_ended_mirror_goes_on_only_if_the_source_shows_the_same_topic_again(machine, mirrored):
+    run(machine, StopMirror(mirrored, 1, "the source was truncated"))
+    run(machine, StopMirror(mirrored, WHOLE_TOPIC, "the topic was deleted at the source"))
+
+    def is_back(theirs):
+        return has_reappeared(machine.image.mirrors[mirrored], machine.image.topics["orders"], theirs)
+
+    run(machine, ReviveMirror(mirrored))
+    assert not is_back(SourceTopic(THEIRS, 2)) and machine.image.mirrors[mirrored].stop_of(0)
+    move(machine, "following", accept_gaps=("orders",))
+    others = None, SourceTopic(uuid4(), 2), SourceTopic(UUID(int=0), 2), SourceTopic(THEIRS, 1)
+    assert is_back(SourceTopic(THEIRS, 2)) and not any(map(is_back, others))
+    run(machine, ReviveMirror(mirrored))
+    mirror = machine.image.mirrors[mirrored]
+    assert (mirror.stopped, mirror.accepted) == ({}, {1: "truncated"})
+
+
+def test_bridge_reserves_the_names_that_it_would_mirror_until_it_closes(machine, mirrored):
+    bridges = machine.image.of(Bridges)
+    names = ("orders-eu", "other", "__named", "@acme/default.2/orders")
+    assert [name for name in names if bridges.reserves(name)] == ["orders-eu", "__named"]
+    move(machine, "closing", forced=True)
+    assert not bridges.reserves("orders-eu")
+
+
+def test_bridge_stores_losses_only_from_their_level_on_and_no_late_round_replaces_the_final_ones(
+    machine, mirrored
+):
+    early, final = (("GROUPS_HIDDEN", "billing", "", 0),), (("TOPICS_HIDDEN", "orders", "", 0),)
+    nodes, bridges = machine.image.of(Nodes), machine.image.of(Bridges)
+    nodes.by_id[1], nodes.level = Node(1, 1, "", ""), LOSSES_LEVEL - 1
+    run(machine, StoreLosses("west", ID, early))
+    assert move(machine, "paused", losses=early).losses is None
+    nodes.level = LOSSES_LEVEL
+    run(machine, StoreLosses("west", ID, early))
+    assert bridges.by_name["west"].losses == early
+    move(machine, "closing", losses=final)
+    run(machine, StoreLosses("west", ID, early))
+    assert bridges.by_name["west"].losses == final
 
 
 def test_late_bridge_command_does_not_affect_an_ordinary_topic_recreated_under_the_mirrors_name(
@@ -114,10 +172,10 @@ def test_mirror_continues_while_its_source_gets_topic_ids_node_by_node(machine):
     [
         ({"delete.retention.ms": "-1"}, {"delete.retention.ms": LONG_MAX}),
         ({"segment.ms": "-1", "segment.bytes": 2**32}, {"segment.ms": LONG_MAX, "segment.bytes": INT_MAX}),
-        ({"retention.ms": "-5", "retention.bytes": "-2"}, {"retention.ms": -1}),
+        ({"retention.ms": "-5", "retention.bytes": "-2"}, UNLIMITED),
         ({"segment.ms": "0", "max.compaction.lag.ms": 2**64}, {"segment.ms": 1}),
         ({"compression.type": "none", "min.cleanable.dirty.ratio": "-1"}, {}),
-        ({"cleanup.policy": "", "retention.ms": "1000"}, {"retention.ms": -1}),
+        ({"cleanup.policy": "", "retention.ms": "1000"}, {"cleanup.policy": "delete", **UNLIMITED}),
     ],
 )
 def test_mirror_replaces_an_unsupported_source_setting_by_the_nearest_value(machine, theirs, ours):
@@ -229,7 +287,7 @@ def test_bridge_is_deleted_with_its_namespace(machine):
 def test_bridge_wildcard_matches_no_internal_or_stored_topic_names():
     everything = Bridge("all", ID, "", "", {}, ("*", "__named", "__consumer_offsets"))
     names = ("orders", "_schemas", "__named", "__other", "__consumer_offsets", "@acme/default.2/orders")
-    assert [name for name in names if should_mirror(everything, name)] == ["orders", "_schemas", "__named"]
+    assert [name for name in names if everything.takes_topic(name)] == ["orders", "_schemas", "__named"]
 
 
 def test_only_the_star_is_special_in_a_bridge_topic_pattern():

@@ -11,7 +11,8 @@ async function withProblems(part) {
   await Promise.all(found.items.map(async (bridge) => {
     // The bridge may have been deleted since the listing.
     const status = await get(`/v1/bridges/${bridge.name}`, { ask_source: false }).catch(() => ({}));
-    const { problem, topic_problems = {}, partitions = [] } = status;
+    const { problem, topic_problems = {}, partitions = [], loss_summary = [] } = status;
+    bridge.losses = bridge.state === "promoted" ? [] : loss_summary; // Then the note tells.
     bridge.problems = [
       problem,
       ...Object.entries(topic_problems).map(([topic, text]) => `${topic}: ${text}`),
@@ -31,6 +32,7 @@ export default function bridges(page) {
     ["Groups", ({ groups }) => badges(groups)],
     ["Mirrors", ({ mirrors }) => count(mirrors.length), "number"],
     ["Problems", ({ problems }) => problems.slice(0, PROBLEMS_SHOWN).map((text) => detail(text))],
+    ["A fail-over would lose", ({ losses }) => losses.map((text) => detail(text))],
   ], "No bridges to show. Create one with rivven bridge create.");
   page.every(5, rows.reload);
   return [heading("Bridges", "Bridges copy topics from other clusters. rivven bridge describe shows their lag and all problems."), rows];

@@ -1,0 +1,139 @@
+"""Which records, topics, settings and groups are on the list of a fail-over's losses, and the lag."""
+
+from uuid import uuid4
+
+import pytest
+
+from rivven.cluster.metadata.commands import AlterTopicConfigs, ConfigChange, CreateTopic
+from rivven.cluster.metadata.mirrors.bridges import (
+    WHOLE_TOPIC,
+    Bridges,
+    CreateBridge,
+    MirrorGap,
+    MoveBridge,
+    StopMirror,
+)
+from rivven.features.bridges.loss_rules import list_group_losses, list_topic_losses
+from rivven.features.bridges.losses import Cause
+from rivven.features.bridges.mirror_lag import (
+    list_missing_records,
+    measure_mirrors,
+    mirrors_by_name,
+    total_lag,
+)
+from rivven.features.bridges.mirror_plan import SourceTopic
+from rivven.features.bridges.mirroring import MirrorReport
+from rivven.features.bridges.node_calls import LocalGroup
+from rivven.features.bridges.source_metadata import SourceGroups
+from tests.unit.cluster.metadata.bridging import ID, THEIRS, WEST, follow, run
+
+ORDERS = SourceTopic(THEIRS, 1)
+
+
+@pytest.fixture
+def mirrored(machine):
+    run(machine, CreateBridge(WEST))
+    follow(machine, orders=ORDERS)
+    return machine.image.topics["orders"].topic_id
+
+
+def assess(machine, found, *, source_end=10, problem="", problems=()):
+    """Returns the lag, and the causes by name, of a mirror that has ten records."""
+    image = machine.image
+    bridge = image.of(Bridges).by_name["west"]
+    report = MirrorReport(image.topics["orders"].topic_id, 0, 10, -1, 0, problem, False, True)
+    ends = {} if source_end is None else {("orders", 0): source_end}
+    rows = measure_mirrors(bridge, image, {("orders", 0): (1, report)}, ends)
+    mirrors = mirrors_by_name(bridge, image)
+    losses = [
+        *list_topic_losses(bridge, found, image, image.broker.topic_defaults({}), dict(problems)),
+        *list_missing_records(rows, mirrors, forced=False, source_answers=True),
+    ]
+    return total_lag(rows, mirrors, losses), {(each.name, each.cause) for each in losses}
+
+
+def test_level_mirror_names_nothing_and_one_that_is_behind_names_its_partition(machine, mirrored):
+    assert assess(machine, {"orders": ORDERS}) == (0, set())
+    assert assess(machine, {"orders": ORDERS}, source_end=15) == (5, {("orders-0", Cause.LAGGING_PARTITIONS)})
+
+
+@pytest.mark.parametrize(
+    ("found", "more", "name", "cause"),
+    [
+        ({}, {}, "orders", Cause.TOPICS_NOT_FOLLOWING),
+        ({"orders": SourceTopic(uuid4(), 1)}, {}, "orders", Cause.TOPICS_NOT_FOLLOWING),
+        ({"orders": SourceTopic(THEIRS, 2)}, {}, "orders", Cause.TOPICS_NOT_FOLLOWING),
+        ({"orders": ORDERS}, {"problems": {"orders": "masked"}}, "orders", Cause.TOPICS_NOT_FOLLOWING),
+        ({"orders": ORDERS, "orders-new": ORDERS}, {}, "orders-new", Cause.TOPICS_NOT_FOLLOWING),
+        ({"orders": ORDERS, "orders-local": ORDERS}, {}, "orders-local", Cause.EXISTING_TOPICS),
+        ({"orders": ORDERS}, {"problem": "the disk is full"}, "orders-0", Cause.UNMEASURED_PARTITIONS),
+        ({"orders": ORDERS}, {"source_end": None}, "orders-0", Cause.UNMEASURED_PARTITIONS),
+    ],
+)
+def test_topic_that_is_not_being_copied_is_named_and_leaves_the_lag_unknown(
+    machine, mirrored, found, more, name, cause
+):
+    run(machine, CreateTopic("orders-local", uuid4(), 1))
+    assert assess(machine, found, **more) == (None, {(name, cause)})
+
+
+def test_ended_mirror_has_no_lag_only_while_the_source_lacks_its_topic(machine, mirrored):
+    run(machine, StopMirror(mirrored, WHOLE_TOPIC, "the topic was deleted at the source"))
+    incomplete = "orders", Cause.INCOMPLETE_PARTITIONS
+    assert assess(machine, {}) == (None, {incomplete})
+    run(machine, MoveBridge("west", ID, "following", accept_gaps=("orders",)))
+    assert assess(machine, {}) == (0, {incomplete})
+    anew = {"orders": SourceTopic(uuid4(), 1)}
+    assert assess(machine, anew) == (None, {incomplete, ("orders", Cause.TOPICS_ENDED)})
+
+
+def test_source_that_ends_before_a_paused_mirror_is_named(machine, mirrored):
+    assert assess(machine, {"orders": ORDERS}, source_end=7) == (0, set())
+    run(machine, MoveBridge("west", ID, "paused"))
+    named = {("orders-0", Cause.UNMEASURED_PARTITIONS)}
+    assert assess(machine, {"orders": ORDERS}, source_end=7) == (None, named)
+
+
+def test_own_settings_that_a_mirror_does_not_get_are_named_until_they_are_set_here(machine, mirrored):
+    own = {"flush.ms": "7", "compression.type": "none", "delete.retention.ms": "-1", "encryption.key": "k"}
+    found = {"orders": SourceTopic(THEIRS, 1, own | {"flush.messages": "3"}, overridden=frozenset(own))}
+    replaced = {("orders", Cause.TOPIC_SETTINGS_APPROXIMATED)}
+    left = replaced | {("orders", Cause.TOPIC_SETTINGS_NOT_COPIED)}
+    assert assess(machine, found) == (0, left | {("orders", Cause.TOPIC_SETTINGS_PENDING)})
+    follow(machine, **found)
+    assert assess(machine, found) == (0, left)
+    run(machine, AlterTopicConfigs("orders", (ConfigChange("flush.ms", 0, "7"),)))
+    assert assess(machine, found) == (0, replaced)
+
+
+def causes_of_group(machine, local, **more):
+    """The group has the offset 40 in partition 0 at the source."""
+    groups = SourceGroups({"g": {("orders", 0): (40, "")}}, selected={"g"}, **more)
+    losses = list_group_losses(groups, {"g": local} if local else {}, mirrors_by_name(WEST, machine.image))
+    return {each.cause for each in losses}
+
+
+@pytest.mark.parametrize(
+    ("offsets", "cause"),
+    [
+        ([(0, 40, True)], None),
+        ([(0, 30, True)], None),
+        ([(0, 40, False)], None),
+        ([], Cause.GROUPS_PENDING),
+        ([(0, 50, True)], Cause.GROUPS_PENDING),
+        ([(0, 41, False)], Cause.GROUPS_AHEAD_HERE),
+        ([(0, 40, True), (1, 5, False)], Cause.GROUPS_AHEAD_HERE),
+    ],
+)
+def test_group_is_named_if_it_would_skip_a_record(machine, mirrored, offsets, cause):
+    local = LocalGroup(False, [("orders", *each) for each in offsets])
+    assert causes_of_group(machine, local) == {cause} - {None}
+
+
+def test_group_is_named_if_its_offsets_cannot_be_copied_or_trusted(machine, mirrored):
+    level = LocalGroup(False, [("orders", 0, 40, True)])
+    assert causes_of_group(machine, None) == {Cause.GROUPS_REFUSED}
+    assert causes_of_group(machine, LocalGroup(True, level.offsets)) == {Cause.GROUPS_ACTIVE_HERE}
+    assert causes_of_group(machine, level, elsewhere={"g": {"other"}}) == {Cause.GROUPS_PARTLY_COPIED}
+    run(machine, MirrorGap(mirrored, 0, "truncated", 30, 50))
+    assert causes_of_group(machine, level) == {Cause.GROUPS_PARTLY_COPIED}
