@@ -19,6 +19,7 @@ from tests.simulation.tiering.world import TieredWorld
 
 pytestmark = pytest.mark.slow
 
+SEEDS = seeds(3)
 TIERED = {"remote_storage_enable": "true", "segment_bytes": 4000}
 INTERVAL_SECONDS = regular_check.BACKUP_INTERVALS * BACKUP_SECONDS
 
@@ -231,7 +232,7 @@ def test_idle_tiered_partition_without_a_backup_is_swept_daily_and_keeps_the_seg
 
 
 @pytest.mark.nightly_variants
-@pytest.mark.parametrize("seed", seeds(3))
+@pytest.mark.parametrize("seed", SEEDS)
 def test_backup_is_whole_again_after_any_mix_of_losses_trims_and_crashes(seed):
     async def scenario(world):
         random = world.random
