@@ -12,6 +12,7 @@ from rivven.tls import pki
 from tests.cluster.machines import SERVE, Site, section, until
 from tests.cluster.rounds import Rounds
 from tests.dev.runbook import Operator
+from tests.dev.transcript import is_transcript, run_transcript
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly, pytest.mark.timeout(900)]
 
@@ -34,6 +35,8 @@ ssh() {{
 
 
 def types(site, desk, script):
+    if is_transcript(script):
+        return run_transcript(script, lambda commands: types(site, desk, commands))
     pids = " ".join(str(site.processes[node].pid) for node in NODES)
     places = {"profile": shlex.quote(str(site.profile)), "machines": shlex.quote(str(site.directory))}
     return desk.types(REMOTE_COMMANDS.format(pids=pids, **places) + script)
@@ -75,15 +78,18 @@ def test_node_certificates_are_issued_renewed_and_moved_to_another_authority(tmp
     with Site(tmp_path) as site:
         desk = Operator(tmp_path / "desk")
         site.found()
-        issue, settings = section("Give the nodes certificates")
+        issue, inspect, settings = section("Give the nodes certificates")
         types(site, desk, issue)
+        types(site, desk, inspect)
         site.configure(settings)
         restart_all_at_once(site)
         site.check_records()
 
-        [renew] = section("Renew the nodes' certificates")
-        for _ in Rounds(site):
+        renew, show_expiry = section("Renew the nodes' certificates")
+        for number in Rounds(site):
             types(site, desk, renew)
+            if number == 1:  # Later renewals keep the lifetime of one day that `shorten` gives.
+                types(site, desk, show_expiry)
             site.write()
             recover_from_expiry(site, desk)
             former = (desk.directory / "nodes/ca.crt").read_text()

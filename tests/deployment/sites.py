@@ -13,13 +13,15 @@ from tests.architecture.source import ROOT
 from tests.deployment.pods import CHECKOUT, Pod, stop
 from tests.deployment.programs import kustomize, run
 from tests.dev.runbook import blocks
+from tests.dev.transcript import strip_output
 from tests.shipped.command import RIVVEN, execute
 
 OPERATE = ROOT / "docs/operate"
 
 
 def section(heading, page="kustomize.md"):
-    return [text for _, text in blocks(OPERATE / page, heading)]
+    """The section's blocks, without the output that they show."""
+    return [strip_output(text) for _, text in blocks(OPERATE / page, heading)]
 
 
 OVERLAY, SECRETS, FIRST_START, PROFILE = section("Deploy on Kubernetes")

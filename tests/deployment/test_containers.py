@@ -40,8 +40,11 @@ from tests.deployment.containers import (
     instruction,
     on_the_host,
     on_the_network,
+    page_block,
     resolve_only,
 )
+from tests.deployment.programs import required
+from tests.dev.runbook import Operator
 from tests.shipped.command import RIVVEN, execute, is_stopped, spawn
 from tests.shipped.ports import free_port
 from tests.shipped.waiting import until
@@ -141,6 +144,16 @@ def test_librdkafka_on_the_host_reads_its_copy_when_another_address_is_advertise
         command = [RIVVEN, "--command-config", "clients/host/client.properties"]
         execute([*command, "topic", "create", "orders"], cwd=tmp_path, check=True)
         execute([*command, "produce", "orders", "one"], cwd=tmp_path, check=True)
+
+
+@pytest.mark.nightly
+def test_kcat_on_the_host_prints_what_the_page_shows(tmp_path):
+    required("kcat")
+    container = Container(tmp_path / "container", docker_run_recipe())
+    container.variables["RIVVEN_LISTENERS__0__ADVERTISED"] = f"127.0.0.1:{container.ports[9092]}"
+    with container:
+        shutil.copytree(container.clients, tmp_path / "clients")
+        Operator(tmp_path).types(page_block("console", "kcat"))
 
 
 @pytest.mark.slow

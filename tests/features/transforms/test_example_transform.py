@@ -1,6 +1,7 @@
 """`examples/clean`, built with Redpanda's SDK, and the commands of its page."""
 
 import json
+import re
 import shlex
 import shutil
 
@@ -8,6 +9,7 @@ import pytest
 
 from rivven_connect.wasm_guest import Budgets, Guest, GuestFailed, Input
 from tests.dev.runbook import blocks
+from tests.dev.transcript import assert_shown, parse_steps
 from tests.features.transforms import rust
 from tests.features.transforms.runners import transform_runner
 from tests.shipped.broker import ShippedBroker
@@ -16,6 +18,8 @@ from tests.shipped.tenants import admin_of, rivven_as
 pytestmark = pytest.mark.slow
 
 PAGE = rust.EXAMPLE.parents[1] / "docs/use/write-transforms.md"
+[TRY] = (text for _, text in blocks(PAGE, "Try it without a broker"))
+DEPLOY, READ = (text for _, text in blocks(PAGE, "Deploy it"))
 EXPECTED = {
     "cleaned": [
         ("1", '{"item": "tea", "email": "***@example.com"}', [{"name": "shop", "value": "north"}]),
@@ -38,21 +42,25 @@ def test_documented_rust_transform_example_builds_deploys_and_cleans_a_topic(tmp
     shutil.copy(rust.EXAMPLE / "orders.jsonl", tmp_path)
     with ShippedBroker(tmp_path / "broker") as broker, admin_of(broker) as admin:
 
-        def follow(heading):
-            ((_, lines),) = blocks(PAGE, heading)
-            return [rivven(*shlex.split(line)[1:]) for line in lines.splitlines()]
+        def follow(block):
+            """Returns what the last command prints. The module's log goes to standard error."""
+            for command, shown in parse_steps(block):
+                printed = rivven(*shlex.split(command)[1:])
+                assert_shown(re.sub(r"(?m)^log: .*", "", shown), printed, command)
+            return printed
 
         def rivven(*words):
             return rivven_as(broker, None, *words, cwd=tmp_path, check=True).stdout
 
-        tried = follow("Try it without a broker")[-1]
+        tried = follow(TRY)
         assert {topic: records(tried, topic) for topic in EXPECTED} == EXPECTED
-        follow("Deploy it")
+        follow(DEPLOY)
         with transform_runner(broker, tmp_path / "runner") as runner:
             runner.until(lambda: any("not text" in line["text"] for line in admin.transform_logs("clean")))
             for topic, expected in EXPECTED.items():
                 read = rivven("consume", topic, "--from-beginning", "-n", str(len(expected)), "-o", "json")
                 assert sorted(records(read, topic), key=str) == sorted(expected, key=str)
+            follow(READ)
 
 
 def check_budgets(module):
