@@ -304,6 +304,7 @@ def test_every_command_in_the_command_reference_has_a_test_case() -> None:
     run |= {"cluster rotate-shared"}  # tests/cluster/test_secret_runbooks.py types it.
     run |= {"keys move"}  # tests/interop/test_key_move.py types it.
     run |= {"demo"}  # tests/dev/test_demo.py types it.
+    run |= {"setup"}  # tests/deployment/test_production_page.py types it.
     erasing = (
         "records",
         "list",
