@@ -2,8 +2,8 @@
 
 A restored node, and each node that joins it, has new KEKs that nobody has a copy of. So it also puts what a
 restore needs into *envelopes* for the saved keyring: its metadata key, and its topics' remote keys. An
-envelope is encrypted to a public key, whose private half the restore has wrapped with a *saved KEK*
-(`SavedKek`). So no running node needs the saved keyring, or can open an envelope.
+envelope is encrypted with HPKE (RFC 9180) to a public key, whose private half the restore has wrapped with a
+*saved KEK* (`SavedKek`). So no running node needs the saved keyring, or can open an envelope.
 
 Why it is safe
 --------------
@@ -23,10 +23,8 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives import hpke
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
-from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-from cryptography.hazmat.primitives.hashes import SHA256
-from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from msgspec import msgpack
 
 from rivven.cluster.metadata.bucket_key_holders import SavedKek
@@ -42,9 +40,8 @@ from rivven_keys.provider import BuiltInProvider, KeyContext, KeyGone, KeyMismat
 ENVELOPES_NAME: Final = "envelopes"
 """The entry of an uploaded key store that has the envelopes with remote keys, by key name."""
 
-_INFO: Final = b"rivven envelope 1"
-_NONCE: Final = bytes(12)
-"""Each envelope has a key of its own, so the nonce can be constant."""
+_SUITE: Final = hpke.Suite(hpke.KEM.X25519, hpke.KDF.HKDF_SHA256, hpke.AEAD.AES_256_GCM)
+_INFO: Final = b"rivven envelope 1 "
 
 
 class Envelopes(NamedTuple):
@@ -148,23 +145,15 @@ def open_envelope(envelope: Envelope, provider: KeyProvider, cluster_id: str) ->
     wrapped = WrappedKey(KeyringFile.name, envelope.kek, envelope.wrapped)
     private = X25519PrivateKey.from_private_bytes(provider.unwrap(wrapped, _context(cluster_id)))
     try:
-        shared = private.exchange(X25519PublicKey.from_public_bytes(envelope.sender))
-        cipher = _derive_cipher(shared, envelope.sender, private.public_key().public_bytes_raw())
-        return cipher.decrypt(_NONCE, envelope.sealed, cluster_id.encode())
-    except (InvalidTag, ValueError):
+        return _SUITE.decrypt(envelope.sealed, private, info=_INFO + cluster_id.encode())
+    except InvalidTag:
         raise KeyMismatch(f"the keys for the saved KEK {envelope.kek} are damaged or were altered") from None
 
 
 def _seal(saved: SavedKek, content: bytes, cluster_id: str) -> Envelope:
-    private = X25519PrivateKey.generate()
-    sender = private.public_key().public_bytes_raw()
-    shared = private.exchange(X25519PublicKey.from_public_bytes(saved.public))
-    sealed = _derive_cipher(shared, sender, saved.public).encrypt(_NONCE, content, cluster_id.encode())
-    return Envelope(saved.kek, saved.wrapped, sender, sealed)
-
-
-def _derive_cipher(shared: bytes, sender: bytes, recipient: bytes) -> AESGCM:
-    return AESGCM(HKDF(SHA256(), 32, salt=None, info=_INFO + sender + recipient).derive(shared))
+    recipient = X25519PublicKey.from_public_bytes(saved.public)
+    sealed = _SUITE.encrypt(content, recipient, info=_INFO + cluster_id.encode())
+    return Envelope(saved.kek, saved.wrapped, sealed)
 
 
 def _context(cluster_id: str) -> dict[str, str]:

@@ -63,9 +63,8 @@ class Envelope(Struct, frozen=True):
     kek: str
     wrapped: bytes
     """The recipient's private key, under the saved KEK `kek`."""
-    sender: bytes
-    """A public key that is used only for this envelope."""
     sealed: bytes
+    """HPKE's encapsulated key, and then the ciphertext."""
 
 
 class StoreLabel(Label, frozen=True, kw_only=True):

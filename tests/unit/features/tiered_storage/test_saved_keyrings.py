@@ -6,6 +6,8 @@ from types import SimpleNamespace
 from uuid import uuid4
 
 import pytest
+from cryptography.hazmat.primitives import hpke
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec.structs import replace
 
 from rivven.cluster.metadata.bucket_key_holders import FormerKeks, RemoteKeys, SavedKek
@@ -84,6 +86,14 @@ def test_each_saved_kek_opens_only_the_keys_of_its_name(old, new):
         envelopes.open_envelope(envelope, new.keyring, CLUSTER)
     with pytest.raises(KeyMismatch):
         envelopes.open_envelope(replace(envelope, sealed=envelope.sealed[::-1]), old.keyring, CLUSTER)
+
+
+def test_envelope_opens_with_plain_hpke_as_its_format_says(new):
+    private = X25519PrivateKey.generate()
+    saved = SavedKek(1, "", "k1-old", private.public_key().public_bytes_raw(), b"wrapped")
+    [envelope] = new.seal([saved]).of_metadata_key
+    suite = hpke.Suite(hpke.KEM.X25519, hpke.KDF.HKDF_SHA256, hpke.AEAD.AES_256_GCM)
+    assert suite.decrypt(envelope.sealed, private, info=b"rivven envelope 1 cluster") == METADATA_KEY
 
 
 @pytest.mark.parametrize("founder", [1, 2])
