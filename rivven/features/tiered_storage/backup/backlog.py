@@ -37,10 +37,13 @@ class UploadProgress(NamedTuple):
 
 
 def upload_progress(partition: Partition, part: RemotePart, *, in_sync: bool) -> UploadProgress:
+    """Counts records from their arrival. A follower learns late that they were acknowledged, and if their
+    leader dies, only after the election.
+    """
     log = part.log
     return UploadProgress(
         partition.log.key,
-        partition.high_watermark,
+        partition.log_end_offset,
         part.end,
         in_sync,
         excluded=not uploads_records(partition.log.config),
@@ -66,7 +69,8 @@ class UploadBacklog:
         for partition, end, uploaded, in_sync, excluded, new_manifest, lost in partitions:
             if end <= uploaded:
                 continue
-            steps = [step for step in self._waiting.get(partition, ()) if step[0] > uploaded]
+            # A truncation lowers the end, and no upload might reach the former one for a long time.
+            steps = [(min(at, end), ms) for at, ms in self._waiting.get(partition, ()) if at > uploaded]
             if len(steps) == STEPS_MAX:
                 steps[-1] = end, steps[-1][1]
             elif not steps or end > steps[-1][0]:

@@ -232,7 +232,7 @@ class BackupWriter:
                 continue
             if remote.log is not None:  # An advanced log start offset must be uploaded, like a record.
                 yield UploadProgress(remote, remote.saved_start, remote.log.start, True)
-            if partition.high_watermark > remote.start:
+            if partition.log_end_offset > remote.start:
                 in_sync = partition.row is None or self._metadata.node_id in partition.row.synced
                 yield upload_progress(partition, remote, in_sync=in_sync)
 

@@ -1,6 +1,13 @@
 """How old a backup is said to be: by one node, and from the labels in the bucket."""
 
-from rivven.features.tiered_storage.backup.backlog import STEPS_MAX, UploadBacklog, UploadProgress
+from types import SimpleNamespace
+
+from rivven.features.tiered_storage.backup.backlog import (
+    STEPS_MAX,
+    UploadBacklog,
+    UploadProgress,
+    upload_progress,
+)
 from rivven.features.tiered_storage.backup.object_format import (
     Contents,
     SnapshotLabel,
@@ -32,6 +39,27 @@ def test_backup_age_counts_a_replicas_records_only_once_it_is_in_sync_but_from_t
     look(backlog, 100, end=0, uploaded=0, in_sync=False)
     assert look(backlog, 200, end=5, uploaded=0, in_sync=False) == 200
     assert look(backlog, 300, end=5, uploaded=0) == 100
+
+
+def test_follower_that_takes_over_dates_records_from_their_arrival_and_not_from_its_election():
+    backlog, part = UploadBacklog(), SimpleNamespace(log=None, end=5)
+    log = SimpleNamespace(key="orders", config=SimpleNamespace(remote_storage_enable=False))
+
+    def sample(now_ms, end, high_watermark):
+        partition = SimpleNamespace(log=log, log_end_offset=end, high_watermark=high_watermark)
+        return backlog.sample([upload_progress(partition, part, in_sync=True)], now_ms, 7)
+
+    assert sample(100, end=5, high_watermark=5) == 100
+    assert sample(200, end=8, high_watermark=5) == 100  # The leader has acknowledged them, and has died.
+    assert sample(300, end=8, high_watermark=8) == 100
+
+
+def test_truncated_records_do_not_keep_the_backup_old():
+    backlog = UploadBacklog()
+    look(backlog, 100, end=0, uploaded=0)
+    assert look(backlog, 200, end=900, uploaded=0) == 100
+    assert look(backlog, 300, end=5, uploaded=0) == 100
+    assert look(backlog, 400, end=6, uploaded=5) == 300
 
 
 def test_backup_age_tracking_stays_bounded_in_a_long_outage_and_never_understates_the_age():
