@@ -29,6 +29,8 @@ _OF_THE_NODE = {
 }
 """The fields about the answering node alone, with their labels. It may lead none of the partitions."""
 
+TOPICS_NAMED = 5
+
 
 def _time(milliseconds: int | None) -> str | None:
     return (
@@ -169,6 +171,9 @@ def _warn_of_defaults(changed: list[dict[str, Any]]) -> None:
         if each["was"] is not None:
             effect = ", so less is kept" if each["shorter"] else ""
             warn(f"{each['name']} was {each['was']}, and is {each['now']} in this configuration{effect}")
+        elif topics := each["topics"]:
+            named = ", ".join(topics[:TOPICS_NAMED])
+            warn(f"{each['name']}={each['now']} deletes records at the start, as in topic {named}")
     if unknown := [f"{each['name']}={each['now']}" for each in changed if each["was"] is None]:
         warn(f"the backup does not have these defaults, so check them before the start: {', '.join(unknown)}")
 

@@ -5,7 +5,10 @@ was just restored: retention would delete it from the bucket too. Both sides are
 dynamic setting counts as much as the file, and a topic's own setting makes the default irrelevant.
 
 Backups of 0.6.0 and earlier have no defaults. A cluster's metadata has those of its topics all the same. Of a
-single node only the dynamic ones are known, and for the others the records decide: see `_expiring_at_once`.
+single node only the dynamic ones are known. Its old file must go on restoring it, although a busy topic has
+records that expire at every start. So an unknown default counts as shorter only if the old node has kept a
+record that it would have deleted. That finds a missing line, because of the built-in defaults only the
+retention time deletes. Whatever else would delete at once is named with its topics.
 """
 
 from __future__ import annotations
@@ -41,7 +44,7 @@ class ChangedDefault(NamedTuple):
     shorter: bool
     """Whether it would delete what the old cluster kept."""
     topics: list[str]
-    """The topics that would keep less."""
+    """The topics that would keep less. If it is not known to be shorter: those that lose records at once."""
 
     def describe(self) -> str:
         was = "is not in the backup" if self.was is None else f"was {self.was}"
@@ -59,11 +62,16 @@ async def compare_defaults(
     """Returns what the configuration changes for a surveyed backup. Raises BucketError."""
     old, new = _old_defaults(snapshot, restoration.image), _new_defaults(config, restoration.image)
     shortened: dict[str, list[str]] = {}
+    expiring: dict[str, list[str]] = {}
+    checked_ms = _last_retention_check_ms(config, snapshot, restoration)
     for topic in restoration.topics:
         if topic.name != TRANSACTION_TOPIC:
             names = set(_keeping_less({**new, **old, **topic.configs}, {**new, **topic.configs}))
             unknown = new.keys() - old.keys() - topic.configs.keys()
-            names |= await _expiring_at_once(restoration, topic, unknown, now_ms)
+            at_once = await _expiring_at(restoration, topic, unknown, now_ms)
+            for name in at_once:
+                expiring.setdefault(name, []).append(topic.name)
+            names |= await _expiring_at(restoration, topic, at_once & {"retention.ms"}, checked_ms)
             for name in names:
                 shortened.setdefault(name, []).append(topic.name)
     if int(new[OFFSETS_RETENTION]) < int(old.get(OFFSETS_RETENTION, 0)):
@@ -71,12 +79,19 @@ async def compare_defaults(
 
     changed = [name for name in new if name in old and old[name] != new[name]]
     changed += [name for name in _DELETING if name not in old]
+    topics = expiring | shortened
     return sorted(
         ChangedDefault(
-            _broker_name(name), old.get(name), new[name], name in shortened, sorted(shortened.get(name, ()))
+            _broker_name(name), old.get(name), new[name], name in shortened, sorted(topics.get(name, ()))
         )
         for name in changed
     )
+
+
+def _last_retention_check_ms(config: Config, snapshot: SnapshotLabel, restoration: Restoration) -> int:
+    """Returns a time after which the old node has applied its retention, if `config` is its file."""
+    labels = (snapshot, *restoration.backup.contents.heartbeats.values())
+    return max(label.taken_ms for label in labels) - 2 * int(config.broker["log.retention.check.interval.ms"])
 
 
 def _broker_name(name: str) -> str:
@@ -112,10 +127,8 @@ def _keeping_less(old: Mapping[str, str], new: Mapping[str, str]) -> Iterator[st
         yield from (name for name in _OF_COMPACTION if int(new[name]) < int(old[name]))
 
 
-async def _expiring_at_once(
-    restoration: Restoration, topic: Topic, unknown: set[str], now_ms: int
-) -> set[str]:
-    """Returns those of the `unknown` defaults that would delete records of the topic at its first check."""
+async def _expiring_at(restoration: Restoration, topic: Topic, unknown: set[str], at_ms: int) -> set[str]:
+    """Returns those of the `unknown` defaults that would delete records of the topic at `at_ms`."""
     config, found = restoration.config_of(topic), set()
     for index in range(topic.partitions):
         archive = restoration.archive_of(topic.topic_id, index)
@@ -129,7 +142,7 @@ async def _expiring_at_once(
             found.add("retention.bytes")
         if "retention.ms" in unknown and config.retention_ms >= 0:
             oldest_ms = await _first_piece_ms(archive)
-            if oldest_ms is not None and oldest_ms < now_ms - config.retention_ms:
+            if oldest_ms is not None and oldest_ms < at_ms - config.retention_ms:
                 found.add("retention.ms")
     return found
 
@@ -138,5 +151,5 @@ async def _first_piece_ms(archive: Archive) -> int | None:
     """Returns the timestamp by which the oldest records of a partition expire, or None if it has none."""
     async for piece in archive.pieces(archive.start):
         if piece.size:
-            return piece.max_timestamp
+            return piece.max_timestamp if piece.max_timestamp >= 0 else None
     return None
