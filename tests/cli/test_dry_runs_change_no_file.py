@@ -432,7 +432,7 @@ def bridged(tmp_path_factory):
         stage.restless += at_source.restless
         (source.directory / "s.avsc").write_text(FILES["s.avsc"])
         at_source.prepare(
-            "topic create mirrored unmirrored; produce mirrored v; schema create s s.avsc\n"
+            "topic create mirrored unmirrored; produce mirrored v; schema create unmirrored-value s.avsc\n"
             "bridge allow b --topics * --client-dir login"
         )
         (folder / "password").touch(0o600)
