@@ -125,7 +125,9 @@ def list_group_losses(
     for name in groups.selected - groups.denied:
         theirs = {partition: offset for partition, (offset, _) in groups.offsets.get(name, {}).items()}
         truncated = {partition for partition in theirs if _was_truncated(mirrors, partition)}
-        if uncopied := {*groups.elsewhere.get(name, ()), *(f"{topic}-{index}" for topic, index in truncated)}:
+        if partitions := [f"{topic}-{index}" for topic, index in truncated]:
+            yield Loss(Cause.GROUPS_TRUNCATED, name, f"in {abbreviate_list(partitions, 3)}")
+        if uncopied := groups.elsewhere.get(name):
             yield Loss(Cause.GROUPS_PARTLY_COPIED, name, f"in {abbreviate_list(uncopied, 3)}")
         if name in local:
             yield from _compare_offsets(name, theirs, local[name], truncated)

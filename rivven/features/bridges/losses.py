@@ -56,6 +56,7 @@ class Cause(Enum):
     GROUPS_AHEAD_HERE = auto()
     GROUPS_PENDING = auto()
     GROUPS_REFUSED = auto()
+    GROUPS_TRUNCATED = auto()
     GROUPS_PARTLY_COPIED = auto()
     GROUPS_NOT_COPIED = auto()
     GROUPS_ACTIVE_AT_SOURCE = auto()
@@ -90,6 +91,7 @@ class Cause(Enum):
 _OPERATOR_ONLY: Final = frozenset(
     {
         Cause.TOPICS_NOT_COPIED,
+        Cause.GROUPS_PARTLY_COPIED,
         Cause.GROUPS_NOT_COPIED,
         Cause.QUEUES_NOT_DESCRIBED,
         Cause.QUEUES_NOT_MATCHED,
@@ -253,7 +255,8 @@ _OF_GROUPS: Final = {
     ),
     Cause.GROUPS_PENDING: "groups that may skip records until the bridge has copied their newest offsets",
     Cause.GROUPS_REFUSED: "groups that do not follow the source",
-    Cause.GROUPS_PARTLY_COPIED: "groups with offsets that are not copied, or may name other records here",
+    Cause.GROUPS_TRUNCATED: "groups whose offsets may name other records here, as the source was truncated",
+    Cause.GROUPS_PARTLY_COPIED: f"{_LEFT_BEHIND}, offsets of groups in topics that are not copied",
     Cause.GROUPS_NOT_COPIED: f"{_LEFT_BEHIND}, groups",
     Cause.GROUPS_ACTIVE_AT_SOURCE: "groups with members at the source, whose further commits are not copied",
     Cause.GROUPS_ACTIVE_HERE: "groups with members here, which keep their own offsets",

@@ -14,7 +14,7 @@ from rivven.cluster.metadata.mirrors.bridges import (
     StopMirror,
 )
 from rivven.features.bridges.loss_rules import list_group_losses, list_topic_losses
-from rivven.features.bridges.losses import Cause
+from rivven.features.bridges.losses import Cause, format_note
 from rivven.features.bridges.mirror_lag import (
     list_missing_records,
     measure_mirrors,
@@ -136,4 +136,10 @@ def test_group_is_named_if_its_offsets_cannot_be_copied_or_trusted(machine, mirr
     assert causes_of_group(machine, LocalGroup(True, level.offsets)) == {Cause.GROUPS_ACTIVE_HERE}
     assert causes_of_group(machine, level, elsewhere={"g": {"other"}}) == {Cause.GROUPS_PARTLY_COPIED}
     run(machine, MirrorGap(mirrored, 0, "truncated", 30, 50))
-    assert causes_of_group(machine, level) == {Cause.GROUPS_PARTLY_COPIED}
+    assert causes_of_group(machine, level) == {Cause.GROUPS_TRUNCATED}
+
+
+def test_tenant_is_not_told_which_other_topics_its_group_reads_at_the_source():
+    groups = SourceGroups({"g": {("orders", 0): (40, "")}}, selected={"g"}, elsewhere={"g": {"neighbours"}})
+    note = format_note([*list_group_losses(groups, {"g": LocalGroup(False, [("orders", 0, 40, True)])}, {})])
+    assert "g (in neighbours)" in note.for_operator and not note.for_tenant
