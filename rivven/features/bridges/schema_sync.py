@@ -40,6 +40,7 @@ from rivven.features.bridges.connection import SourceFailed, error_name
 from rivven.features.bridges.mirror_plan import mirrored_topics
 from rivven.features.bridges.missing_schemas import has_schema
 from rivven.features.bridges.node_calls import BridgeNodes
+from rivven.features.bridges.promotion import abbreviate_list
 from rivven.features.bridges.schema_samples import SchemaName, TopicSample, registry_of
 from rivven.features.bridges.serving.schemas import (
     DIGEST_SHOWN,
@@ -82,6 +83,24 @@ def choose_subjects(
             chosen.append(subject)
             unexplained -= names
     return chosen
+
+
+def find_unconfirmed_ids(
+    listing: SchemaListing, samples: Mapping[str, TopicSample], registry: SubjectIndex
+) -> dict[str, list[int]]:
+    """Returns, by mirror, the ids in its records that have a schema here which was never compared with the
+    source's. Such a record may decode wrongly instead of failing. No I/O.
+    """
+    if not listing.stamp:  # The source offers nothing to compare with.
+        return {}
+    offered = {each.id for subject in listing.subjects for each in subject.versions}
+    found = {}
+    for topic, sample in samples.items():
+        in_policy = {each.id for part in ("key", "value") for each in registry.versions(f"{topic}-{part}")}
+        others = (name for name in sample.names - offered - in_policy if isinstance(name, int))
+        if ids := sorted(each for each in others if has_schema(registry, each)):
+            found[topic] = ids
+    return found
 
 
 def _schema_names(subject: ListedSubject) -> set[SchemaName]:
@@ -132,6 +151,11 @@ class SchemaSync:
         async for subject in iterate_with_pauses(choose_subjects(listing, copies_topic, sampled)):
             if problem := await self._copy_subject(source, subject):
                 problems[subject.name] = problem
+        for topic, ids in find_unconfirmed_ids(listing, samples, self._registry).items():
+            problems[topic] = (
+                "its records name schema ids that the source does not offer, and that may be other schemas"
+                f" here ({abbreviate_list(map(str, ids))}); `rivven schema import --dry-run` compares them"
+            )
         for topic, count in listing.withheld.items():
             if topic and copies_topic(topic):
                 problems[topic] = (

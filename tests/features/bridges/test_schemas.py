@@ -173,6 +173,17 @@ def test_bridge_names_the_schemas_that_it_cannot_copy_and_reserves_their_ids(sou
         assert ours.register("events-value", '"long"') == 901
 
 
+def test_bridge_names_an_id_that_the_source_keeps_back_and_the_target_has_given_out(source, target):
+    here, there = namespace_at(source, "clash"), namespace_at(target, "clash")
+    with RegistryHttp(source, here.account) as theirs, RegistryHttp(target, there.account) as ours:
+        assert theirs.register("outside-value", '"string"') == ours.register("local-value", '"int"') == 1
+    here.create("letters")
+    assert not here.produce("letters", [b"\0\0\0\0\1\2a"])
+    there.bridge("clash", here, ["letters"], into="clash/prod")
+    status = there.until_status("clash", lambda status: "schemas here (1)" in str(status["losses"]))
+    assert ("schema", "letters") in [(each["kind"], each["name"]) for each in status["losses"]]
+
+
 @pytest.mark.nightly
 def test_bridges_from_and_to_the_last_release_copy_records_and_reserve_the_ids_in_them(tmp_path):
     old = ShippedBroker(tmp_path / "old", settings=FOR_EARLIER_COMMITS)

@@ -10,7 +10,7 @@ from rivven.cluster.metadata.registry.index import SubjectIndex
 from rivven.cluster.metadata.registry.records import SchemaReference, StoredSchema, SubjectVersion
 from rivven.features.bridges.missing_schemas import list_missing_schemas
 from rivven.features.bridges.schema_samples import SeenNames, TopicSample
-from rivven.features.bridges.schema_sync import choose_subjects
+from rivven.features.bridges.schema_sync import choose_subjects, find_unconfirmed_ids
 from rivven.features.bridges.serving.schemas import (
     ListedSubject,
     ListedVersion,
@@ -123,3 +123,12 @@ def test_withheld_subjects_count_only_for_topics_that_were_not_read_whole():
     samples = {"large": TopicSample(frozenset(), False), "small": TopicSample(frozenset(), True)}
     missing = list_missing_schemas(CopiedSchemas("stamped", withheld=2), samples, SubjectIndex())
     assert [each.name for each in missing] == ["large"]
+
+
+def test_id_is_unconfirmed_if_this_registry_has_it_and_the_source_does_not_offer_it():
+    offered = ListedSubject("shop.Paid", (ListedVersion(1, 1, UUID(int=1), ""),))
+    registry = registry_with(("shop.Paid", 1), ("a-value", 2), ("local-value", 3))
+    samples = {"a": TopicSample(frozenset({1, 2, 3, 4, GUID}), True), "b": TopicSample(frozenset({1}), True)}
+    assert find_unconfirmed_ids(SchemaListing("stamped", subjects=(offered,)), samples, registry) == {
+        "a": [3]
+    }
