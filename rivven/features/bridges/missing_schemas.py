@@ -14,8 +14,9 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
 
+from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.mirrors.bridges import Bridge
-from rivven.cluster.metadata.mirrors.inherited_rules import CopiedSchemas, Inheritances
+from rivven.cluster.metadata.mirrors.inherited_rules import COPIED_SCHEMAS_LEVEL, CopiedSchemas, Inheritances
 from rivven.cluster.metadata.registry.index import SubjectIndex
 from rivven.cluster.metadata.service import MetadataService
 from rivven.features.bridges.promotion import abbreviate_list
@@ -31,6 +32,9 @@ _NOT_OFFERED: Final = (
 _NOT_TOLD: Final = (
     "a bridge copies no schemas from Apache Kafka, and from Rivven 0.6.0 only the subjects TOPIC-key and"
     " TOPIC-value; copy the others with `rivven schema import`"
+)
+_NOT_STORED: Final = (
+    "its schema ids may be other schemas here, which a bridge tells only after `rivven cluster upgrade`"
 )
 
 
@@ -51,15 +55,25 @@ async def find_missing_schemas(
     samples = await nodes.sample_schemas(bridge)
     if (registry := registry_of(bridge, metadata.image)) is None:
         return []
-    return list_missing_schemas(
-        metadata.image.of(Inheritances).schemas_of(bridge.bridge_id), samples, registry
-    )
+    copied = metadata.image.of(Inheritances).schemas_of(bridge.bridge_id)
+    return list_missing_schemas(copied, samples, registry, is_stored=stores_copied_schemas(metadata.image))
+
+
+def stores_copied_schemas(image: MetadataImage) -> bool:
+    return not image.nodes.by_id or image.nodes.level >= COPIED_SCHEMAS_LEVEL
 
 
 def list_missing_schemas(
-    copied: CopiedSchemas, samples: Mapping[str, TopicSample], registry: SubjectIndex
+    copied: CopiedSchemas,
+    samples: Mapping[str, TopicSample],
+    registry: SubjectIndex,
+    *,
+    is_stored: bool = True,
 ) -> list[MissingSchema]:
-    """Decides what is missing, from the last copy of schemas and a sample of each mirror. No I/O."""
+    """Decides what is missing, from the last copy of schemas and a sample of each mirror. No I/O.
+
+    Unless the outcome of a copy `is_stored`, `copied` is empty whatever has failed.
+    """
     missing = [MissingSchema(name, reason) for name, reason in copied.problems]
     why = _NOT_OFFERED if copied.stamp else _NOT_TOLD
     for topic, sample in sorted(samples.items()):
@@ -68,6 +82,8 @@ def list_missing_schemas(
                 f"its records seem to name schema ids that this registry lacks ({abbreviate_list(lacking)})"
             )
             missing.append(MissingSchema(topic, f"{reason}: {why}"))
+    if not is_stored and (topics := [topic for topic, sample in samples.items() if sample.names]):
+        missing.append(MissingSchema(abbreviate_list(topics), _NOT_STORED))
     unread = [topic for topic, sample in samples.items() if not sample.complete]
     if copied.withheld and unread:
         reason = (

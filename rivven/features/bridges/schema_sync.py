@@ -23,12 +23,7 @@ from msgspec import MsgspecError, json
 
 from rivven.api.configs import BRIDGE_RESOURCE, ConfigResource
 from rivven.cluster.metadata.mirrors.bridges import Bridge
-from rivven.cluster.metadata.mirrors.inherited_rules import (
-    COPIED_SCHEMAS_LEVEL,
-    CopiedSchemas,
-    Inheritances,
-    Inherited,
-)
+from rivven.cluster.metadata.mirrors.inherited_rules import CopiedSchemas, Inheritances, Inherited
 from rivven.cluster.metadata.registry.index import SubjectIndex
 from rivven.cluster.metadata.registry.records import CopySchemas
 from rivven.cluster.metadata.registry.subjects import NUMBER_MAX, Subjects
@@ -38,7 +33,7 @@ from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.features.bridges.connection import SourceFailed, error_name
 from rivven.features.bridges.mirror_plan import mirrored_topics
-from rivven.features.bridges.missing_schemas import has_schema
+from rivven.features.bridges.missing_schemas import has_schema, stores_copied_schemas
 from rivven.features.bridges.node_calls import BridgeNodes
 from rivven.features.bridges.promotion import abbreviate_list
 from rivven.features.bridges.schema_samples import SchemaName, TopicSample, registry_of
@@ -247,7 +242,7 @@ class SchemaSync:
 
     async def _store_outcome(self, listing: SchemaListing, problems: Mapping[str, str]) -> None:
         image, bridge = self._metadata.image, self._bridge
-        if image.nodes.by_id and image.nodes.level < COPIED_SCHEMAS_LEVEL:
+        if not stores_copied_schemas(image):
             return
         kept = [
             (visible(name[:_TEXT_KEPT]), visible(reason[:_TEXT_KEPT]))

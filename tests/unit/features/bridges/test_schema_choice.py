@@ -132,3 +132,9 @@ def test_id_is_unconfirmed_if_this_registry_has_it_and_the_source_does_not_offer
     assert find_unconfirmed_ids(SchemaListing("stamped", subjects=(offered,)), samples, registry) == {
         "a": [3]
     }
+
+
+def test_topics_with_schema_ids_are_named_while_the_cluster_cannot_store_a_conflict():
+    samples = {"a": TopicSample(frozenset({1}), True), "plain": TopicSample(frozenset(), True)}
+    [missing] = list_missing_schemas(CopiedSchemas(), samples, registry_with(("local", 1)), is_stored=False)
+    assert missing.name == "a" and "rivven cluster upgrade" in missing.reason
