@@ -51,6 +51,12 @@ class ErasureNotAllowed(RivvenError):
         self.topic = topic
 
 
+class OnlyARehearsal(RivvenError):
+    """A request asks a rehearsal of a restore for work that would reach beyond it."""
+
+    code = ErrorCode.POLICY_VIOLATION
+
+
 class BucketNotConfigured(RivvenError):
     """A request needs the object storage bucket, and this node's configuration names none."""
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from rivven.api.advertised_topology import NO_QUORUM
 from rivven.api.group_members import charged_principal
 from rivven.api.permissions import Filter, Require, Split
@@ -65,6 +67,8 @@ class ProducerHandlers:
         self._transactions = transactions
         self._metadata = metadata
         self._replicas = replicas
+        self.allows_id: Callable[[str], bool] = lambda _stored: True
+        """Whether this node lets any producer use a transactional id."""
 
     async def init_producer_id(
         self, context: RequestContext, request: m.InitProducerIdRequest
@@ -99,6 +103,8 @@ class ProducerHandlers:
         version = context.api_version
         if _has_only_id_or_epoch(request):
             return init_producer_id_failed(request, version, ErrorCode.INVALID_REQUEST)
+        if not self.allows_id(transactional_id):
+            return init_producer_id_failed(request, version, ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
         command = InitProducer(
             transactional_id,
             request.transaction_timeout_ms,

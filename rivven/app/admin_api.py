@@ -179,6 +179,7 @@ class Administration:
             disk_full=lambda: not s.replicas.directory.accepting,
             sync_delay=lambda: s.replicas.directory.committer.times.delay(),
             clock_state=s.clock.state,
+            rehearsal=self._config.rehearsal,
         )
 
     def _open_server(
@@ -276,6 +277,10 @@ class Administration:
 
         document, names = OpenApiDocument(), self._config.admin_host_headers
         rows = all_routes(services, self._features, document)
+        if self._config.rehearsal:
+            from rivven.app.rehearsal_routes import routes_of_rehearsal
+
+            rows = routes_of_rehearsal(rows)
         console = partial(self._build_console, rows, services) if self.console_url else None
         answered = services.broker.metrics.admin_answered
         api = build_application(

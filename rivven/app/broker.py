@@ -269,6 +269,7 @@ class Broker:
             "admin": self._administration.address,
             **({"schema_registry": own} if (own := self._administration.registry_address) else {}),
             **({"peers": s.cluster.links.address} if s.cluster else {}),
+            **({"rehearsal": True} if s.config.rehearsal else {}),
         }
 
     # -- stopping --------------------------------------------------------------------------------------------

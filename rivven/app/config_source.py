@@ -58,9 +58,11 @@ class ConfigOrigin(NamedTuple):
 
 
 def with_process_count(config: Config, count: int | None) -> Config:
-    """Applies the option --processes."""
+    """Applies the option --processes. Raises ConfigError."""
     if count is None:
         return config
+    if config.rehearsal and count > 1:
+        raise ConfigError.of("--processes", f"{config.data_dir} is a rehearsal, which runs as one process")
     section = config.processes.model_copy(update={"count": count})
     return config.model_copy(update={"processes": section})
 

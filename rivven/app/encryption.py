@@ -16,6 +16,7 @@ from typing import NamedTuple
 from uuid import UUID
 
 from rivven.api.encryption_check import KeyNames
+from rivven.app.outgoing_work import OutgoingWork, Work, refusal_of
 from rivven.clock import Clock
 from rivven.config.models import Config
 from rivven.config.storage import EncryptionConfig, provider_location
@@ -201,7 +202,11 @@ async def open_encryption(
         raise StartFailed(f"storage.encryption.key_source: {error}", hint, ExitCode.CONFIG) from None
     except KeyProviderError as error:
         raise key_provider_failure(settings, error) from None
-    provider.node_id = None if config.cluster is None else config.node.id
+    # A rehearsal runs alone, but may have the key names of a cluster.
+    provider.node_id = config.node.id if config.cluster is not None or config.rehearsal else None
+    if provider.keyring is None and not OutgoingWork(config).allows(Work.KEY_CHANGES):
+        # Only a keyring is the node's own. The keys at a service are production's.
+        provider.refusal = refusal_of(Work.KEY_CHANGES).message
     opened: OpenedKeys | None = None
     try:
         opened = await _open_with_retries(

@@ -89,6 +89,7 @@ def serve_kafka(
     s.metadata.on_commit(lambda _events: handles.invalidate_all())
     handlers = s.handlers = build_handlers(s, handles, responses)
     handlers.fetch.bridges = handlers.configs.bridges = bridges
+    handlers.producers.allows_id = s.outgoing.allows_transactional_id
     s.kafka = Dispatch(
         s.tracing.traced(build_table(handlers), s.metadata),
         Gate(s.chain, s.trail, lambda: s.metadata.image),

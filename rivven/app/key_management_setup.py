@@ -7,6 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from rivven.app.encryption import Encryption
+from rivven.app.outgoing_work import Work
 from rivven.app.services import Services
 from rivven.cluster.metadata.nodes import ENCRYPTED
 from rivven.core.start_failures import ExitCode, StartFailed
@@ -89,7 +90,7 @@ async def start_key_operations(s: Services, encryption: Encryption, node_keys: N
         if tenant.key and tenant.key_rotation_days and tenant.state != "erasing"
     }
     try:
-        await operations.start()
+        await operations.start(changes_keys=s.outgoing.allows(Work.KEY_CHANGES))
     except RivvenError as error:
         raise StartFailed(
             f"an operation on keys cannot go on: {error}",

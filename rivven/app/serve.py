@@ -214,7 +214,8 @@ async def _start(broker: Broker, stop: asyncio.Event) -> bool:
 
 def announce_ready(facts: dict[str, object], ready_file: Path | None) -> None:
     line = json.dumps(facts)
-    if health_file := os.environ.get("RIVVEN_HEALTH_FILE"):  # The image sets it, for `rivven server health`.
+    # The image sets it, for `rivven server health`. A rehearsal may run in production's container.
+    if (health_file := os.environ.get("RIVVEN_HEALTH_FILE")) and "rehearsal" not in facts:
         try:
             _write_line(Path(health_file), line)
         except OSError as error:

@@ -19,6 +19,7 @@ from rivven.app.auditing import Auditing
 from rivven.app.client_metrics import build_sink
 from rivven.app.config_source import ConfigOrigin, config_of_process
 from rivven.app.network import Network
+from rivven.app.outgoing_work import OutgoingWork
 from rivven.app.restart_check import RestartCheck
 from rivven.app.secrets import optional_secret
 from rivven.app.storage import Storage
@@ -110,6 +111,7 @@ class Services:
     def __init__(self, config: Config, config_path: Path | None) -> None:
         self.config = config
         self.config_path = config_path
+        self.outgoing = OutgoingWork(config)
         self.config_source: ConfigOrigin | None = None
         """Where the configuration came from, or None if it cannot change."""
         self.position = 0
@@ -244,6 +246,7 @@ class Services:
             "healthy": self.storage.online and not offline,
             "directory_online": self.storage.online,
             "offline_partitions": offline,
+            **({"rehearsal": True} if self.config.rehearsal else {}),
         }
 
     def live(self) -> bool:

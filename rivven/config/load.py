@@ -7,6 +7,7 @@ prints or keeps a secret, and does not repeat a refused value that could be one.
 from __future__ import annotations
 
 import difflib
+import os
 from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -17,6 +18,7 @@ from rivven.config.broker_settings import BROKER_SETTINGS
 from rivven.config.environment import ENVIRONMENT_PREFIX, apply_environment_overrides
 from rivven.config.errors import ConfigError, ConfigProblem
 from rivven.config.models import Config
+from rivven.config.rehearsal import is_rehearsal, isolate
 from rivven.config.setting_paths import fields_below_key, key_path
 from rivven.config.validation_messages import from_pydantic
 from rivven_shared.file_owners import why_failed
@@ -35,6 +37,7 @@ PROBLEMS_MAX = 20  # more problems would bury the first
 _ELSEWHERE = {
     "cluster.quic": "nodes do not use QUIC; remove this section, and write `transport: tcp`",
     "dev": "the development profile is chosen on the command line: rivven server --dev",
+    "rehearsal": "a rehearsal is made on the command line: rivven cluster restore --rehearse",
     "sources": "sources run beside the broker: put this section into a file of its own, and run "
     "`rivven connect --config FILE`; `rivven rules` masks fields for readers",
     "transforms": "transforms run beside the broker: put this section into a file of its own, and run "
@@ -66,22 +69,42 @@ def load(
     # A section with only comments is read as null, and treated as absent.
     content = {key: value for key, value in (read_yaml(path) if path else {}).items() if value is not None}
     data = {**_development_defaults(content, env, overrides or {}, dev_port), **content} if dev else content
+    written_dir = content.get("data_dir")
     origins = apply_environment_overrides(env, data)
     data.update(overrides or {})
-    return validate(data, source, origins, dev=dev)
+    # A file that names another data directory belongs to that node, and so do its ports.
+    own_file = _is_same_directory(written_dir, data.get("data_dir"))
+    return validate(data, source, origins, dev=dev, own_file=own_file)
+
+
+def _is_same_directory(one: object, other: object) -> bool:
+    if not isinstance(one, str | Path) or not isinstance(other, str | Path):
+        return False
+    return os.path.abspath(os.path.expanduser(one)) == os.path.abspath(os.path.expanduser(other))
 
 
 def validate(
-    data: Mapping[str, object], source: str, origins: Mapping[str, str] | None = None, *, dev: bool = False
+    data: Mapping[str, object],
+    source: str,
+    origins: Mapping[str, str] | None = None,
+    *,
+    dev: bool = False,
+    own_file: bool = True,
 ) -> Config:
-    """Check a mapping as the file would hold it; `origins` maps key paths to the variable that set them."""
-    if "dev" in data:
-        raise ConfigError([ConfigProblem(source, "dev", f"unknown key: {_ELSEWHERE['dev']}")])
+    """Check a mapping as the file would hold it; `origins` maps key paths to the variable that set them.
+
+    If the data directory is a rehearsal, the result is isolated from production. It keeps the ports only of
+    its `own_file`.
+    """
+    for key in ("dev", "rehearsal"):
+        if key in data:
+            raise ConfigError([ConfigProblem(source, key, f"unknown key: {_ELSEWHERE[key]}")])
     unknown = _unknown_broker_settings(data.get("broker"), source, origins or {})
     if unknown:
         raise ConfigError(unknown)
     try:
-        return Config.model_validate({**data, "dev": dev})
+        config = Config.model_validate({**data, "dev": dev})
+        return isolate(config, keeps_ports=own_file) if is_rehearsal(config.data_dir) else config
     except ValidationError as error:
         details = error.errors(include_url=False, include_input=False)
     problems = [_config_problem(detail, source, origins or {}) for detail in details[:PROBLEMS_MAX]]

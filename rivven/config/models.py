@@ -168,6 +168,9 @@ class Config(Strict):
         default=300.0, description="How often the running broker checks whether it would start again."
     )
     dev: bool = Field(default=False, exclude=True, description="Started with --dev; not a key of the file.")
+    rehearsal: bool = Field(
+        default=False, exclude=True, description="The data directory is a rehearsal; not a key of the file."
+    )
     alone_in: RegionConfig | None = Field(
         default=None, exclude=True, description="The section cluster of a single node; not a key of the file."
     )

@@ -132,15 +132,19 @@ class KeyOperations:
             copies=copies,
         )
 
-    async def start(self) -> None:
-        """Resumes an interrupted erasure, and starts the background tasks. Raises KeyProviderError."""
+    async def start(self, *, changes_keys: bool = True) -> None:
+        """Resumes an interrupted erasure, and starts the background tasks. Raises KeyProviderError.
+
+        Without `changes_keys`, it only keeps the metrics up to date.
+        """
         # An older copy of the data directory may lack topics, so also keep every topic that has keys.
         here = {*self._metadata.image.topics_by_id, *self._topic_keys.stored()}
         await asyncio.to_thread(self._files.forget_plain, here)
-        await self._mover.start()  # A shredding that goes on must know which provider has its KEKs.
-        await self.shredding.start()
-        self._tasks.spawn(self.age.follow(), "age of keys")
-        self._tasks.spawn(self.completion.follow(), "completion of erasures")
+        if changes_keys:
+            await self._mover.start()  # A shredding that goes on must know which provider has its KEKs.
+            await self.shredding.start()
+            self._tasks.spawn(self.age.follow(), "age of keys")
+            self._tasks.spawn(self.completion.follow(), "completion of erasures")
         self._tasks.spawn(self._uses.update_metrics_forever(), "count of keys")
 
     async def _on_certificate_issued(self) -> None:

@@ -65,6 +65,8 @@ class ObservedProvider:
         self._lock = threading.Lock()
         self.node_id: int | None = None
         """In a cluster this id replaces {node} in key names, because nodes share no KEK."""
+        self.refusal = ""
+        """Why this node may not rotate or destroy the provider's keys; empty if it may."""
 
     def adopt(self, other: ObservedProvider) -> None:
         """Exchanges providers with `other`, which the caller closes once running calls have ended."""
@@ -148,10 +150,16 @@ class ObservedProvider:
             return False
 
     def rotate(self, key: str) -> str:
+        self._require_changes_allowed()
         return self._counted_call("rotate", lambda: self._provider.rotate(self.named(key)))
 
     def destroy(self, key_id: str) -> Destruction:
+        self._require_changes_allowed()
         return self._counted_call("destroy", lambda: self._provider.destroy(key_id))
+
+    def _require_changes_allowed(self) -> None:
+        if self.refusal:
+            raise KeyRefused(self.refusal)
 
     def state(self, key_id: str) -> KekState:
         return self._counted_call("state", lambda: self._provider.state(key_id))

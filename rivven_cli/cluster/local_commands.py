@@ -150,6 +150,9 @@ def dev(nodes: int | None, port: int, data_dir: Path, restart_after: float) -> N
 
 def _load_node_config(path: Path, data_dir: Path | None) -> Config:
     config = load_config_and_data_dir(path, data_dir)
+    if config.rehearsal:
+        reason = f"{config.data_dir} is a rehearsal, which runs alone"
+        raise CommandFailed(reason, "name another data directory", Exit.DATA_DIRECTORY)
     if config.cluster is None:
         hint = "add cluster.listener and cluster.secret, and give each node its own node.id"
         raise CommandFailed(f"the configuration file {path} has no section cluster", hint, Exit.CONFIG)

@@ -160,10 +160,10 @@ def serve(
     from rivven.app.serve import run
     from rivven.telemetry import configure_logging, get_logger
 
-    config = with_process_count(config, processes)
     if source is not None:
         source = source._replace(processes=processes)
     with translating_config_errors():
+        config = with_process_count(config, processes)
         changes = ConfigChanges(config, source)
     handler = configure_logging(config.logging.format, config.logging.level)
     if config.insecure_warning:

@@ -8,6 +8,7 @@ import os
 from functools import cached_property
 from typing import TYPE_CHECKING
 
+from rivven.app.outgoing_work import Work
 from rivven.app.services import Services, Stage
 from rivven.cluster.metadata.mirrors.bridges import Bridges
 from rivven.cluster.peer_interfaces import Call
@@ -38,6 +39,8 @@ class BridgesFeature:
 
     def start(self) -> None:
         s = self._s
+        if not s.outgoing.allows(Work.BRIDGES):
+            return
 
         def on_commit(_events: object = ()) -> None:
             if any(each.state != "promoted" for each in s.metadata.image.of(Bridges).by_name.values()):
@@ -55,6 +58,7 @@ class BridgesFeature:
     def _runtime(self) -> LiveBridges:
         from rivven.features.bridges.runtime import LiveBridges
 
+        self._s.outgoing.require(Work.BRIDGES)
         return LiveBridges(self._s, self.secret, self._data_rules)
 
     @cached_property

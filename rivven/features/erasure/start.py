@@ -8,6 +8,7 @@ from collections.abc import Callable
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
+from rivven.app.outgoing_work import Work
 from rivven.app.services import Services
 from rivven.cluster.metadata.erasure_orders import ErasureOrder, ErasureOrders
 from rivven.keys.agreed_secret import AgreedSecret
@@ -61,8 +62,9 @@ class ErasureFeature:
                 self._schedule.announce(events)
 
         s.metrics.watch_erasures(lambda state: len(s.metadata.image.of(ErasureOrders).in_state(state)))
-        on_commit(())
-        s.metadata.on_commit(on_commit)
+        if s.outgoing.allows(Work.ERASURES):
+            on_commit(())
+            s.metadata.on_commit(on_commit)
 
     def _start_eraser(self, compactor: Compactor, started_at: float) -> ErasureSchedule:
         from rivven.features.erasure.eraser import Eraser

@@ -23,6 +23,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
+from rivven.app.outgoing_work import Work
 from rivven.app.services import Services
 from rivven.audit.events import AuditEvent, by_operator
 from rivven.cluster.metadata.key_operations import KeyOrders
@@ -161,6 +162,7 @@ class RealmDeleter:
         s, order = self._s, ending.order
         if order is None:
             return ""
+        s.outgoing.require(Work.ERASURES)
         if isinstance(s.keys, KeyOperations):
             await s.keys.shredding.shred_tenant(order, order.id)
             return ""

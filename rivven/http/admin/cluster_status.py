@@ -153,6 +153,7 @@ class ClusterInfo(BaseModel):
     version: str
     started_at_ms: int
     clustered: bool = Field(description="False on a single node.")
+    rehearsal: bool = Field(default=False, description="Whether this node only rehearses a restore.")
     quorum: bool = Field(description="If false, nothing can be changed and this answer may be outdated.")
     whole: bool = Field(
         default=False,
@@ -206,6 +207,7 @@ def routes(broker: BrokerView, metadata: MetadataService, membership: Membership
             version=broker.version,
             started_at_ms=broker.started_at_ms,
             clustered=membership is not None,
+            rehearsal=broker.rehearsal,
             quorum=quorum is not None,
             leader=quorum.leader if quorum else None,
             level=image.nodes.level,

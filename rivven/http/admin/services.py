@@ -73,6 +73,7 @@ class BrokerView(Struct, frozen=True):
     disk_full: Callable[[], bool]
     sync_delay: Callable[[], SyncDelay]
     clock_state: Callable[[], ClockState]
+    rehearsal: bool = False
 
 
 class AuditServices(Struct, frozen=True):

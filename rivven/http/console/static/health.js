@@ -61,6 +61,7 @@ function troubles(cluster) {
   const affected = (tone, title, { count, names }) => count > 0 && notice(tone, `${title}: ${names.slice(0, 8).join(", ")}`, count > 8 && " and more");
   const absent = cluster.nodes.filter(({ state, disk }) => (state === "down" || state === "silent") && disk !== "hanging").map(({ id }) => id);
   return [
+    cluster.rehearsal && notice("warn", "This node is a rehearsal of a restore, and not the cluster."),
     !cluster.quorum && notice("bad", `There is no quorum at node ${cluster.node_id}. Nothing can be changed here, and this page may be outdated. Try another node.`),
     absent.length > 0 && notice("bad", `Not up: node ${absent.join(", ")}.`),
     cluster.nodes.filter((node) => node.disk_full).map((node) => notice("bad", `The disk of node ${node.id} is full. It accepts no records.`)),
