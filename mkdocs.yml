@@ -149,6 +149,7 @@ nav:
       - reference/proxies.md
       - reference/bridges.md
       - reference/bucket.md
+      - reference/rehearsal.md
       - reference/apply.md
       - reference/repair.md
       - reference/processes.md

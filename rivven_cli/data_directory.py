@@ -60,14 +60,20 @@ def load_config_and_data_dir(
     dev: bool = False,
     dev_port: int | None = None,
     serves: bool = False,
+    rehearses: bool = False,
 ) -> Config:
     """Loads the broker's configuration, and finds the directory that holds this node's data.
 
     `data_dir` is the value of --data-dir. `serves` is set for `rivven server`, whose configured directory
     counts even if the systemd unit has another. Files that root then writes there, or into the key store, are
-    given to the directory's owner when the command ends.
+    given to the directory's owner when the command ends. With `rehearses`, the directory is about to become a
+    rehearsal, and the configuration is already that of one.
     """
     config = _resolve_data_dir(path, data_dir, dev, dev_port, serves)
+    if rehearses:
+        from rivven.config.rehearsal import isolate
+
+        config = isolate(config, keeps_ports=False)
     if not dev and os.geteuid() == 0:
         from rivven_cli.file_ownership import restore_ownership_at_exit
 

@@ -156,6 +156,8 @@ class RemoteStore:
         self.changing = asyncio.Semaphore(CHANGES_MAX)
         self.uploading = asyncio.Semaphore(LARGE_UPLOADS_MAX)
         self.permitted = permitted
+        self.read_only = False
+        """Whether this node never writes to the bucket, so that nothing may wait for that."""
         self.fence: WriteFence | None = None
         """The fence that must permit every write and deletion of a running node. None during a restore."""
         self._remembered: OrderedDict[str, tuple[Any, int]] = OrderedDict()

@@ -13,6 +13,7 @@ from rivven_cli.cluster.clocks import clock_advice
 from rivven_cli.cluster.configuration import Problem, config_problems
 from rivven_cli.cluster.mismatched_secrets import LOCKOUT_CURE, nodes_with_other_secret
 from rivven_cli.cluster.rack_losses import has_enough_racks, rack_advice
+from rivven_cli.cluster.rehearsal import REHEARSAL
 from rivven_cli.cluster.restarts import RestartGuard, Verdict, fetch_restart_verdicts, restart_objections
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import advice_text, output_option, show_one, show_rows
@@ -204,6 +205,8 @@ def _shared_addresses(nodes: list[Status]) -> list[SharedAddress]:
 def _summary(found: Status) -> dict[str, Any]:
     """Returns the facts about the whole cluster that are printed above the table of nodes."""
     facts = {key: found[key] for key in ("cluster_id", "healthy", "whole", "level", "partitions")}
+    if found.get("rehearsal"):
+        facts["rehearsal"] = True
     if found.get("bears_losses") is not None:
         facts["bears_losses"] = found["bears_losses"]
         if found["bear_fewer"]["count"]:
@@ -362,7 +365,10 @@ def advice(found: Status, others: NodeFinder | None = None) -> Iterator[tuple[st
         yield from _loading_advice(nodes)
         yield from full
         yield from clock_advice(nodes, found["leader"])
-        yield "this is a single node", "to grow it, add the section cluster to its configuration"
+        if found.get("rehearsal"):
+            yield REHEARSAL
+        else:
+            yield "this is a single node", "to grow it, add the section cluster to its configuration"
         return
     locked_out = nodes_with_other_secret(found, {} if others is None else others.statuses)
     if not found["quorum"]:

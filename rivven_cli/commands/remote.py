@@ -10,6 +10,7 @@ from typing import Any
 
 import click
 
+from rivven_cli.cluster.rehearsal import report_rehearsal, show_rehearsal_status
 from rivven_cli.commands.server import start_failures
 from rivven_cli.data_directory import data_dir_option, load_config, load_config_and_data_dir
 from rivven_cli.exits import CommandFailed, Exit
@@ -81,7 +82,9 @@ def status(session: CliSession, path: Path | None, output: str) -> None:
 
         with start_failures():
             found = offline_status(load_config(path, False, {}))
-    if output == "table":
+    if output == "table" and found.get("rehearsal"):
+        show_rehearsal_status(found, _time)
+    elif output == "table":
         _show_status(found)
     else:
         show_one(output, found)
@@ -205,6 +208,11 @@ def _warn_of_defaults(changed: list[dict[str, Any]]) -> None:
     is_flag=True,
     help="Continue even if the file's defaults delete records or offsets that the old cluster kept.",
 )
+@click.option(
+    "--rehearse",
+    is_flag=True,
+    help="Make a copy that runs beside the cluster. It only reads the bucket, and starts no outgoing work.",
+)
 @dry_run_option
 @output_option
 def restore(
@@ -214,14 +222,18 @@ def restore(
     without: tuple[str, ...],
     force: bool,
     accept_shorter_defaults: bool,
+    rehearse: bool,
     dry_run: bool,
     output: str,
 ) -> None:
     """Fill an empty data directory from the backup in the bucket, to recreate the cluster."""
     from rivven.features.tiered_storage.backup import restore
 
-    config = load_config_and_data_dir(path, data_dir)
-    options = restore.RestoreOptions(dry_run, force, keyrings, without, accept_shorter_defaults)
+    if rehearse and force:
+        raise click.UsageError("--force cannot be used with --rehearse, which fences nothing.")
+    config = load_config_and_data_dir(path, data_dir, rehearses=rehearse)
+    production = load_config(path, False) if rehearse else None
+    options = restore.RestoreOptions(dry_run, force, keyrings, without, accept_shorter_defaults, production)
     with start_failures():
         found = restore.restore(config, options)
     _warn_of_defaults(found["changed_defaults"])
@@ -243,6 +255,10 @@ def restore(
         )
     for line in describe_moved_positions(found, dry_run=dry_run):
         warn(line)
+    if rehearse:
+        places = {"data_dir": str(config.data_dir), "key_store": str(config.storage.encryption.key_directory)}
+        report_rehearsal(output, found | places | {"rehearsal": True}, until)
+        return
     verb = "can be" if dry_run else "is"
     message = f"cluster {found['cluster_id']} with {found['topics']} topics {verb} restored"
     message += f", complete until {until}" if until else ", from a backup that was never complete"

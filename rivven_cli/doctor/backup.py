@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from rivven_cli.cluster.rehearsal import REHEARSAL
 from rivven_cli.doctor.findings import FAILED, SKIPPED, WARNING, CheckFinding
 from rivven_cli.exits import Exit
 from rivven_cli.session import CliSession
@@ -45,6 +46,8 @@ def backup_findings(session: CliSession) -> Iterator[CheckFinding]:
 
 def judge_backup(status: Mapping[str, Any]) -> Iterator[CheckFinding]:
     """Judges a node's answer to ``GET /v1/remote``."""
+    if status.get("rehearsal"):
+        yield CheckFinding("backup", "the node", WARNING, *REHEARSAL)
     if not status["backup"]:
         return
     yield _restore_finding(status)

@@ -208,7 +208,8 @@ class RemotePart:
 
     async def delete_records(self, offset: int) -> None:
         """Runs DeleteRecords on the leader. The bucket is updated first, as the next leader relies on it."""
-        if self.is_tiered:
+        only_reads = self.writer is not None and self.writer.store.read_only
+        if self.is_tiered and not only_reads:
             try:
                 async with asyncio.timeout(HEAD_SECONDS):
                     await (await self._wait_writable()).advance_start(offset)

@@ -6,11 +6,13 @@ import os
 from functools import partial
 from typing import NamedTuple
 
+from rivven.app.outgoing_work import Work
 from rivven.app.services import Services, Stage
 from rivven.remote.bucket import Bucket, WrongRegion
 from rivven.remote.cache import ReadCache
 from rivven.remote.faults import REASONS, BucketFaults
 from rivven.remote.probe import BucketProbe
+from rivven.remote.read_only import ReadOnlyBucket
 from rivven.remote.s3 import S3Bucket
 
 
@@ -21,14 +23,21 @@ class OpenedBucket(NamedTuple):
     cache: ReadCache
 
 
-def open_bucket(s: Services) -> OpenedBucket:
-    """Creates the bucket client and its probe without I/O, so that an outage cannot block the start."""
-    config = s.config.storage.remote
-    assert config is not None
-    bucket = S3Bucket(config)
+def connect_bucket(s: Services) -> Bucket:
+    """Creates the bucket client without I/O, so that an outage cannot block the start."""
+    assert s.config.storage.remote is not None
+    bucket = S3Bucket(s.config.storage.remote)
     s.on_stop(Stage.DATA, bucket.close)
     for reason in REASONS:
         s.metrics.remote_faults(reason, 0)
+    return bucket if s.outgoing.allows(Work.BUCKET_WRITES) else ReadOnlyBucket(bucket)
+
+
+def open_bucket(s: Services) -> OpenedBucket:
+    """Creates the bucket client, and starts its probe."""
+    config = s.config.storage.remote
+    assert config is not None
+    bucket = connect_bucket(s)
     faults = BucketFaults(s.metrics.remote_faults)
     probe = BucketProbe(bucket, f"s3://{config.bucket}/{config.prefix}", faults, s.clock, os.urandom)
     if s.config.region is not None and config.region is not None:

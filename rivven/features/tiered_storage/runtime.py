@@ -31,6 +31,7 @@ from rivven.remote.store import ForeignPrefix, NotWritable, RemoteStore
 
 if TYPE_CHECKING:
     from rivven.features.tiered_storage.backup.writer import BackupWriter
+    from rivven.features.tiered_storage.key_manager import RemoteKeyManager
 
 CLAIM_SECONDS = 60.0
 """The interval at which a node checks that the bucket's prefix still belongs to its cluster."""
@@ -54,7 +55,7 @@ def start_remote(
     node_id, membership = s.config.node.id, s.membership
     tiering = Tiering(s.replicas, store, node_id, partial(register_folder, s.metadata), s.tasks)
     tiering.awaits_check = s.replicas.backs_up
-    _set_up_keys(s, store, tiering)
+    _start_reencryption(s, store, tiering, set_up_keys(s, tiering))
 
     def may_delete_folders() -> bool:
         """Whether this node may delete abandoned bucket folders. A deleted topic's objects stay while the
@@ -81,25 +82,37 @@ def start_remote(
     return store, tiering
 
 
-def _set_up_keys(s: Services, store: RemoteStore, tiering: Tiering) -> None:
+def set_up_keys(s: Services, tiering: Tiering) -> RemoteKeyManager | None:
+    """Gives the partitions their remote keys. Returns the manager of those, or None without encryption."""
     manager = None
     tiering.keys_of = lambda partition: PartitionKeys(
         s.metadata, manager, partition.topic_id, partition.index
     )
     if (encryption := s.storage.encryption) is None:
+        return None
+    from rivven.features.tiered_storage import key_manager
+
+    manager = key_manager.RemoteKeyManager(
+        s.metadata, encryption.topic_keys, encryption.copies, s.links, os.urandom
+    )
+    s.tasks.spawn(manager.follow(), "remote keys")
+    return manager
+
+
+def _start_reencryption(
+    s: Services, store: RemoteStore, tiering: Tiering, manager: RemoteKeyManager | None
+) -> None:
+    if manager is None or (encryption := s.storage.encryption) is None:
         return
-    from rivven.features.tiered_storage.key_manager import RemoteKeyManager
     from rivven.features.tiered_storage.reencryption import Resealer
 
     def archive_of(partition: Partition) -> Archive:
         era = s.metadata.image.of(RemoteFolders).era(partition.topic_id)
         return Archive(store, partition.topic_id, partition.index, tiering.keys_of(partition), era)
 
-    manager = RemoteKeyManager(s.metadata, encryption.topic_keys, encryption.copies, s.links, os.urandom)
     rate = s.config.storage.encryption.reencrypt_bytes_per_second
     resealer = Resealer(s.metadata, manager, s.replicas.partitions_of, archive_of, rate)
     encryption.copies.resealed = resealer.progress
-    s.tasks.spawn(manager.follow(), "remote keys")
     s.tasks.spawn(resealer.run(), "re-encryption of pieces")
 
 

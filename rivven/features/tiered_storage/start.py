@@ -13,6 +13,7 @@ from rivven.keys.secrets import BACKUP_SEALING
 if TYPE_CHECKING:
     from rivven.features.tiered_storage.backup.status_and_verify import RemoteInspection
     from rivven.features.tiered_storage.backup.writer import BackupWriter
+    from rivven.features.tiered_storage.rehearsal.runtime import Rehearsal
     from rivven.features.tiered_storage.service import Tiering
     from rivven.remote.store import RemoteStore
 
@@ -22,6 +23,7 @@ class TieredStorageFeature:
         self._s = s
         self._remote: tuple[RemoteStore, Tiering] | None = None
         self._backup: BackupWriter | None = None
+        self._rehearsal: Rehearsal | None = None
 
     @cached_property
     def secret(self) -> AgreedSecret:
@@ -33,7 +35,14 @@ class TieredStorageFeature:
         return None if self._remote is None else self._remote[0]
 
     def start(self) -> None:
-        if self._s.config.storage.remote is not None:
+        if self._s.config.storage.remote is None:
+            return
+        if self._s.config.rehearsal:
+            from rivven.features.tiered_storage.rehearsal import runtime
+
+            self._rehearsal = runtime.Rehearsal(self._s, self._build_inspection)
+            self._remote = self._rehearsal.store, self._rehearsal.tiering
+        else:
             from rivven.features.tiered_storage.runtime import start_remote
 
             self._remote = start_remote(self._s, lambda: self._backup)
@@ -52,8 +61,11 @@ class TieredStorageFeature:
 
             await flush_backup(self._s, self._remote[1])
 
-    def inspection(self) -> RemoteInspection:
+    def inspection(self) -> RemoteInspection | Rehearsal:
         """Returns the service behind `rivven remote`. Raises BucketNotConfigured."""
+        return self._rehearsal or self._build_inspection()
+
+    def _build_inspection(self) -> RemoteInspection:
         if self._remote is None:
             raise BucketNotConfigured("this node has no storage.remote")
         from rivven.features.tiered_storage.backup.runtime import build_inspection

@@ -63,8 +63,8 @@ class OpenedBackup:
     """A decrypted backup; call `open` first. Methods raise BucketError, KeksMissing, ProviderUnavailable."""
 
     def __init__(self, bucket: Bucket, contents: Contents, providers: Sequence[KeyProvider]) -> None:
-        self._bucket = bucket
         self.providers = providers
+        self.bucket = bucket
         self.contents = contents
         self.stores: list[OpenedStore] = []
         """The key stores that the providers could decrypt, newest first."""
@@ -79,7 +79,7 @@ class OpenedBackup:
         if not self.contents.stores:
             raise Missing(f"{object_format.FOLDER} has no key store")
         for key in self.contents.stores:
-            stored = (await self._bucket.get(key, 0, object_format.OBJECT_BYTES_MAX)).data
+            stored = (await self.bucket.get(key, 0, object_format.OBJECT_BYTES_MAX)).data
             if opened := await asyncio.to_thread(self._open_store, key, stored, snapshot.cluster_id):
                 self.stores.append(opened)
         self.stores.sort(key=lambda store: (store.label.generation, store.label.taken_ms), reverse=True)
@@ -88,7 +88,7 @@ class OpenedBackup:
                 f"decrypting the metadata needs {self._describe_keks(list(self.contents.stores.values()))}"
             )
         key = object_format.snapshot_key(snapshot.generation)
-        stored = (await self._bucket.get(key, 0, object_format.OBJECT_BYTES_MAX)).data
+        stored = (await self.bucket.get(key, 0, object_format.OBJECT_BYTES_MAX)).data
         try:
             for record in records_of(
                 object_format.unseal(key, stored, self.stores[0].secrets[BACKUP_SEALING])

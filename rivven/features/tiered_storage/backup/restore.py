@@ -33,6 +33,7 @@ from rivven.features.tiered_storage.backup.restore_preparation import Restoratio
 from rivven.features.tiered_storage.backup.restored_defaults import ChangedDefault, compare_defaults
 from rivven.features.tiered_storage.backup.restored_directory import check_empty, fill_directory
 from rivven.features.tiered_storage.backup.saved_keyrings import choose_saved_keks
+from rivven.features.tiered_storage.rehearsal.preparation import HeldWrites, check_rehearsal
 from rivven.keys.keyring_file import KEYRING_NAME
 from rivven.keys.loader import load_provider
 from rivven.remote.s3 import S3Bucket
@@ -50,6 +51,8 @@ class RestoreOptions(NamedTuple):
     keyrings: Sequence[Path] = ()
     without: Collection[str] = ()
     accept_shorter_defaults: bool = False
+    rehearsed: Config | None = None
+    """In a rehearsal: production's configuration, whose keys open the backup."""
 
 
 def offline_status(config: Config) -> dict[str, Any]:
@@ -95,8 +98,9 @@ def _bucket(config: Config) -> S3Bucket:
 
 async def _restore(config: Config, options: RestoreOptions) -> dict[str, Any]:
     async with AsyncExitStack() as stack:
-        bucket = _bucket(config)
-        stack.push_async_callback(bucket.close)
+        s3 = _bucket(config)
+        stack.push_async_callback(s3.close)
+        bucket = HeldWrites(s3) if check_rehearsal(config, options.rehearsed) else s3
         node_problems = _check_node(config, options)
         store = RemoteStore(bucket, Unreported(), SystemClock())
         owner, etag = await read_owner(bucket)
@@ -109,9 +113,11 @@ async def _restore(config: Config, options: RestoreOptions) -> dict[str, Any]:
                 "there is no backup under this prefix: it has no metadata", hint, ExitCode.STORAGE
             )
         await store.check_owner(snapshot.cluster_id, owner.generation if owner else 0)
-        if not options.force:
+        if not (options.force or config.rehearsal):
             await _require_no_writers(store, contents, snapshot.generation)
-        backup = OpenedBackup(bucket, contents, _providers(config, options.keyrings, stack))
+        backup = OpenedBackup(
+            bucket, contents, _providers(options.rehearsed or config, options.keyrings, stack)
+        )
         await backup.open(snapshot)
         restoration = await _check_backup(config, store, backup, options.without)
         changed = await _check_defaults(config, snapshot, restoration, options.accept_shorter_defaults)
@@ -157,7 +163,7 @@ def _check_node(config: Config, options: RestoreOptions) -> list[str]:
     A forced dry run is meant for any running node. It returns the reasons that only say so instead.
     """
     assert config.storage.remote is not None
-    if not config.storage.remote.backup:
+    if not (config.storage.remote.backup or config.rehearsal):
         raise StartFailed("a restored cluster needs storage.remote.backup", "set it to true", ExitCode.CONFIG)
     failures = failures_of([partial(_check_founder, config), partial(check_empty, config)])
     if failures and not (options.dry_run and options.force):
@@ -255,6 +261,7 @@ def _restore_summary(
     others = [node.node_id for node in image.nodes.by_id.values() if node.beside is None and config.cluster]
     covered = {each.node for each in restoration.saved_keks if not each.key_name}
     uncovered = {config.node.id, *others} - covered
+    backs_up_keyrings = config.storage.encryption.key_source == "file" and not config.rehearsal
     return {
         "cluster_id": image.cluster_id,
         "generation": generation,
@@ -263,5 +270,5 @@ def _restore_summary(
         "left_out": sorted(image.topics.keys() - restored),
         "unknown": [each.key for each in restoration.check.findings if each.problem == "unknown"],
         "other_nodes": [node for node in others if node != config.node.id],
-        "new_keyrings": sorted(uncovered) if config.storage.encryption.key_source == "file" else [],
+        "new_keyrings": sorted(uncovered) if backs_up_keyrings else [],
     }

@@ -39,6 +39,7 @@ from rivven.features.tiered_storage.backup.reader import OpenedBackup
 from rivven.features.tiered_storage.backup.restore_preparation import Restoration
 from rivven.features.tiered_storage.backup.restored_metadata import restored_events, topics_once_unencrypted
 from rivven.features.tiered_storage.backup.saved_keyrings import name_successors
+from rivven.features.tiered_storage.rehearsal.preparation import HeldWrites
 from rivven.keys import key_file
 from rivven.keys.former_keks import FORMER_KEKS_NAME
 from rivven.keys.key_store import STATE_NAME, open_key_store
@@ -112,7 +113,7 @@ async def fill_directory(
     """Fills the data directory from the backup. `etag` is that of the bucket's owner object, as the old
     cluster left it. Raises StartFailed, RivvenError, OSError.
     """
-    details = details | {"system_user": system_user()}
+    details = details | {"system_user": system_user()} | ({"rehearsal": True} if config.rehearsal else {})
     intent, result = (
         AuditEvent("cluster_change", "restore", "cluster", each, details=details)
         for each in (INTENT, SUCCESS)
@@ -132,6 +133,8 @@ async def fill_directory(
         # Reopen the storage, because topic keys are loaded only when the directory is opened.
         async with offline_storage(config, restoring=owner.cluster_id) as (storage, _):
             positions = await _restore_logs(storage, restoration)
+        if isinstance(bucket := restoration.backup.bucket, HeldWrites):
+            await bucket.finish_rehearsal(config.data_dir, restoration.backup.contents.complete_ms)
         await auditing.trail.result(result)
     finally:
         await auditing.trail.close()

@@ -9,11 +9,13 @@ from uuid import UUID
 from pydantic import BaseModel, ConfigDict, Field
 
 from rivven.api.permissions import Permission, Reach
+from rivven.features.tiered_storage.rehearsal.models import RehearsalInfo
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.types import Operation
 
 if TYPE_CHECKING:
     from rivven.features.tiered_storage.backup.status_and_verify import RemoteInspection
+    from rivven.features.tiered_storage.rehearsal.runtime import Rehearsal
 
 
 class BackedUpStore(BaseModel):
@@ -79,6 +81,7 @@ class RemoteStatus(BaseModel):
     remote_bytes: int
     waiting_bytes: int
     faults: list[RemoteFault]
+    rehearsal: RehearsalInfo | None = Field(default=None, description="Null unless this node is a rehearsal.")
 
 
 class RemotePlace(BaseModel):
@@ -121,7 +124,7 @@ class RemoteVerified(BaseModel):
     next: RemotePlace | None = Field(description="Null at the end.")
 
 
-def routes(inspection: Callable[[], RemoteInspection]) -> list[AnyRoute]:
+def routes(inspection: Callable[[], RemoteInspection | Rehearsal]) -> list[AnyRoute]:
 
     async def status(_call: AdminRequest) -> RemoteStatus:
         return RemoteStatus(**await inspection().status())

@@ -1,0 +1,1 @@
+"""Rehearses a restore beside the running cluster, and serves its records from a bucket that it only reads."""
