@@ -207,7 +207,6 @@ def routes(broker: BrokerView, metadata: MetadataService, membership: Membership
             version=broker.version,
             started_at_ms=broker.started_at_ms,
             clustered=membership is not None,
-            rehearsal=broker.rehearsal,
             quorum=quorum is not None,
             leader=quorum.leader if quorum else None,
             level=image.nodes.level,
@@ -221,6 +220,7 @@ def routes(broker: BrokerView, metadata: MetadataService, membership: Membership
             own.clients, own.disk_full = _addresses(broker.endpoints()), broker.disk_full()
             _set_disk_state(own, broker.sync_delay())
             info.nodes, info.bears_losses = [own], 0
+            info.rehearsal = broker.rehearsal
             info.quorum, info.leader = True, info.node_id
             info.whole = broker.healthy() and own.disk != "hanging"
         else:
