@@ -121,6 +121,7 @@ SERIES = [
     ("cluster/test_move_queue.py", f"{GROUPS} features/bridges", 1, 10),
     ("cli/test_audit_report_revoking.py", ACCESS_REPORT, 8, 80),
     ("generated/test_access.py", "api http identity rights features/tenants rivven_cli/", 3, 150),
+    ("generated/bridge/test_bridge.py", "features/bridges features/registry cluster/metadata/mirrors", 2, 60),
     ("generated/test_keys.py", "keys app rivven_keys/", 1, 40),
     ("generated/endings/test_endings.py", "rivven_client/ rivven_cli/consume/ groups server", 1, 40),
     ("client/test_model.py", "rivven_client/ client/", 4, 100),
