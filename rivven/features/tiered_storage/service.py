@@ -183,6 +183,8 @@ class Tiering:
         """
         led, part = self.led.get(partition), partition.remote
         if led is not None and not self._is_current(led):
+            if self._stop_at > -math.inf:
+                led.part.end_at_handover = led.part.end
             led.part.drop_remote_log()
             led.remote.close()
             del self.led[partition]

@@ -115,6 +115,8 @@ class WriterHeartbeat(Label, frozen=True, kw_only=True):
     """Whether the node has since run with the backup off. It may still tier here, without a heartbeat."""
     skew_ms: int | None = None
     """How far this node's dates are ahead of the cluster's agreed time. 0.6.0 does not write it."""
+    led_complete_ms: int | None = None
+    """If `stopped`: like `complete_ms`, but without the partitions that another node has gone on leading."""
     check: CheckResult | None = None
     """What the node's regular check has found. None from a version without that check."""
 
@@ -222,7 +224,13 @@ class Contents(NamedTuple):
         if not awaited or not (stored & beats.keys()).issuperset(awaited):
             return 0
         slowest_ms = min(beat.skew_ms or 0 for beat in beats.values())
-        agreed_ms = min(beats[node].complete_ms - (beats[node].skew_ms or 0) for node in awaited)
+        # A stopped follower never learns what its leader has uploaded since. Once all nodes have stopped,
+        # the last leader of each partition knows.
+        all_stopped = all(beats[node].led_complete_ms for node in awaited)
+        agreed_ms = min(
+            ((all_stopped and beat.led_complete_ms) or beat.complete_ms) - (beat.skew_ms or 0)
+            for beat in (beats[node] for node in awaited)
+        )
         return max(0, agreed_ms + slowest_ms)
 
 

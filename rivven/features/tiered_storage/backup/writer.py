@@ -216,9 +216,13 @@ class BackupWriter:
         earlier_ms = self._earlier_ms or 0
         records_ms = self._backlog.sample(self._upload_progress(), self._now_ms(), earlier_ms)
         self.complete_ms = min(records_ms, self._saved_ms or earlier_ms)
+        led_ms = None
+        if stopped:
+            records_ms = self._backlog.sample(self._progress_as_last_leader(), self._now_ms(), earlier_ms)
+            led_ms = min(records_ms, self._saved_ms or earlier_ms)
         if self._store.writable:
             with suppress(BucketError):
-                await self._upload_heartbeat(stopped)
+                await self._upload_heartbeat(stopped, led_ms)
                 if self._is_controller and not (failed or stopped):
                     await self._delete_outdated_objects()
 
@@ -235,6 +239,24 @@ class BackupWriter:
             if partition.log_end_offset > remote.start:
                 in_sync = partition.row is None or self._metadata.node_id in partition.row.synced
                 yield upload_progress(partition, remote, in_sync=in_sync)
+
+    def _progress_as_last_leader(self) -> Iterator[UploadProgress]:
+        """Yields the progress of the partitions for which no other node may answer after the shutdown.
+
+        That includes those which this node has just handed over, because the next leader may be stopping too.
+        """
+        for partition in self._replicas:
+            remote, row = partition.remote, partition.row
+            if remote is None:
+                continue
+            if remote.log is not None:
+                yield UploadProgress(remote, remote.saved_start, remote.log.start, True)
+            has_other_leader = row is not None and row.leader >= 0 and row.leader != self._metadata.node_id
+            if partition.log_end_offset > remote.start and not (
+                has_other_leader and remote.end_at_handover is None
+            ):
+                progress = upload_progress(partition, remote, in_sync=True)
+                yield progress._replace(uploaded=max(progress.uploaded, remote.end_at_handover or 0))
 
     async def renew(self) -> None:
         """Returns once the bucket has the current key store. Raises RivvenError."""
@@ -385,7 +407,7 @@ class BackupWriter:
             except Altered:
                 return None, (await self._store.bucket.get(key, 0, 1)).etag
 
-    async def _upload_heartbeat(self, stopped: bool) -> None:
+    async def _upload_heartbeat(self, stopped: bool, led_complete_ms: int | None) -> None:
         image = self._metadata.image
         rows = (row for topic in image.topics_by_id.values() for row in topic.rows if row.leader < 0)
         beat = WriterHeartbeat(
@@ -395,6 +417,7 @@ class BackupWriter:
             awaited=tuple(sorted(image.nodes.alive.union(*(row.synced for row in rows)))),
             stopped=stopped,
             skew_ms=self._skew_ms(),
+            led_complete_ms=led_complete_ms,
             check=self.check.result() if self.check else None,
         )
         await self._store.put(object_format.heartbeat_key(self._generation, beat.node), [json.encode(beat)])

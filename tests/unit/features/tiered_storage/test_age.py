@@ -2,6 +2,8 @@
 
 from types import SimpleNamespace
 
+from msgspec.structs import replace
+
 from rivven.features.tiered_storage.backup.backlog import (
     STEPS_MAX,
     UploadBacklog,
@@ -93,3 +95,15 @@ def test_unresponsive_node_raises_the_backup_age_while_the_others_wait_for_it():
 def test_backup_is_incomplete_without_the_heartbeat_or_key_store_of_a_running_node():
     assert contents((1, 900, (1, 2))).complete_ms == 0
     assert contents((1, 900, (1, 2)), (2, 900, (1, 2)), stores=(1,)).complete_ms == 0
+
+
+def test_stopped_followers_backlog_counts_until_the_last_leaders_have_stopped_too():
+    found = contents((1, 100, (1, 2)), (2, 900, (1, 2)))
+    found.heartbeats[1] = replace(found.heartbeats[1], stopped=True, led_complete_ms=800)
+    assert found.complete_ms == 100
+    found.heartbeats[2] = replace(found.heartbeats[2], stopped=True, led_complete_ms=900)
+    assert found.complete_ms == 800
+    found.heartbeats[2] = replace(
+        found.heartbeats[2], complete_ms=90, led_complete_ms=90
+    )  # An upload failed.
+    assert found.complete_ms == 90
