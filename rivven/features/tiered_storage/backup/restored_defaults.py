@@ -91,7 +91,9 @@ async def compare_defaults(
 def _last_retention_check_ms(config: Config, snapshot: SnapshotLabel, restoration: Restoration) -> int:
     """Returns a time after which the old node has applied its retention, if `config` is its file."""
     labels = (snapshot, *restoration.backup.contents.heartbeats.values())
-    return max(label.taken_ms for label in labels) - 2 * int(config.broker["log.retention.check.interval.ms"])
+    interval_ms = config.broker["log.retention.check.interval.ms"]
+    assert isinstance(interval_ms, int)
+    return max(label.taken_ms for label in labels) - 2 * interval_ms
 
 
 def _broker_name(name: str) -> str:
