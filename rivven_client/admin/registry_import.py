@@ -50,6 +50,8 @@ _SETTINGS = (
 _OPTIONAL = (FailureKind.NOT_FOUND, FailureKind.INVALID, FailureKind.DENIED, FailureKind.OTHER)
 """How a registry refuses a question that it does not know, or that this user may not ask."""
 
+_IDS_AT_ONCE = 1_000
+
 Versions = dict[tuple[str, int], Item]
 """Schema versions by subject and version number. Each has a `deleted` flag."""
 
@@ -93,6 +95,8 @@ class ImportPlan:
     conflicts: list[str] = field(default_factory=list)
     highest_ids: dict[str, int] = field(default_factory=dict)
     """By context: the highest id that the source has given out, where no schema here has as high a one."""
+    equal_ids: dict[str, set[int]] = field(default_factory=dict)
+    """By context: the ids that the target has already, for the same schemas as the source."""
     not_copied: list[str] = field(default_factory=list)
     """What the source has, or may have, and the import leaves out."""
 
@@ -175,16 +179,37 @@ def run_import(plan: ImportPlan, target: RegistryApi) -> list[str]:
             body = {name.removesuffix("Level"): value for name, value in settings.items()}
             with collect_refusal(f"the settings of {_scope_label(scope)}"):
                 target.change_setting("config", _subject(scope), body)
+    _confirm_equal_ids(plan, target)
     return [*refused, *unreserved.values()]
+
+
+def _confirm_equal_ids(plan: ImportPlan, target: RegistryApi) -> None:
+    """Tells the target which of its schemas are the source's too, so that no bridge warns of their ids."""
+    for context, equal in plan.equal_ids.items():
+        ids = sorted(equal)
+        try:
+            for start in range(0, len(ids), _IDS_AT_ONCE):
+                body = {"maxId": ids[-1], "equalIds": ids[start : start + _IDS_AT_ONCE]}
+                target.put(_max_id_path(context), body)
+        except ClientFailed as failure:
+            if failure.kind is FailureKind.DENIED:  # An import with nothing to copy needs no permission.
+                label = _context_label(context)
+                plan.not_copied.append(f"the equal ids of {label} are not confirmed: {failure.reason}")
+            elif failure.kind is not FailureKind.NOT_FOUND:  # An older broker has no such warning.
+                raise
+
+
+def _max_id_path(context: str) -> str:
+    within = ("contexts", f".{context}") if context else ()
+    return registry_path(*within, "schemas", "max-id")
 
 
 def _reserve_ids(highest_ids: Mapping[str, int], target: RegistryApi) -> dict[str, str]:
     """Keeps the target from giving out these ids or lower ones. Returns its refusals by context."""
     refusals = {}
     for context, last in highest_ids.items():
-        within = ("contexts", f".{context}") if context else ()
         try:
-            target.put(registry_path(*within, "schemas", "max-id"), {"maxId": last})
+            target.put(_max_id_path(context), {"maxId": last})
         except ClientFailed as failure:
             if failure.kind not in (FailureKind.INVALID, FailureKind.NOT_FOUND):
                 raise
@@ -311,6 +336,8 @@ def _compare_versions(plan: ImportPlan, there: Versions, target: RegistryApi) ->
             plan.conflicts.append(f"the GUID of {named} is that of another schema here")
         elif own is not None and own["deleted"] and not version["deleted"]:
             plan.conflicts.append(f"{named} is deleted here")
+        elif holder is not None:
+            plan.equal_ids.setdefault(context_of(subject), set()).add(version["id"])
         if own is None:
             plan.to_add.append((subject, number))
         if version["deleted"] and not (own and own["deleted"]):

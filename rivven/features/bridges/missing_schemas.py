@@ -1,11 +1,13 @@
 """Tells which schemas a fail-over now would lack, and why. It needs no answer from the source.
 
-Two findings make the list:
+Three findings make the list:
 
 - What the source has offered and `schema_sync` could not copy. That is in the metadata, so it outlasts the
   source and a restart.
 - The ids that the mirrors' records name and that this registry lacks. `schema_samples` finds them, also if
   the source is Apache Kafka, whose registry no bridge reads.
+- The ids that they name and that this registry has, but that neither an import nor a bridge from the same
+  source has copied or found equal. Such a record may decode wrongly instead of failing.
 """
 
 from __future__ import annotations
@@ -16,8 +18,9 @@ from uuid import UUID
 
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.mirrors.bridges import Bridge
-from rivven.cluster.metadata.mirrors.inherited_rules import COPIED_SCHEMAS_LEVEL, CopiedSchemas, Inheritances
+from rivven.cluster.metadata.mirrors.inherited_rules import CopiedSchemas, Inheritances, stores_copied_schemas
 from rivven.cluster.metadata.registry.index import SubjectIndex
+from rivven.cluster.metadata.registry.records import BY_IMPORT, StoredSchema
 from rivven.cluster.metadata.service import MetadataService
 from rivven.features.bridges.promotion import abbreviate_list
 from rivven.features.bridges.schema_samples import SchemaName, TopicSample, registry_of
@@ -33,9 +36,13 @@ _NOT_TOLD: Final = (
     "a bridge copies no schemas from Apache Kafka, and from Rivven 0.6.0 only the subjects TOPIC-key and"
     " TOPIC-value; copy the others with `rivven schema import`"
 )
+_NOT_CONFIRMED: Final = (
+    "`rivven schema import` from the source's registry confirms those that are equal, and names the others"
+)
 _NOT_STORED: Final = (
     "its schema ids may be other schemas here, which a bridge tells only after `rivven cluster upgrade`"
 )
+_SOURCE_CHARACTERS: Final = 200
 
 
 class MissingSchema(NamedTuple):
@@ -56,11 +63,17 @@ async def find_missing_schemas(
     if (registry := registry_of(bridge, metadata.image)) is None:
         return []
     copied = metadata.image.of(Inheritances).schemas_of(bridge.bridge_id)
-    return list_missing_schemas(copied, samples, registry, is_stored=stores_copied_schemas(metadata.image))
+    is_stored = stores_copied_schemas(metadata.image)
+    return list_missing_schemas(copied, samples, registry, source=_source_name(bridge), is_stored=is_stored)
 
 
-def stores_copied_schemas(image: MetadataImage) -> bool:
-    return not image.nodes.by_id or image.nodes.level >= COPIED_SCHEMAS_LEVEL
+def confirming_source(bridge: Bridge, image: MetadataImage) -> str | None:
+    """Returns the name under which a bridge confirms schema ids, or None if the cluster cannot store that."""
+    return _source_name(bridge) if stores_copied_schemas(image) else None
+
+
+def _source_name(bridge: Bridge) -> str:
+    return bridge.source_cluster[:_SOURCE_CHARACTERS] or str(bridge.bridge_id)
 
 
 def list_missing_schemas(
@@ -68,11 +81,12 @@ def list_missing_schemas(
     samples: Mapping[str, TopicSample],
     registry: SubjectIndex,
     *,
+    source: str = BY_IMPORT,
     is_stored: bool = True,
 ) -> list[MissingSchema]:
     """Decides what is missing, from the last copy of schemas and a sample of each mirror. No I/O.
 
-    Unless the outcome of a copy `is_stored`, `copied` is empty whatever has failed.
+    Unless the outcome of a copy `is_stored`, `copied` is empty whatever has failed, and no id is confirmed.
     """
     missing = [MissingSchema(name, reason) for name, reason in copied.problems]
     why = _NOT_OFFERED if copied.stamp else _NOT_TOLD
@@ -82,6 +96,11 @@ def list_missing_schemas(
                 f"its records seem to name schema ids that this registry lacks ({abbreviate_list(lacking)})"
             )
             missing.append(MissingSchema(topic, f"{reason}: {why}"))
+        if is_stored and (doubtful := _list_unconfirmed_ids(registry, sample, source)):
+            reason = (
+                f"its records seem to name ids that may be other schemas here ({abbreviate_list(doubtful)})"
+            )
+            missing.append(MissingSchema(topic, f"{reason}: {_NOT_CONFIRMED}"))
     if not is_stored and (topics := [topic for topic, sample in samples.items() if sample.names]):
         missing.append(MissingSchema(abbreviate_list(topics), _NOT_STORED))
     unread = [topic for topic, sample in samples.items() if not sample.complete]
@@ -94,8 +113,22 @@ def list_missing_schemas(
     return missing
 
 
+def _list_unconfirmed_ids(registry: SubjectIndex, sample: TopicSample, source: str) -> list[str]:
+    """A GUID needs no confirmation, because no registry gives it to another schema by chance."""
+
+    def is_confirmed(schema: StoredSchema) -> bool:
+        return any(registry.is_confirmed((schema.context, schema.id), each) for each in (BY_IMPORT, source))
+
+    ids = (name for name in sample.names if isinstance(name, int))
+    return [str(each) for each in ids if not all(map(is_confirmed, _resolve_id(registry, each)))]
+
+
+def _resolve_id(registry: SubjectIndex, schema_id: int) -> list[StoredSchema]:
+    return [schema for context in registry.last_ids if (schema := registry.by_id(schema_id, context))]
+
+
 def has_schema(registry: SubjectIndex, name: SchemaName) -> bool:
     """Whether the registry has a schema of this id or GUID. An id does not say which context it means."""
     if isinstance(name, UUID):
         return registry.by_guid(name.bytes) is not None
-    return any(registry.by_id(name, context) for context in registry.last_ids)
+    return bool(_resolve_id(registry, name))

@@ -27,6 +27,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants.realm_view import RealmMetadata
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import ErrorCode, RivvenError
+from rivven.features.bridges.missing_schemas import confirming_source
 from rivven.features.bridges.serving.topic_governance import (
     ASK_AGAIN,
     REFUSAL_KEY,
@@ -191,14 +192,21 @@ async def _sync_policy(
             rule.topics != (answer.resource_name,) for rule in terms.rules
         ):
             return _UNKNOWN_RULES
-        if problem := await _apply_policy(terms, stamp, topic, metadata, realm, lifts):
+        source = confirming_source(metadata.image.of(Bridges).bridge(mirror.bridge), metadata.image)
+        if problem := await _apply_policy(terms, stamp, topic, metadata, realm, lifts, source):
             return problem
     refusal = _config_text(answer, REFUSAL_KEY)
     return refusal and f"the source refuses: {refusal}"
 
 
 async def _apply_policy(
-    terms: TopicTerms, stamp: str, topic: Topic, metadata: MetadataService, realm: str, lifts: SourceLifts
+    terms: TopicTerms,
+    stamp: str,
+    topic: Topic,
+    metadata: MetadataService,
+    realm: str,
+    lifts: SourceLifts,
+    source: str | None,
 ) -> str:
     """Applies a policy: adds new data rules first, so that they cover records already mirrored, then schemas.
     Old rules are removed last, because a new rule may select by tags of a schema that is not here yet.
@@ -212,8 +220,9 @@ async def _apply_policy(
             await metadata.submit(Inherited(topic.topic_id, realm, "", *both, before.regions))
         owner = RealmMetadata(metadata, realm) if realm else metadata
         ids = terms.other_ids
-        commands = [CopySchemas(versions=(each,)) for each in terms.versions]
-        commands += [CopySchemas(ids=ids[at : at + _IDS_AT_ONCE]) for at in range(0, len(ids), _IDS_AT_ONCE)]
+        commands = [CopySchemas(versions=(each,), source=source) for each in terms.versions]
+        for at in range(0, len(ids), _IDS_AT_ONCE):
+            commands.append(CopySchemas(ids=ids[at : at + _IDS_AT_ONCE], source=source))
         registry = topic_schema_registry(metadata.image, topic.name)
         for command in [each for each in commands if registry.copied(each)]:
             await owner.submit(command)

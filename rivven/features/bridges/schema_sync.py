@@ -3,7 +3,7 @@ source's schema ids from being given to other schemas.
 
 Each round, before it creates any mirror, the controller
 1. raises this registry's counters to the source's, and to the ids that `schema_samples` has found,
-2. copies the offered subjects that the mirrors may need,
+2. copies the offered subjects that the mirrors may need, and confirms the ids that are equal already,
 3. stores the listing's stamp, with what it could not copy.
 
 The leaders show the stored stamp in each Fetch. So a record arrives only after its schema, or after the note
@@ -15,17 +15,23 @@ cannot be copied holds up no topic: only the records could tell which topic uses
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
+from itertools import islice
 from typing import Final, TypeVar
 
 from msgspec import MsgspecError, json
 
 from rivven.api.configs import BRIDGE_RESOURCE, ConfigResource
 from rivven.cluster.metadata.mirrors.bridges import Bridge
-from rivven.cluster.metadata.mirrors.inherited_rules import CopiedSchemas, Inheritances, Inherited
-from rivven.cluster.metadata.registry.index import SubjectIndex
-from rivven.cluster.metadata.registry.records import CopySchemas
+from rivven.cluster.metadata.mirrors.inherited_rules import (
+    CopiedSchemas,
+    Inheritances,
+    Inherited,
+    stores_copied_schemas,
+)
+from rivven.cluster.metadata.registry.index import SchemaKey, SubjectIndex
+from rivven.cluster.metadata.registry.records import CopySchemas, split_subject
 from rivven.cluster.metadata.registry.subjects import NUMBER_MAX, Subjects
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants.realm_view import RealmMetadata
@@ -33,9 +39,8 @@ from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.features.bridges.connection import SourceFailed, error_name
 from rivven.features.bridges.mirror_plan import mirrored_topics
-from rivven.features.bridges.missing_schemas import has_schema, stores_copied_schemas
+from rivven.features.bridges.missing_schemas import confirming_source, has_schema
 from rivven.features.bridges.node_calls import BridgeNodes
-from rivven.features.bridges.promotion import abbreviate_list
 from rivven.features.bridges.schema_samples import SchemaName, TopicSample, registry_of
 from rivven.features.bridges.serving.schemas import (
     DIGEST_SHOWN,
@@ -57,6 +62,7 @@ T = TypeVar("T")
 
 _PROBLEMS_KEPT: Final = 100
 _TEXT_KEPT: Final = 600
+_CONFIRMED_PER_ROUND: Final = 10_000
 _WHOLE_REGISTRY: Final = "the source's registry"
 _REFUSALS: Final = (ErrorCode.POLICY_VIOLATION, ErrorCode.INVALID_REQUEST)
 _IMPORT: Final = "copy it with `rivven schema import`"
@@ -80,22 +86,14 @@ def choose_subjects(
     return chosen
 
 
-def find_unconfirmed_ids(
-    listing: SchemaListing, samples: Mapping[str, TopicSample], registry: SubjectIndex
-) -> dict[str, list[int]]:
-    """Returns, by mirror, the ids in its records that have a schema here which was never compared with the
-    source's. Such a record may decode wrongly instead of failing. No I/O.
-    """
-    if not listing.stamp:  # The source offers nothing to compare with.
-        return {}
-    offered = {each.id for subject in listing.subjects for each in subject.versions}
-    found = {}
-    for topic, sample in samples.items():
-        in_policy = {each.id for part in ("key", "value") for each in registry.versions(f"{topic}-{part}")}
-        others = (name for name in sample.names - offered - in_policy if isinstance(name, int))
-        if ids := sorted(each for each in others if has_schema(registry, each)):
-            found[topic] = ids
-    return found
+def find_equal_ids(listing: SchemaListing, registry: SubjectIndex, source: str) -> Iterator[SchemaKey]:
+    """Yields the offered ids that are the same schema here, and are not confirmed yet. No I/O."""
+    for subject in listing.subjects:
+        context = split_subject(subject.name)[0]
+        for each in subject.versions:
+            own, key = registry.by_id(each.id, context), (context, each.id)
+            if own and own.digest[:DIGEST_SHOWN] == each.digest and not registry.is_confirmed(key, source):
+                yield key
 
 
 def _schema_names(subject: ListedSubject) -> set[SchemaName]:
@@ -146,11 +144,7 @@ class SchemaSync:
         async for subject in iterate_with_pauses(choose_subjects(listing, copies_topic, sampled)):
             if problem := await self._copy_subject(source, subject):
                 problems[subject.name] = problem
-        for topic, ids in find_unconfirmed_ids(listing, samples, self._registry).items():
-            problems[topic] = (
-                "its records name schema ids that the source does not offer, and that may be other schemas"
-                f" here ({abbreviate_list(map(str, ids))}); `rivven schema import --dry-run` compares them"
-            )
+        await self._confirm_equal_ids(listing)
         for topic, count in listing.withheld.items():
             if topic and copies_topic(topic):
                 problems[topic] = (
@@ -226,7 +220,8 @@ class SchemaSync:
             if not (text := await self._ask_source(source, SUBJECT_KEY, name)):
                 size = f"{TERMS_BYTES_MAX >> 20} MiB"
                 return f"the source does not send it, as happens if it takes more than {size}; {_IMPORT}"
-            command = CopySchemas(_parse(text, SubjectVersions))
+            versions = _parse(text, SubjectVersions)
+            command = CopySchemas(versions, source=confirming_source(self._bridge, self._metadata.image))
             try:
                 self._registry.copied(command)
             except RivvenError as error:
@@ -239,6 +234,11 @@ class SchemaSync:
             return error.message
         self._relatives[name] = subject.relatives
         return ""
+
+    async def _confirm_equal_ids(self, listing: SchemaListing) -> None:
+        if (source := confirming_source(self._bridge, self._metadata.image)) is not None:
+            equal = islice(find_equal_ids(listing, self._registry, source), _CONFIRMED_PER_ROUND)
+            await self._submit_if_new(CopySchemas(source=source, equal_ids=tuple(equal)))
 
     async def _store_outcome(self, listing: SchemaListing, problems: Mapping[str, str]) -> None:
         image, bridge = self._metadata.image, self._bridge

@@ -8,6 +8,7 @@ from typing import Any
 from msgspec import Struct, to_builtins
 
 from rivven.cluster.metadata.registry.records import (
+    BY_IMPORT,
     IMPORT,
     MODES,
     ConfigureSubject,
@@ -27,6 +28,12 @@ SETTINGS_BYTES_MAX = 64 << 10
 """The size limit of the request body of a settings change.
 
 Limit (Schema registry): body of one change of registry settings, in bytes. Refusal: 42209.
+"""
+
+EQUAL_IDS_MAX = 1_000
+"""The most ids that one request confirms.
+
+Limit (Schema registry): ids in `equalIds` of one request. Refusal: 42207.
 """
 
 LEVELS = ("NONE", *(way + far for far in ("", "_TRANSITIVE") for way in ("BACKWARD", "FORWARD", "FULL")))
@@ -54,16 +61,24 @@ class OfferedMode(Struct):
 
 class OfferedMaxId(Struct, rename="camel"):
     max_id: int
+    equal_ids: list[int] = []
 
 
 async def reserve_ids(request: RegistryRequest) -> Any:
-    """Keeps new schemas of a context from getting any id up to `maxId`. An import may still use those."""
+    """Keeps new schemas of a context from getting any id up to `maxId`. An import may still use those.
+
+    `equalIds` are the schemas that an import has found here and in its source under the same id.
+    """
     request.check_name(request.named, scope=True)
-    context, highest = request.context or "", request.document(OfferedMaxId, 42207).max_id
+    offered = request.document(OfferedMaxId, 42207)
+    context, highest = request.context or "", offered.max_id
     if not 0 <= highest <= NUMBER_MAX:
         raise RegistryRefusal(42207, f"maxId must be between 0 and {NUMBER_MAX}")
-    request.call.outcome = {"max_id": highest}
-    await request.submit(CopySchemas(highest_ids=((context, highest),)))
+    if len(offered.equal_ids) > EQUAL_IDS_MAX or not all(0 <= each <= highest for each in offered.equal_ids):
+        raise RegistryRefusal(42207, f"equalIds may have up to {EQUAL_IDS_MAX} ids between 0 and maxId")
+    equal = tuple((context, each) for each in offered.equal_ids)
+    request.call.outcome = {"max_id": highest} | ({"equal_ids": len(equal)} if equal else {})
+    await request.submit(CopySchemas(highest_ids=((context, highest),), source=BY_IMPORT, equal_ids=equal))
     return {"maxId": max(highest, request.own.last_ids.get(context, 0))}
 
 

@@ -25,7 +25,7 @@ from tests.shipped.broker import FOR_EARLIER_COMMITS, ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.earlier import RELEASED, program_of
 from tests.shipped.registry import RegistryHttp, confluent_client, record, user_with
-from tests.shipped.tenants import make_tenant
+from tests.shipped.tenants import make_tenant, rivven_as
 
 pytestmark = pytest.mark.slow
 
@@ -182,6 +182,30 @@ def test_bridge_names_an_id_that_the_source_keeps_back_and_the_target_has_given_
     there.bridge("clash", here, ["letters"], into="clash/prod")
     status = there.until_status("clash", lambda status: "schemas here (1)" in str(status["losses"]))
     assert ("schema", "letters") in [(each["kind"], each["name"]) for each in status["losses"]]
+
+
+def test_import_confirms_the_ids_that_it_copies_or_finds_equal(source, target, tmp_path):
+    here, there = namespace_at(source, "equal"), namespace_at(target, "equal")
+    with RegistryHttp(source, here.account) as theirs, RegistryHttp(target, there.account) as ours:
+        assert theirs.register("outside-value", '"string"') == ours.register("outside-value", '"string"') == 1
+        assert theirs.register("further-value", '"int"') == 2
+        assert theirs.register("letters-value", '"long"') == 3
+    here.create("letters")
+    assert not here.produce("letters", [b"\0" + each.to_bytes(4) + b"\2a" for each in (1, 2, 3)])
+    there.bridge("equal", here, ["letters"], into="equal/prod")
+
+    def schema_losses(status):
+        return " ".join(each["reason"] for each in status["losses"] if each["kind"] == "schema")
+
+    status = there.until_status("equal", lambda status: "schemas here (1)" in schema_losses(status))
+    assert "lacks (2)" in schema_losses(status)
+    (password := tmp_path / "password").write_text(here.account.password)
+    password.chmod(0o600)
+    words = ["schema", "import", "--from", f"{source.admin_url()}/registry", "--from-ca", source.pki.ca]
+    words += ["--from-user", here.account.user, "--from-password-file", password]
+    done = rivven_as(target, there.account, *words)
+    assert done.returncode == 0, done.stderr
+    assert not schema_losses(there.status("equal"))
 
 
 @pytest.mark.nightly

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from rivven.cluster.metadata.data_rules import DataRules, RulesRevision, check_size
 from rivven.cluster.metadata.interfaces import Decided, EventCodec, struct_codec
+from rivven.cluster.metadata.nodes import Nodes
 from rivven.cluster.metadata.regions import checked_regions
 from rivven.errors import ErrorCode, RivvenError
 from rivven.machine.command import Command
@@ -33,8 +34,13 @@ the topic pauses; the status says why. Share: none: only administrators add to i
 
 COPIED_SCHEMAS_LEVEL = 11
 """From this cluster level on, every controller keeps a bridge's `CopiedSchemas` current. An outdated
-stamp would stop the bridge.
+stamp would stop the bridge. Every node also keeps which schema ids a bridge or an import has confirmed.
 """
+
+
+def stores_copied_schemas(image: Any) -> bool:
+    nodes = image.of(Nodes)
+    return not nodes.by_id or nodes.level >= COPIED_SCHEMAS_LEVEL
 
 
 class CopiedSchemas(Struct, frozen=True, omit_defaults=True):

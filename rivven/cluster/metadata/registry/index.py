@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Iterator
 from hashlib import sha256
+from itertools import groupby
 from typing import Any
 
 from rivven.cluster.metadata.registry.records import (
@@ -36,6 +37,8 @@ _ENTRY_BYTES = 512
 
 _RETIRED_BYTES = 128
 
+_IDS_PER_EVENT = 1_000
+
 _UNDER_ALL = ":.__GLOBAL:"
 """Confluent's global context, whose settings apply when no other scope has any."""
 
@@ -53,11 +56,17 @@ class SubjectIndex:
         self.last_ids: dict[str, int] = {}
         self.retired: dict[SchemaKey, SchemaRetired] = {}
         self._schemas: dict[SchemaKey, StoredSchema] = {}
+        self._confirmed: dict[str, set[SchemaKey]] = {}
+        """By source: the schemas that have come from there, or were found to have the same id there."""
         self._links: dict[tuple[Any, ...], dict[SchemaKey, None]] = {}
         """Secondary indexes: schemas by GUID or digest, versions by schema, and referrers by version."""
 
     def by_id(self, schema_id: int, context: str = "") -> StoredSchema | None:
         return self._schemas.get((context, schema_id))
+
+    def is_confirmed(self, key: SchemaKey, source: str) -> bool:
+        """Whether this (context, schema id) is known to mean the same schema at `source`."""
+        return key in self._confirmed.get(source, ())
 
     def digests(self) -> Iterator[tuple[int, str]]:
         """Yields (id, digest) for each schema of the default context, including permanently deleted ones."""
@@ -194,6 +203,9 @@ class SubjectIndex:
                 if isinstance(event, StoredSchema):
                     self._schemas[context, schema_id] = event
                     self._update_links(_links_of(event), (context, schema_id), True)
+                elif event.confirmed:
+                    keys = ((context, each) for each in event.confirmed)
+                    self._confirmed.setdefault(event.source, set()).update(keys)
             case SubjectVersion(subject, number, schema_id):
                 self.subjects.setdefault(subject, {})[number] = event
                 self._update_links([("uses", split_subject(subject)[0], schema_id)], (subject, number), True)
@@ -205,6 +217,8 @@ class SubjectIndex:
             case SchemaRetired(context, schema_id):
                 if schema := self._schemas.pop((context, schema_id), None):
                     self._update_links(_links_of(schema), (context, schema_id), False)
+                for confirmed in self._confirmed.values():
+                    confirmed.discard((context, schema_id))
                 self.retired[context, schema_id] = event
                 if len(self.retired) > RETIRED_IDS_MAX:
                     del self.retired[next(iter(self.retired))]
@@ -224,10 +238,21 @@ class SubjectIndex:
 
     def events(self) -> Iterator[Any]:
         counted = [ContextCounted(*each) for each in self.last_ids.items()]
+        for source, keys in sorted(self._confirmed.items()):
+            counted += confirm_ids(keys, source)
         versions = [version for each in self.subjects.values() for version in each.values()]
         return iter(
             [*counted, *self.retired.values(), *self._schemas.values(), *versions, *self.settings.values()]
         )
+
+
+def confirm_ids(keys: Iterable[SchemaKey], source: str) -> Iterator[ContextCounted]:
+    """Yields the events which say that these (context, schema id) mean the same schemas at `source`."""
+    for context, own in groupby(sorted(keys), key=lambda key: key[0]):
+        ids = tuple(schema_id for _, schema_id in own)
+        for start in range(0, len(ids), _IDS_PER_EVENT):
+            some = ids[start : start + _IDS_PER_EVENT]
+            yield ContextCounted(context, some[-1], some, source)
 
 
 def _links_of(schema: StoredSchema) -> Iterator[tuple[Any, ...]]:

@@ -19,6 +19,9 @@ READWRITE, READONLY, READONLY_OVERRIDE, IMPORT = MODES = (
     "IMPORT",
 )
 
+BY_IMPORT = ""
+"""The source of the ids that an import has confirmed. That of a bridge's is the id of its source cluster."""
+
 CONTEXT_NAME = re.compile(r"(\.[A-Za-z0-9._~-]+)?")
 
 
@@ -74,11 +77,16 @@ class SchemaRetired(Struct, frozen=True):
     digest: str
 
 
-class ContextCounted(Struct, frozen=True):
+class ContextCounted(Struct, frozen=True, omit_defaults=True):
     """Event: a context's highest schema id. Snapshots carry it, because that schema may be deleted."""
 
     context: str
     id: int
+    confirmed: tuple[int, ...] = ()
+    """Ids that mean the same schema here and at `source`. This is no field of the schema, which a bridge
+    sends on, and no event of its own, so that a single node can still go back to 0.6.0.
+    """
+    source: str = ""
 
 
 class SubjectSettings(Struct, frozen=True, omit_defaults=True):
@@ -114,6 +122,10 @@ class CopySchemas(RegistryCommand[None], frozen=True):
     versions: tuple[tuple[SubjectVersion, StoredSchema], ...] = ()
     ids: tuple[tuple[int, str], ...] = ()
     highest_ids: tuple[tuple[str, int], ...] = ()
+    source: str | None = None
+    """If given, the schemas of `versions`, `ids` and `equal_ids` are confirmed to be this source's."""
+    equal_ids: tuple[tuple[str, int], ...] = ()
+    """The (context, id) of schemas that the sender has compared with the source's."""
 
 
 class DeleteVersions(RegistryCommand[list[int]], frozen=True):

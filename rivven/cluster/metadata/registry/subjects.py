@@ -14,10 +14,12 @@ from typing import Any, ClassVar
 from msgspec.structs import replace
 
 from rivven.cluster.metadata.interfaces import Decided, EventCodec, struct_codec
+from rivven.cluster.metadata.mirrors.inherited_rules import stores_copied_schemas
 from rivven.cluster.metadata.nodes import Nodes
 from rivven.cluster.metadata.registry.deletion_guards import check_no_rule_needs
-from rivven.cluster.metadata.registry.index import SubjectIndex
+from rivven.cluster.metadata.registry.index import SchemaKey, SubjectIndex, confirm_ids
 from rivven.cluster.metadata.registry.records import (
+    BY_IMPORT,
     CONTEXT_NAME,
     IMPORT,
     READONLY,
@@ -104,6 +106,8 @@ class Subjects(SubjectIndex):
                 events, reply = self._set_mode(command)
         except RegistryRefusal as refusal:
             return (), (refusal.code, refusal.message)
+        if not stores_copied_schemas(image):  # An older node would leave them out of its snapshots.
+            events = tuple(e for e in events if not (isinstance(e, ContextCounted) and e.confirmed))
         if image.realms.root() is image:  # For a namespace, `Realms` checks the size limit.
             image.realms.check_schema_room("", sum(map(self.growth, events)))
         return events, (0, reply)
@@ -143,7 +147,11 @@ class Subjects(SubjectIndex):
             removed = [VersionRemoved(subject, old.version) for old in same]
         new = [] if self.by_id(schema.id, schema.context) else [schema]
         made = SubjectVersion(subject, number, schema.id, created_ms=now_ms)
-        return (*new, made, *removed), made
+        confirmed = self._confirm({(schema.context, schema.id)}, BY_IMPORT) if importing else []
+        return (*new, made, *removed, *confirmed), made
+
+    def _confirm(self, keys: set[SchemaKey], source: str) -> list[ContextCounted]:
+        return list(confirm_ids((key for key in keys if not self.is_confirmed(key, source)), source))
 
     def _assign_id(self, schema: StoredSchema) -> StoredSchema:
         """Returns the schema with its id: the imported one, that of an identical schema, or the next free."""
@@ -188,6 +196,11 @@ class Subjects(SubjectIndex):
                 raise InvalidRequest("the bridge's source has sent an invalid context or highest id")
             if last > self.last_ids.get(context, 0):
                 events.append(ContextCounted(context, last))
+        if command.source is not None:
+            compared = (*command.equal_ids, *(("", schema_id) for schema_id, _ in command.ids))
+            keys = {(context, schema_id) for context, schema_id in compared if self.by_id(schema_id, context)}
+            keys.update((schema.context, schema.id) for _, schema in command.versions)
+            events += self._confirm(keys, command.source)
         return tuple(events)
 
     def _check_copy(self, version: SubjectVersion, schema: StoredSchema, added: int) -> None:

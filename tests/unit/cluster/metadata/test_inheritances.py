@@ -87,6 +87,16 @@ def test_versions_in_one_command_share_their_schema_and_must_not_contradict_each
     assert not registry.subjects
 
 
+def test_confirmed_schema_ids_outlast_a_snapshot_and_count_for_their_source_alone(machine):
+    run(machine, CopySchemas(((VERSION, SCHEMA),)))
+    assert not machine.image.of(Subjects).is_confirmed(("", 7), "west")
+    copy = CopySchemas(((VERSION, SCHEMA),), source="west", equal_ids=(("", 8),))
+    run(machine, copy)
+    registry = restored(machine).image.of(Subjects)
+    assert registry.is_confirmed(("", 7), "west") and not registry.copied(copy)
+    assert not registry.is_confirmed(("", 7), "east") and not registry.is_confirmed(("", 8), "west")
+
+
 def test_note_on_copied_schemas_outlasts_a_snapshot_and_ends_with_its_bridge(machine):
     bridge, copied = run(machine, CreateBridge(WEST)), CopiedSchemas("stamped", (("shop.Paid", "why"),))
     run(machine, Inherited(bridge.bridge_id, schemas=copied))

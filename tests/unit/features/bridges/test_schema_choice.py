@@ -7,10 +7,17 @@ import pytest
 
 from rivven.cluster.metadata.mirrors.inherited_rules import CopiedSchemas
 from rivven.cluster.metadata.registry.index import SubjectIndex
-from rivven.cluster.metadata.registry.records import SchemaReference, StoredSchema, SubjectVersion
+from rivven.cluster.metadata.registry.records import (
+    BY_IMPORT,
+    ContextCounted,
+    SchemaReference,
+    StoredSchema,
+    SubjectVersion,
+    split_subject,
+)
 from rivven.features.bridges.missing_schemas import list_missing_schemas
 from rivven.features.bridges.schema_samples import SeenNames, TopicSample
-from rivven.features.bridges.schema_sync import choose_subjects, find_unconfirmed_ids
+from rivven.features.bridges.schema_sync import choose_subjects, find_equal_ids
 from rivven.features.bridges.serving.schemas import (
     ListedSubject,
     ListedVersion,
@@ -28,10 +35,16 @@ def registry_with(*versions):
     """Each is a subject, a schema id, and perhaps the subjects whose first versions it references."""
     registry = SubjectIndex()
     for subject, number, *needed in versions:
-        references = tuple(SchemaReference(each, each, 1) for each in needed)
-        registry.apply(StoredSchema("", number, UUID(int=number), str(number), "AVRO", "", references), 0)
-        registry.apply(SubjectVersion(subject, len(registry.versions(subject)) + 1, number), 0)
+        add_version(registry, subject, number, BY_IMPORT, needed)
     return registry
+
+
+def add_version(registry, subject, number, confirmed_by, needed=()):
+    context, references = split_subject(subject)[0], tuple(SchemaReference(each, each, 1) for each in needed)
+    registry.apply(StoredSchema(context, number, UUID(int=number), str(number), "AVRO", "", references), 0)
+    registry.apply(SubjectVersion(subject, len(registry.versions(subject)) + 1, number), 0)
+    if confirmed_by is not None:
+        registry.apply(ContextCounted(context, number, (number,), confirmed_by), 0)
 
 
 def seen_in(*records):
@@ -125,13 +138,24 @@ def test_withheld_subjects_count_only_for_topics_that_were_not_read_whole():
     assert [each.name for each in missing] == ["large"]
 
 
-def test_id_is_unconfirmed_if_this_registry_has_it_and_the_source_does_not_offer_it():
-    offered = ListedSubject("shop.Paid", (ListedVersion(1, 1, UUID(int=1), ""),))
-    registry = registry_with(("shop.Paid", 1), ("a-value", 2), ("local-value", 3))
-    samples = {"a": TopicSample(frozenset({1, 2, 3, 4, GUID}), True), "b": TopicSample(frozenset({1}), True)}
-    assert find_unconfirmed_ids(SchemaListing("stamped", subjects=(offered,)), samples, registry) == {
-        "a": [3]
-    }
+@pytest.mark.parametrize("stamp", ["", "stamped"])
+def test_id_may_be_another_schema_unless_an_import_or_the_same_source_has_confirmed_it(stamp):
+    registry = registry_with(("imported", 1))
+    for subject, number, source in (("copied", 2, "west"), ("of-east", 3, "east"), ("a-value", 4, None)):
+        add_version(registry, subject, number, source)
+    samples = {"a": TopicSample(frozenset({1, 2, 3, 4}), True), "b": TopicSample(frozenset({1}), True)}
+    [missing] = list_missing_schemas(CopiedSchemas(stamp), samples, registry, source="west")
+    assert missing.name == "a" and "may be other schemas here (3, 4)" in missing.reason
+
+
+def test_offered_id_is_confirmed_once_and_only_for_the_same_schema():
+    registry = SubjectIndex()
+    for number, source in ((1, None), (2, None), (3, "west")):
+        add_version(registry, "local", number, source)
+    digests = {1: "1", 2: "other", 3: "3", 4: "4"}
+    versions = tuple(ListedVersion(key, key, UUID(int=key), digest) for key, digest in digests.items())
+    listing = SchemaListing(subjects=(ListedSubject("shop.Paid", versions),))
+    assert list(find_equal_ids(listing, registry, "west")) == [("", 1)]
 
 
 def test_topics_with_schema_ids_are_named_while_the_cluster_cannot_store_a_conflict():
