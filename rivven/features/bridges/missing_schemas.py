@@ -20,10 +20,11 @@ from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.mirrors.bridges import Bridge
 from rivven.cluster.metadata.mirrors.inherited_rules import CopiedSchemas, Inheritances, stores_copied_schemas
 from rivven.cluster.metadata.registry.index import SubjectIndex
-from rivven.cluster.metadata.registry.records import BY_IMPORT, StoredSchema
+from rivven.cluster.metadata.registry.records import BY_IMPORT, StoredSchema, split_subject
 from rivven.cluster.metadata.service import MetadataService
 from rivven.features.bridges.promotion import abbreviate_list
 from rivven.features.bridges.schema_samples import SchemaName, TopicSample, registry_of
+from rivven.features.bridges.serving.schemas import owning_topic
 
 if TYPE_CHECKING:
     from rivven.features.bridges.node_calls import BridgeNodes
@@ -91,12 +92,12 @@ def list_missing_schemas(
     missing = [MissingSchema(name, reason) for name, reason in copied.problems]
     why = _NOT_OFFERED if copied.stamp else _NOT_TOLD
     for topic, sample in sorted(samples.items()):
-        if lacking := [str(name) for name in sample.names if not has_schema(registry, name)]:
+        if lacking := [str(name) for name in sample.names if not has_schema(registry, topic, name)]:
             reason = (
                 f"its records seem to name schema ids that this registry lacks ({abbreviate_list(lacking)})"
             )
             missing.append(MissingSchema(topic, f"{reason}: {why}"))
-        if is_stored and (doubtful := _list_unconfirmed_ids(registry, sample, source)):
+        if is_stored and (doubtful := _list_unconfirmed_ids(registry, topic, sample, source)):
             reason = (
                 f"its records seem to name ids that may be other schemas here ({abbreviate_list(doubtful)})"
             )
@@ -113,22 +114,37 @@ def list_missing_schemas(
     return missing
 
 
-def _list_unconfirmed_ids(registry: SubjectIndex, sample: TopicSample, source: str) -> list[str]:
+def _list_unconfirmed_ids(registry: SubjectIndex, topic: str, sample: TopicSample, source: str) -> list[str]:
     """A GUID needs no confirmation, because no registry gives it to another schema by chance."""
 
     def is_confirmed(schema: StoredSchema) -> bool:
         return any(registry.is_confirmed((schema.context, schema.id), each) for each in (BY_IMPORT, source))
 
     ids = (name for name in sample.names if isinstance(name, int))
-    return [str(each) for each in ids if not all(map(is_confirmed, _resolve_id(registry, each)))]
+    return [str(each) for each in ids if not all(map(is_confirmed, _resolve_id(registry, topic, each)))]
 
 
-def _resolve_id(registry: SubjectIndex, schema_id: int) -> list[StoredSchema]:
-    return [schema for context in registry.last_ids if (schema := registry.by_id(schema_id, context))]
+def _resolve_id(registry: SubjectIndex, topic: str, schema_id: int) -> list[StoredSchema]:
+    """Returns the schemas that the registry may give a consumer of `topic` for an id.
+
+    A record names no context. Another context than the default one counts only through a subject that is
+    named after the topic and that the default context lacks, as in the registry's own search.
+    """
+
+    def is_topics_own(subject: str) -> bool:
+        name = split_subject(subject)[1]
+        return name not in registry.subjects and owning_topic(name, topic.__eq__) == topic
+
+    others = (registry.by_id(schema_id, context) for context in registry.last_ids if context)
+    found = [each for each in others if each and any(is_topics_own(u.subject) for u in registry.uses(each))]
+    uses_default = not found or any(f"{topic}-{part}" in registry.subjects for part in ("key", "value"))
+    if uses_default and (schema := registry.by_id(schema_id)):
+        found.append(schema)
+    return found
 
 
-def has_schema(registry: SubjectIndex, name: SchemaName) -> bool:
-    """Whether the registry has a schema of this id or GUID. An id does not say which context it means."""
+def has_schema(registry: SubjectIndex, topic: str, name: SchemaName) -> bool:
+    """Whether the registry has a schema for this id or GUID in a record of `topic`."""
     if isinstance(name, UUID):
         return registry.by_guid(name.bytes) is not None
-    return bool(_resolve_id(registry, name))
+    return bool(_resolve_id(registry, topic, name))

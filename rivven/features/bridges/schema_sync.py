@@ -204,8 +204,10 @@ class SchemaSync:
 
     async def _raise_counters(self, told: Mapping[str, int], samples: Mapping[str, TopicSample]) -> None:
         registry, highest = self._registry, dict(told)
-        ids = {name for sample in samples.values() for name in sample.names if isinstance(name, int)}
-        highest[""] = max([highest.get("", 0), *(each for each in ids if not has_schema(registry, each))])
+        for topic, sample in samples.items():
+            ids = (name for name in sample.names if isinstance(name, int))
+            lacking = (each for each in ids if not has_schema(registry, topic, each))
+            highest[""] = max([highest.get("", 0), *lacking])
         await self._submit_if_new(CopySchemas(highest_ids=tuple(highest.items())))
 
     async def _copy_subject(self, source: SourceCluster, subject: ListedSubject) -> str:

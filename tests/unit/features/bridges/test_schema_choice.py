@@ -148,6 +148,23 @@ def test_id_may_be_another_schema_unless_an_import_or_the_same_source_has_confir
     assert missing.name == "a" and "may be other schemas here (3, 4)" in missing.reason
 
 
+@pytest.mark.parametrize(
+    ("versions", "is_missing"),
+    [
+        ([(":.eu:b-value", 1)], True),
+        ([(":.eu:shop.Paid", 1)], True),
+        ([(":.eu:a-value", 1), ("a-value", 2)], True),
+        ([(":.eu:a-value", 1)], False),
+        ([(":.eu:a-shop.Paid", 1)], False),
+        ([("b-value", 1)], False),
+    ],
+)
+def test_id_in_another_context_counts_only_through_a_subject_of_the_topic(versions, is_missing):
+    samples = {"a": TopicSample(frozenset({1}), True)}
+    missing = list_missing_schemas(CopiedSchemas(), samples, registry_with(*versions))
+    assert ["lacks (1)" in each.reason for each in missing] == [True] * is_missing
+
+
 def test_offered_id_is_confirmed_once_and_only_for_the_same_schema():
     registry = SubjectIndex()
     for number, source in ((1, None), (2, None), (3, "west")):
