@@ -515,7 +515,7 @@ class BridgeFollower:
         bridge, assessor = self.bridge, self._parts.losses
         stored = self._memory.closing if bridge.losses is None else bridge.losses
         if bridge.forced:  # A deletion does not ask the source, which therefore is not silent.
-            source = self._learnt or assessor.recall(bridge, known, reports, answers=bridge.deleted)
+            source = self._learnt or await assessor.recall(bridge, known, reports, answers=bridge.deleted)
         else:  # The promotion has seen each mirror reach the source's end.
             ends = {partition: report.end for partition, (_, report) in reports.items()}
             source = SourceState(unpack_losses(stored or ()), ends)

@@ -26,6 +26,7 @@ from rivven.features.bridges.loss_rules import (
     NO_MIRROR,
     list_group_losses,
     list_hidden_groups,
+    list_local_group_losses,
     list_topic_losses,
 )
 from rivven.features.bridges.losses import Cause, Loss, order_losses, pack_losses, unpack_losses
@@ -166,10 +167,12 @@ class LossAssessor:
         )
         return SourceState(losses, ends)
 
-    def recall(
+    async def recall(
         self, bridge: Bridge, known: SourceKnowledge | None, reports: Reports, *, answers: bool
     ) -> SourceState:
-        """Returns what was last known of the source. Unless it still `answers`, an entry says so."""
+        """Returns what was last known of the source. Unless it still `answers`, an entry says so, and
+        others name the groups that may have moved here since.
+        """
         losses = _last_losses(bridge, known)
         ends = {(topic, index): end for topic, index, end in known.ends} if known else {}
         for partition, (_, report) in reports.items():  # A leader's last fetch may be newer.
@@ -182,7 +185,20 @@ class LossAssessor:
             if known is not None:
                 when = f"last answer at {format_timestamp(known.at_ms // 1000 * 1000)}"
             losses += [Loss(Cause.SOURCE_SILENT, bridge.address, when), Loss(Cause.STALE_QUEUES)]
+            losses += await self._find_local_group_losses(bridge, known, losses)
         return SourceState(losses, ends, answers)
+
+    async def _find_local_group_losses(
+        self, bridge: Bridge, known: SourceKnowledge | None, earlier: Collection[Loss]
+    ) -> list[Loss]:
+        if not bridge.groups:
+            return []
+        # The known names include hidden groups and patterns, which have their entries.
+        named = {each.name for each in earlier if each.kind == "group"}
+        seen = known.groups if known else ()
+        at_source = {name for name in seen if bridge.takes_group(name) and "*" not in name} - named
+        names = at_source | await self._nodes.list_local_groups(bridge)
+        return list(list_local_group_losses(await self._nodes.read_local_groups(bridge, names), at_source))
 
     async def find_schema_losses(self, bridge: Bridge, *, fresh: bool) -> list[Loss]:
         now, last = self._clock.monotonic(), self._schemas.get(bridge.bridge_id)

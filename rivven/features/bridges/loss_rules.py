@@ -159,6 +159,21 @@ def _compare_offsets(
         yield Loss(Cause.GROUPS_AHEAD_HERE, name, abbreviate_list(ahead, 3))
 
 
+def list_local_group_losses(local: Mapping[str, LocalGroup], at_source: Collection[str]) -> Iterator[Loss]:
+    """Yields the groups that may skip records, as far as this cluster can tell without the source.
+
+    `at_source` are the groups that had offsets there when it last answered.
+    """
+    for name, group in local.items():
+        own = [f"{topic}-{index} has {at}" for topic, index, at, is_copy in group.offsets if not is_copy]
+        if own:
+            yield Loss(Cause.GROUPS_TRIED_HERE, name, abbreviate_list(own, 3))
+        if group.has_members:
+            yield Loss(Cause.GROUPS_ACTIVE_HERE, name)
+        elif not group.offsets and name in at_source:
+            yield Loss(Cause.GROUPS_WITHOUT_OFFSETS, name)
+
+
 def _was_truncated(mirrors: Mapping[str, Mirror], partition: PartitionByName) -> bool:
     topic, index = partition
     if (mirror := mirrors.get(topic)) is None:

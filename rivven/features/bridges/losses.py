@@ -54,6 +54,8 @@ class Cause(Enum):
     GROUPS_HIDDEN = auto()
     GROUP_PATTERNS_HIDDEN = auto()
     GROUPS_AHEAD_HERE = auto()
+    GROUPS_TRIED_HERE = auto()
+    GROUPS_WITHOUT_OFFSETS = auto()
     GROUPS_PENDING = auto()
     GROUPS_REFUSED = auto()
     GROUPS_TRUNCATED = auto()
@@ -253,6 +255,11 @@ _OF_GROUPS: Final = {
         "groups that have committed here beyond their offsets at the source, and skip the records between"
         " (after a trial, delete the group here)"
     ),
+    Cause.GROUPS_TRIED_HERE: (
+        "groups that have committed here, and skip records if that is beyond their offsets at the source"
+        " (after a trial, reset their offsets here)"
+    ),
+    Cause.GROUPS_WITHOUT_OFFSETS: "groups that had offsets at the source, and have none here",
     Cause.GROUPS_PENDING: "groups that may skip records until the bridge has copied their newest offsets",
     Cause.GROUPS_REFUSED: "groups that do not follow the source",
     Cause.GROUPS_TRUNCATED: "groups whose offsets may name other records here, as the source was truncated",

@@ -20,6 +20,7 @@ from rivven.cluster.metadata.mirrors.bridges import QUEUES_LEVEL, Bridge, Bridge
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, decoded
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.bridges.mirror_plan import bridge_principal, mirrored_topics, should_copy_offset
 from rivven.features.bridges.mirroring import MirrorReport
@@ -103,6 +104,8 @@ class BridgeQuestion(Struct, frozen=True):
     """Asks for a list of `NodeSample` instead. A node of 0.6.0 ignores this, and counts as silent."""
     local_groups: list[str] | None = None
     """Asks for the `LocalGroup` of each. An older node sends its `BridgeAnswer`, which counts as silence."""
+    group_names: bool = False
+    """Asks for the selected groups that have offsets in the mirrors. An older node counts as silent too."""
 
 
 class BridgeAnswer(Struct, frozen=True):
@@ -152,6 +155,13 @@ class BridgeNodes:
         every = (answer.known for answer in answers if answer)
         known = [each for each in every if each and each.bridge_id == bridge.bridge_id]
         return reports, replace(findings, known=max(known, key=lambda each: each.at_ms, default=None))
+
+    async def list_local_groups(self, bridge: Bridge) -> set[str]:
+        """Collects from all nodes the selected groups that have offsets in the bridge's mirrors."""
+        nodes = {self._metadata.node_id, *self._metadata.image.nodes.alive}
+        question = BridgeQuestion(bridge.name, group_names=True)
+        answers = await asyncio.gather(*(self._ask_node(node, question, list[str]) for node in nodes))
+        return {name for answer in answers for name in answer or ()}
 
     async def read_local_groups(self, bridge: Bridge, groups: Collection[str]) -> dict[str, LocalGroup]:
         """Returns what these groups have here. One whose coordinator does not answer is left out."""
@@ -257,6 +267,8 @@ class BridgeNodes:
             return msgpack.encode(await self._sample(question.bridge))
         if question.progress is not None:
             return msgpack.encode(await self._store_progress(question.bridge, question.progress))
+        if question.group_names:
+            return msgpack.encode(await self._list_own_groups(question.bridge))
         if question.local_groups is not None:
             return msgpack.encode(await self._describe_local_groups(question.bridge, question.local_groups))
         if question.offsets is None:
@@ -268,6 +280,18 @@ class BridgeNodes:
         storing = (self._commit_offsets(question, group, own) for group, own in question.offsets.items())
         problems = zip(question.offsets, await asyncio.gather(*storing), strict=True)
         return msgpack.encode({group: problem for group, problem in problems if problem})
+
+    async def _list_own_groups(self, name: str) -> list[str]:
+        bridge, found = self._metadata.image.of(Bridges).bridge(name), []
+        mirrors = {topic.name for topic in mirrored_topics(bridge, self._metadata.image).values()}
+        has_tenants, translation = self._metadata.image.realms.last_number, Translation(bridge.prefix)
+        for machine in list(self._groups.deciding()):
+            async for stored in iterate_with_pauses(list(machine.offsets), 256):
+                if self.is_in_namespace(bridge, stored) and not mirrors.isdisjoint(
+                    machine.offsets_of(stored)
+                ):
+                    found.append(translation.local(stored) if has_tenants else stored)
+        return list(filter(bridge.takes_group, found))
 
     async def _describe_local_groups(self, name: str, groups: list[str]) -> dict[str, LocalGroup]:
         bridge, found = self._metadata.image.of(Bridges).bridge(name), {}

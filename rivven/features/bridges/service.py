@@ -284,7 +284,7 @@ class BridgeService:
                 await self._read_details(bridge, source, view, findings, forced=forced)
                 return _Inspection(reports, findings, assessor.learn(bridge, view, findings), "", view.queues)
         answers = not (ask_source or findings.problem or findings.known is None)
-        last = assessor.recall(bridge, findings.known, reports, answers=answers)
+        last = await assessor.recall(bridge, findings.known, reports, answers=answers)
         return _Inspection(reports, findings, last, problem, QueuePlan(failure=problem) if problem else None)
 
     async def _read_details(

@@ -146,18 +146,26 @@ def test_without_the_source_the_list_has_what_was_last_known_also_after_a_restar
         lost.create("refunds")
         fill(lost, "payments", 0, 5)
         lost.commit("ledger", "payments", 2)
-        Terminal(target.node)(f"bridge create lost --from {login_file(lost, 'all', ['*'])} --topics payments")
+        for group in ("tried", "deleted", "untouched"):
+            lost.commit(group, "payments", 1)
+        selected = "--topics payments --groups tried,deleted,untouched"
+        Terminal(target.node)(f"bridge create lost --from {login_file(lost, 'all', ['*'])} {selected}")
         lasting = {("topic", "refunds"), ("group", "ledger"), ("setting", "payments")}
         until_named(target, "lost", lasting)
         Terminal(target.node)("bridge pause lost")
         fill(lost, "payments", 5, 8)
         until_named(target, "lost", lasting | {("records", "payments-0")})
     silent = "records", target.status("lost")["address"]
+    target.commit("tried", "payments", 4)
+    Terminal(target.node)("group delete deleted --yes")
+    lasting.add(("group", "tried"))
 
     dry_run = Terminal(target.node).json("bridge promote lost --force --dry-run")
     assert named(dry_run) >= lasting | {silent}
     assert "3 of 8 offsets" in reason_of(dry_run, "payments-0")
     assert "last known" in reason_of(dry_run, silent[1])
+    assert "payments-0 has 4" in reason_of(dry_run, "tried") and "none here" in reason_of(dry_run, "deleted")
+    assert ("group", "untouched") not in named(dry_run)
 
     target.node.restart()
     promoted = Terminal(target.node).json("bridge promote lost --force")
