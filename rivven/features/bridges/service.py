@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import ExitStack, asynccontextmanager, closing, suppress
+from functools import partial
 from typing import Final, NamedTuple
 from uuid import UUID
 
@@ -16,6 +17,7 @@ from rivven.cluster.metadata.group_configs import DeadLetterWriter
 from rivven.cluster.metadata.mirrors.bridges import (
     Bridge,
     BridgeAuthor,
+    Bridges,
     ChangeBridge,
     CreateBridge,
 )
@@ -47,6 +49,7 @@ from rivven.features.bridges.node_calls import BridgeFindings
 from rivven.features.bridges.promotion import abbreviate_list
 from rivven.features.bridges.properties import source_settings
 from rivven.features.bridges.share_group_sync import Promoter, QueuePlan
+from rivven.features.bridges.shared_runs import SharedRuns
 from rivven.features.bridges.source import SourceCluster
 from rivven.features.bridges.source_acls import SourceAccess, read_acls_and_quotas
 from rivven.features.bridges.source_metadata import Survey
@@ -58,6 +61,9 @@ _TRY_SECONDS: Final = 12.0
 _QUERY_SECONDS: Final = 5.0
 _NAMING_SECONDS: Final = 4.0
 """How long the coordinators here may take to tell which share groups were copied."""
+
+_STATUS_INTERVAL_SECONDS: Final = 0.5
+"""The least time between the starts of two assessments of a bridge's status on one node."""
 
 PROPERTY_CHARACTERS_MAX: Final = 512 << 10
 """The size limit of one source's properties. A bundle of all public CA certificates takes 200 KB.
@@ -134,6 +140,8 @@ class BridgeService:
         self._secret, self._connect, self._check_regions = secret, connect, check_regions
         self._own_ports = {(self._metadata.node_id, port) for port in ports}
         self._own_rules = own_rules
+        self._statuses: dict[tuple[UUID, bool], SharedRuns[tuple[BridgeStatus, LossList]]] = {}
+        """By the bridge's id, and whether the source is asked."""
 
     async def create(
         self,
@@ -384,7 +392,23 @@ class BridgeService:
         return survey, hidden
 
     async def status(self, bridge: Bridge, *, ask_source: bool = True) -> tuple[BridgeStatus, LossList]:
-        """Returns a bridge's status, and what a fail-over now would lose."""
+        """Returns a bridge's status, and what a fail-over now would lose.
+
+        Whoever may describe can repeat this at will, so the requests share their assessments.
+        """
+        if bridge.state == "promoted":
+            return await self._assess_status(bridge, ask_source=False)
+        if (key := (bridge.bridge_id, ask_source)) not in self._statuses:
+            ids = {each.bridge_id for each in self._metadata.image.of(Bridges).by_name.values()}
+            self._statuses = {kept: runs for kept, runs in self._statuses.items() if kept[0] in ids}
+            assess = partial(self._assess_status, bridge, ask_source=ask_source)
+            self._statuses[key] = SharedRuns(assess, self._parts.clock, _STATUS_INTERVAL_SECONDS)
+        return await self._statuses[key].get_result()
+
+    async def _assess_status(self, bridge: Bridge, *, ask_source: bool) -> tuple[BridgeStatus, LossList]:
+        current = self._metadata.image.of(Bridges).by_name.get(bridge.name)
+        if current is not None and current.bridge_id == bridge.bridge_id:
+            bridge = current
         if bridge.state == "promoted":
             is_unknown = bridge.losses is None and bridge.forced
             lag = None if is_unknown else lag_after_promotion(unpack_losses(bridge.losses or ()))
