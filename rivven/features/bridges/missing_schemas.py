@@ -16,14 +16,13 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
 
-from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.mirrors.bridges import Bridge
 from rivven.cluster.metadata.mirrors.inherited_rules import CopiedSchemas, Inheritances, stores_copied_schemas
 from rivven.cluster.metadata.registry.index import SubjectIndex
 from rivven.cluster.metadata.registry.records import BY_IMPORT, StoredSchema, split_subject
 from rivven.cluster.metadata.service import MetadataService
 from rivven.features.bridges.promotion import abbreviate_list
-from rivven.features.bridges.schema_samples import SchemaName, TopicSample, registry_of
+from rivven.features.bridges.schema_samples import SchemaName, TopicSample, registry_of, source_name
 from rivven.features.bridges.serving.schemas import owning_topic
 
 if TYPE_CHECKING:
@@ -43,7 +42,6 @@ _NOT_CONFIRMED: Final = (
 _NOT_STORED: Final = (
     "its schema ids may be other schemas here, which a bridge tells only after `rivven cluster upgrade`"
 )
-_SOURCE_CHARACTERS: Final = 200
 
 
 class MissingSchema(NamedTuple):
@@ -65,16 +63,7 @@ async def find_missing_schemas(
         return []
     copied = metadata.image.of(Inheritances).schemas_of(bridge.bridge_id)
     is_stored = stores_copied_schemas(metadata.image)
-    return list_missing_schemas(copied, samples, registry, source=_source_name(bridge), is_stored=is_stored)
-
-
-def confirming_source(bridge: Bridge, image: MetadataImage) -> str | None:
-    """Returns the name under which a bridge confirms schema ids, or None if the cluster cannot store that."""
-    return _source_name(bridge) if stores_copied_schemas(image) else None
-
-
-def _source_name(bridge: Bridge) -> str:
-    return bridge.source_cluster[:_SOURCE_CHARACTERS] or str(bridge.bridge_id)
+    return list_missing_schemas(copied, samples, registry, source=source_name(bridge), is_stored=is_stored)
 
 
 def list_missing_schemas(

@@ -27,7 +27,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants.realm_view import RealmMetadata
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import ErrorCode, RivvenError
-from rivven.features.bridges.missing_schemas import confirming_source
+from rivven.features.bridges.schema_samples import confirming_source
 from rivven.features.bridges.serving.topic_governance import (
     ASK_AGAIN,
     REFUSAL_KEY,

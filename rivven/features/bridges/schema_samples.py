@@ -22,6 +22,7 @@ from msgspec import Struct
 
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.mirrors.bridges import Bridge, Bridges
+from rivven.cluster.metadata.mirrors.inherited_rules import stores_copied_schemas
 from rivven.cluster.metadata.registry.subjects import Subjects
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
@@ -52,6 +53,7 @@ _READ_BYTES: Final = 64 << 10
 _INFLATED_BYTES: Final = 8 << 20
 _HEADER_BYTES: Final = 16 << 10
 _NAMES_KEPT: Final = 200
+_SOURCE_CHARACTERS: Final = 200
 _LIKELY_IDS: Final = 1 << 20
 """Registries count from 1, or from 100,001. A far higher number is rather the beginning of binary data."""
 
@@ -78,6 +80,15 @@ def registry_of(bridge: Bridge, image: MetadataImage) -> Subjects | None:
     """Returns the registry that a bridge copies into, or None if its namespace is gone."""
     owner = image.realms.images.get(bridge.realm) if bridge.realm else image
     return None if owner is None else owner.of(Subjects)
+
+
+def confirming_source(bridge: Bridge, image: MetadataImage) -> str | None:
+    """Returns the name under which a bridge confirms schema ids, or None if the cluster cannot store that."""
+    return source_name(bridge) if stores_copied_schemas(image) else None
+
+
+def source_name(bridge: Bridge) -> str:
+    return bridge.source_cluster[:_SOURCE_CHARACTERS] or str(bridge.bridge_id)
 
 
 def merge_samples(topics: Mapping[str, Topic], samples: Iterable[NodeSample]) -> dict[str, TopicSample]:

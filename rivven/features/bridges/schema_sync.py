@@ -39,9 +39,9 @@ from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.features.bridges.connection import SourceFailed, error_name
 from rivven.features.bridges.mirror_plan import mirrored_topics
-from rivven.features.bridges.missing_schemas import confirming_source, has_schema
+from rivven.features.bridges.missing_schemas import has_schema
 from rivven.features.bridges.node_calls import BridgeNodes
-from rivven.features.bridges.schema_samples import SchemaName, TopicSample, registry_of
+from rivven.features.bridges.schema_samples import SchemaName, TopicSample, confirming_source, registry_of
 from rivven.features.bridges.serving.schemas import (
     DIGEST_SHOWN,
     SCHEMA_STAMP_LENGTH,
