@@ -92,14 +92,18 @@ def status(session: CliSession, path: Path | None, output: str) -> None:
         raise CommandFailed(f"the bucket cannot be read: {problem}", "check storage.remote", Exit.STORAGE)
     if count := found.get("damaged_objects"):
         warn(f"a restore would fail: {count} objects of the backup are missing or altered")
-    if excluded := found.get("excluded_topics"):
-        warn(
-            f"the backup lacks the new records of topics with remote.log.copy.disable: {', '.join(excluded)}"
-        )
+    _warn_of_excluded(found)
     if _has_fault(found, "foreign_prefix"):
         warn("the prefix is another cluster's, and so is any backup that is shown here")
     if _has_fault(found, "superseded"):
         warn("this is an old copy or a clone, and it uploads nothing; --config shows the newer copy's backup")
+
+
+def _warn_of_excluded(found: dict[str, Any]) -> None:
+    if excluded := found.get("excluded_topics"):
+        warn(
+            f"the backup lacks the new records of topics with remote.log.copy.disable: {', '.join(excluded)}"
+        )
 
 
 def _has_fault(found: dict[str, Any], reason: str) -> bool:
@@ -241,6 +245,10 @@ def restore(
         warn(f"the real restore would refuse this node: {problem}")
     for node in found["new_keyrings"]:
         warn(f"no keyring of node {node} was given, so copy its new one once it has started")
+    if unsaved := found["needs_own_keyring"]:
+        named = ", ".join(unsaved[:TOPICS_NAMED])
+        warn(f"only this node's own keyring opens {named}, and none of --keyring: save a copy of it")
+    _warn_of_excluded(found)
     until, others = _time(found["complete_ms"]), ", ".join(map(str, found["other_nodes"]))
     if found["left_out"]:
         warn(f"left out: {', '.join(found['left_out'])}")

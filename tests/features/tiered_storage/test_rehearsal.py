@@ -2,6 +2,7 @@
 
 import json
 import shlex
+import shutil
 import socket
 from contextlib import closing
 from pathlib import Path
@@ -25,7 +26,10 @@ from tests.features.tiered_storage.backups import (
     Site,
     backed_up,
     go_on,
+    key_store,
+    lose_disks,
     refused,
+    restore,
     status,
     topic_id,
     transactional,
@@ -38,7 +42,7 @@ from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.connection import Account
 from tests.shipped.kms import ACCESS_KEY, REGION, MotoServer, ScriptedKms
-from tests.shipped.tenants import admin_of, api_of, rivven_as
+from tests.shipped.tenants import admin_of, api_of, make_tenant, rivven_as
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
@@ -200,6 +204,33 @@ def test_rehearsal_with_productions_own_file_serves_its_records_and_leaves_it_al
         assert (objects(moto, remote["prefix"]), files_below(keys, trail, production.data)) == before
         assert not datagrams_in(syslog)
         assert "rehearsal" in refused(rehearsal.offline("cluster", "restore"), Exit.DATA_DIRECTORY)
+
+
+def test_rehearsal_names_an_outdated_keyring_and_topics_that_upload_nothing(proxy, remote, tmp_path):
+    production = ShippedBroker(tmp_path / "production", settings=FEW_PARTITIONS, extra=backed_up(remote))
+    rehearsal = Rehearsal(production, tmp_path / "rehearsal", proxy.url)
+    with production.unharmed(), Client(production.connection()) as client:
+        outdated = shutil.copy2(key_store(production) / "keyring", tmp_path / "outdated")
+        acme = make_tenant(production, "acme")
+        with acme.admin() as own:
+            own.create_topic("orders", partitions=1)
+        produce(acme.connection(), "orders", [b"of the tenant"])
+        client.produced(client.create_topic("root"), b"of the root")
+        client.create_topic("local", remote_storage_enable="true", remote_log_copy_disable="true")
+        root_kek, tenant_kek = wait_for_backup(production)["keks"]
+
+    done = rehearsal.offline("cluster", "restore", "--rehearse", "--keyring", outdated)
+    assert done.returncode == 0, done.stderr
+    [warning] = [line for line in done.stderr.splitlines() if "only this node's own keyring" in line]
+    assert "/orders" in warning and "topic root" not in warning
+    assert "remote.log.copy.disable: local" in done.stderr
+
+    newest = lose_disks(production, tmp_path / "newest")
+    said = refused(restore(production, "--keyring", outdated), Exit.KEYS)
+    assert f"needs the KEK {tenant_kek} of node 1 ({outdated}: " in said
+    assert root_kek not in said
+    facts = restore(production, "--keyring", newest, "--dry-run").facts
+    assert (facts["needs_own_keyring"], facts["excluded_topics"]) == ([], ["local"])
 
 
 def datagrams_in(receiver):

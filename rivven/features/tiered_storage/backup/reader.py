@@ -167,12 +167,14 @@ class OpenedBackup:
         return list(found.values())
 
     def _unwrap_remote_keys(self, store: OpenedStore, stored: StoredTopic) -> list[TopicKey]:
-        cluster_id = self.image.cluster_id
+        cluster_id, refusal = self.image.cluster_id, ""
         for provider in self.providers:
             try:
                 return remote_keys_in(stored, provider, cluster_id)
             except (KeyGone, KeyRefused, KeyMismatch) as error:
-                self._refusals[stored.wrapped.key_id] = str(error)
+                refusal = str(error)
+        # A KEK is missing only if no provider has it.
+        self._refusals[stored.wrapped.key_id] = refusal
         place = store.label.generation, store.label.member, stored.key_name
         if place not in self._enclosed:
             content = self._open_any_envelope(store.envelopes.get(stored.key_name, ()), cluster_id)

@@ -20,6 +20,7 @@ from rivven.audit.events import Fact, timestamp
 from rivven.clock import SystemClock
 from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.regions import location_violation
+from rivven.cluster.tiering.remote_log_view import uploads_records
 from rivven.config.models import Config
 from rivven.config.processes import PROCESSES_NAME
 from rivven.core.plugin_lookup import UnknownExtension
@@ -125,6 +126,7 @@ async def _restore(config: Config, options: RestoreOptions) -> dict[str, Any]:
         generation = max(owner.generation if owner else 0, snapshot.generation) + 1
         facts = _restore_summary(config, restoration, backup, generation) | {"metadata_ms": snapshot.taken_ms}
         facts |= {"changed_defaults": [each._asdict() for each in changed], "node_problems": node_problems}
+        facts["needs_own_keyring"] = await _find_unsaved(config, snapshot, restoration, len(options.keyrings))
         if options.dry_run:
             positions = await plan_positions(restoration, store.clock.now_ms())
         else:
@@ -254,6 +256,29 @@ async def _check_defaults(
     return changed
 
 
+async def _find_unsaved(
+    config: Config, snapshot: object_format.SnapshotLabel, restoration: Restoration, keyrings: int
+) -> list[str]:
+    """Returns what the given keyrings, which are the last providers, do not open by themselves.
+
+    The node's own keyring would otherwise hide that a saved one is outdated, until its disk is lost.
+    """
+    if not keyrings or config.storage.encryption.key_source != "file":
+        return []
+    backup = restoration.backup
+    saved = OpenedBackup(backup.bucket, backup.contents, backup.providers[-keyrings:])
+    try:
+        await saved.open(snapshot)
+    except KeksMissing:
+        return ["the metadata"]
+    unsaved = []
+    for topic_id, keys in restoration.keys.items():
+        opened = {key.key_id for key in await asyncio.to_thread(saved.keys_of, topic_id)}
+        if any(key.key_id not in opened for key in keys):
+            unsaved.append(f"topic {backup.image.topics_by_id[topic_id].name}")
+    return sorted(unsaved)
+
+
 def _restore_summary(
     config: Config, restoration: Restoration, backup: OpenedBackup, generation: int
 ) -> dict[str, Any]:
@@ -262,12 +287,14 @@ def _restore_summary(
     covered = {each.node for each in restoration.saved_keks if not each.key_name}
     uncovered = {config.node.id, *others} - covered
     backs_up_keyrings = config.storage.encryption.key_source == "file" and not config.rehearsal
+    excluded = (topic for topic in restoration.topics if not uploads_records(restoration.config_of(topic)))
     return {
         "cluster_id": image.cluster_id,
         "generation": generation,
         "complete_ms": backup.contents.complete_ms or None,
         "topics": len(restored & image.topics.keys()),
         "left_out": sorted(image.topics.keys() - restored),
+        "excluded_topics": sorted(topic.name for topic in excluded),
         "unknown": [each.key for each in restoration.check.findings if each.problem == "unknown"],
         "other_nodes": [node for node in others if node != config.node.id],
         "new_keyrings": sorted(uncovered) if backs_up_keyrings else [],
