@@ -17,6 +17,7 @@ from rivven.app.process_tuning import descriptor_limit
 from rivven.clock import Clock
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.config.models import Config
+from rivven.config.rehearsal import is_rehearsal
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.keys.key_file import PrivateOsFiles
@@ -405,7 +406,8 @@ def refusing_file_errors(exit_code: ExitCode = ExitCode.DATA_DIRECTORY) -> Itera
 def refuse_unfinished_restore(data_dir: Path) -> None:
     if file_exists(data_dir / RESTORING_NAME):
         reason = f"{data_dir} holds a restore that has not finished"
-        raise StartFailed(reason, "run `rivven cluster restore` again", ExitCode.DATA_DIRECTORY)
+        option = " --rehearse" if is_rehearsal(data_dir) else ""
+        raise StartFailed(reason, f"run `rivven cluster restore{option}` again", ExitCode.DATA_DIRECTORY)
 
 
 def member_alone_failure(data_dir: Path) -> StartFailed:

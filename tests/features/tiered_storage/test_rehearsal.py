@@ -25,6 +25,7 @@ from tests.features.tiered_storage.backups import (
     ORDERS,
     Site,
     backed_up,
+    flipped,
     go_on,
     key_store,
     lose_disks,
@@ -206,7 +207,7 @@ def test_rehearsal_with_productions_own_file_serves_its_records_and_leaves_it_al
         assert "rehearsal" in refused(rehearsal.offline("cluster", "restore"), Exit.DATA_DIRECTORY)
 
 
-def test_rehearsal_names_an_outdated_keyring_and_topics_that_upload_nothing(proxy, remote, tmp_path):
+def test_rehearsal_stays_one_if_it_fails_and_names_what_a_restore_would_lack(moto, proxy, remote, tmp_path):
     production = ShippedBroker(tmp_path / "production", settings=FEW_PARTITIONS, extra=backed_up(remote))
     rehearsal = Rehearsal(production, tmp_path / "rehearsal", proxy.url)
     with production.unharmed(), Client(production.connection()) as client:
@@ -215,9 +216,19 @@ def test_rehearsal_names_an_outdated_keyring_and_topics_that_upload_nothing(prox
         with acme.admin() as own:
             own.create_topic("orders", partitions=1)
         produce(acme.connection(), "orders", [b"of the tenant"])
-        client.produced(client.create_topic("root"), b"of the root")
+        client.create_topic("root", cleanup_policy="compact")
+        produce(production.connection(), "root", [b"of the root" * 20], key=b"key")
+        folder = f"{remote['prefix']}{topic_id(production, 'root')}/0/"
         client.create_topic("local", remote_storage_enable="true", remote_log_copy_disable="true")
         root_kek, tenant_kek = wait_for_backup(production)["keks"]
+
+    piece = {"Bucket": "logs", "Key": min(objects(moto, folder))}
+    content = moto.s3.get_object(**piece)["Body"].read()
+    moto.s3.put_object(**piece, Body=flipped(content, 100))  # Only the download meets this.
+    refused(rehearsal.offline("cluster", "restore", "--rehearse"), Exit.STORAGE)
+    moto.s3.put_object(**piece, Body=content)
+    assert "holds a rehearsal" in refused(rehearsal.offline("cluster", "restore"), Exit.DATA_DIRECTORY)
+    assert "restore --rehearse` again" in refused(rehearsal.offline("server"), Exit.DATA_DIRECTORY)
 
     done = rehearsal.offline("cluster", "restore", "--rehearse", "--keyring", outdated)
     assert done.returncode == 0, done.stderr

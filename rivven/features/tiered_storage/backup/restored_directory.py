@@ -30,6 +30,7 @@ from rivven.cluster.metadata.topic_names import TRAIL_TOPIC
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.config.models import Config
 from rivven.config.processes import PROCESSES_NAME
+from rivven.config.rehearsal import MARK_NAME
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.errors import StorageFailed
 from rivven.features.tiered_storage.backup import log_restore
@@ -39,6 +40,7 @@ from rivven.features.tiered_storage.backup.reader import OpenedBackup
 from rivven.features.tiered_storage.backup.restore_preparation import Restoration
 from rivven.features.tiered_storage.backup.restored_metadata import restored_events, topics_once_unencrypted
 from rivven.features.tiered_storage.backup.saved_keyrings import name_successors
+from rivven.features.tiered_storage.rehearsal.directory import Mark, write_mark
 from rivven.features.tiered_storage.rehearsal.preparation import HeldWrites
 from rivven.keys import key_file
 from rivven.keys.former_keks import FORMER_KEKS_NAME
@@ -91,9 +93,10 @@ def _clear_for_restore(config: Config, cluster_id: str, now_ms: int) -> None:
         if RESTORING_NAME not in _directory_entries(config.data_dir):
             os.close(os.open(config.data_dir / RESTORING_NAME, os.O_CREAT | os.O_WRONLY, 0o600))
             files.sync_directory(str(config.data_dir))
-        for path in (
-            config.data_dir / name for name in _directory_entries(config.data_dir) if name != RESTORING_NAME
-        ):
+        if config.rehearsal:  # Otherwise a real restore would take an interrupted rehearsal for its own.
+            write_mark(config.data_dir, Mark(now_ms, None))
+        leftovers = set(_directory_entries(config.data_dir)) - {RESTORING_NAME, MARK_NAME}
+        for path in (config.data_dir / name for name in leftovers):
             if path.is_dir() and not path.is_symlink():
                 shutil.rmtree(path)
             else:

@@ -2,7 +2,8 @@
 
 The restore's own code runs, with a rehearsal's configuration and with `HeldWrites` as its bucket. So it
 fences the old cluster as ever, but only in memory, and each partition's end is final from then on. The mark
-is written before the restore removes its own, so the directory never passes for a real restore.
+is written right after the restore's own, and completed at the end. So the directory never passes for a real
+restore, not even an interrupted one.
 """
 
 from __future__ import annotations
