@@ -20,7 +20,8 @@ READ_THE_MACHINE = {
     "run without a broker, and delete nothing by age": """
         app.cluster_setup app.container app.dev_cluster app.metadata app.password_reset
         app.processes.supervisor
-        features.tiered_storage.backup.restore features.tiered_storage.backup.restored_directory testing.*""",
+        features.tiered_storage.backup.restore features.tiered_storage.backup.restored_directory
+        features.tiered_storage.rehearsal.preparation testing.*""",
     "judges a certificate, as OpenSSL does": "peers.tls_setup",
     "date a figure": "http.metrics_exposition telemetry.loop_stalls",
     "use only the monotonic clock": "api.advertised_topology features.registry.record_codec",
@@ -53,8 +54,6 @@ JUDGE_BY_THE_DATE = {
         transactions.markers""",
     "announce ends, which are dates": """
         app.credential_expiry core.credential_expiries http.admin.credential_expiries""",
-    "foretells what retention would delete, and only refuses": """
-        features.tiered_storage.backup.restored_defaults""",
     "pauses between early counts; too early does no harm": "audit.decision_counts",
     "date counts, estimate growth, or repeat a look or a warning; too early does no harm": """
         app.audit_retention audit.flood_guard audit.repeated_change_counts audit.disk_space

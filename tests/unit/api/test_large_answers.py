@@ -113,7 +113,7 @@ def registry_of(count: int) -> MetadataImage:
 async def test_schema_listing_reads_one_subject_per_event_loop_turn(monkeypatch: Any) -> None:
     own = registry_of(10).of(Subjects)
 
-    async def subjects(_request: object) -> list[str]:
+    async def subjects(*_request: object) -> list[str]:
         return list(own.subjects)
 
     monkeypatch.setattr(read_routes, "_readable_subjects", subjects)

@@ -293,7 +293,7 @@ class Flaky:
     previous = None
 
     def __init__(self, inner: KeyringFile, failures: list[Exception]) -> None:
-        self._inner = inner
+        self._inner = self.keyring = inner
         self.failures = failures
         self.closed = False
 

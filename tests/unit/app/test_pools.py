@@ -32,6 +32,7 @@ NOT_FOR_USERS = {
     "app.metadata": "an offline command",
     "cluster.replication.service": "repairs that the node begins itself",
     "remote.store": "uploads that the node begins itself",
+    "features.tiered_storage.backup.regular_check": "checks that the node begins itself",
     "core.watched_files": "the broker's own files",
     "workers.process": "the one job of a worker process",
 }

@@ -110,7 +110,7 @@ Limit (Tenants): allowed networks of a tenant. Refusal: 422.
 """
 
 KEPT_KEYS_MAX = 10_000
-"""Limit (Tenants): keys of deleted tenants that no new tenant may take. Refusal: the oldest is forgotten."""
+"""Limit (Tenants): former keys that a new tenant may not take. Refusal: the oldest is forgotten."""
 
 KEY_CHARACTERS_MAX = 256
 """Limit (Tenants): name of a tenant's key, in characters. Refusal: 422."""
