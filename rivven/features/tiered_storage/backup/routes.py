@@ -9,7 +9,6 @@ from uuid import UUID
 from pydantic import BaseModel, ConfigDict, Field
 
 from rivven.api.permissions import Permission, Reach
-from rivven.features.tiered_storage.rehearsal.models import RehearsalInfo
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.types import Operation
 
@@ -43,6 +42,25 @@ class DamagedObject(BaseModel):
     problem: Literal["missing", "altered"]
     key: str = Field(description="Its name below the prefix.")
     topic: str = Field(description="Empty for the metadata, a key store or a heartbeat.")
+
+
+class GoneOffsets(BaseModel):
+    """Records of a rehearsal that production has deleted from the bucket since."""
+
+    topic: str
+    partition: int
+    first_offset: int
+    last_offset: int
+    cause: Literal["expired", "rewritten", "deleted"]
+    message: str
+
+
+class RehearsalInfo(BaseModel):
+    """A rehearsal of a restore."""
+
+    made_ms: int
+    complete_ms: int | None = Field(description="Up to then, the restored backup was complete.")
+    gone: list[GoneOffsets] = Field(description="What reads and verifications have found since the start.")
 
 
 class RemoteStatus(BaseModel):
