@@ -252,7 +252,7 @@ def test_withdrawn_tenant_encryption_key_stops_only_that_tenant(tmp_path):
 
 
 STEPS = {
-    "begun": "rivven.features.tenants.deletion:RealmDeleter._advance",
+    "begun": "rivven.features.tenants.deletion:RealmDeleter._run_deletion_steps",
     "topics deleted": "rivven.transactions.coordinator:TransactionCoordinator.clear",
     "transactions cleared": "rivven.groups.service:GroupCoordinator.clear",
     "groups cleared": "rivven.keys.shredding.service:TopicShredding.shred_tenant",
@@ -271,7 +271,7 @@ def dies_in(broker, step):
 def patched(broker, module, name, value):
     program = broker.directory / "patched"
     program.write_text(
-        f"#!{sys.executable}\nimport os, {module}\n{module}.{name} = {value}\n"
+        f"#!{sys.executable}\nimport os, {module}\nassert {module}.{name}\n{module}.{name} = {value}\n"
         "from rivven_cli.entry import main\nraise SystemExit(main())"
     )
     program.chmod(0o700)
