@@ -11,6 +11,7 @@ from rivven.cluster.metadata.commands import AlterTopicConfigs, ConfigChange, De
 from rivven.config.storage import RemoteConfig
 from rivven.features.tiered_storage.backup import regular_check
 from rivven.features.tiered_storage.backup.bucket_check import read_backup_status
+from rivven.remote.bucket import Denied
 from tests.architecture.source import ROOT
 from tests.seeds import seeds
 from tests.simulation.tiering.checked import BACKUP_SECONDS, CHECKING, CheckedWorld
@@ -69,6 +70,36 @@ def test_idle_cluster_uploads_each_kind_of_lost_or_altered_object_again():
         await world.until(lambda: footer not in world.piece_keys_of(), 8 * INTERVAL_SECONDS)
         await world.assert_restorable()
         assert not [fault for process in world.up.values() for fault in process.store.faults.open]
+
+    CheckedWorld().run(scenario)
+
+
+def test_idle_partition_that_may_not_be_read_keeps_the_backup_from_counting_as_good():
+    async def scenario(world):
+        await world.topic()
+        await world.topic(name="readable")
+        await world.fill(2)
+        await world.fill(2, name="readable")
+        await world.good()
+        get, folder, leader = world.bucket.get, world.folder(), world.leader().row.leader
+
+        async def denying(key, *more, **options):
+            if key.startswith(folder):
+                raise Denied(f"{key} may not be read")
+            return await get(key, *more, **options)
+
+        world.bucket.get = denying
+        for node in world.ids:
+            await world.status_with(lambda found: found["complete_ms"] is None, node)
+        for _ in range(2 * INTERVAL_SECONDS):
+            await asyncio.sleep(1)
+            found = await world.status(leader)
+            assert found["complete_ms"] is None
+            assert {each["reason"] for each in found["faults"]} == {"denied"}
+
+        world.bucket.get = get
+        await world.assert_restorable()
+        assert (await world.status(leader))["faults"] == []
 
     CheckedWorld().run(scenario)
 

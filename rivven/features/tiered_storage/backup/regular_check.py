@@ -14,7 +14,8 @@ Why the verdict is safe
 -----------------------
 - After the node's start, and after the loss of its key store or the snapshot, everything is *in doubt* until
   it has been checked. A bucket that has lost one of these has probably lost more. A check that is long
-  overdue is a doubt too. The backup does not count as good meanwhile.
+  overdue is a doubt too, and so is one that the bucket denies: it would deny a restore as well. The backup
+  does not count as good meanwhile.
 - A finding ends only with a check that no longer finds it, or with its topic. It survives a restart in the
   heartbeat. A node that does not lead the partition keeps it until the leader has had time for a look.
 
@@ -27,7 +28,6 @@ import asyncio
 import logging
 import math
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final, NamedTuple, Protocol
@@ -44,6 +44,7 @@ from rivven.features.tiered_storage.backup.object_format import FOLDER, CheckRes
 from rivven.features.tiered_storage.backup.partition_check import DAMAGE_REASONS, PartitionCheck
 from rivven.features.tiered_storage.backup.verdict import folder_of, topic_of
 from rivven.features.tiered_storage.service import PARTITIONS_PER_SECOND, LedPart, Tiering
+from rivven.remote.bucket import Denied
 from rivven.remote.manifest import HEAD_NAME
 from rivven.remote.store import RemoteStore
 
@@ -58,6 +59,7 @@ RETRY_SECONDS, RETRY_SECONDS_LONGEST = 2.0, 600.0
 CHECKS_AT_ONCE: Final = 8
 NAMED: Final = 20
 """The most objects, and the most excluded topics, that a heartbeat names."""
+_DENIED: Final = "the check of the backup"
 
 _log = logging.getLogger("rivven.remote")
 
@@ -83,6 +85,8 @@ class _Schedule:
     """The time of an extra check, or infinity."""
     pause: float = RETRY_SECONDS
     working: bool = False
+    denial: Denied | None = None
+    """What the bucket has answered, if it has denied a check since the last one that came to an end."""
 
     def is_due(self, now: float, interval: float) -> bool:
         if self.retry_at < math.inf:
@@ -194,6 +198,8 @@ class RegularCheck:
         schedules = [self._labeled, *self._watched.values()]
         overdue_at = self._now() - 2 * self.interval_s - RETRY_SECONDS_LONGEST
         for each in schedules:
+            if each.denial is not None:
+                return 0
             if each.checked_at < self._doubt_at and each.since <= self._doubt_at:
                 return 0
             if max(each.since, each.checked_at) < overdue_at:
@@ -283,6 +289,15 @@ class RegularCheck:
                     )
             await asyncio.sleep(max(TICK_SECONDS, len(self._watched) / PARTITIONS_PER_SECOND))
             await self._follow_leaderships()
+            self._report_denials()
+
+    def _report_denials(self) -> None:
+        """The store's own fault ends with the next check that succeeds, even that of another partition."""
+        denial = next((each.denial for each in self._watched.values() if each.denial is not None), None)
+        if denial is None:
+            self._store.faults.clear(_DENIED)
+        else:
+            self._store.faults.report(_DENIED, denial.reason, denial.message)
 
     async def _follow_leaderships(self) -> None:
         watched, now = {}, self._now()
@@ -330,6 +345,8 @@ class RegularCheck:
                 await self._look_since(watched.since)  # The former leader may have known of damage.
             is_whole = await self._check_and_repair(watched)
         except RivvenError as error:  # The store has reported it, or the leadership has ended.
+            if isinstance(error, Denied):
+                watched.denial = error.with_traceback(None)
             if not remote.closed and (damaged := self._damaged.get(remote.folder)):
                 self._set_damage(remote.folder, damaged.objects.values(), f"the repair waits: {error}")
         except Exception:  # noqa: BLE001 - whatever has failed, it is tried again
@@ -359,6 +376,7 @@ class RegularCheck:
                 remote.kept_from = 0
                 return False
             watched.checked_at, watched.checked_ms, watched.start = began, began_ms, start
+            watched.denial = None
             damage = _damage_of(loss.findings)
             if loss.has_head:
                 watched.suspects.clear()
@@ -390,11 +408,16 @@ class RegularCheck:
         schedule, store, is_whole = self._labeled, self._store, False
         began, began_ms = self._now(), store.clock.now_ms()
         schedule.retry_at = math.inf
-        with suppress(RivvenError), store.reporting_faults("checking the backup's metadata and keys"):
-            contents = await object_format.read_contents(store.bucket)
-            check = BucketCheck(store.bucket, contents)
-            await check.verify_backup(self._generation, self._needed_members(contents), await self._secret())
-            schedule.checked_at, schedule.checked_ms = began, began_ms
+        try:
+            with store.reporting_faults("checking the backup's metadata and keys"):
+                contents = await object_format.read_contents(store.bucket)
+                check, members = BucketCheck(store.bucket, contents), self._needed_members(contents)
+                await check.verify_backup(self._generation, members, await self._secret())
+        except RivvenError as error:  # The store has reported it.
+            if isinstance(error, Denied):
+                schedule.denial = error.with_traceback(None)
+        else:
+            schedule.checked_at, schedule.checked_ms, schedule.denial = began, began_ms, None
             self._set_damage(FOLDER, _damage_of(check.findings))
             is_whole = not check.findings
             self._missed &= {each.key for each in check.findings}
