@@ -128,7 +128,15 @@ class RemoteLog(HeadWriter):
         """Reads the manifest's head. Until this leader has taken the manifest over, it also compares the last
         uploaded batch with the local one.
         """
-        exists = await super().load()
+        try:
+            exists = await super().load()
+        except Missing:
+            if self.taken or self._log_start() < self.log.log_start_offset:
+                raise
+            # This leader never owned the head that it had read, so it may not put it back. Its disk has all
+            # records, so it begins anew, like a leader that finds no head at all.
+            self.head, self._etag, self._differs_at = ManifestHead(self.folder), None, LONG_MAX
+            exists = await super().load()
         if not self.taken and (uploaded := self.head.last_batch) is not None:
             await self.log.wait_to_open()
             # `uploaded` is (last offset, first timestamp, size). None means that the local log cannot tell.

@@ -235,6 +235,26 @@ def test_missing_or_outdated_bucket_manifest_is_not_overwritten_once_local_recor
     assert (remote.start, remote.end) == (6, 8) and not t.faults
 
 
+@pytest.mark.parametrize("local_start", [0, 6])
+def test_manifest_that_vanishes_before_its_takeover_is_begun_anew_only_if_the_disk_has_all(t, local_start):
+    t.write(8)
+    t.upload()
+    if local_start:
+        t.delete_locally(local_start)
+    remote = RemoteLog(t.store, t.log, 1, lambda: t.start, t.keys)
+    assert t.run(remote.load())
+    del t.bucket.objects[HEAD]
+    if local_start:
+        with pytest.raises(Missing):
+            t.run(remote.take_over())
+        assert HEAD not in t.bucket.objects and t.faults[HEAD][0] == "missing_object"
+    else:
+        t.run(remote.take_over())
+        assert remote.found_no_head and remote.end == 0
+        t.upload(remote)
+        assert (remote.start, remote.end) == (0, 8) and not t.faults
+
+
 def test_log_shorter_than_its_remote_copy_is_not_uploaded_even_after_it_has_grown(t):
     t.write(4)
     t.upload()
