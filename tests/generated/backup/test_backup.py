@@ -50,7 +50,7 @@ CHOSEN_STEPS = {
     "rehearse": 1,
     "leave_transaction_open": 1,
     "bill": 1,
-    "lose_rights": 15,  # All writes.
+    "lose_rights": 31,  # Only for the stock, so that the pipeline's offsets are still uploaded.
 }
 """The history of CI, which has time for only one. Each step has the seed of its choices."""
 
@@ -318,6 +318,7 @@ class BackupHistory(Scenario):
         self.bucket.allow_all()
 
         facts = self._restore("--force", "--keyring", keyring, *self._leaving_out(found))
+        self.note(f"moved back: {facts['moved_groups']}")
         self.node.start()
         complete_ms = self._assert_promise_is_kept(self.node, found, facts)
         self._assert_no_order_is_skipped(complete_ms)
