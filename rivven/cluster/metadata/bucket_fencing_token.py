@@ -39,6 +39,10 @@ class AdvanceFence(Command["FenceAdvanced"], frozen=True):
 
     seen: str
     token: str
+    number: int = 0
+    """The number of the newest token when the sender began to read the bucket. Only a read that no advance
+    has overtaken shows that the prefix has changed. 0 below `LEFT_TOKENS_LEVEL`.
+    """
 
 
 class FenceAdvanced(Struct, frozen=True, omit_defaults=True):
@@ -78,12 +82,12 @@ class BucketFence:
         current = newest.token, newest.previous
         if seen == newest.token:
             event = FenceAdvanced(newest.number + 1, command.token, seen, newest.left)
+        elif command.number != newest.number:
+            return (), newest
         elif seen not in current and self._has_left(seen):
             others = (pair for pair in newest.left if seen not in pair)
             event = FenceAdvanced(newest.number + 1, command.token, seen, (*others, current))
-        elif (
-            not seen and current not in newest.left and (not nodes.by_id or nodes.level >= LEFT_TOKENS_LEVEL)
-        ):
+        elif not seen and current not in newest.left and remembers_left_tokens(nodes):
             event = replace(newest, left=(*newest.left, current)[-PREFIXES_REMEMBERED:])
         else:
             return (), newest
@@ -99,6 +103,10 @@ class BucketFence:
 
     def events(self) -> Iterator[Any]:
         return iter([self.newest] if self.newest.number else [])
+
+
+def remembers_left_tokens(nodes: Nodes) -> bool:
+    return not nodes.by_id or nodes.level >= LEFT_TOKENS_LEVEL
 
 
 def _is_erasing(event: object) -> bool:

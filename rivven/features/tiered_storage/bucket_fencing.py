@@ -36,7 +36,13 @@ from typing import Annotated, Final
 from msgspec import Meta, Struct, json
 from msgspec.structs import replace
 
-from rivven.cluster.metadata.bucket_fencing_token import FENCE_LEVEL, AdvanceFence, BucketFence, FenceAdvanced
+from rivven.cluster.metadata.bucket_fencing_token import (
+    FENCE_LEVEL,
+    AdvanceFence,
+    BucketFence,
+    FenceAdvanced,
+    remembers_left_tokens,
+)
 from rivven.cluster.metadata.commands import InitialiseCluster
 from rivven.cluster.metadata.service import MetadataService
 from rivven.core.tasks import Tasks
@@ -241,11 +247,14 @@ class Fence:
         changes, goal = self._changes, 0
         for _ in range(ATTEMPTS_MAX):
             began = self._now()
+            number = self._tokens.newest.number if remembers_left_tokens(self._metadata.image.nodes) else 0
             mark, etag = await self._read()
             if mark is not None and 0 < goal <= mark.number and not mark.knocked:
                 break
             token = self._store.random_bytes(16).hex()
-            newest: FenceAdvanced = await self._submit(AdvanceFence(mark.token if mark else "", token))
+            newest: FenceAdvanced = await self._submit(
+                AdvanceFence(mark.token if mark else "", token, number)
+            )
             # A committed token that has not reached the bucket is written first. A copy may know that token.
             if not goal:
                 goal = newest.number if newest.token == token else newest.number + 1

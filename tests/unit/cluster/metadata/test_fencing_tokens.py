@@ -21,12 +21,12 @@ class Cluster:
 
     def advance(self, seen, *tokens):
         for token in tokens:
-            self.decide(AdvanceFence(seen, token))
+            self.decide(AdvanceFence(seen, token, self.fence.newest.number))
             seen = token
 
     def stray(self, *tokens):
         """The cluster finds no token, writes its newest one there, and goes on."""
-        self.decide(AdvanceFence("", "unused"))
+        self.decide(AdvanceFence("", "unused", self.fence.newest.number))
         self.advance(self.fence.newest.token, *tokens)
 
 
@@ -39,6 +39,16 @@ def test_cluster_goes_on_from_the_token_that_it_has_left_but_from_no_earlier_one
     assert (cluster.fence.newest.token, cluster.fence.newest.previous) == ("d", "c")
     cluster.advance("d", "e")
     assert not cluster.fence.knows("c")
+
+
+def test_slow_node_does_not_take_the_token_of_an_emptied_bucket_for_a_return_to_another_prefix():
+    cluster = Cluster()
+    cluster.advance("", "a", "b")
+    slow = AdvanceFence("b", "late", cluster.fence.newest.number)
+    cluster.stray("c", "d", "e")
+    before = cluster.fence.newest
+    cluster.decide(slow)
+    assert cluster.fence.newest == before
 
 
 def test_prefix_that_an_erasure_has_not_reached_stays_fenced():
