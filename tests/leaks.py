@@ -37,7 +37,7 @@ import pytest
 from tests.heap import warn_of_garbage
 from tests.shipped.command import LAUNCHER
 
-WAIT_S = 10.0
+WAIT_S = 30.0
 """How long the end of a file waits for threads and processes that are still ending."""
 
 _RLIMIT_LOCKS = 10

@@ -194,7 +194,7 @@ def write_node_key(home, node_id):
 def initialise(broker, program):
     """Returns the administrator's password."""
     init = ["server", "init", "--config", broker.config_path, "--admin", ADMIN, "-o", "json"]
-    return json.loads(execute([program, *init], check=True).stdout)["password"]
+    return json.loads(execute([program, *init], check=True, timeout=180).stdout)["password"]
 
 
 def write_archive(name, directory, paths):
