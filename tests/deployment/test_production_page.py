@@ -12,7 +12,7 @@ from tests.architecture.source import ROOT
 from tests.deployment.programs import required
 from tests.deployment.root_sandbox import HOSTS, as_root, install_lines, needs_root
 from tests.dev.runbook import blocks
-from tests.dev.transcript import parse_steps, run_transcript, strip_output
+from tests.dev.transcript import parse_steps, run_transcript
 
 PAGE = ROOT / "docs/start/production.md"
 ONE_NODE, THREE_NODES = "Set up one node", "Set up three nodes"
@@ -111,7 +111,7 @@ def test_production_page_sets_up_three_nodes_that_tolerate_a_failure(tmp_path):
     required("kcat")
     doctor_of_one_node, *other_checks = [text for _, text in blocks(PAGE, CHECK)]
     [doctor] = parse_steps(doctor_of_one_node)
-    backup = shlex.quote(" && ".join(strip_output(section(BACKUP)).splitlines()))
+    backup = shlex.quote(" && ".join(step.command for step in parse_steps(section(BACKUP))))
     # On a slow machine, `cluster status` first says what it waits for, and any node may be the controller.
     set_up = section(THREE_NODES).replace("cluster_id:", "...\ncluster_id:")
     follow(
