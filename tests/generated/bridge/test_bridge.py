@@ -287,7 +287,7 @@ class BridgeHistory(Scenario):
             if topic not in copied:
                 yield Lack(f"the topic {topic}", of_topic)
                 continue
-            of_records = of_topic | {("records", f"{topic}-{index}")}
+            of_records = of_topic | {("records", topic), ("records", f"{topic}-{index}")}
             subjects = topic, f"{topic}-value", "shop.Order", f"{topic}-shop.Order"
             theirs = read_records(self.source, self.source.registry, topic, index)
             ours = read_records(self.target, self.target.node, topic, index)
