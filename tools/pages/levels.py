@@ -218,6 +218,11 @@ FEATURES: Final = (
         "a bridge stores [what a fail-over loses](bridges.md#what-a-fail-over-loses)",
         "a restart forgets what was last known of the source, and a promoted bridge has only its note",
     ),
+    Feature(
+        "AUTHORS_LEVEL",
+        "denials of Create [bind a bridge's new mirrors](authorization.md#permissions-on-the-cluster)",
+        "the bridge ignores them, until you set its topics again at this level",
+    ),
 )
 
 HEAD: Final = """\

@@ -20,6 +20,7 @@ from rivven.cluster.metadata.mirrors.bridges import (
     Bridges,
     ChangeBridge,
     CreateBridge,
+    stores_authors,
 )
 from rivven.cluster.metadata.mirrors.write_rules import WAITS, can_block_mirror
 from rivven.errors import InvalidRequest, RivvenError
@@ -172,7 +173,7 @@ class BridgeService:
             "",
             source_region,
             key_id,
-            author=author,
+            author=author if stores_authors(self._metadata.image) else None,
         )
         asked: Bridge = await self._metadata.submit(CreateBridge(given, validate_only=True))
         self._check_regions(asked, target_region, author.principal)
@@ -238,7 +239,7 @@ class BridgeService:
             None if groups is None else tuple(groups),
             None if properties is None else properties.get("bootstrap.servers", ""),
             key_id=key_id,
-            author=None if topics is None else author,
+            author=author if topics is not None and stores_authors(self._metadata.image) else None,
         )
         changed: Bridge = await self._metadata.submit(replace(change, validate_only=True))
         found: Collection[str] = ()

@@ -62,6 +62,9 @@ QUEUES_LEVEL = 10
 LOSSES_LEVEL = 11
 """From this cluster level on, every node understands the list of losses that a bridge stores."""
 
+AUTHORS_LEVEL = 11
+"""From this cluster level on, every node can decode a forwarded command or reply with a bridge's author."""
+
 BRIDGES_MAX = 100
 """The limit on bridges. Each has connections on every node, and its own metric series.
 
@@ -175,7 +178,7 @@ class Bridge(Struct, frozen=True, omit_defaults=True):
     deleted: bool = False
     """True if the bridge is to be removed as soon as its mirrors are closed."""
     author: BridgeAuthor | None = None
-    """None if an older version stored the bridge."""
+    """None if the topics were chosen below `AUTHORS_LEVEL`, or under an older version."""
     losses: StoredLosses | None = None
     """What the source's last known state adds to the losses of a fail-over. Once the bridge is promoted, all
     that was lost. None if nothing was stored, as below `LOSSES_LEVEL`.
@@ -622,6 +625,12 @@ class Bridges:
 def stores_losses(image: Image) -> bool:
     nodes = image.of(Nodes)
     return not nodes.by_id or nodes.level >= LOSSES_LEVEL
+
+
+def stores_authors(image: Image) -> bool:
+    """The sender of a command must ask this, because an older controller refuses one that has an author."""
+    nodes = image.of(Nodes)
+    return not nodes.by_id or nodes.level >= AUTHORS_LEVEL
 
 
 def gap_kind(reason: str) -> GapKind:
