@@ -51,6 +51,12 @@ def save_certificate(
             f"older backups{node} still open with {provider}: destroy"
             f" {', '.join(former['key_ids']) or 'the keys'} there yourself, unless that is done"
         )
+    if other_keks := (certificate.get("remote") or {}).get("other_keks"):
+        facts["other_keks"] = other_keks
+        lines.append(
+            "earlier uploads to the bucket still open with keys of former nodes: destroy"
+            f" {', '.join(other_keks)} yourself, unless that is done"
+        )
     for other_id in certificate.get("shredded_with", ()):
         assert fetch is not None
         other, file = fetch(other_id), target.with_name(f"{target.stem[:200]}.{other_id}.json")

@@ -68,6 +68,9 @@ Entropy = Callable[[int], bytes]
 class KeyringAway(KeyGone):
     """The keyring is missing. This does not mean that its keys were destroyed."""
 
+    reason = "there is no keyring"
+    """The message without its advice to make one, for callers whom a new keyring would not help."""
+
 
 class KeyringSealed(KeyRefused):
     """The keyring is sealed, and no passphrase was given."""
@@ -300,10 +303,13 @@ class KeyringFile:
         except KeyFileRefused:  # Another process may have replaced and overwritten the file that was opened.
             found = key_file.read(self._files, self._path, MAGIC, "keyring")
         if found is None:
-            raise KeyringAway(
-                f"{self._path}: there is no keyring; restore it, or make the first one: `rivven keys init`"
-                " for a broker, create() in Python"
+            reason = f"{self._path}: there is no keyring"
+            error = KeyringAway(
+                f"{reason}; restore it, or make the first one: `rivven keys init` for a broker,"
+                " create() in Python"
             )
+            error.reason = reason
+            raise error
         flags, payload = found
         if (digest := _digest(flags, payload)) != self._digest:
             try:

@@ -22,6 +22,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 
 from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
@@ -31,11 +32,11 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import COORDINATOR_TOPICS
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.core.tasks import Tasks
-from rivven.errors import StorageFailed
+from rivven.errors import RivvenError, StorageFailed
 from rivven.keys.auto_rotation import KeyAge
 from rivven.keys.inventory import KeyInventory
 from rivven.keys.keks import Keks
-from rivven.keys.key_store_backup import StoreCopies
+from rivven.keys.key_store_backup import UPLOAD_SECONDS, StoreCopies
 from rivven.keys.key_usage import KeyUses
 from rivven.keys.operations import (
     CertificateEntry,
@@ -103,7 +104,7 @@ class KeyOperations:
         self._tasks = tasks
         self._clock = clock
         self._uses = KeyUses(keks, topic_keys, topics, metadata, metrics, on_change)
-        self.age = KeyAge(keks, trail, clock, rotation_days, self._exclusive, self._rewrap)
+        self.age = KeyAge(keks, trail, clock, rotation_days, self._exclusive, self._rewrap_and_review)
         self.completion = ErasureCompletion(files, signing, keks.provider_of, trail, clock, tasks)
         self.passphrase: LivePassphrase | None = None
         self._busy = ""
@@ -209,7 +210,16 @@ class KeyOperations:
     async def rewrap(self) -> Rewrapped:
         """Wrap every key under the newest KEK of its name. Raises RivvenError if any key fails."""
         with self._exclusive("a rewrap"):
-            return await self._rewrap()
+            return await self._rewrap_and_review()
+
+    async def rewrap_as_part(self) -> Rewrapped:
+        """Like `rewrap`, for a cluster's order. Its result leaves out the former key stores, because the
+        controller may be deleting them in its own part.
+        """
+        with self._exclusive("a rewrap"):
+            made = await self._rewrap()
+            await self.review_former_stores(made)
+        return made
 
     async def take_over_passphrase(self, *, remove: bool) -> Sequence[KeyringSealing]:
         """It takes no turn among the operations, because a stalled shredding may be waiting for it."""
@@ -226,10 +236,33 @@ class KeyOperations:
         found = await self._uses.quick_inventory()
         retirable = tuple(kek.key_id for kek in found.keks if kek.retirable)
         # The key store's backup must not need a KEK that the operator is told to retire.
-        if (retirable or report.moved) and await self._copies.renewal_problem():
+        if await self._copies.renewal_problem():
             note = "The backup in the bucket still needs the older keys: rewrap again when it is up to date."
-            return Rewrapped(report.moved, report.unchanged, (), note)
+            return Rewrapped(report.moved, report.unchanged, (), note, finished=False)
         return Rewrapped(report.moved, report.unchanged, retirable)
+
+    async def _rewrap_and_review(self) -> Rewrapped:
+        return await self.review_former_stores(await self._rewrap())
+
+    async def review_former_stores(self, made: Rewrapped) -> Rewrapped:
+        """Returns a rewrap as unfinished while the bucket may have a key store that no node can rewrap."""
+        if not made.finished:
+            return made
+        try:
+            async with asyncio.timeout(UPLOAD_SECONDS):
+                former = await self._copies.find_former_stores()
+        except (RivvenError, TimeoutError) as error:
+            why = str(error) or "the bucket has not answered in time"
+            return _unfinished(
+                made, f"former key stores cannot be checked: {why}; see `rivven remote status`", ()
+            )
+        if not former:
+            return made
+        left = "; ".join(store.describe() for store in former)
+        if any(store.is_kept for store in former):
+            _log.warning("the rewrap is not finished: %s", left)
+        needed = {kek for store in former for kek in store.keks}
+        return _unfinished(made, left, tuple(kek for kek in made.retirable if kek not in needed))
 
     async def move(self, *, dry_run: bool, claim: ClaimKeks | None = None) -> Sequence[Moved]:
         """Move this node's keys to the provider that its configuration names now. Raises RivvenError."""
@@ -385,3 +418,8 @@ class KeyOperations:
             raise KeyOperationRefused(str(error)) from None
         finally:
             self._busy = ""
+
+
+def _unfinished(made: Rewrapped, reason: str, retirable: tuple[str, ...]) -> Rewrapped:
+    note = f"{made.note} The rewrap is not finished, because {reason}. Then rewrap again.".lstrip()
+    return replace(made, retirable=retirable, note=note, finished=False)

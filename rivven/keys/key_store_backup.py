@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Awaitable, Callable, Iterable, Mapping
-from dataclasses import replace
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import Final
 from uuid import UUID
 
@@ -34,6 +34,8 @@ from rivven_keys.provider import KeyContext, KeyProvider
 
 UPLOAD_SECONDS = 20.0
 """How long a rewrap or a move to another provider waits for the key store's backup."""
+NAMED_MAX = 10
+"""The most folders or topics that the description of a former key store lists."""
 
 _FILES: Final = {STATE_NAME: STATE_MAGIC, "keks": KEKS_MAGIC, FORMER_KEKS_NAME: FORMER_KEKS_MAGIC}
 _FOLDERS: Final = {
@@ -47,14 +49,59 @@ _FOLDERS: Final = {
 """The folders that a backup copies, with their files' magic bytes. This excludes a keyring in the store."""
 
 
+@dataclass(frozen=True, slots=True)
+class FormerKeyStore:
+    """The key store that a lost, replaced or removed node has left in the bucket, as the object `key`."""
+
+    key: str
+    keks: frozenset[str] = frozenset()
+    """The KEKs that open it, or some keys in it."""
+    remote_keys: frozenset[str] = frozenset()
+    folders: tuple[str, ...] = ()
+    """The folders that belong to no topic, and whose keys it has."""
+    topic_ids: tuple[str, ...] = ()
+    """The topics with a remote key that only former key stores have."""
+    unreadable: bool = False
+    """Whether its label is damaged, so that nothing else is known about it."""
+
+    @property
+    def is_kept(self) -> bool:
+        return bool(self.folders or self.topic_ids or self.unreadable)
+
+    def describe(self) -> str:
+        """Says why it is in the bucket, and what removes it."""
+        if self.unreadable:
+            return f"the former key store {self.key} cannot be read: delete it, or put it back"
+        found = f"the former key store {self.key} still opens with {', '.join(sorted(self.keks))}"
+        reasons = []
+        if self.folders:
+            reasons.append(
+                f"has the only keys of {_abbreviate(self.folders)}, which belongs to no topic: delete that"
+                " from the bucket, after copying it elsewhere with the key store and its keyring if anybody"
+                " needs it"
+            )
+        if self.topic_ids:
+            reasons.append(
+                f"has the only copy of a remote key of the topic with the id {_abbreviate(self.topic_ids)}:"
+                " run `rivven keys reencrypt` for that topic, or delete it"
+            )
+        return f"{found}, and {'; it also '.join(reasons) or 'is deleted once the backup is up to date'}"
+
+
+def _abbreviate(names: Sequence[str]) -> str:
+    more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
+    return ", ".join(names[:NAMED_MAX]) + more
+
+
 class StoreCopies:
     """Callbacks by which key operations reach the bucket. The backup sets `upload`, which uploads the key
-    store and raises RivvenError on failure.
+    store, and `review`, which returns the former key stores. Both raise RivvenError on failure.
     """
 
     def __init__(self, remote: RemoteConfig | None = None) -> None:
         self.remote = remote
         self.upload: Callable[[], Awaitable[None]] | None = None
+        self.review: Callable[[], Awaitable[Sequence[FormerKeyStore]]] | None = None
         self.resealed: Callable[[UUID], ReencryptionProgress | None] = lambda _topic_id: None
         """Returns the re-encryption progress of a topic's objects in the bucket, or None."""
 
@@ -82,6 +129,10 @@ class StoreCopies:
         except TimeoutError:
             return f"the upload has not ended in {UPLOAD_SECONDS:g} s"
         return ""
+
+    async def find_former_stores(self) -> Sequence[FormerKeyStore]:
+        """Returns the former key stores that the bucket has. Call `renew` first. Raises RivvenError."""
+        return () if self.review is None else await self.review()
 
 
 def export_store(files: Files, path: str) -> dict[str, bytes]:

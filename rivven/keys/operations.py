@@ -61,6 +61,8 @@ class Rewrapped:
     unchanged: int
     retirable: tuple[str, ...]
     note: str = ""
+    finished: bool = True
+    """False while the backup in the bucket may open with older KEKs. `note` then says what to do."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -252,6 +252,10 @@ def restore(
     until, others = _time(found["complete_ms"]), ", ".join(map(str, found["other_nodes"]))
     if found["left_out"]:
         warn(f"left out: {', '.join(found['left_out'])}")
+        warn(
+            "the old key stores stay in the bucket until you delete the folders of those topics; until then"
+            " the old keyrings open the backup, and `keys rewrap` and `keys shred` may not finish"
+        )
     if unknown := found["unknown"]:
         warn(f"{len(unknown)} objects or folders belong to no topic, such as {unknown[0]}; they are kept")
     if until:

@@ -197,8 +197,11 @@ def rotate(session: CliSession, name: str, signing: str | None, secret: str | No
 @keys.command("rewrap")
 @output_option
 @pass_session
-def rewrap(session: CliSession, output: str) -> None:
-    """Wrap every topic key under the newest key-encryption key; no data is rewritten."""
+def rewrap(session: CliSession, output: str) -> int:
+    """Wrap every topic key under the newest key-encryption key; no data is rewritten.
+
+    Exits with code 9 while the backup in the bucket may still open with older keys, and says what to do.
+    """
     made = rest.rewrap_keys(session.admin_with_timeout(LONG_SECONDS))
     lines = [f"{made['rewrapped']} keys rewrapped, {made['unchanged']} were up to date"]
     if made["retirable"]:
@@ -206,6 +209,7 @@ def rewrap(session: CliSession, output: str) -> None:
     if made["warning"]:
         lines.append(made["warning"])
     report_done(output, lines, made)
+    return Exit.OK if made.get("finished", True) else Exit.UNFINISHED  # 0.6.0 does not say.
 
 
 keys.add_command(move)

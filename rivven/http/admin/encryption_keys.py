@@ -116,6 +116,9 @@ class RewrappedInfo(BaseModel):
     unchanged: int
     retirable: list[str] = Field(description="Key-encryption keys that nothing here needs any more.")
     warning: str
+    finished: bool = Field(
+        description="False while the backup in the bucket may open with older keys; `warning` says why."
+    )
 
 
 class TopicRequest(Input):
@@ -301,6 +304,7 @@ def _change_routes(needs_keys: erasures.NeedsKeys) -> list[AnyRoute]:
             unchanged=made.unchanged,
             retirable=list(made.retirable),
             warning=f"{BACKUP_WARNING} {made.note}".rstrip() if made.retirable else made.note,
+            finished=made.finished,
         )
 
     @needs_keys

@@ -154,7 +154,7 @@ class OrderWorker:
             case "rotate":
                 return await self._local.rotate(order.name)
             case "rewrap":
-                return await self._local.rewrap()
+                return await self._local.rewrap_as_part()
             case "rotate-signing":
                 return await self._local.rotate_signing(order.name)
         assert order.topic_id is not None

@@ -177,8 +177,10 @@ class ClusterKeys:
         found, note = await self._submit_order(KeyOrder(self._new_id(), "rewrap"), Rewrapped)
         retirable = tuple(kek for each in found for kek in each.retirable)
         note = " ".join(dict.fromkeys([*(each.note for each in found if each.note), note]))
-        return Rewrapped(
-            sum(each.rewrapped for each in found), sum(each.unchanged for each in found), retirable, note
+        rewrapped, unchanged = sum(each.rewrapped for each in found), sum(each.unchanged for each in found)
+        finished = all(each.finished for each in found)
+        return await self._local.review_former_stores(
+            Rewrapped(rewrapped, unchanged, retirable, note, finished)
         )
 
     async def take_over_passphrase(self, *, remove: bool) -> Sequence[KeyringSealing]:

@@ -24,7 +24,8 @@ Why a crash is safe at every step
   destroyed.
 - Just before each KEK is destroyed, `_check_unused` confirms again that no old KEK wraps a key, because a
   mistake here would make other topics unreadable.
-- If the key store is backed up to a bucket, that copy is renewed before a KEK is destroyed.
+- If the key store is backed up to a bucket, that copy is renewed before a KEK is destroyed. A former
+  node's copy cannot be renewed, so the shredding waits for as long as `_check_former_stores` says.
 - The certificate is stored before the record is removed, so a finished shredding always has one.
 """
 
@@ -240,6 +241,7 @@ class Shredder:
         waiting = [kek.key_id for kek in erasure.old_keks if not kek.done]
         if waiting:  # Upload the key store first: its old backup needs these KEKs.
             await self._copies.renew()
+            await self._check_former_stores(erasure)
         while waiting:
             refused: dict[str, KeyRefused] = {}
             for key_id in waiting:
@@ -250,6 +252,24 @@ class Shredder:
             if len(refused) == len(waiting):
                 raise next(iter(refused.values()))
             waiting = list(refused)
+
+    async def _check_former_stores(self, erasure: Erasure) -> None:
+        """Raises StorageFailed while the bucket keeps a former key store for other data, and that store needs
+        a KEK that is to be destroyed, or would go on opening the erased records.
+        """
+        remote = erasure.remote or {}
+        erased = tuple(map(str, erasure.topic_ids))
+        # A tenant's KEKs wrap only its own keys, so they show whether a store has any.
+        keks = erasure.old_ids.union(() if erasure.tenant is None else remote.get("other_keks", ()))
+        for store in await self._copies.find_former_stores():
+            # A restore leaves out a topic whose shredding had begun, so its own folder may be among them.
+            others = replace(
+                store, folders=tuple(each for each in store.folders if not each.startswith(erased))
+            )
+            if others.is_kept and (
+                store.keks & keks or store.remote_keys.intersection(remote.get("remote_keys", ()))
+            ):
+                raise StorageFailed(others.describe())
 
     async def _destroy_one(self, key_id: str) -> None:
         assert self.running is not None

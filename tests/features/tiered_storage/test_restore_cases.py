@@ -228,6 +228,17 @@ def in_first_shard(prefix):
     return (name for name in names if shard_of(name, shards) == 0)
 
 
+def rewrap_whole(node):
+    """A rewrap is unfinished if the bucket answers too slowly."""
+
+    def is_finished():
+        done = KeysCommand(node).run("keys", "rewrap")
+        assert done.returncode in (0, 9), done.stderr
+        return done.returncode == 0
+
+    until(is_finished, 300, node.tail)
+
+
 def test_restore_from_backup_after_key_rotation_needs_the_new_keyring_and_may_change_the_region(
     remote, tmp_path
 ):
@@ -244,7 +255,7 @@ def test_restore_from_backup_after_key_rotation_needs_the_new_keyring_and_may_ch
         before, keys = wait_for_backup(node)["keks"], KeysCommand(node)
         shutil.copy2(key_store(node) / "keyring", tmp_path / "stale")
         keys("rotate")
-        keys("rewrap")
+        rewrap_whole(node)
         assert set(before) - set(wait_for_backup(node)["keks"])
         node.stop()
         kept = lose_disks(node, tmp_path / "kept")
@@ -313,7 +324,7 @@ def test_node_is_restored_with_kms_keys_after_a_key_rotation(remote, tmp_path):
                 produce(node.connection(), topic, ORDERS, key=b"key")
             [first] = wait_for_backup(node)["keks"]
             KeysCommand(node)("rotate")
-            KeysCommand(node)("rewrap")
+            rewrap_whole(node)
             assert first not in status(node)["keks"]
             node.stop()
             moto.client().disable_key(KeyId=made)

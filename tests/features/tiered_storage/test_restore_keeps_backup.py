@@ -7,7 +7,9 @@ import pytest
 from confluent_kafka import Producer
 
 from rivven_client.admin.http import path
+from rivven_client.failures import ClientFailed
 from rivven_keys.keyring_file import keyring_at
+from tests.conformance.keys_commands import KeysCommand
 from tests.features.tiered_storage.backups import (
     FEW_PARTITIONS,
     backed_up,
@@ -16,6 +18,7 @@ from tests.features.tiered_storage.backups import (
     refused,
     restore,
     status,
+    topic_id,
     wait_for_backup,
 )
 from tests.features.tiered_storage.tiered import QUICK, consume, produce
@@ -120,6 +123,51 @@ def test_saved_keyring_opens_the_backup_after_each_restore_until_a_shredding(sea
         for key, content in earlier.items():
             seaweed.write(key, content)
         assert "KEKs are missing" in refused(restore(node, "--keyring", newest, "--dry-run", "--force"), 8)
+
+
+def test_rewrap_and_shredding_do_not_finish_while_a_left_out_topic_keeps_the_old_key_store(
+    seaweed, remote, tmp_path
+):
+    with ShippedBroker(tmp_path / "node", settings=PLAIN, extra=backed_up(remote)) as node:
+        for topic in ("left-out", "erased"):
+            with admin_of(node) as admin:
+                admin.create_topic(topic, partitions=1)
+            produce(node.connection(), topic, [b"old"])
+        wait_for_backup(node)
+        folder, old_store = f"{topic_id(node, 'left-out')}/", "backup/0/keys-0"
+        node.stop()
+        saved = lose_disks(node, tmp_path / "saved")
+        said = refused(restore(node, "--force"), 8)
+        assert "--keyring FILE" in said and "keys init" not in said
+        done = restore(node, "--force", "--keyring", saved, "--without", "left-out")
+        assert done.returncode == 0 and "the old key stores stay" in done.stderr, done.stderr
+        node.start()
+        wait_for_backup(node)
+        keys, api = KeysCommand(node), api_of(node)
+
+        def rewrap_until(condition):
+            """A slow bucket is a reason of its own for an unfinished rewrap."""
+            return until(lambda: condition(keys.run("keys", "rewrap")), 300, node.tail)
+
+        keys("rotate")
+        done = rewrap_until(lambda done: old_store in done.stdout and done)
+        assert done.returncode == 9 and folder in done.stdout
+        assert keyring_at(saved).current_id("") in done.stdout
+        with pytest.raises(ClientFailed):
+            api.post(path("keys", "shred"), {"topic": "erased"})
+        until(lambda: f"rewrapped: the former key store {old_store}" in node.logged(), 300, node.tail)
+        assert not list(api.listing(path("keys", "certificates")))
+        assert seaweed.keys(remote["prefix"] + old_store), "it has the only keys of the left-out topic"
+
+        for key in seaweed.keys(remote["prefix"] + folder):
+            seaweed.delete(key)
+        until(lambda: list(api.listing(path("keys", "certificates"))), 300, node.tail)
+        rewrap_until(lambda done: done.returncode == 0)
+        assert not seaweed.keys(remote["prefix"] + old_store)
+        node.stop()
+        lose_disks(node, tmp_path / "newest")
+        said = refused(restore(node, "--force", "--dry-run", "--keyring", saved), 8)
+        assert "decrypting the metadata needs" in said
 
 
 def test_backup_without_defaults_is_refused_only_if_records_would_expire(remote, tmp_path):

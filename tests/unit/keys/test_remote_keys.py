@@ -3,6 +3,7 @@
 import json
 import os
 import zlib
+from dataclasses import replace
 from uuid import uuid4
 
 import pytest
@@ -12,7 +13,14 @@ from rivven.cluster.metadata.key_operations import KeyOrder
 from rivven.config.storage import RemoteConfig
 from rivven.errors import StorageFailed
 from rivven.keys.cluster.erasure_certificate import ClusterErasure
-from rivven.keys.key_store_backup import StoreCopies, export_store, keks_in, remote_keys_in, topics_in
+from rivven.keys.key_store_backup import (
+    FormerKeyStore,
+    StoreCopies,
+    export_store,
+    keks_in,
+    remote_keys_in,
+    topics_in,
+)
 from rivven.keys.keyring_file import KeyringFile
 from rivven.keys.operations import PlaintextHistory
 from rivven.keys.shredding import steps as shredding
@@ -119,9 +127,31 @@ async def test_kek_is_not_retirable_while_the_bucket_backup_needs_it(site):
         backup.down = True
         waiting = await operations.rewrap()
         assert waiting.rewrapped and not waiting.retirable and "backup" in waiting.note
+        assert not waiting.finished
         backup.down = False
         assert (await operations.rewrap()).retirable == (old,)
         assert backup.versions[-1][LOGS].wrapped.key_id != old
+
+
+async def test_kek_of_a_kept_former_key_store_is_neither_retirable_nor_destroyed(site, monkeypatch):
+    monkeypatch.setattr(shredding, "RETRY_SECONDS_MIN", 0.001)
+    Backup(site)
+    async with site.process() as operations:
+        old = (await operations.rotate("")).previous_id
+        former = [FormerKeyStore("backup/0/keys-0", frozenset([old]), folders=(f"{ORDERS}/", "left-out/"))]
+
+        async def review():
+            return former
+
+        site.copies.review = review
+        waiting = await operations.rewrap()
+        assert not waiting.finished and not waiting.retirable and "left-out/" in waiting.note
+        with pytest.raises(StorageFailed, match="has the only keys of left-out/,"):
+            await operations.shred("orders", "user:a", accept_plaintext=False)
+        assert "destroyed" not in states(site)
+        former[0] = replace(former[0], folders=(f"{ORDERS}/",))  # The erased topic needs no keys.
+        await until(lambda: operations.running is None, 120)
+        assert site.world.provider.state(old) == "destroyed"
 
 
 async def test_shredding_needs_the_accept_plaintext_option_if_the_bucket_once_held_unencrypted_objects(site):

@@ -41,6 +41,7 @@ from rivven.machine.journal_frames import records_of
 from rivven.remote import sealing
 from rivven.remote.bucket import Altered, Bucket, Missing
 from rivven_keys import framed_file
+from rivven_keys.keyring_file import KeyringAway
 from rivven_keys.provider import KeyContext, KeyGone, KeyMismatch, KeyProvider, KeyRefused, WrappedKey
 
 
@@ -130,7 +131,7 @@ class OpenedBackup:
             try:
                 return provider.unwrap(wrapped, KeyContext(cluster_id).metadata())
             except (KeyGone, KeyRefused, KeyMismatch) as error:
-                self._refusals[wrapped.key_id] = str(error)
+                self._refusals[wrapped.key_id] = _describe_refusal(error)
         return None
 
     def _open_any_envelope(self, alternatives: Sequence[Envelope], cluster_id: str) -> bytes | None:
@@ -139,7 +140,7 @@ class OpenedBackup:
             try:
                 content = envelopes.open_envelope(envelope, provider, cluster_id)
             except (KeyGone, KeyRefused, KeyMismatch) as error:
-                self._refusals[envelope.kek] = str(error)
+                self._refusals[envelope.kek] = _describe_refusal(error)
                 continue
             self._refusals.pop(envelope.kek, None)
             return content
@@ -172,7 +173,7 @@ class OpenedBackup:
             try:
                 return remote_keys_in(stored, provider, cluster_id)
             except (KeyGone, KeyRefused, KeyMismatch) as error:
-                refusal = str(error)
+                refusal = _describe_refusal(error)
         # A KEK is missing only if no provider has it.
         self._refusals[stored.wrapped.key_id] = refusal
         place = store.label.generation, store.label.member, stored.key_name
@@ -239,6 +240,11 @@ class RestoredKeys:
 
     def sealer(self, header: SegmentHeader) -> Sealer:
         return DataKey(bytes(self.key(header.topic_key_id).unwrap(header)), header.algorithm)
+
+
+def _describe_refusal(error: Exception) -> str:
+    """Leaves out the advice to make a keyring, because a new one opens no backup."""
+    return error.reason if isinstance(error, KeyringAway) else str(error)
 
 
 def _payload(path: str, content: bytes, magic: bytes = SECRET_MAGIC) -> bytes:

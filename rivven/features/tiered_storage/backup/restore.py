@@ -204,7 +204,10 @@ def _providers(config: Config, keyrings: Sequence[Path], stack: AsyncExitStack) 
 
 
 def _keks_missing(reason: str, otherwise: str) -> StartFailed:
-    hint = f"name the old nodes' keyrings with --keyring, or grant this node their keys{otherwise}"
+    hint = (
+        "pass the newest saved keyring of each old node with --keyring FILE, since a new keyring opens"
+        f" nothing; with a key service, grant this node their keys{otherwise}"
+    )
     return StartFailed(f"KEKs are missing: {reason}", hint, ExitCode.KEYS)
 
 

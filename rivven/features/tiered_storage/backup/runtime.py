@@ -60,6 +60,7 @@ def start_backup(s: Services, remote: RemoteStore, tiering: Tiering, secret: Agr
         skew_ms=s.clock.date_skew_ms,
     )
     encryption.copies.upload = writer.renew
+    encryption.copies.review = writer.review_former_stores
     tiering.flush_ms = round(settings.backup_interval * 1000)
     check = writer.check = RegularCheck(
         remote, s.metadata, tiering, writer, partial(_held_key, s), secret.get, settings.backup_interval

@@ -30,7 +30,7 @@ from rivven.cluster.metadata import records
 from rivven.cluster.metadata.audit_trail_hashes import AuditHeadKept
 from rivven.cluster.metadata.bucket_fencing_token import FenceAdvanced
 from rivven.cluster.metadata.bucket_folders import FolderReleased
-from rivven.cluster.metadata.bucket_key_holders import RemoteKeys, rotation_round_of_key
+from rivven.cluster.metadata.bucket_key_holders import rotation_round_of_key
 from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.replica_history import TopicHolders
@@ -43,10 +43,15 @@ from rivven.errors import RivvenError, StorageFailed
 from rivven.features.tiered_storage.backup import object_format
 from rivven.features.tiered_storage.backup.backlog import UploadBacklog, UploadProgress, upload_progress
 from rivven.features.tiered_storage.backup.envelopes import Envelopes
+from rivven.features.tiered_storage.backup.former_key_stores import (
+    current_store_keys,
+    find_former_stores,
+    members_of,
+)
 from rivven.features.tiered_storage.backup.object_format import L, SnapshotLabel, StoreLabel, WriterHeartbeat
 from rivven.features.tiered_storage.backup.regular_check import RegularCheck
 from rivven.keys.agreed_secret import AgreedSecret
-from rivven.keys.key_store_backup import topics_in
+from rivven.keys.key_store_backup import FormerKeyStore, topics_in
 from rivven.machine.journal_frames import payload_of
 from rivven.remote.bucket import Altered, BucketError, Conflict, Missing
 from rivven.remote.manifest import topic_folder
@@ -223,7 +228,7 @@ class BackupWriter:
         if self._store.writable:
             with suppress(BucketError):
                 await self._upload_heartbeat(stopped, led_ms)
-                if self._is_controller and not (failed or stopped):
+                if self._is_controller and not (failed or stopped) and self._is_cleaning_due():
                     await self._delete_outdated_objects()
 
     async def _claim_bucket(self) -> None:
@@ -422,39 +427,44 @@ class BackupWriter:
         )
         await self._store.put(object_format.heartbeat_key(self._generation, beat.node), [json.encode(beat)])
 
-    async def _delete_outdated_objects(self) -> None:
-        """Deletes backup objects of earlier generations and former members, except keys still needed."""
-        image, now = self._metadata.image, self._store.clock.monotonic()
-        members = {node.member for node in image.nodes.by_id.values()} or {0}
-        if members == self._cleaned[0] and now - self._cleaned[1] < CLEANING_SECONDS:
-            return
+    async def review_former_stores(self) -> list[FormerKeyStore]:
+        """Returns the key stores of former nodes that the bucket still has. The controller first deletes
+        those that nothing needs. Raises RivvenError.
+        """
+        contents, former = await self._read_former_stores()
+        if self._is_controller and not all(each.is_kept for each in former):
+            await self._claim_bucket()
+            await self._delete_outdated_objects()
+            contents, former = await self._read_former_stores()
+        altered = contents.altered.keys() - current_store_keys(self._metadata.image, self._generation)
+        return former + [FormerKeyStore(key, unreadable=True) for key in sorted(altered) if "/keys-" in key]
+
+    async def _read_former_stores(self) -> tuple[object_format.Contents, list[FormerKeyStore]]:
         with self._store.reporting_faults("reading the backup"):
             contents = await object_format.read_contents(self._store.bucket)
-            folders = await self._store.bucket.folders("")
-        if object_format.snapshot_key(self._generation) not in contents.snapshots:
-            return
         # The image must be no older than the listing, or a new member would be unknown.
         image = self._metadata.image
-        members = {node.member for node in image.nodes.by_id.values()} or {0}
-        stores = {object_format.store_key(self._generation, member) for member in members}
-        kept = {object_format.heartbeat_key(self._generation, node) for node in image.nodes.by_id}
-        kept |= {*stores, object_format.heartbeat_key(self._generation, self._metadata.node_id)}
+        current = current_store_keys(image, self._generation)
+        return contents, await find_former_stores(self._store, contents, image, current)
+
+    def _is_cleaning_due(self) -> bool:
+        members, cleaned_at = self._cleaned
+        has_waited = self._store.clock.monotonic() - cleaned_at >= CLEANING_SECONDS
+        return has_waited or members != members_of(self._metadata.image)
+
+    async def _delete_outdated_objects(self) -> None:
+        """Deletes backup objects of earlier generations and former members, except keys still needed."""
+        cleaned = members_of(self._metadata.image), self._store.clock.monotonic()
+        contents, former = await self._read_former_stores()
+        if object_format.snapshot_key(self._generation) not in contents.snapshots:
+            return
+        nodes = {*self._metadata.image.nodes.by_id, self._metadata.node_id}
+        kept = {object_format.heartbeat_key(self._generation, node) for node in nodes}
         kept.add(object_format.snapshot_key(self._generation))
-        # A former key store stays while it has a remote key that no current one has, or while it names an
-        # existing folder of a topic that the metadata does not know.
-        needed = {key for state in image.of(RemoteKeys).by_topic.values() for key in state.holders}
-        needed.difference_update(
-            *(contents.stores[key].remote_keys for key in stores & contents.stores.keys())
-        )
-        topics = set(map(str, image.topics_by_id))
-        unknown = {f"{name}/" for name in folders if name.partition(".")[0] not in topics}
-        unknown &= {folder for label in contents.stores.values() for folder in label.uploaded}
-        with self._store.reporting_faults("reading the backup"):
-            unknown = {folder for folder in sorted(unknown) if await self._store.bucket.holds(folder)}
-        for key, label in contents.stores.items():
-            if needed.intersection(label.remote_keys) or unknown.intersection(label.uploaded):
-                kept.add(key)
+        kept |= contents.stores.keys() - {each.key for each in former if not each.is_kept}
         labels = {**contents.snapshots, **contents.stores, **contents.heartbeats}
-        gone = [key for key, label in labels.items() if label.generation <= self._generation]
-        await self._store.delete([key for key in gone if key not in kept])
-        self._cleaned = members, now
+        gone = [
+            key for key, label in labels.items() if label.generation <= self._generation and key not in kept
+        ]
+        await self._store.delete(gone)
+        self._cleaned = cleaned
