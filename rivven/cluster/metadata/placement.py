@@ -456,7 +456,8 @@ def _check_defaults(node: Node, others: Iterable[Node], dynamic: Mapping[str, st
 def _check_offsets_retention(node: Node, nodes: Nodes) -> None:
     """Refuses a node that joins a restored cluster with a file by which restored offsets would expire.
 
-    Later the nodes may differ in this setting, so that a rolling restart can change it.
+    That never ends, because nobody can tell when the last node has come back. Once they have joined, the
+    nodes may differ in this setting, so that a rolling restart can change it.
     """
     built_in = str(BROKER_SETTINGS[OFFSETS_RETENTION].default)
     own = int(node.defaults.get(OFFSETS_RETENTION, built_in))
@@ -465,7 +466,9 @@ def _check_offsets_retention(node: Node, nodes: Nodes) -> None:
             continue
         if own < (theirs := int(other.defaults.get(OFFSETS_RETENTION, built_in))):
             raise InvalidConfig(
-                f"{OFFSETS_RETENTION} is {own} on node {node.node_id} and {theirs} on node {other.node_id}"
+                f"{OFFSETS_RETENTION} is {own} on node {node.node_id} and {theirs} on node {other.node_id},"
+                " so the offsets of this restored cluster would expire sooner; start the node with"
+                f" {theirs}, and if you want less, lower it at a later restart"
             )
 
 

@@ -12,6 +12,7 @@ from rivven.cluster.metadata.commands import (
     DeleteTopic,
     ReserveProducerIds,
 )
+from rivven.cluster.metadata.identifiers import ClusterInitialised
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.nodes import LEVELS, NODES_MAX, AdmitNode, UpgradeCluster
 from rivven.cluster.metadata.partition_state import PartitionRow, pack_rows, unpack_rows
@@ -54,6 +55,18 @@ def test_topic_is_created_and_grown_while_a_node_is_down():
     grown = controller.do(CreatePartitions(controller.topic(2).name, 5))
     assert controller.image.topics[grown.name].rows == grown.rows
     assert [(sorted(row.replicas), sorted(row.synced)) for row in grown.rows] == [([1, 2, 3], [2, 3])] * 5
+
+
+def test_node_of_a_restored_cluster_may_shorten_the_retention_of_offsets_only_once_it_has_joined():
+    controller, shorter = Controller(1), {"offsets.retention.minutes": "60"}
+    controller.machine.apply(ClusterInitialised("restored", generation=1))
+    controller.enrol(2)
+    with pytest.raises(RivvenError, match="start the node with 10080") as refused:
+        controller.register(2, defaults=shorter)
+    assert refused.value.code is ErrorCode.INVALID_CONFIG
+    controller.register(2)
+    controller.register(2, defaults=shorter)
+    assert controller.node(2).defaults == shorter
 
 
 @pytest.mark.parametrize("replicas", [(), (1, 1), (1, 9)])
