@@ -46,7 +46,7 @@ REASONS: Final = {
 
 OF_THE_WHOLE_BUCKET: Final = ("unreachable", "denied", "no_bucket", "wrong_region")
 """The faults that affect every request of the node. Each is logged as an error only for the first object or
-partition that it hits.
+partition that it hits, and its end only for the last.
 """
 
 
@@ -65,10 +65,7 @@ class BucketFaults:
     def report(self, subject: str, reason: str, message: str) -> None:
         """Records a fault, which raises the alert. A repeat of the same fault is not logged again."""
         before = self.open.get(subject)
-        # An outage hits every partition, and one error line is enough.
-        already_logged = reason in OF_THE_WHOLE_BUCKET and any(
-            found == reason for found, _ in self.open.values()
-        )
+        already_logged = self._is_outage(reason)  # It hits every partition, and one error line is enough.
         self.open[subject] = (reason, message)
         folder, name = _split(subject)
         self.by_folder.setdefault(folder, set()).add(name)
@@ -88,13 +85,18 @@ class BucketFaults:
             self.by_folder[folder].remove(name)
             if not self.by_folder[folder]:
                 del self.by_folder[folder]
-            _log.info("remote storage: %s: the fault %s has ended", subject, before[0])
+            level = logging.DEBUG if self._is_outage(before[0]) else logging.INFO
+            _log.log(level, "remote storage: %s: the fault %s has ended", subject, before[0])
             self._count(before[0])
 
     def clear_below(self, prefix: str) -> None:
         """Clears the faults of all objects and partitions whose keys start with `prefix`."""
         for subject in [subject for subject in self.open if subject.startswith(prefix)]:
             self.clear(subject)
+
+    def _is_outage(self, reason: str) -> bool:
+        """Whether a fault of the whole bucket with this reason is open."""
+        return reason in OF_THE_WHOLE_BUCKET and any(found == reason for found, _ in self.open.values())
 
     def _count(self, reason: str) -> None:
         self._changed(reason, sum(found == reason for found, _ in self.open.values()))
