@@ -110,6 +110,16 @@ def _has_fault(found: dict[str, Any], reason: str) -> bool:
     return any(fault["reason"] == reason for fault in found.get("faults", ()))
 
 
+def _describe_check(found: dict[str, Any]) -> str | None:
+    if nodes := found.get("nodes_without_check"):
+        return f"not the partitions of node {', '.join(map(str, nodes))}, whose version has no check"
+    if "checked_ms" not in found:  # The answering node is of 0.6.0 or earlier.
+        return None
+    if found["complete_ms"] and not found["checked_ms"]:
+        return "not all partitions yet"
+    return _time(found["checked_ms"])
+
+
 def _show_status(found: dict[str, Any]) -> None:
     age = found["age_seconds"]
     lacking = "not complete yet" if found["key_stores"] or found.get("backup") else "none"
@@ -124,7 +134,7 @@ def _show_status(found: dict[str, Any]) -> None:
         "generation": found["generation"],
         "backup": "unknown" if found.get("problem") else lacking if age is None else f"{age:.0f} s old",
         "complete_until": _time(found["complete_ms"]),
-        "checked": _time(found.get("checked_ms")),
+        "checked": _describe_check(found),
         "keks": found["keks"],
     }
     if found.get("saved_keks"):

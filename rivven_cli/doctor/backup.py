@@ -72,8 +72,15 @@ def _restore_finding(status: Mapping[str, Any]) -> CheckFinding:
         return CheckFinding("backup", _TRIED, WARNING, "it is not complete, or not checked yet", _SEE_STATUS)
     if interval and age > 2 * interval + LATE_SECONDS:
         return CheckFinding("backup", _TRIED, WARNING, f"{age:.0f} s old", _SEE_STATUS)
-    if not status.get("checked_ms"):
+    if "checked_ms" not in status:
         return CheckFinding("backup", _TRIED, SKIPPED, "the node's version does not check it", "upgrade it")
+    if nodes := status.get("nodes_without_check"):
+        found = f"the version of node {_abbreviate(list(map(str, nodes)))} does not check its partitions"
+        return CheckFinding("backup", _TRIED, SKIPPED, found, "upgrade every node")
+    if not status["checked_ms"]:  # That follows each election, and each new topic.
+        return CheckFinding(
+            "backup", _TRIED, found=f"{age:.0f} s old, and some partitions are not checked yet"
+        )
     return CheckFinding("backup", _TRIED, found=f"{age:.0f} s old, and the last check found it whole")
 
 

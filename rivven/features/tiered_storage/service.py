@@ -55,6 +55,10 @@ TICK_SECONDS = 0.2
 PARTITIONS_PER_SECOND = 5_000
 """The most partitions reviewed per second. With many partitions, the tick gets longer than `TICK_SECONDS`."""
 RETRY_SECONDS, RETRY_SECONDS_MAX = 0.5, 10.0
+JOINED_FLUSH_SECONDS = 10.0
+"""The longest pause between two flushes if the ISR has changed. A replica that has caught up cannot date the
+records that wait for their upload, so it overstates the backup's age until they are in the bucket.
+"""
 WAITED_TRIES = 4
 """The number of consecutive failures at which a partition's delayed uploads are logged."""
 KEY_TRIES = 6
@@ -80,6 +84,7 @@ class LedPart:
         "compacted_end",
         "failures",
         "flushed_at",
+        "flushed_isr",
         "part",
         "partition",
         "problem",
@@ -106,6 +111,8 @@ class LedPart:
         """The error message of the last attempt, or "" after a success."""
         self.flushed_at = -math.inf
         """With a backup: the monotonic time up to which all stable records are in the bucket."""
+        self.flushed_isr: tuple[int, ...] = ()
+        """The partition's ISR at `flushed_at`."""
 
 
 class Tiering:
@@ -237,7 +244,12 @@ class Tiering:
     def _is_flush_due(self, led: LedPart) -> bool:
         if led.flushed_at < self._stop_at:
             return True
-        return self.flush_ms is not None and self._clock.monotonic() - led.flushed_at >= self.flush_ms / 1000
+        if self.flush_ms is None:
+            return False
+        waited = self._clock.monotonic() - led.flushed_at
+        if waited >= JOINED_FLUSH_SECONDS and _isr_of(led) != led.flushed_isr:
+            return True
+        return waited >= self.flush_ms / 1000
 
     # -- work ------------------------------------------------------------------------------------------------
 
@@ -343,7 +355,7 @@ class Tiering:
         """
         part, remote, log = led.part, led.remote, led.remote.log
         await log.wait_to_open()
-        began, flush = self._clock.monotonic(), self._is_flush_due(led)
+        began, isr, flush = self._clock.monotonic(), _isr_of(led), self._is_flush_due(led)
         # A flush has a fixed goal, or a busy partition would upload small pieces without end.
         goal = 0
         if flush and remote.end < log.log_end_offset:
@@ -360,7 +372,7 @@ class Tiering:
         if flush and remote.start < part.saved_start:  # Else a restore would revive deleted records.
             await remote.advance_start(part.saved_start)
         if flush and remote.end >= goal:
-            led.flushed_at = began
+            led.flushed_at, led.flushed_isr = began, isr
 
     async def _upload(self, led: LedPart, *, flush: bool) -> bool:
         remote = led.remote
@@ -395,6 +407,11 @@ class Tiering:
             # Without the check of a backup, nothing else finds what an idle partition has lost.
             if self.flush_ms is None and remote.is_sweep_due():
                 await remote.sweep()
+
+
+def _isr_of(led: LedPart) -> tuple[int, ...]:
+    row = led.partition.row
+    return () if row is None else row.synced
 
 
 def _is_upload_enabled(led: LedPart) -> bool:

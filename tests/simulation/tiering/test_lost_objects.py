@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections import Counter
 
 import pytest
 
 from rivven.cluster.metadata.commands import AlterTopicConfigs, ConfigChange, DeleteTopic
+from rivven.cluster.metadata.placement import Reassign
 from rivven.config.storage import RemoteConfig
 from rivven.features.tiered_storage.backup import regular_check
 from rivven.features.tiered_storage.backup.bucket_check import read_backup_status
+from rivven.features.tiered_storage.backup.partition_check import PartitionCheck
 from rivven.remote.bucket import Denied
 from tests.architecture.source import ROOT
 from tests.seeds import seeds
@@ -74,7 +77,7 @@ def test_idle_cluster_uploads_each_kind_of_lost_or_altered_object_again():
     CheckedWorld().run(scenario)
 
 
-def test_idle_partition_that_may_not_be_read_keeps_the_backup_from_counting_as_good():
+def test_idle_partition_that_may_not_be_read_keeps_the_backup_from_counting_as_good(caplog):
     async def scenario(world):
         await world.topic()
         await world.topic(name="readable")
@@ -96,11 +99,14 @@ def test_idle_partition_that_may_not_be_read_keeps_the_backup_from_counting_as_g
             found = await world.status(leader)
             assert found["complete_ms"] is None
             assert {each["reason"] for each in found["faults"]} == {"denied"}
+        assert "denied has ended" not in caplog.text
 
         world.bucket.get = get
         await world.assert_restorable()
         assert (await world.status(leader))["faults"] == []
+        assert caplog.text.count("denied has ended") == 1
 
+    caplog.set_level(logging.INFO, "rivven.remote")
     CheckedWorld().run(scenario)
 
 
@@ -151,6 +157,45 @@ def test_loss_that_no_disk_can_mend_is_named_by_every_node_across_restarts_until
         await world.leader().delete_records(6)
         await world.good()
         assert await world.refusals() == []
+
+    CheckedWorld().run(scenario)
+
+
+@pytest.mark.parametrize("former_leader_stops", [True, False])
+def test_loss_stays_named_while_a_new_leader_has_not_checked_its_partition(monkeypatch, former_leader_stops):
+    async def scenario(world):
+        await world.topic(**TIERED, local_retention_bytes=0)
+        await world.fill(4)
+        await world.until(lambda: all(world.copy(node).local_start_offset == 3 for node in world.ids))
+        world.lose(world.piece_keys_of()[1])
+        named = await world.damaged()
+        monkeypatch.setattr(PartitionCheck, "find_loss", lambda *_: asyncio.Event().wait())
+        if former_leader_stops:
+            await world.stop(1)
+        else:
+            world.decide(Reassign((((world.leader().topic_id, 0), (2, 3)),)))
+        await asyncio.sleep(4 * INTERVAL_SECONDS)
+        assert world.row().leader != 1
+        assert (await world.status())["checked_ms"] is None and await world.damaged() == named
+
+    CheckedWorld().run(scenario)
+
+
+def test_replica_that_has_caught_up_vouches_for_no_older_record_and_has_it_uploaded():
+    async def scenario(world):
+        topic_id = await world.topic((1, 2))
+        await world.good()
+        world.up[1].tiering.flush_ms = 600_000
+        let_through = world.refuse_uploads()
+        await world.produce((b"", b"waits for its upload"))
+        written_ms = world.now_ms()
+        await asyncio.sleep(2 * INTERVAL_SECONDS)
+        world.decide(Reassign((((topic_id, 0), (1, 2, 3)),)))
+        await world.until(lambda: 3 in world.row().synced)
+        await asyncio.sleep(2 * BACKUP_SECONDS)
+        assert 0 < world.up[3].writer.complete_ms <= written_ms
+        let_through()
+        await world.assert_restorable()
 
     CheckedWorld().run(scenario)
 

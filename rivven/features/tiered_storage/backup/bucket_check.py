@@ -104,6 +104,7 @@ async def read_backup_status(
         "age_seconds": max(0, now_ms() - complete_ms) / 1000 if complete_ms else None,
         "uploaded_ms": contents.complete_ms or None,
         "checked_ms": verdict.checked_ms or None,
+        "nodes_without_check": verdict.nodes_without_check,
         "damaged_objects": verdict.damaged,
         "damage": [{"problem": each.problem, "key": each.key, "topic": ""} for each in verdict.damage],
         "excluded_topics": list(verdict.excluded),

@@ -96,12 +96,16 @@ class CheckResult(Struct, frozen=True):
     """What a node's regular check has found. Labels are not encrypted, so it has no topic's name."""
 
     checked_ms: int
-    """The time since which the node has checked all its objects, or 0 while some are in doubt."""
+    """The time since which the node has checked its objects, or 0 while some are in doubt. It does not hold
+    for partitions whose first check is still to come.
+    """
     damaged: int = 0
     damage: tuple[Damage, ...] = ()
     """The first of the `damaged` objects."""
     excluded: tuple[str, ...] = ()
     """The first ids of topics that upload no records."""
+    unchecked_since_ms: int = 0
+    """Since when the node leads a partition that it has not checked yet, or 0 if it leads none."""
 
 
 class WriterHeartbeat(Label, frozen=True, kw_only=True):

@@ -17,7 +17,9 @@ Why the verdict is safe
   overdue is a doubt too, and so is one that the bucket denies: it would deny a restore as well. The backup
   does not count as good meanwhile.
 - A finding ends only with a check that no longer finds it, or with its topic. It survives a restart in the
-  heartbeat. A node that does not lead the partition keeps it until the leader has had time for a look.
+  heartbeat. A node that does not lead the partition keeps it until the leader has had time for a look, and
+  all nodes have checked the partitions that they lead.
+- A new leadership is no doubt, but the result says that there is an unchecked partition (see `verdict`).
 
 Everything runs on the event loop.
 """
@@ -27,7 +29,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final, NamedTuple, Protocol
@@ -42,7 +44,12 @@ from rivven.features.tiered_storage.backup import object_format
 from rivven.features.tiered_storage.backup.bucket_check import BucketCheck, KeyOf, ObjectFinding
 from rivven.features.tiered_storage.backup.object_format import FOLDER, CheckResult, Contents, Damage
 from rivven.features.tiered_storage.backup.partition_check import DAMAGE_REASONS, PartitionCheck
-from rivven.features.tiered_storage.backup.verdict import folder_of, topic_of
+from rivven.features.tiered_storage.backup.verdict import (
+    folder_of,
+    has_unchecked_partitions,
+    topic_of,
+    uploaded_until_ms,
+)
 from rivven.features.tiered_storage.service import PARTITIONS_PER_SECOND, LedPart, Tiering
 from rivven.remote.bucket import Denied
 from rivven.remote.manifest import HEAD_NAME
@@ -107,6 +114,7 @@ class _Watched(_Schedule):
 
     led: LedPart
     check: PartitionCheck
+    since_ms: int
     suspects: set[str] = field(default_factory=set)
     """The keys of objects that others have reported as damaged since the last check."""
     faults: frozenset[str] = frozenset()
@@ -155,8 +163,12 @@ class RegularCheck:
         """The schedule of the snapshot and the key stores."""
         self._damaged: dict[str, _Damaged] = {}
         """By folder."""
-        self._kept_until: dict[str, float] = {}
-        """By folder that this node does not lead: when its findings end."""
+        self._kept_since: dict[str, float] = {}
+        """By folder that this node does not lead: since when it keeps its findings for the leader."""
+        self._all_checked_at = -math.inf
+        """When a look has last found no node with an unchecked partition."""
+        self.uploaded_ms = 0
+        """A time up to which all nodes have uploaded their records, as of the last look that could tell."""
         self._doubt_at = math.inf
         self._missed: set[str] = set()
         """The snapshot and the key stores whose loss has already caused a doubt."""
@@ -190,11 +202,23 @@ class RegularCheck:
         logs = (each.led.remote.log for each in self._watched.values())
         excluded = sorted({str(log.topic_id) for log in logs if not uploads_records(log.config)})
         return CheckResult(
-            self._checked_ms(), len(found), tuple(islice(named, NAMED)), tuple(excluded[:NAMED])
+            checked_ms=self._checked_ms(),
+            damaged=len(found),
+            damage=tuple(islice(named, NAMED)),
+            excluded=tuple(excluded[:NAMED]),
+            unchecked_since_ms=min(self._starts_of_unchecked_leaderships(), default=0),
         )
 
+    def _starts_of_unchecked_leaderships(self) -> Iterator[int]:
+        for led in self._tiering.led.values():
+            watched = self._watched.get(led.remote.folder)
+            if watched is None or watched.led is not led:  # It has begun since the last tick.
+                yield self._store.clock.now_ms()
+            elif not watched.checked_ms:
+                yield watched.since_ms
+
     def _checked_ms(self) -> int:
-        """Returns the time since which everything was checked, or 0 while something is in doubt."""
+        """Returns the time of the oldest check that counts, or 0 while something is in doubt."""
         schedules = [self._labeled, *self._watched.values()]
         overdue_at = self._now() - 2 * self.interval_s - RETRY_SECONDS_LONGEST
         for each in schedules:
@@ -217,7 +241,7 @@ class RegularCheck:
         if before is not None and (not objects or before.subject != subject):
             faults.clear(before.subject)
         if not objects:
-            self._kept_until.pop(folder, None)
+            self._kept_since.pop(folder, None)
             return
         self._damaged[folder] = _Damaged(objects, subject)
         first = next(iter(objects.values()))
@@ -234,7 +258,7 @@ class RegularCheck:
         for folder, some in by_folder.items():
             known = self._damaged[folder].objects.values() if folder in self._damaged else ()
             self._set_damage(folder, (*known, *some))
-            self._kept_until.pop(folder, None)
+            self._kept_since.pop(folder, None)
 
     # -- what others report ----------------------------------------------------------------------------------
 
@@ -300,19 +324,23 @@ class RegularCheck:
             self._store.faults.report(_DENIED, denial.reason, denial.message)
 
     async def _follow_leaderships(self) -> None:
-        watched, now = {}, self._now()
+        watched, now, now_ms = {}, self._now(), self._store.clock.now_ms()
         async for led in iterate_with_pauses(list(self._tiering.led.values()), 256):
             known = self._watched.get(led.remote.folder)
             if known is None or known.led is not led:
-                known = _Watched(since=now, led=led, check=PartitionCheck(led, self._metadata, self._key_of))
+                check = PartitionCheck(led, self._metadata, self._key_of)
+                known = _Watched(since=now, since_ms=now_ms, led=led, check=check)
             watched[led.remote.folder] = known
         self._watched = watched
         for folder in [folder for folder in self._damaged if folder != FOLDER]:
             if folder in watched:
-                self._kept_until.pop(folder, None)
+                self._kept_since.pop(folder, None)
                 continue
-            until = self._kept_until.setdefault(folder, now + 2 * self._look_s)
-            if now > until or topic_of(self._metadata.image, folder) is None:
+            leader_knows_at = self._kept_since.setdefault(folder, now) + self._look_s
+            leader_has_checked = (
+                self._all_checked_at > leader_knows_at and now > leader_knows_at + self._look_s
+            )
+            if leader_has_checked or topic_of(self._metadata.image, folder) is None:
                 self._set_damage(folder, ())
 
     def _is_due(self, watched: _Watched) -> bool:
@@ -347,6 +375,7 @@ class RegularCheck:
         except RivvenError as error:  # The store has reported it, or the leadership has ended.
             if isinstance(error, Denied):
                 watched.denial = error.with_traceback(None)
+                self._report_denials()
             if not remote.closed and (damaged := self._damaged.get(remote.folder)):
                 self._set_damage(remote.folder, damaged.objects.values(), f"the repair waits: {error}")
         except Exception:  # noqa: BLE001 - whatever has failed, it is tried again
@@ -470,6 +499,9 @@ class RegularCheck:
         if (lacks_any or contents.altered) and FOLDER not in self._damaged:
             self._labeled.hasten()
         self._take_reports(contents)
+        if not has_unchecked_partitions(contents, self._generation):
+            self._all_checked_at = began
+        self.uploaded_ms = uploaded_until_ms(contents, self._generation) or self.uploaded_ms
 
     def _take_reports(self, contents: Contents) -> None:
         reported: dict[str, set[str]] = {}

@@ -73,13 +73,17 @@ class RemoteStatus(BaseModel):
     complete_ms: int | None = Field(default=None, description="A restore would have all up to this time.")
     age_seconds: float | None = Field(
         default=None,
-        description="Null, like `complete_ms`, unless the backup is complete, checked and whole.",
+        description="Null, like `complete_ms`, while the backup is incomplete, damaged or in doubt.",
     )
     uploaded_ms: int | None = Field(
         default=None, description="All up to this time was uploaded, whatever became of it."
     )
     checked_ms: int | None = Field(
-        default=None, description="Every partition was checked against the bucket since this time."
+        default=None,
+        description="Every partition was checked since this time. Null while one is not checked yet.",
+    )
+    nodes_without_check: list[int] = Field(
+        default=[], description="Those of 0.6.0 or earlier. Nobody checks the partitions that they lead."
     )
     interval_seconds: float | None = Field(default=None, description="storage.remote.backup_interval.")
     damaged_objects: int = Field(default=0, description="A restore would fail unless this is 0.")

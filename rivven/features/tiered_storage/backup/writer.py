@@ -219,7 +219,13 @@ class BackupWriter:
             if not isinstance(error, BucketError):  # The store has reported a BucketError itself.
                 self._store.faults.report(_SUBJECT, "backup_stalled", str(error))
         earlier_ms = self._earlier_ms or 0
-        records_ms = self._backlog.sample(self._upload_progress(), self._now_ms(), earlier_ms)
+        records_ms = self._backlog.sample(
+            self._upload_progress(),
+            self._now_ms(),
+            earlier_ms,
+            cluster_ms=self.check.uploaded_ms if self.check else 0,
+            leased=self._membership is None or self._membership.leased,
+        )
         self.complete_ms = min(records_ms, self._saved_ms or earlier_ms)
         led_ms = None
         if stopped:
@@ -241,9 +247,8 @@ class BackupWriter:
                 continue
             if remote.log is not None:  # An advanced log start offset must be uploaded, like a record.
                 yield UploadProgress(remote, remote.saved_start, remote.log.start, True)
-            if partition.log_end_offset > remote.start:
-                in_sync = partition.row is None or self._metadata.node_id in partition.row.synced
-                yield upload_progress(partition, remote, in_sync=in_sync)
+            in_sync = partition.row is None or self._metadata.node_id in partition.row.synced
+            yield upload_progress(partition, remote, in_sync=in_sync)
 
     def _progress_as_last_leader(self) -> Iterator[UploadProgress]:
         """Yields the progress of the partitions for which no other node may answer after the shutdown.

@@ -2,6 +2,7 @@
 
 from types import SimpleNamespace
 
+import pytest
 from msgspec.structs import replace
 
 from rivven.features.tiered_storage.backup.backlog import (
@@ -36,19 +37,38 @@ def test_records_not_uploaded_before_a_restart_keep_the_previous_backup_age():
     assert look(UploadBacklog(), 100, end=5, uploaded=0) == 7
 
 
-def test_backup_age_counts_a_replicas_records_only_once_it_is_in_sync_but_from_their_arrival():
+def test_backup_age_counts_a_replicas_records_only_once_it_is_in_sync_and_not_from_their_arrival():
     backlog = UploadBacklog()
-    look(backlog, 100, end=0, uploaded=0, in_sync=False)
+    look(backlog, 100, end=0, uploaded=0)
     assert look(backlog, 200, end=5, uploaded=0, in_sync=False) == 200
+    assert look(backlog, 300, end=5, uploaded=0) == 7
+
+
+@pytest.mark.parametrize(
+    ("may_have_joined", "cluster_ms", "complete_ms"), [(True, 40, 40), (True, 0, 7), (False, 40, 100)]
+)
+def test_new_replica_dates_records_by_the_other_nodes_unless_its_partition_is_new_too(
+    may_have_joined, cluster_ms, complete_ms
+):
+    backlog, progress = UploadBacklog(), UploadProgress("orders", 5, 0, True, may_have_joined=may_have_joined)
+    backlog.sample([], 100, 7, cluster_ms=cluster_ms)
+    assert backlog.sample([progress], 200, 7, cluster_ms=190) == complete_ms
+    assert backlog.sample([progress._replace(end=8, uploaded=5)], 300, 7) == 200
+
+
+def test_node_without_a_lease_does_not_trust_that_it_is_in_sync():
+    backlog = UploadBacklog()
+    look(backlog, 100, end=0, uploaded=0)
+    backlog.sample([UploadProgress("orders", 0, 0, True)], 200, 7, leased=False)
     assert look(backlog, 300, end=5, uploaded=0) == 100
 
 
 def test_follower_that_takes_over_dates_records_from_their_arrival_and_not_from_its_election():
-    backlog, part = UploadBacklog(), SimpleNamespace(log=None, end=5)
+    backlog, part = UploadBacklog(), SimpleNamespace(log=None, start=0, end=5)
     log = SimpleNamespace(key="orders", config=SimpleNamespace(remote_storage_enable=False))
 
     def sample(now_ms, end, high_watermark):
-        partition = SimpleNamespace(log=log, log_end_offset=end, high_watermark=high_watermark)
+        partition = SimpleNamespace(log=log, row=None, log_end_offset=end, high_watermark=high_watermark)
         return backlog.sample([upload_progress(partition, part, in_sync=True)], now_ms, 7)
 
     assert sample(100, end=5, high_watermark=5) == 100
