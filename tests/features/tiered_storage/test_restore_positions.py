@@ -18,7 +18,6 @@ from tests.features.tiered_storage.backups import (
     key_store,
     restore,
     send,
-    status,
     transactional,
     wait_for_backup,
 )
@@ -91,7 +90,7 @@ def moves_of(facts):
     }
 
 
-def test_restore_moves_groups_queues_and_transforms_back_to_where_the_backup_is_complete(node, remote):
+def test_restore_moves_groups_queues_and_transforms_back_to_where_the_backup_is_complete(node):
     acme = make_tenant(node, "acme")
     with admin_of(node) as admin, acme.admin() as own:
         for creator, topic in ((admin, "orders"), (admin, "invoices"), (own, "orders")):
@@ -123,7 +122,6 @@ def test_restore_moves_groups_queues_and_transforms_back_to_where_the_backup_is_
         (None, "queue", "orders"): (10, 4),
         ("acme/prod", "billing", "orders"): (9, 2),
     }
-    node.change(**backed_up(remote | {"backup_interval": 600}))
     node.start()
     assert [value for _, value in consume(node.connection(), "invoices")[0]] == ORDERS[:4]
     assert go_on(node.connection(), "billing", "orders", 6) == list(range(4, 10))
@@ -134,21 +132,24 @@ def test_restore_moves_groups_queues_and_transforms_back_to_where_the_backup_is_
     with Client(node.connection()) as client:
         work_off(client, 4, 10)
 
-    # Now only the metadata is uploaded in time, with a transform that is to begin after lost records.
+    # Now the bucket gets no more orders, but a transform that is to begin after them.
+    with admin_of(node) as admin:
+        admin.alter_topic("orders", {"remote.storage.enable": "true", "remote.log.copy.disable": "true"})
     produce(node.connection(), "orders", [b"lost"] * 5)
     with admin_of(node) as admin:
         import_module(admin, guests.copy(), "copy")
         admin.deploy_transform("copy", input="orders", outputs=["invoices"], start="latest")
-    deployed_ms = time.time() * 1000
-    with admin_of(node) as admin:
-        admin.create_topic("later", partitions=1)
-    until(lambda: status(node)["metadata_ms"] > deployed_ms, 120)
+    wait_for_backup(node)
     node.kill()
     lose_data(node)
     assert moves_of(restore(node, "--force").facts)[None, "transform.copy", "orders"] == (15, 10)
     node.start()
     assert Site(node).committed("transform.copy") == {("orders", 0): 10}
-    assert Site(node).committed("billing") == {("orders", 0): 4}
+    # The first restore's moves last, though the commits that it undid are now older than the backup.
+    assert Site(node).committed("new") == {("orders", 0): 0}
+    with acme.admin() as own:
+        assert [each.committed for each in own.group("billing").offsets] == [2]
+    assert Site(node).committed("billing") == {("orders", 0): 10}
 
 
 def test_source_whose_rows_the_backup_lacks_stops_after_a_restore_and_can_start_over(node):
