@@ -68,6 +68,14 @@ class Application:
             consumer.committed(offsets, SECONDS)  # It waits for the transaction's marker.
         return invoices if commit else {}
 
+    def wait_for_invoices(self):
+        """Markers follow the commit one by one. A new instance of the producer starts after the last."""
+        transactional(self._node, GROUP)
+
+    def end_offset(self, topic, partition):
+        with closing(_consumer(self._node, "reader")) as consumer:
+            return consumer.get_watermark_offsets(TopicPartition(topic, partition), SECONDS)[1]
+
     def _send(self, producer, topic, keys, tombstones=()):
         fields, context = self._fields[topic], SerializationContext(topic, "value")
         schema = record(*({"name": name, "type": "long", "default": 0} for name in fields), name=topic)

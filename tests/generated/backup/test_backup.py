@@ -12,10 +12,9 @@ from contextlib import closing
 
 import pytest
 
-from rivven.protocol.api import ApiKey
-from rivven.protocol.messages import IncrementalAlterConfigsRequest
+from rivven.cluster.metadata.topic_names import GROUP_TOPIC
+from rivven.shards.sharding import shard_of
 from rivven_cli.exits import Exit
-from tests.conformance.client import Client
 from tests.features.tiered_storage.backups import (
     FEW_PARTITIONS,
     backed_up,
@@ -26,9 +25,10 @@ from tests.features.tiered_storage.backups import (
     topic_id,
 )
 from tests.features.tiered_storage.rehearsals import ReadOnlyProxy, Rehearsal
-from tests.generated.backup.application import PARTITIONS, SECONDS, Application, read_topics
+from tests.generated.backup.application import GROUP, PARTITIONS, SECONDS, Application, read_topics
 from tests.generated.backup.bucket import READING, WRITING, Bucket
 from tests.generated.backup.model import Topic, now_ms
+from tests.generated.defaults import set_cluster_default
 from tests.generated.driver import Scenario, play, step
 from tests.seeds import seeds
 from tests.shipped.broker import ShippedBroker
@@ -46,18 +46,20 @@ CHOSEN_STEPS = {
     "create_again": 1,  # The pipeline's input.
     "write": 1,
     "write_in_transaction": 1,
+    "wait_for_uploads": 0,  # A piece that is deleted before its head lists it could escape one check.
     "expire_objects": 31,  # All pieces, of which those of the archive are on no disk.
     "rehearse": 1,
     "leave_transaction_open": 1,
     "bill": 1,
     "lose_rights": 31,  # Only for the stock, so that the pipeline's offsets are still uploaded.
+    "wait_for_offsets": 0,
 }
 """The history of CI, which has time for only one. Each step has the seed of its choices."""
 
 DAY_MS = 86_400_000
 RETENTION, BUILT_IN_RETENTION_MS = "log.retention.ms", 7 * DAY_MS
 SETTINGS = FEW_PARTITIONS | {"log.retention.check.interval.ms": 500, "log.cleaner.backoff.ms": 500}
-EXTRA = {"auth": {"scram": {"iterations": 4096}}, "shutdown_timeout_secs": 18}
+EXTRA = {"auth": {"scram": {"iterations": 4096}}}
 TOPICS = {
     "orders": {},
     "invoices": {},
@@ -93,6 +95,8 @@ class BackupHistory(Scenario):
         """When objects were last deleted behind the broker's back."""
         self.beyond_repair = None
         """The id of the topic whose expired objects no disk may have."""
+        self.moved_groups = []
+        """What the restore has reported."""
 
     def begin(self):
         for name in TOPICS:
@@ -154,7 +158,7 @@ class BackupHistory(Scenario):
         self.is_dynamic = self.is_dynamic or self.chance(0.3)  # It overrides the file from then on.
         self.note(f"to {retention_ms // DAY_MS} days, dynamic: {self.is_dynamic}")
         if self.is_dynamic:
-            set_dynamic(self.node, RETENTION, retention_ms)
+            set_cluster_default(self.node, RETENTION, retention_ms)
         else:
             self.file = SETTINGS | {RETENTION: retention_ms}
             self.node.change(broker=self.file)
@@ -256,6 +260,18 @@ class BackupHistory(Scenario):
             return f"{self.topics[part].folder}/"
         return {"all": "", "backup": "backup/"}[part]
 
+    # -- waits that give a chosen history the same outcome on any machine ------------------------------------
+
+    def wait_for_uploads(self):
+        self._fresh_status()
+
+    def wait_for_offsets(self):
+        """Waits until the bucket has the pipeline's last commit, which no status tells."""
+        index = shard_of(GROUP, SETTINGS["offsets.topic.num.partitions"])
+        folder = f"{topic_id(self.node, GROUP_TOPIC)}/{index}/"
+        end = self.application.end_offset(GROUP_TOPIC, index)
+        self.node.until(lambda: self.bucket.uploaded_end(folder) >= end, SECONDS)
+
     # -- what the status says --------------------------------------------------------------------------------
 
     def _is_checked(self, found):
@@ -318,7 +334,8 @@ class BackupHistory(Scenario):
         self.bucket.allow_all()
 
         facts = self._restore("--force", "--keyring", keyring, *self._leaving_out(found))
-        self.note(f"moved back: {facts['moved_groups']}")
+        self.moved_groups = facts["moved_groups"]
+        self.note(f"moved back: {self.moved_groups}")
         self.node.start()
         complete_ms = self._assert_promise_is_kept(self.node, found, facts)
         self._assert_no_order_is_skipped(complete_ms)
@@ -367,6 +384,7 @@ class BackupHistory(Scenario):
         self.application.age_ms = 0
         self.application.write("orders", self.application.new_keys(PARTITIONS["orders"] * (highest + 2)))
         self.application.bill()
+        self.application.wait_for_invoices()
 
         read = read_topics(self.node, ["orders", "invoices"])
         billed = Counter(invoice.key for invoice in read["invoices"].values())
@@ -379,15 +397,6 @@ class BackupHistory(Scenario):
 
 def is_piece(key):
     return key.rpartition("/")[2][:20].isdigit()
-
-
-def set_dynamic(node, name, value):
-    kind = IncrementalAlterConfigsRequest
-    config = kind.AlterableConfig(name=name, config_operation=0, value=str(value))
-    resource = kind.AlterConfigsResource(resource_type=4, resource_name="", configs=[config])
-    with Client(node.connection()) as client:
-        [answer] = client.call(ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, kind(resources=[resource])).responses
-    assert answer.error_code == 0, answer
 
 
 @pytest.fixture(scope="module")
@@ -406,6 +415,7 @@ def test_restore_keeps_the_promise_after_a_history_with_most_kinds_of_steps(s3, 
             getattr(history, name)()
             history.check()
         history.finish()
+    assert {each["group"] for each in history.moved_groups} == {GROUP}, "the history must need a move"
 
 
 @pytest.mark.nightly
