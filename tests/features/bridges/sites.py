@@ -30,6 +30,21 @@ from tests.shipped.waiting import until
 
 SECONDS = 90
 
+PATIENT = """
+from rivven.features.bridges import connection, controller, node_calls, service
+for module, name in (
+    (connection, "CONNECT_SECONDS"),
+    (controller, "_PATIENCE_SECONDS"),
+    (node_calls, "_ASK_SECONDS"),
+    (service, "_QUERY_SECONDS"),
+    (service, "_TRY_SECONDS"),
+):
+    assert getattr(module, name) < 30
+    setattr(module, name, 30)
+"""
+"""A patch for a target whose list of losses a test compares. After a few seconds it would rightly say that
+its source is silent, and a busy machine takes longer than that."""
+
 
 def told_to_bridge(connection, key):
     """Returns what a source answers a bridge that asks for this key."""

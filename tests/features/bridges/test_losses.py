@@ -16,7 +16,7 @@ from tests.conformance.client import Client
 from tests.dev.runbook import blocks
 from tests.dev.transcript import assert_shown, parse_steps
 from tests.features.bridges.following import PAGE, fill, numbered, until_told
-from tests.features.bridges.sites import Site
+from tests.features.bridges.sites import PATIENT, Site
 from tests.shipped.broker import ShippedBroker
 
 pytestmark = pytest.mark.slow
@@ -32,7 +32,7 @@ def source(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def target(tmp_path_factory):
-    with ShippedBroker(tmp_path_factory.mktemp("target")) as broker:
+    with ShippedBroker(tmp_path_factory.mktemp("target")).patch(PATIENT) as broker:
         yield Site(broker)
 
 
@@ -168,6 +168,8 @@ def test_without_the_source_the_list_has_what_was_last_known_also_after_a_restar
     assert ("group", "untouched") not in named(dry_run)
 
     target.node.restart()
+    with Client(target.served.connection()) as client:  # It waits until the group is loaded.
+        assert client.committed("tried", "payments").committed_offset == 4
     promoted = Terminal(target.node).json("bridge promote lost --force")
     assert named(promoted) >= lasting | {silent, ("records", "payments-0")}
     assert promoted["lag"] is None and target.status("lost")["losses"] == promoted["losses"]

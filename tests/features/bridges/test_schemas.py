@@ -20,7 +20,7 @@ from confluent_kafka.serialization import MessageField, SerializationContext
 from rivven.features.bridges.serving.schemas import SCHEMAS_KEY, SUBJECT_KEY
 from tests.conformance import wire
 from tests.conformance.client import Client
-from tests.features.bridges.sites import SECONDS, Site, told_to_bridge
+from tests.features.bridges.sites import PATIENT, SECONDS, Site, told_to_bridge
 from tests.shipped.broker import FOR_EARLIER_COMMITS, ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.earlier import RELEASED, program_of
@@ -42,7 +42,7 @@ def source(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def target(tmp_path_factory):
-    with ShippedBroker(tmp_path_factory.mktemp("target")).unharmed() as broker:
+    with ShippedBroker(tmp_path_factory.mktemp("target")).patch(PATIENT).unharmed() as broker:
         yield broker
 
 

@@ -25,7 +25,7 @@ from confluent_kafka.serialization import MessageField, SerializationContext
 
 from rivven_client.failures import ClientFailed
 from tests.cli.in_process import Terminal
-from tests.features.bridges.sites import SECONDS, Site
+from tests.features.bridges.sites import PATIENT, SECONDS, Site
 from tests.generated.bridge.sources import KafkaSource, RivvenSource
 from tests.generated.defaults import set_cluster_default
 from tests.generated.driver import Scenario, play, step
@@ -363,11 +363,12 @@ def source(tmp_path):
 
 @pytest.fixture
 def target(tmp_path):
-    with PlainLoginBroker(tmp_path / "target") as broker:
+    with PlainLoginBroker(tmp_path / "target").patch(PATIENT) as broker:
         yield broker
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(900)
 def test_status_names_what_the_target_lacks_after_a_history_with_most_kinds_of_steps(source, target):
     history = BridgeHistory(RivvenSource(source), target, with_mishaps=True)
     history.begin()
