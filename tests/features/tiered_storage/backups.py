@@ -78,7 +78,7 @@ def wait_for_backup(node):
         found = api.get(path("remote"))
         return found if (found["complete_ms"] or 0) > now_ms else None
 
-    return until(complete, why=lambda: f"{status(node)} {node.tail()}")
+    return until(complete, 120, lambda: f"{status(node)} {node.tail()}")
 
 
 def lose_disks(node, kept):

@@ -16,6 +16,7 @@ from rivven_cli.exits import Exit
 from rivven_client.admin.http import path
 from rivven_client.failures import ClientFailed
 from tests.conformance.client import Client
+from tests.conformance.fetch_promises import LATEST_TIERED
 from tests.dev.runbook import blocks
 from tests.dev.transcript import assert_shown, parse_steps
 from tests.features.bridges import sites
@@ -41,11 +42,12 @@ from tests.features.tiered_storage.tiered import EARLIEST, QUICK, consume, delet
 from tests.interop.key_services import kms_section
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
+from tests.shipped.command import RIVVEN
 from tests.shipped.connection import Account
 from tests.shipped.kms import ACCESS_KEY, REGION, MotoServer, ScriptedKms
 from tests.shipped.tenants import admin_of, api_of, make_tenant, rivven_as
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 PAGE = Path(__file__).parents[3] / "docs/operate/backup.md"
 STORAGE_ERROR = KafkaError.KAFKA_STORAGE_ERROR
@@ -56,6 +58,13 @@ rivven.remote.manifest_writer.DELETE_DELAY_SECONDS = 0
 rivven.remote.store.Sizes.page_pieces = 2
 """
 """Production deletes what its manifests no longer list at once, and has pages after a few pieces."""
+
+NO_ERASURE_BEGINS = """
+import asyncio
+from rivven.features.erasure.schedule import ErasureSchedule
+assert ErasureSchedule.run
+ErasureSchedule.run = lambda _: asyncio.Event().wait()
+"""
 
 
 @pytest.fixture(scope="module")
@@ -292,6 +301,8 @@ def test_rehearsal_follows_what_production_expires_and_names_what_else_is_gone(m
         assert go_on(rehearsal.connection(), "late", "trimmed", 2) == [1, 2]
         assert reader.list_offset("trimmed", EARLIEST).offset == 1
         for name in names[1:]:
+            # A fetch has the same error until the manifest is loaded.
+            rehearsal.until(lambda name=name: reader.list_offset(name, LATEST_TIERED).offset == 2)
             rehearsal.until(lambda name=name: reader.fetch(name, 0).error_code == STORAGE_ERROR)
         found = status(rehearsal)
         assert {
@@ -317,9 +328,9 @@ def test_rehearsal_of_a_cluster_runs_alone_erases_nothing_and_changes_no_key_at_
     settings = FEW_PARTITIONS | {"erasure.wait.ms": 15_000}
     with ScriptedKms() as kms:
         storage = kms_section(kms.url, tmp_path) | {"remote": remote}
-        with ShippedCluster(
-            tmp_path / "cluster", 1, settings=settings, extra={"storage": storage}
-        ) as cluster:
+        cluster = ShippedCluster(tmp_path / "cluster", 1, settings=settings, extra={"storage": storage})
+        cluster.patch(1, NO_ERASURE_BEGINS)  # The backup must have the order while it waits.
+        with cluster:
             production, operator = cluster[1], sites.Site(cluster)
             # A compacted topic is downloaded, so production's erasure in the bucket does not reach it.
             operator.create("members", erasure_enable="true", cleanup_policy="compact")
@@ -328,7 +339,9 @@ def test_rehearsal_of_a_cluster_runs_alone_erases_nothing_and_changes_no_key_at_
                 "role", "create", "erasers", "--permission", "topic:members:erase", "--grant", "user:admin"
             )
             operator.rivven("erase", "members", "--key", "ann", "--yes")
+            wait_for_backup(production)
             assert production.stop() == 0
+            production.program = RIVVEN
             rehearsal = Rehearsal(production, tmp_path / "rehearsal", proxy.url)
             assert rehearsal.make()["other_nodes"] == []
             refused(rehearsal.offline("server", "--processes", "2"), Exit.CONFIG)
