@@ -5,10 +5,13 @@ from __future__ import annotations
 import json
 import shutil
 import time
+from contextlib import closing
 from uuid import UUID
 
 from confluent_kafka import Consumer, Producer, TopicPartition
 
+from rivven.remote.manifest import HEAD_NAME, decode_head
+from rivven.remote.sealing import strip_signature
 from rivven_client.admin.http import path
 from rivven_client.admin.security import Rule
 from tests.conformance.client import Client
@@ -79,6 +82,18 @@ def wait_for_backup(node):
         return found if (found["complete_ms"] or 0) > now_ms else None
 
     return until(complete, 120, lambda: f"{status(node)} {node.tail()}")
+
+
+def wait_for_partition(node, read, topic, index=0):
+    """Wait until the bucket has one partition's records, which no status tells while another is held back.
+
+    `read` returns an object by its key below the prefix.
+    """
+    settings = node.connection().librdkafka(group_id="unused", isolation_level="read_uncommitted")
+    with closing(Consumer(settings)) as consumer:
+        _, end = consumer.get_watermark_offsets(TopicPartition(topic, index), 60)
+    folder = f"{topic_id(node, topic)}/{index}/"
+    node.until(lambda: decode_head(folder, strip_signature(read(folder + HEAD_NAME))).end >= end, 120)
 
 
 def lose_disks(node, kept):

@@ -1,5 +1,7 @@
 """A real broker whose bucket loses objects, and one that is started with a mistyped prefix."""
 
+import time
+
 import pytest
 
 from rivven_cli.exits import Exit
@@ -75,6 +77,9 @@ def test_emptied_bucket_is_filled_again_without_erased_trimmed_or_shredded_recor
 
         for key in seaweed.keys(remote["prefix"]):
             seaweed.delete(key)
+        # An earlier check may have passed a partition whose objects were deleted after it.
+        emptied_ms = time.time() * 1000
+        node.until(lambda: (status(node)["checked_ms"] or 0) > emptied_ms, 120)
         node.until(lambda: "backup of orders-0" in node.logged())
         assert wait_for_backup(node)["damage"] == []
         node.kill()

@@ -20,6 +20,7 @@ from tests.features.tiered_storage.backups import (
     send,
     transactional,
     wait_for_backup,
+    wait_for_partition,
 )
 from tests.features.tiered_storage.tiered import consume, produce
 from tests.features.transforms import guests
@@ -152,7 +153,7 @@ def test_restore_moves_groups_queues_and_transforms_back_to_where_the_backup_is_
     assert Site(node).committed("billing") == {("orders", 0): 10}
 
 
-def test_source_whose_rows_the_backup_lacks_stops_after_a_restore_and_can_start_over(node):
+def test_source_whose_rows_the_backup_lacks_stops_after_a_restore_and_can_start_over(seaweed, remote, node):
     with Postgres() as postgres:
         shop = Shop(postgres, node)
         shop.sql("insert into orders select generate_series(1, 10)")
@@ -163,6 +164,8 @@ def test_source_whose_rows_the_backup_lacks_stops_after_a_restore_and_can_start_
             [(written,)] = shop.sql("select pg_current_wal_lsn()")
             confirmed = "select 1 from pg_replication_slots where confirmed_flush_lsn >= %s"
             until(lambda: shop.sql(confirmed, written), 120)
+        position = f"connect.{shop.name}.position"
+        wait_for_partition(node, lambda key: seaweed.read(remote["prefix"] + key), position)
         node.stop()
         del hanging
         lose_data(node)
@@ -174,6 +177,6 @@ def test_source_whose_rows_the_backup_lacks_stops_after_a_restore_and_can_start_
         shop.released()
         shop.sql("select pg_drop_replication_slot(%s)", shop.slot)
         with admin_of(node) as admin:
-            admin.delete_topic(f"connect.{shop.name}.position")
+            admin.delete_topic(position)
         with shop.streaming():
             shop.agrees()

@@ -72,10 +72,6 @@ class Application:
         """Markers follow the commit one by one. A new instance of the producer starts after the last."""
         transactional(self._node, GROUP)
 
-    def end_offset(self, topic, partition):
-        with closing(_consumer(self._node, "reader")) as consumer:
-            return consumer.get_watermark_offsets(TopicPartition(topic, partition), SECONDS)[1]
-
     def _send(self, producer, topic, keys, tombstones=()):
         fields, context = self._fields[topic], SerializationContext(topic, "value")
         schema = record(*({"name": name, "type": "long", "default": 0} for name in fields), name=topic)

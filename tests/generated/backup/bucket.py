@@ -2,8 +2,6 @@
 
 import json
 
-from rivven.remote.manifest import HEAD_NAME, decode_head
-from rivven.remote.sealing import strip_signature
 from tests.shipped.kms import ACCESS_KEY, REGION
 
 READING, WRITING = ["s3:GetObject"], ["s3:PutObject"]
@@ -44,10 +42,8 @@ class Bucket:
         pages = self._s3.get_paginator("list_objects_v2").paginate(Bucket=self._name, Prefix=_PREFIX + folder)
         return [each["Key"].removeprefix(_PREFIX) for page in pages for each in page.get("Contents", ())]
 
-    def uploaded_end(self, folder):
-        """The offset up to which a restore would find the records of a partition."""
-        stored = self._s3.get_object(Bucket=self._name, Key=_PREFIX + folder + HEAD_NAME)["Body"].read()
-        return decode_head(folder, strip_signature(stored)).end
+    def read(self, key):
+        return self._s3.get_object(Bucket=self._name, Key=_PREFIX + key)["Body"].read()
 
     def delete(self, keys):
         for key in keys:

@@ -23,6 +23,7 @@ from tests.features.tiered_storage.backups import (
     restore,
     status,
     topic_id,
+    wait_for_partition,
 )
 from tests.features.tiered_storage.rehearsals import ReadOnlyProxy, Rehearsal
 from tests.generated.backup.application import GROUP, PARTITIONS, SECONDS, Application, read_topics
@@ -266,11 +267,8 @@ class BackupHistory(Scenario):
         self._fresh_status()
 
     def wait_for_offsets(self):
-        """Waits until the bucket has the pipeline's last commit, which no status tells."""
         index = shard_of(GROUP, SETTINGS["offsets.topic.num.partitions"])
-        folder = f"{topic_id(self.node, GROUP_TOPIC)}/{index}/"
-        end = self.application.end_offset(GROUP_TOPIC, index)
-        self.node.until(lambda: self.bucket.uploaded_end(folder) >= end, SECONDS)
+        wait_for_partition(self.node, self.bucket.read, GROUP_TOPIC, index)
 
     # -- what the status says --------------------------------------------------------------------------------
 
