@@ -45,6 +45,7 @@ from rivven.cluster.metadata.nodes import TENANTS_LEVEL, Nodes
 from rivven.cluster.metadata.ownership.labels import Marks
 from rivven.cluster.metadata.quotas import QuotaFamily
 from rivven.cluster.metadata.regions import checked_regions
+from rivven.cluster.metadata.registry.records import ContextCounted
 from rivven.cluster.metadata.registry.subjects import REGISTRY_BYTES_MAX, Subjects
 from rivven.cluster.metadata.revocations import Revocations
 from rivven.cluster.metadata.roles import MEMBERS_PER_COMMAND_MAX, RoleDeleted, RoleRevoked, Roles
@@ -350,8 +351,8 @@ class RealmImage(Image):
         because the GC skips long-lived objects.
         """
         self.has_changed = False
-        """Whether this tenant or namespace ever got an event. Most namespaces never do, and a snapshot skips
-        them.
+        """Whether this tenant or namespace ever got an event. Most namespaces never do, and searches for
+        permissions skip them. Reserved schema ids do not count, because a restore gives some to all.
         """
 
     @property
@@ -370,7 +371,8 @@ class RealmImage(Image):
         """Applies an event under the `version` of the cluster's image, so that a re-created tenant or
         namespace repeats no version.
         """
-        self.version, self.has_changed = version, True
+        self.version = version
+        self.has_changed |= not isinstance(event, ContextCounted)
         self._family_of_event[type(event)].apply(event, version)
 
     def __getattr__(self, name: str) -> Any:
@@ -866,7 +868,11 @@ class Realms:
             return iter(())
         counted = RealmsCounted(self.last_number, tuple(self.kept_keys))
         own = [counted, *self.tenants.values(), *self.namespaces.values()]
-        inner = [(realm, image.events()) for realm, image in self.images.items() if image.has_changed]
+        inner = [
+            (realm, image.events())
+            for realm, image in self.images.items()
+            if image.has_changed or image.of(Subjects).last_ids
+        ]
         return chain(own, (RealmEvent(realm, event) for realm, events in inner for event in events))
 
 
