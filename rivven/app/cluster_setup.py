@@ -21,6 +21,7 @@ from rivven.cluster.metadata.audit_trail_hashes import AuditHeadKept, AuditHeads
 from rivven.cluster.metadata.config_changes import TOPIC_SYNONYMS
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.key_operations import MemberKeys, kek_claim_id
+from rivven.cluster.metadata.lost_schema_ids import plan_skipping
 from rivven.cluster.metadata.nodes import ENCRYPTED, LEVELS, ClusterChanged, Node, NodeChanged, member_of
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow
 from rivven.cluster.metadata.placement import RecoverCluster
@@ -204,6 +205,9 @@ async def _run_as_only_voter(
                     alone.tick()
                     await asyncio.sleep(0.01)
                 await runner.submit(RecoverCluster(node_id))
+            for command in plan_skipping(runner.committed.image):
+                async with asyncio.timeout(60):
+                    await runner.submit(command)
     finally:
         await alone.close()
     image = runner.committed.image

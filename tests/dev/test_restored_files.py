@@ -14,6 +14,7 @@ from tests.conformance.keys_commands import encrypted
 from tests.shipped.broker import BrokerDidNotStart, ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import RIVVEN, execute
+from tests.shipped.registry import RegistryHttp
 
 pytestmark = pytest.mark.slow
 
@@ -223,6 +224,8 @@ def test_restoring_an_old_quorum_journal_on_the_only_voter_deletes_no_partition_
     done = execute([RIVVEN, "cluster", "recover", "--config", node.config_path, "--yes"])
     assert done.returncode == 0, done.stderr
     assert_served(node, "early")
+    with node, RegistryHttp(node) as registry:  # The lost entries may have issued schema ids.
+        assert node.until(lambda: registry.register("early-value", '"string"') == 1_000_001)
 
 
 @pytest.mark.cluster

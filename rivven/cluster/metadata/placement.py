@@ -23,6 +23,7 @@ from rivven.cluster.metadata.effective_broker_configs import CLUSTER_SCOPE
 from rivven.cluster.metadata.identifiers import Identifiers, ProducerIdsReserved
 from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image
 from rivven.cluster.metadata.internal_replicas import follows_voters, min_insync_events
+from rivven.cluster.metadata.lost_schema_ids import SkipSchemaIds
 from rivven.cluster.metadata.nodes import (
     DOUBTS_LEVEL,
     ENCRYPTED,
@@ -258,7 +259,7 @@ class SettleRows(Command[None], frozen=True):
 
 class Placement:
     """Decides the commands that change leaders, ISRs and replicas. It has no state: the resulting events
-    belong to `Nodes`, `Topics` and `AuditHeads`.
+    belong to `Nodes`, `Topics` and `AuditHeads`, and at a recovery also to the schema registries.
     """
 
     codecs: ClassVar[tuple[EventCodec, ...]] = ()
@@ -279,6 +280,7 @@ class Placement:
         ChooseReplicas,
         FitMinimums,
         RecoverCluster,
+        SkipSchemaIds,
         SettleRows,
     )
 
@@ -859,5 +861,6 @@ _DECISIONS: dict[type, Callable[[_Draft, Any], Any]] = {
     ChooseReplicas: _choose_replicas,
     FitMinimums: _fit_min_insync,
     RecoverCluster: _recover_cluster,
+    SkipSchemaIds: lambda draft, command: draft.first_events.extend(command.events),
     SettleRows: lambda draft, _command: draft.change_all_partitions(None, partition_state.apply_due_changes),
 }

@@ -22,25 +22,18 @@ from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.identifiers import ClusterInitialised, Identifiers, ProducerIdsReserved
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.key_operations import KeyOrder, KeyOrders, MemberKeys, OrderPart
+from rivven.cluster.metadata.lost_schema_ids import skip_schema_ids
 from rivven.cluster.metadata.nodes import ENCRYPTED, ClusterChanged, NodeChanged, NodeEvent, member_of
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, exclude_nodes
 from rivven.cluster.metadata.placement import RECOVERY_LEAP
 from rivven.cluster.metadata.regions import Location
-from rivven.cluster.metadata.registry.records import ContextCounted
-from rivven.cluster.metadata.registry.subjects import NUMBER_MAX, Subjects
 from rivven.cluster.metadata.replica_history import Holders, TopicHolders
 from rivven.cluster.metadata.tenants.deletions import ShardsCleared
-from rivven.cluster.metadata.tenants.realms import RealmEvent
 from rivven.cluster.metadata.topic_settings import ALWAYS
 from rivven.cluster.metadata.topics import Placed, TopicDeleted
 
 PRODUCER_IDS_LEAP: Final = 1000 * RECOVERY_LEAP
 """The producer ids to skip, since the old cluster may have issued ids after its last snapshot."""
-
-SCHEMA_IDS_LEAP: Final = RECOVERY_LEAP
-"""The schema ids to skip. Restored records, and producers that still run, may use an id that the old cluster
-issued after its last snapshot, and would silently decode with another schema that got it.
-"""
 
 _OF_A_CLUSTER = NodeEvent | Placed | TopicHolders | MemberKeys | KeyOrder | OrderPart
 
@@ -81,7 +74,9 @@ def restored_events(
             yield event
         elif founder is not None:
             yield from _translate_event(event, image, founder, location, epoch_of)
-    yield from _skip_schema_ids(image, generation)
+    # Even after a clean stop the node may have run again without reaching the bucket. Each earlier restore
+    # of the same snapshot may have issued ids too.
+    yield from skip_schema_ids(image, losses=generation - image.of(Identifiers).generation)
 
 
 def topics_once_unencrypted(image: MetadataImage) -> dict[UUID, History]:
@@ -106,24 +101,6 @@ def _omit_topic(image: MetadataImage, topic_id: UUID) -> None:
     for event in [TopicDeleted(topic_id)] if internal else machine.decide(deletion, 0, 0).events:
         if not isinstance(event, FolderReleased):
             image.apply(event)
-
-
-def _skip_schema_ids(image: MetadataImage, generation: int) -> Iterator[ContextCounted | RealmEvent]:
-    """Yields the events that reserve the next ids of every registry, also of an empty one.
-
-    A clean stop is no exception, because the node may have run again without reaching the bucket.
-    """
-    # An earlier restore of the same snapshot may have issued ids too.
-    leap = SCHEMA_IDS_LEAP * (generation - image.of(Identifiers).generation)
-
-    def reserve_ids(registry: Subjects) -> Iterator[ContextCounted]:
-        for context, last in ({"": 0} | registry.last_ids).items():
-            yield ContextCounted(context, min(last + leap, NUMBER_MAX))
-
-    yield from reserve_ids(image.of(Subjects))
-    for namespace in image.realms.namespaces:
-        for event in reserve_ids(image.realms.images[namespace].of(Subjects)):
-            yield RealmEvent(namespace, event)
 
 
 def _translate_event(
