@@ -21,6 +21,7 @@ from uuid import UUID
 from msgspec import Struct
 
 from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.lost_schema_ids import SCHEMA_IDS_LEAP
 from rivven.cluster.metadata.mirrors.bridges import Bridge, Bridges
 from rivven.cluster.metadata.mirrors.inherited_rules import stores_copied_schemas
 from rivven.cluster.metadata.registry.subjects import Subjects
@@ -56,6 +57,9 @@ _NAMES_KEPT: Final = 200
 _SOURCE_CHARACTERS: Final = 200
 _LIKELY_IDS: Final = 1 << 20
 """Registries count from 1, or from 100,001. A far higher number is rather the beginning of binary data."""
+_LIKELY_LEAPS: Final = 10
+_LIKELY_AFTER_LEAP: Final = 120_000
+"""A source that was restored or recovered counts on from a little above a multiple of `SCHEMA_IDS_LEAP`."""
 
 _ID_HEADERS: Final = ("__key_schema_id", "__value_schema_id")
 _KEY, _VALUE, _HEADER = range(3)
@@ -132,12 +136,12 @@ class SeenNames:
                     found = read_schema_id(header, 0, size)
                     if isinstance(found, bytes):
                         self._keep(_HEADER, UUID(bytes=found), offset)
-                    elif 0 < found <= max(highest_id, _LIKELY_IDS):
+                    elif _is_likely_id(found, highest_id):
                         self._keep(_HEADER, found, offset)
             elif start >= 0 and end - start >= 5 and not body[start]:
                 number = int.from_bytes(body[start + 1 : start + 5])
                 is_long = end - start == 8 and number > 0xFFFF  # Such as a time in milliseconds.
-                if 0 < number <= max(highest_id, _LIKELY_IDS) and not is_long:
+                if _is_likely_id(number, highest_id) and not is_long:
                     self._keep(part, number, offset)
                 else:
                     self._surplus[part] -= 1
@@ -260,6 +264,12 @@ class SchemaSampler:
         if header.record_count > SAMPLED_RECORDS_MAX:
             own.skipped = True
         return header.record_count + len(body) // _BYTES_PER_COST + (_LEAST_COST // 10 if compressed else 0)
+
+
+def _is_likely_id(number: int, highest_id: int) -> bool:
+    leaps, rest = divmod(number, SCHEMA_IDS_LEAP)
+    follows_leap = 0 < leaps <= _LIKELY_LEAPS and 0 < rest <= _LIKELY_AFTER_LEAP
+    return follows_leap or 0 < number <= max(highest_id, _LIKELY_IDS)
 
 
 def _jump_ahead(partition: Partition, own: SeenNames) -> None:

@@ -115,6 +115,15 @@ def test_ids_are_found_before_keys_and_values_and_in_headers_until_their_records
     assert seen.names(2) == {3}
 
 
+def test_ids_of_a_restored_source_are_found_before_it_has_told_its_highest_id():
+    seen = seen_in(
+        (prefixed(1_100_002), prefixed(2_000_008)),
+        (None, None, [("__value_schema_id", b"\0" + (3_000_001).to_bytes(4))]),
+        (None, prefixed(2_500_000)),
+    )
+    assert seen.names(0) == {1_100_002, 2_000_008, 3_000_001}
+
+
 def test_times_and_random_bytes_are_not_taken_for_ids():
     chance = random.Random(1)
     noise = [(None, b"\0" + chance.randbytes(20)) for _ in range(50)]
