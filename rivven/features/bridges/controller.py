@@ -250,9 +250,10 @@ class BridgeFollower:
         bridge, found, assessor = self.bridge, self._found, self._parts.losses
         is_promoting = bridge.state in ("promoting", "closing")
         try:
+            # This comes first, or a failing source would make the coordinators here seem silent.
+            await assessor.complete_view(bridge, view, self._known, fresh=is_promoting)
             if not bridge.fetches:  # Otherwise the round has read them.
                 await view.survey.read_settings()
-            await assessor.complete_view(bridge, view, self._known, fresh=is_promoting)
         except RivvenError as error:
             view.failure = error.message
         self._learnt = assessor.learn(bridge, view, replace(found, known=self._known))

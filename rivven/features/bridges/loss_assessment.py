@@ -158,11 +158,13 @@ class LossAssessor:
             groups.update(findings.known.groups if findings.known else ())
         followed = survey.followed_topics(image)
         ends = {partition: end for partition, end in view.ends.items() if partition[0] in followed}
+        # A source that goes away during the look tells no ends, and the earlier ones are needed just then.
+        last_ends = _last_ends(findings.known) | ends
         self._nodes.known[bridge.name] = SourceKnowledge(
             bridge.bridge_id,
             self._clock.now_ms(),
             pack_losses(each for each in losses if each.cause not in _ONLY_IF_FORCED),
-            [(topic, index, end) for (topic, index), end in ends.items()],
+            [(topic, index, end) for (topic, index), end in last_ends.items() if topic in followed],
             sorted(groups),
         )
         return SourceState(losses, ends)
@@ -174,7 +176,7 @@ class LossAssessor:
         others name the groups that may have moved here since.
         """
         losses = _last_losses(bridge, known)
-        ends = {(topic, index): end for topic, index, end in known.ends} if known else {}
+        ends = _last_ends(known)
         for partition, (_, report) in reports.items():  # A leader's last fetch may be newer.
             if report.source_end > ends.get(partition, -1):
                 ends[partition] = report.source_end
@@ -184,6 +186,7 @@ class LossAssessor:
             when = "no running node has had an answer"
             if known is not None:
                 when = f"last answer at {format_timestamp(known.at_ms // 1000 * 1000)}"
+            losses = [each for each in losses if each.cause is not Cause.SOURCE_PARTLY_SILENT]
             losses += [Loss(Cause.SOURCE_SILENT, bridge.address, when), Loss(Cause.STALE_QUEUES)]
             losses += await self._find_local_group_losses(bridge, known, losses)
         return SourceState(losses, ends, answers)
@@ -229,6 +232,10 @@ class LossAssessor:
 
 def _last_losses(bridge: Bridge, known: SourceKnowledge | None) -> list[Loss]:
     return unpack_losses(known.losses if known else bridge.losses or ())
+
+
+def _last_ends(known: SourceKnowledge | None) -> dict[PartitionByName, int]:
+    return {(topic, index): end for topic, index, end in known.ends} if known else {}
 
 
 def _needs_full_answer(loss: Loss) -> bool:

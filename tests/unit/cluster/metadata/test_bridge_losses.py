@@ -1,9 +1,12 @@
 """Which records, topics, settings and groups are on the list of a fail-over's losses, and the lag."""
 
+from types import SimpleNamespace
 from uuid import uuid4
 
 import pytest
+from msgspec.structs import replace
 
+from rivven.clock import SystemClock
 from rivven.cluster.metadata.commands import AlterTopicConfigs, ConfigChange, CreateTopic
 from rivven.cluster.metadata.mirrors.bridges import (
     WHOLE_TOPIC,
@@ -13,6 +16,7 @@ from rivven.cluster.metadata.mirrors.bridges import (
     MoveBridge,
     StopMirror,
 )
+from rivven.features.bridges.loss_assessment import LossAssessor, SourceView
 from rivven.features.bridges.loss_rules import list_group_losses, list_topic_losses
 from rivven.features.bridges.losses import Cause, format_note
 from rivven.features.bridges.mirror_lag import (
@@ -23,7 +27,7 @@ from rivven.features.bridges.mirror_lag import (
 )
 from rivven.features.bridges.mirror_plan import SourceTopic
 from rivven.features.bridges.mirroring import MirrorReport
-from rivven.features.bridges.node_calls import LocalGroup
+from rivven.features.bridges.node_calls import BridgeFindings, LocalGroup
 from rivven.features.bridges.source_metadata import SourceGroups
 from tests.unit.cluster.metadata.bridging import ID, THEIRS, WEST, follow, run
 
@@ -143,3 +147,21 @@ def test_tenant_is_not_told_which_other_topics_its_group_reads_at_the_source():
     groups = SourceGroups({"g": {("orders", 0): (40, "")}}, selected={"g"}, elsewhere={"g": {"neighbours"}})
     note = format_note([*list_group_losses(groups, {"g": LocalGroup(False, [("orders", 0, 40, True)])}, {})])
     assert "g (in neighbours)" in note.for_operator and not note.for_tenant
+
+
+async def test_source_that_goes_away_during_a_look_leaves_its_last_known_ends(machine, mirrored):
+    image = machine.image
+    bridge = replace(image.of(Bridges).by_name["west"], groups=())
+    metadata = SimpleNamespace(image=image, topic_defaults=image.broker.topic_defaults({}))
+    survey = SimpleNamespace(
+        topics={"orders": ORDERS}, all_topics={"orders"}, followed_topics=lambda _: {"orders"}
+    )
+    known = {}
+    assessor = LossAssessor(metadata, SimpleNamespace(known=known), SystemClock())
+    assessor.learn(bridge, SourceView(survey, {("orders", 0): 15}), BridgeFindings())
+    cut_short = SourceView(survey, {}, failure="the connection was closed")
+    assert assessor.learn(bridge, cut_short, BridgeFindings(known=known["west"])).ends == {}
+
+    last = await assessor.recall(bridge, known["west"], {}, answers=False)
+    assert last.ends == {("orders", 0): 15}
+    assert [each.cause for each in last.losses if each.name == bridge.address] == [Cause.SOURCE_SILENT]
