@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final
 from uuid import UUID
@@ -34,6 +35,8 @@ from rivven_keys.provider import KeyContext, KeyProvider
 
 UPLOAD_SECONDS = 20.0
 """How long a rewrap or a move to another provider waits for the key store's backup."""
+ADMISSION_SECONDS = 15.0
+"""How long a key operation waits for a node that has just started and may not write to the bucket yet."""
 NAMED_MAX = 10
 """The most folders or topics that the description of a former key store lists."""
 
@@ -102,6 +105,8 @@ class StoreCopies:
         self.remote = remote
         self.upload: Callable[[], Awaitable[None]] | None = None
         self.review: Callable[[], Awaitable[Sequence[FormerKeyStore]]] | None = None
+        self.wait_for_admission: Callable[[], Awaitable[None]] | None = None
+        """Returns once a starting node knows whether it may write to the bucket. Raises RivvenError."""
         self.resealed: Callable[[UUID], ReencryptionProgress | None] = lambda _topic_id: None
         """Returns the re-encryption progress of a topic's objects in the bucket, or None."""
 
@@ -119,11 +124,19 @@ class StoreCopies:
             )
         await self.upload()
 
+    async def renew_once_admitted(self) -> None:
+        """Like `renew`, but a node that has just started first gets time to be admitted to the bucket."""
+        if self.wait_for_admission is not None:
+            with suppress(TimeoutError):  # Then `renew` says why the node may not write.
+                async with asyncio.timeout(ADMISSION_SECONDS):
+                    await self.wait_for_admission()
+        await self.renew()
+
     async def renewal_problem(self) -> str:
         """Like `renew`, but gives up after UPLOAD_SECONDS. Returns why the backup is behind, or nothing."""
         try:
             async with asyncio.timeout(UPLOAD_SECONDS):
-                await self.renew()
+                await self.renew_once_admitted()
         except RivvenError as error:
             return str(error)
         except TimeoutError:

@@ -240,7 +240,7 @@ class Shredder:
         """Destroy the old KEKs. Refused ones are tried again for as long as each round destroys another."""
         waiting = [kek.key_id for kek in erasure.old_keks if not kek.done]
         if waiting:  # Upload the key store first: its old backup needs these KEKs.
-            await self._copies.renew()
+            await self._copies.renew_once_admitted()
             await self._check_former_stores(erasure)
         while waiting:
             refused: dict[str, KeyRefused] = {}

@@ -133,6 +133,21 @@ async def test_kek_is_not_retirable_while_the_bucket_backup_needs_it(site):
         assert backup.versions[-1][LOGS].wrapped.key_id != old
 
 
+async def test_rewrap_and_shredding_wait_until_a_starting_node_may_write_to_the_bucket(site):
+    backup = Backup(site)
+
+    async def wait_for_admission():
+        backup.down = False
+
+    site.copies.wait_for_admission = wait_for_admission
+    async with site.process() as operations:
+        backup.down = True
+        assert (await operations.rewrap()).finished
+        backup.down = True
+        certificate = json.loads(await operations.shred("orders", "user:a", accept_plaintext=False))
+        assert certificate["state"] == "complete"
+
+
 async def test_kek_of_a_kept_former_key_store_is_neither_retirable_nor_destroyed(site, monkeypatch):
     monkeypatch.setattr(shredding, "RETRY_SECONDS_MIN", 0.001)
     Backup(site)

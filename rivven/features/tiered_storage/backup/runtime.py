@@ -61,6 +61,7 @@ def start_backup(s: Services, remote: RemoteStore, tiering: Tiering, secret: Agr
     )
     encryption.copies.upload = writer.renew
     encryption.copies.review = writer.review_former_stores
+    encryption.copies.wait_for_admission = writer.wait_for_admission
     tiering.flush_ms = round(settings.backup_interval * 1000)
     check = writer.check = RegularCheck(
         remote, s.metadata, tiering, writer, partial(_held_key, s), secret.get, settings.backup_interval

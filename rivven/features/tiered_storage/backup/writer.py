@@ -55,10 +55,11 @@ from rivven.keys.key_store_backup import FormerKeyStore, topics_in
 from rivven.machine.journal_frames import payload_of
 from rivven.remote.bucket import Altered, BucketError, Conflict, Missing
 from rivven.remote.manifest import topic_folder
-from rivven.remote.store import RemoteStore
+from rivven.remote.store import NotWritable, RemoteStore
 
 PERIOD_SECONDS_MAX: Final = 10.0
 """The longest time between two heartbeats, and between a change of the metadata and its upload."""
+ADMISSION_POLL_SECONDS: Final = 0.1
 CLEANING_SECONDS: Final = 600
 RENEWAL_SECONDS: Final = 3_600
 """The interval at which unchanged objects are uploaded again, in case they were deleted or altered."""
@@ -267,6 +268,18 @@ class BackupWriter:
             ):
                 progress = upload_progress(partition, remote, in_sync=True)
                 yield progress._replace(uploaded=max(progress.uploaded, remote.end_at_handover or 0))
+
+    async def wait_for_admission(self) -> None:
+        """Waits while a starting node's probe and fence are undecided. Raises BucketError if the bucket is
+        down or belongs to another cluster, because no wait would help then.
+        """
+        store = self._store
+        if store.writable or self._uploaded is not None:
+            return
+        with suppress(NotWritable):
+            await self._claim_bucket()
+        while not (store.writable or store.superseded):  # noqa: ASYNC110 - no event covers all conditions
+            await asyncio.sleep(ADMISSION_POLL_SECONDS)
 
     async def renew(self) -> None:
         """Returns once the bucket has the current key store. Raises RivvenError."""
