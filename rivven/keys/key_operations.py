@@ -258,10 +258,12 @@ class KeyOperations:
             )
         if not former:
             return made
+        needed = {kek for store in former for kek in store.keks}
         left = "; ".join(store.describe() for store in former)
+        if needed:
+            left += f". Meanwhile the backup still opens with {', '.join(sorted(needed))}"
         if any(store.is_kept for store in former):
             _log.warning("the rewrap is not finished: %s", left)
-        needed = {kek for store in former for kek in store.keks}
         return _unfinished(made, left, tuple(kek for kek in made.retirable if kek not in needed))
 
     async def move(self, *, dry_run: bool, claim: ClaimKeks | None = None) -> Sequence[Moved]:

@@ -72,10 +72,12 @@ class FormerKeyStore:
         return bool(self.folders or self.topic_ids or self.unreadable)
 
     def describe(self) -> str:
-        """Says why it is in the bucket, and what removes it."""
+        """Says why it is in the bucket, and what removes it. A tenant's audit trail may get this text, so it
+        names no KEK, whose id has its tenant's name.
+        """
         if self.unreadable:
             return f"the former key store {self.key} cannot be read: delete it, or put it back"
-        found = f"the former key store {self.key} still opens with {', '.join(sorted(self.keks))}"
+        found = f"the former key store {self.key} is still in the bucket"
         reasons = []
         if self.folders:
             reasons.append(

@@ -37,11 +37,11 @@ from rivven.keys.cluster.erasure_certificate import ClusterErasure
 from rivven.keys.cluster.erasure_plans import ErasurePlans, part_id, part_of
 from rivven.keys.cluster.kek_usage_reporting import KeyClaims
 from rivven.keys.key_operations import KeyOperations
-from rivven.keys.operations import KeyOperationRefused
+from rivven.keys.operations import KeyOperationRefused, KeysBusy
 from rivven.keys.shredding.certificate import COMPLETE
 from rivven.keys.shredding.files import ErasureFiles
 from rivven.keys.shredding.signing import ErasureSigning
-from rivven.keys.shredding.tenants import attribute_audit_event
+from rivven.keys.shredding.tenants import attribute_audit_event, realm_of_erasure
 from rivven.keys.topic_keys import TopicKeys
 
 _log = logging.getLogger("rivven.keys")
@@ -124,7 +124,7 @@ class OrderWorker:
                     rotation = str(error) if order.operation == "rotate" else rotation
                     if str(error) != self.problems.get(order.id):
                         _log.error("keys %s %s waits: %s", order.operation, order.name, error)
-                        self._audit_order(order, FAILURE, str(error))
+                        self._audit_order(order, FAILURE, _describe_for_audit(order, error))
             self.problems = problems
             try:
                 await self._archive()
@@ -238,3 +238,10 @@ class OrderWorker:
         details = {"operation": order.operation, "name": order.name, "order": order.id}
         event = AuditEvent("key_change", "carry-out", "keys", result, reason=reason, details=details)
         self._trail.event(attribute_audit_event(event, order.name))
+
+
+def _describe_for_audit(order: KeyOrder, error: Exception) -> str:
+    """A tenant reads the events of its orders, and the operation that holds one up may be another's."""
+    if isinstance(error, KeysBusy) and realm_of_erasure(order.name):
+        return "an earlier key operation has not finished"
+    return str(error)

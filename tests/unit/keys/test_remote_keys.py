@@ -161,8 +161,9 @@ async def test_kek_of_a_kept_former_key_store_is_neither_retirable_nor_destroyed
         site.copies.review = review
         waiting = await operations.rewrap()
         assert not waiting.finished and not waiting.retirable and "left-out/" in waiting.note
-        with pytest.raises(StorageFailed, match="has the only keys of left-out/,"):
+        with pytest.raises(StorageFailed, match="has the only keys of left-out/,") as stalled:
             await operations.shred("orders", "user:a", accept_plaintext=False)
+        assert old in waiting.note and old not in str(stalled.value), "a tenant may read why an erasure waits"
         assert "destroyed" not in states(site)
         former[0] = replace(former[0], folders=(f"{ORDERS}/",))  # The erased topic needs no keys.
         await until(lambda: operations.running is None, 120)
