@@ -5,6 +5,7 @@ import time
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 
+from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from tests.conformance.client import Client
 from tests.conformance.sharing import ACCEPT, Sharer, configure
 from tests.connect.postgres import Postgres
@@ -91,7 +92,9 @@ def moves_of(facts):
     }
 
 
-def test_restore_moves_groups_queues_and_transforms_back_to_where_the_backup_is_complete(node):
+def test_restore_moves_groups_queues_and_transforms_back_to_where_the_backup_is_complete(
+    node, seaweed, remote
+):
     acme = make_tenant(node, "acme")
     with admin_of(node) as admin, acme.admin() as own:
         for creator, topic in ((admin, "orders"), (admin, "invoices"), (own, "orders")):
@@ -110,6 +113,8 @@ def test_restore_moves_groups_queues_and_transforms_back_to_where_the_backup_is_
     bill(node, 4, 10)
     commit(node.connection(), "new", "orders", 10)
     commit(acme.connection(), "billing", "orders", 9)
+    for topic, index in (("orders", 0), (GROUP_TOPIC, 0), (GROUP_TOPIC, 1)):
+        wait_for_partition(node, lambda key: seaweed.read(remote["prefix"] + key), topic, index)
     node.stop()
     del hanging
     lose_data(node)
