@@ -9,7 +9,7 @@ import threading
 from contextlib import suppress
 
 from aiokafka import AIOKafkaProducer
-from confluent_kafka import Consumer, Producer
+from confluent_kafka import Consumer, KafkaError, Producer
 
 QUICK_RETRIES = {
     "retry.backoff.ms": 50,
@@ -143,11 +143,23 @@ class GroupMember(StockClient):
             heartbeat_interval_ms=500,
             fetch_error_backoff_ms=100,
         )
-        self._consumer = Consumer(settings | QUICK_RETRIES)
+        self._consumer, self._topic = Consumer(settings | QUICK_RETRIES), topic
         self._consumer.subscribe([topic])
 
     def run(self):
         while not self.closing.is_set():
             for message in self._consumer.consume(500, 0.1):
                 self.note(message.error(), message)
+                if _has_given_up_its_partitions(message.error()):
+                    self._consumer.unsubscribe()
+                    self._consumer.subscribe([self._topic])
         self._consumer.close()
+
+
+def _has_given_up_its_partitions(error):
+    """If the coordinator moves just after an assignment, librdkafka never asks for the offsets again.
+
+    That is its bug 5586. The manual's troubleshooting page has this workaround.
+    """
+    moved = (KafkaError.NOT_COORDINATOR, KafkaError.COORDINATOR_NOT_AVAILABLE)
+    return error is not None and error.code() in moved and "fetch committed offsets" in error.str()

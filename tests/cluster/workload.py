@@ -190,7 +190,11 @@ class Workload:
         self._note_acknowledgements(next(iter(copies.values())))
         check_copies(self.ledger, copies)  # The group would wait in vain for a lost record.
         places = {(index, offset) for index, end in enumerate(ends) for offset in range(end)}
-        self._until(lambda: places <= {record[:2] for record in self._consumed()}, "the consumer group")
+        try:
+            self._until(lambda: places <= {record[:2] for record in self._consumed()}, "the consumer group")
+        except AssertionError as error:
+            error.add_note(f"the members were told: {[member.errors for member in self.members]}")
+            raise
         for record in self._consumed():
             self.ledger.observe(*record)
         check_copies(self.ledger, copies)
