@@ -29,7 +29,7 @@ from tests.interop.disk import codecs_on_disk
 from tests.interop.groups import SIZES, settle
 from tests.interop.reference import Reference
 from tests.interop.samples import CODECS, Sample, samples
-from tests.interop.with_kafka_python import QUICK, produce
+from tests.interop.with_kafka_python import produce, refusal
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
 
@@ -223,14 +223,11 @@ def test_kafka_python_admin_describes_the_cluster_and_log_dirs(
 
 
 def test_kafka_python_with_a_wrong_password_is_refused(wrong_password: Connection) -> None:
-    with pytest.raises(KafkaError) as caught:
-        KafkaAdminClient(**(wrong_password.kafka_python() | QUICK))
-    assert "alice" not in str(caught.value)
+    assert "alice" not in refusal(wrong_password)
 
 
 def test_kafka_python_with_a_wrong_ca_fails_to_connect(wrong_ca: Connection) -> None:
-    with pytest.raises(KafkaError):
-        KafkaAdminClient(**(wrong_ca.kafka_python() | QUICK))
+    assert refusal(wrong_ca)
 
 
 def test_kafka_python_gets_an_authorization_error_for_a_denied_topic(

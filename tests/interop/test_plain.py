@@ -13,8 +13,6 @@ import pytest
 from aiokafka import AIOKafkaProducer
 from aiokafka.errors import KafkaError as AiokafkaError
 from confluent_kafka import KafkaError, Producer
-from kafka import KafkaAdminClient
-from kafka.errors import KafkaError as KafkaPythonError
 
 from rivven.testing.canary import leaks
 from tests.interop import with_aiokafka as aio
@@ -141,9 +139,7 @@ async def test_aiokafka_with_wrong_sasl_plain_credentials_is_refused(refused: Co
 
 @pytest.mark.nightly
 def test_kafka_python_with_wrong_sasl_plain_credentials_is_refused(refused: Connection) -> None:
-    with pytest.raises(KafkaPythonError) as caught:
-        KafkaAdminClient(**(refused.kafka_python() | pure.QUICK))
-    assert WRONG not in str(caught.value)
+    assert WRONG not in pure.refusal(refused)
 
 
 @pytest.mark.nightly
