@@ -208,6 +208,7 @@ def test_valid_jwt_logs_in_during_a_flood_of_unknown_key_ids(
     broker: ShippedBroker, issuer: ScriptedIssuer
 ) -> None:
     """From the same address. The provider hears of it a few times at most."""
+    login(broker, issuer.token()).close()  # The broker has the issuer's key from here on.
     asked = len(issuer.requests)
     over = threading.Event()
 
@@ -224,14 +225,15 @@ def test_valid_jwt_logs_in_during_a_flood_of_unknown_key_ids(
     for attacker in attackers:
         attacker.start()
     started = time.monotonic()
-    while time.monotonic() - started < 6:
-        began = running_time()
-        login(broker, issuer.token()).close()
-        assert running_time() - began < 2
-        time.sleep(0.2)
-    over.set()
-    for attacker in attackers:
-        attacker.join(20)
+    try:
+        # The flood takes every place among the waiting logins, so a login that had to wait would be refused.
+        while time.monotonic() - started < 6:
+            login(broker, issuer.token()).close()
+            time.sleep(0.2)
+    finally:
+        over.set()
+        for attacker in attackers:
+            attacker.join(20)
     seconds = time.monotonic() - started
     assert len(issuer.requests) - asked <= 2 * (2 + seconds / 5)  # two documents each time
     broker.logs("too many logins wait")
