@@ -13,7 +13,7 @@ from one that its outdated metadata does not know yet, and never drops the latte
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, ClassVar, Literal
 from uuid import UUID
 
@@ -30,6 +30,10 @@ from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
 from rivven.machine.command import Command
 
 REMOTE_KEYS_LEVEL = 6
+SAVED_KEKS_LEVEL = 11
+"""A controller that supports this level understands `RetireSavedKeks`. Older nodes can read its event, so the
+cluster need not be at this level.
+"""
 
 History = Literal["", "encrypted", "plain", "unknown"]
 """Whether a topic was stored encrypted or plain before the cluster's last restore from remote storage.
@@ -139,6 +143,16 @@ class FormerKeks(Struct, frozen=True):
     saved: tuple[SavedKek, ...] = ()
 
 
+class RetireSavedKeks(Command[None], frozen=True):
+    """Command: a node has replaced the KEKs for which these saved KEKs stood in. Reply: None.
+
+    That also ends the saved KEKs of the same key names for the nodes that have yet to join.
+    """
+
+    node: int
+    keks: tuple[str, ...]
+
+
 class HoldRemoteKey(Command[None], frozen=True):
     """Command: record that a member has stored a key that encrypts a topic in remote storage.
 
@@ -210,6 +224,7 @@ class RemoteKeys:
         AllowPlainObjects,
         RenewRemoteKey,
         PartitionResealed,
+        RetireSavedKeks,
     )
 
     def __init__(self) -> None:
@@ -220,6 +235,8 @@ class RemoteKeys:
         self.saved_keks: tuple[SavedKek, ...] = ()
 
     def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
+        if isinstance(command, RetireSavedKeks):
+            return self._decide_replacement(command, image.of(Nodes)), None
         topic, nodes = image.of(Topics).by_id.get(command.topic_id), image.of(Nodes)
         if topic is None:
             raise UnknownTopicOrPartition("there is no such topic")
@@ -253,7 +270,22 @@ class RemoteKeys:
 
     def decide_rotation(self, key_name: str) -> tuple[FormerKeks, ...]:
         """Returns the event that keeps a node which joins after a rotation from serving a saved keyring."""
-        left = tuple(each for each in self.saved_keks if each.successor or each.key_name != key_name)
+        return self._retire(lambda saved: saved.key_name == key_name and not saved.successor)
+
+    def decide_erasure(self, key_names: tuple[str, ...] | None) -> tuple[FormerKeks, ...]:
+        """Returns the event that ends the saved KEKs of an erasure's key names. None stands for all names."""
+        return self._retire(lambda saved: key_names is None or saved.key_name in key_names)
+
+    def _decide_replacement(self, command: RetireSavedKeks, nodes: Nodes) -> tuple[FormerKeks, ...]:
+        own = [each for each in self.saved_keks if each.node == command.node and each.kek in command.keks]
+        names = {each.key_name for each in own}
+        joined = {command.node, *(node_id for node_id, node in nodes.by_id.items() if node.member)}
+        return self._retire(
+            lambda saved: saved in own or (saved.key_name in names and saved.node not in joined)
+        )
+
+    def _retire(self, is_retired: Callable[[SavedKek], bool]) -> tuple[FormerKeks, ...]:
+        left = tuple(each for each in self.saved_keks if not is_retired(each))
         if left == self.saved_keks:
             return ()
         return (FormerKeks(self.former_keks, histories=self.histories, saved=left),)

@@ -250,7 +250,7 @@ class KeyOrders:
         if isinstance(order, TenantOrder):
             # Address all members ever: the holders of the tenant's deleted topics are no longer known.
             order = replace(order, members=tuple(self.keys))
-            return (*self._drop_finished(finished), order), order
+            return (*self._drop_finished(finished), order, *remote.decide_erasure(order.key_names)), order
         # What remains is the shredding of one topic. Its deletion is part of the same commit.
         assert order.topic_id is not None
         deleted, _ = image.of(Topics).decide(
@@ -267,7 +267,8 @@ class KeyOrders:
                 " states it in the certificate"
             )
         order = replace(order, members=holders.members, plain=holders.plain, key_names=holders.key_names)
-        return (*self._drop_finished(finished), order, *deleted), order
+        outdated = remote.decide_erasure(order.key_names)
+        return (*self._drop_finished(finished), order, *deleted, *outdated), order
 
     def _drop_finished(self, finished: list[KeyOrder]) -> Iterator[OrderDropped]:
         """Yields the events that remove finished key operations from the metadata.

@@ -9,6 +9,9 @@ Why it is safe
 --------------
 - A saved KEK stands in for one KEK of one node, its *successor*, and gets only keys that this KEK wraps. Once
   a rotation or a shredding has moved them to another KEK, the next upload has no envelope for them.
+- A replaced node has a first KEK again, so a retired saved KEK is removed from the metadata. A cluster's
+  order to rotate or erase does that for all nodes. Whatever else replaces a KEK, such as its age or a move,
+  shows in `Envelopes.retired`, which the node reports before it uploads its key store.
 - Earlier uploads stay open to the saved KEK, as do those from before the restore. Every saved KEK is
   therefore among the cluster's former KEKs, which the certificates of erasure name.
 - No KEK is uploaded, and no key of a local segment.
@@ -19,6 +22,7 @@ Why it is safe
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple
 from uuid import UUID
 
@@ -35,7 +39,15 @@ from rivven.keys.key_store_backup import keks_in, remote_keys_in, topics_in
 from rivven.keys.topic_keyring import TopicKey, decode_key
 from rivven_keys.keyring import is_first_kek, key_name_in
 from rivven_keys.keyring_file import KeyringFile
-from rivven_keys.provider import BuiltInProvider, KeyContext, KeyGone, KeyMismatch, KeyProvider, WrappedKey
+from rivven_keys.provider import (
+    BuiltInProvider,
+    KeyContext,
+    KeyGone,
+    KeyMismatch,
+    KeyProvider,
+    KeyRefused,
+    WrappedKey,
+)
 
 ENVELOPES_NAME: Final = "envelopes"
 """The entry of an uploaded key store that has the envelopes with remote keys, by key name."""
@@ -52,6 +64,8 @@ class Envelopes(NamedTuple):
     of_metadata_key: tuple[Envelope, ...] = ()
     files: Mapping[str, bytes] = {}
     """The entries to add to the key store."""
+    retired: tuple[str, ...] = ()
+    """The saved KEKs whose successors the node has replaced."""
 
 
 def make_saved_kek(keyring: KeyringFile, kek: str, node: int, key_name: str, cluster_id: str) -> SavedKek:
@@ -80,6 +94,7 @@ def seal_envelopes(
 
     has_moved = FORMER_KEKS_NAME in files
     in_force: set[str] = set()
+    replaced: set[str] = set()
     of_metadata_key: list[Envelope] = []
     of_topics: dict[str, list[Envelope]] = {}
     for saved in saved_keks:
@@ -89,15 +104,37 @@ def seal_envelopes(
             in_force.add(saved.kek)
             content = msgpack.encode(dict(_unwrap_remote_keys(covered, provider, cluster_id)))
             of_topics.setdefault(saved.key_name, []).append(_seal(saved, content, cluster_id))
+        current = _current_keks(provider, saved.key_name)
+        used = current | {each.wrapped.key_id for each in named}
         if not saved.key_name:
+            used.add(metadata_key.key_id)
             if _is_successor(metadata_key.key_id, saved, has_moved):
                 in_force.add(saved.kek)
                 secret = provider.unwrap(metadata_key, KeyContext(cluster_id).metadata())
                 of_metadata_key.append(_seal(saved, secret, cluster_id))
-        elif all(_is_successor(kek, saved, has_moved) for kek in history.get(saved.key_name, ())):
-            in_force.add(saved.kek)  # The key name's first topic may be yet to come.
+        elif _covers_next_topic(current.union(history.get(saved.key_name, ())), saved, has_moved):
+            in_force.add(saved.kek)
+        if saved.kek not in used and (has_moved or not all(map(is_first_kek, used))):
+            replaced.add(saved.kek)
     added = {ENVELOPES_NAME: msgpack.encode(of_topics)} if of_topics else {}
-    return Envelopes(tuple(sorted(in_force)), tuple(of_metadata_key), added)
+    return Envelopes(
+        tuple(sorted(in_force)), tuple(of_metadata_key), added, tuple(sorted(replaced - in_force))
+    )
+
+
+def _current_keks(provider: BuiltInProvider, key_name: str) -> set[str]:
+    """Returns the keyring's current KEK of a name, if it has one. A key service has no successors."""
+    if provider.name == KeyringFile.name:
+        with suppress(KeyGone, KeyRefused):
+            return {provider.current_id(key_name)}
+    return set()
+
+
+def _covers_next_topic(keks: set[str], saved: SavedKek, has_moved: bool) -> bool:
+    """`keks` are those that the node has had of this key name, whose first topic may be yet to come."""
+    if not keks:
+        return not (saved.successor or has_moved)
+    return all(_is_successor(kek, saved, has_moved) for kek in keks)
 
 
 def _is_successor(kek: str, saved: SavedKek, has_moved: bool) -> bool:

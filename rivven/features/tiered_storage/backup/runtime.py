@@ -9,7 +9,7 @@ from functools import partial
 from uuid import UUID
 
 from rivven.app.services import Services, Stage
-from rivven.cluster.metadata.bucket_key_holders import RemoteKeys
+from rivven.cluster.metadata.bucket_key_holders import RemoteKeys, SavedKek
 from rivven.features.tiered_storage.backup.envelopes import seal_envelopes
 from rivven.features.tiered_storage.backup.regular_check import RegularCheck
 from rivven.features.tiered_storage.backup.status_and_verify import RemoteInspection
@@ -39,13 +39,15 @@ def start_backup(s: Services, remote: RemoteStore, tiering: Tiering, secret: Agr
         encryption.metadata_key,
     )
     cluster_id, node_id = s.metadata.image.cluster_id, s.metadata.node_id
-    saved_keks = [each for each in s.metadata.image.of(RemoteKeys).saved_keks if each.node == node_id]
+
+    def saved_keks() -> list[SavedKek]:
+        return [each for each in s.metadata.image.of(RemoteKeys).saved_keks if each.node == node_id]
 
     def copy() -> StoreCopy:
         with disk_failures(str(bootstrap)):
             wrapped = bootstrap.read_bytes()
         files = export_store(PrivateOsFiles(), store.path)
-        envelopes = seal_envelopes(saved_keks, files, metadata_key.wrapped, encryption.provider, cluster_id)
+        envelopes = seal_envelopes(saved_keks(), files, metadata_key.wrapped, encryption.provider, cluster_id)
         return StoreCopy(files, wrapped, metadata_key.backup_key(), envelopes)
 
     writer = BackupWriter(
@@ -55,7 +57,7 @@ def start_backup(s: Services, remote: RemoteStore, tiering: Tiering, secret: Agr
         s.membership,
         secret,
         copy,
-        lambda: (store.changes, metadata_key.wrapped),
+        lambda: (store.changes, metadata_key.wrapped, saved_keks()),
         settings.backup_interval,
         skew_ms=s.clock.date_skew_ms,
     )

@@ -30,7 +30,11 @@ from rivven.cluster.metadata import records
 from rivven.cluster.metadata.audit_trail_hashes import AuditHeadKept
 from rivven.cluster.metadata.bucket_fencing_token import FenceAdvanced
 from rivven.cluster.metadata.bucket_folders import FolderReleased
-from rivven.cluster.metadata.bucket_key_holders import rotation_round_of_key
+from rivven.cluster.metadata.bucket_key_holders import (
+    SAVED_KEKS_LEVEL,
+    RetireSavedKeks,
+    rotation_round_of_key,
+)
 from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.replica_history import TopicHolders
@@ -320,7 +324,8 @@ class BackupWriter:
             return
         nodes = self._metadata.image.nodes
         member = nodes.require_node(self._metadata.node_id).member if nodes.by_id else 0
-        content = await asyncio.to_thread(self._sealed_store, fields, member, heads, secret)
+        content, retired = await asyncio.to_thread(self._sealed_store, fields, member, heads, secret)
+        await self._retire_saved_keks(retired)
         # A conditional write keeps an abandoned request from overwriting a later one.
         key = object_format.store_key(self._generation, member)
         found, etag = await self._read_label(key, StoreLabel)
@@ -329,6 +334,18 @@ class BackupWriter:
         self._store.check_writable()
         await self._store.put_if(key, content, etag)
         self._uploaded = version
+
+    async def _retire_saved_keks(self, keks: tuple[str, ...]) -> None:
+        """Tells the metadata before the upload shuts them out, so that no replacement serves them again.
+
+        An older controller would refuse that and stall the backup, so it is left to a later upload.
+        """
+        if not keks:
+            return
+        own = self._membership
+        controller = own and self._metadata.image.nodes.by_id.get(own.controller)
+        if not controller or controller.levels[1] >= SAVED_KEKS_LEVEL:
+            await self._metadata.submit(RetireSavedKeks(self._metadata.node_id, keks))
 
     def _check_no_key_is_lost(self, old: StoreLabel, new: StoreLabel) -> None:
         """Raises StorageFailed if an outdated key store would overwrite a remote key's only copy."""
@@ -350,7 +367,8 @@ class BackupWriter:
 
     def _sealed_store(
         self, fields: dict[str, Any], member: int, heads: dict[str, list[int]], secret: bytes
-    ) -> bytes:
+    ) -> tuple[bytes, tuple[str, ...]]:
+        """Returns the object to upload, and the saved KEKs that it retires. Blocks."""
         copy = self._copy()
         topics = [stored for stored in topics_in(copy.files).values() if stored.remote_ids]
         keks = {json.decode(copy.bootstrap)["kek"], *(stored.wrapped.key_id for stored in topics)}
@@ -366,7 +384,7 @@ class BackupWriter:
         )
         files = {**copy.files, **copy.envelopes.files}
         sealed = object_format.seal(label, copy.secret, msgpack.encode((secret, files)))
-        return sealed + object_format.hmac_of(sealed, secret)
+        return sealed + object_format.hmac_of(sealed, secret), copy.envelopes.retired
 
     async def _upload_metadata(self, secret: bytes, *, even_as_follower: bool) -> None:
         """Uploads a snapshot of the metadata to the backup. A node other than the controller does so only if

@@ -10,11 +10,13 @@ from cryptography.hazmat.primitives import hpke
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec.structs import replace
 
-from rivven.cluster.metadata.bucket_key_holders import FormerKeks, RemoteKeys, SavedKek
+from rivven.cluster.metadata.bucket_key_holders import FormerKeks, RemoteKeys, RetireSavedKeks, SavedKek
+from rivven.cluster.metadata.forwarding import pack, unpack
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.key_operations import GiveOrder, KeyOrder
+from rivven.cluster.metadata.key_operations import GiveOrder, KeyOrder, TenantOrder
 from rivven.features.tiered_storage.backup import envelopes
 from rivven.features.tiered_storage.backup.saved_keyrings import choose_saved_keks, name_successors
+from rivven.keys.former_keks import FORMER_KEKS_NAME
 from rivven.keys.key_file import PrivateOsFiles
 from rivven.keys.key_store import StoredTopic, open_key_store
 from rivven.keys.key_store_backup import export_store, restore_remote_keys, topics_in
@@ -103,15 +105,41 @@ def test_keys_under_a_rotated_kek_get_no_envelope(old, new, founder):
     new.rewrap()
     sealed = new.seal(saved)
     assert sealed.saved_keks == (old.keyring.current_id(""),)
+    assert sealed.retired == (old.keyring.current_id(TENANT),)
     assert envelopes.envelopes_in(sealed.files).keys() == {""}
     new.keyring.rotate("")
     new.rewrap()
-    assert new.seal(saved) == envelopes.Envelopes()
+    assert new.seal(saved) == envelopes.Envelopes(retired=tuple(sorted(each.kek for each in saved)))
+
+
+@pytest.mark.parametrize("founder", [1, 2])
+def test_saved_kek_of_a_name_without_topics_is_retired_by_a_new_kek(old, tmp_path, founder):
+    new = Node(tmp_path / "new", 1)
+    saved = name_successors(old.saved_keks(1), founder, new.keyring)
+    assert len(new.seal(saved).saved_keks) == 2
+    new.keyring.rotate(TENANT)
+    new.keyring.rotate(TENANT)
+    assert new.seal(saved).retired == (old.keyring.current_id(TENANT),)
+
+
+def test_move_to_another_keyring_retires_every_saved_kek(old, tmp_path):
+    moved = Node(tmp_path / "moved", 1)
+    moved.files[FORMER_KEKS_NAME] = b""
+    saved = old.saved_keks(1)
+    assert moved.seal(saved) == envelopes.Envelopes(retired=tuple(sorted(each.kek for each in saved)))
+
+
+def test_replacing_the_founder_retires_nothing(old, new, tmp_path):
+    saved = name_successors(old.saved_keks(1), 1, new.keyring)
+    assert Node(tmp_path / "replacement", 1).seal(saved) == envelopes.Envelopes()
 
 
 def test_node_that_has_its_saved_keyring_back_makes_no_envelope(old):
     assert name_successors(old.saved_keks(1), 1, old.keyring) == []
     assert old.seal(old.saved_keks(1)) == envelopes.Envelopes()
+    old.keyring.rotate("")
+    old.rewrap()
+    assert old.seal(old.saved_keks(1)) == envelopes.Envelopes(), "and retires none"
 
 
 def test_node_without_its_keyring_uploads_nothing_that_the_saved_one_cannot_open(old, new):
@@ -170,3 +198,31 @@ def test_rotation_in_a_cluster_ends_the_saved_keks_for_nodes_that_join_later():
     world.ask(GiveOrder(KeyOrder(uuid4().hex, "rotate")))
     assert world.image.of(RemoteKeys).saved_keks == kept
     assert world.image.of(RemoteKeys).former_keks == {"k1-old": ""}
+
+
+def restored_world():
+    """Nodes 1 to 3 have joined, and node 4 has not."""
+    world = World()
+    saved = (SavedKek(node, name, f"{name}:{node}", b"", b"") for node in (1, 2, 4) for name in ("", TENANT))
+    world.apply(FormerKeks({}, saved=tuple(saved)))
+    return world
+
+
+def saved_in(world):
+    return {(each.node, each.key_name) for each in world.image.of(RemoteKeys).saved_keks}
+
+
+def test_erasure_in_a_cluster_ends_the_saved_keks_of_its_key_names_on_every_node():
+    world = restored_world()
+    world.shred(world.topic(1), accept_plaintext=True)
+    assert saved_in(world) == {(1, TENANT), (2, TENANT), (4, TENANT)}
+    world = restored_world()
+    world.ask(GiveOrder(TenantOrder(uuid4().hex, "shred", "acme", key_names=(TENANT,))))
+    assert saved_in(world) == {(1, ""), (2, ""), (4, "")}
+
+
+def test_node_that_replaces_a_kek_ends_its_saved_kek_and_those_of_nodes_that_have_not_joined():
+    world = restored_world()
+    for _ in range(2):
+        world.ask(unpack(pack(RetireSavedKeks(2, (":2",)))), RemoteKeys)
+        assert saved_in(world) == {(1, ""), (1, TENANT), (2, TENANT), (4, TENANT)}
