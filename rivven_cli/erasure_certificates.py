@@ -43,6 +43,26 @@ def save_certificate(
         f"it waits for node {node}: see `rivven keys certificates`" for node in facts.get("waiting_for", ())
     ]
     lines += [f"it does not cover the former replica of node {node}" for node in facts.get("not_covered", ())]
+    more_lines, more_facts = describe_keks_left(certificate)
+    lines += more_lines
+    facts |= more_facts
+    for other_id in certificate.get("shredded_with", ()):
+        assert fetch is not None
+        other, file = fetch(other_id), target.with_name(f"{target.stem[:200]}.{other_id}.json")
+        write_certificate(file, other)
+        facts.setdefault("shredded_with", []).append({"certificate_id": other_id, "certificate": str(file)})
+        plain = ", with plaintext history" if other["plaintext_history"] else ""
+        lines.append(f"a deleted one is shredded too{plain}: {other['state']}; its certificate is {file}")
+    if topics := certificate.get("dead_letter_topics"):
+        facts["dead_letter_topics"] = topics
+        lines.append(f"these dead-letter topics may hold copies, and are not shredded: {', '.join(topics)}")
+    report_done(output, lines, facts)
+
+
+def describe_keks_left(certificate: dict[str, Any]) -> tuple[list[str], dict[str, Any]]:
+    """Returns the lines and facts about the KEKs that the operator must destroy to complete the erasure."""
+    lines = []
+    facts: dict[str, Any] = {}
     for former in certificate.get("former_keks", ()):
         facts.setdefault("former_keks", []).append(former)
         provider = f"any copy of {former['provider']}" if former["lost"] else former["provider"]
@@ -57,17 +77,7 @@ def save_certificate(
             "earlier uploads to the bucket still open with keys of former nodes: destroy"
             f" {', '.join(other_keks)} yourself, unless that is done"
         )
-    for other_id in certificate.get("shredded_with", ()):
-        assert fetch is not None
-        other, file = fetch(other_id), target.with_name(f"{target.stem[:200]}.{other_id}.json")
-        write_certificate(file, other)
-        facts.setdefault("shredded_with", []).append({"certificate_id": other_id, "certificate": str(file)})
-        plain = ", with plaintext history" if other["plaintext_history"] else ""
-        lines.append(f"a deleted one is shredded too{plain}: {other['state']}; its certificate is {file}")
-    if topics := certificate.get("dead_letter_topics"):
-        facts["dead_letter_topics"] = topics
-        lines.append(f"these dead-letter topics may hold copies, and are not shredded: {', '.join(topics)}")
-    report_done(output, lines, facts)
+    return lines, facts
 
 
 def write_certificate(file: Path, content: dict[str, Any]) -> None:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from enum import IntEnum
 
 import click
@@ -66,6 +68,17 @@ class CommandFailed(Exception):
 def print_error(line: str, level: str = "ERROR") -> None:
     """Prints to standard error, under systemd with the journal's priority."""
     click.echo(with_priority(line, level) if is_journal(sys.stderr) else line, err=True)
+
+
+@contextmanager
+def timeout_hint(hint: str) -> Iterator[None]:
+    """Replaces the hint of a timeout, for a call whose work outlasts the server's answer."""
+    try:
+        yield
+    except ClientFailed as failure:
+        if failure.kind is FailureKind.TIMEOUT:
+            failure.hint = hint
+        raise
 
 
 def from_client_failure(failure: ClientFailed) -> CommandFailed:

@@ -39,6 +39,7 @@ from rivven.keys.keks import Keks
 from rivven.keys.key_store_backup import UPLOAD_SECONDS, StoreCopies
 from rivven.keys.key_usage import KeyUses
 from rivven.keys.operations import (
+    BACKUP_IS_BEHIND,
     CertificateEntry,
     KeyOperationRefused,
     KeyringSealing,
@@ -237,8 +238,7 @@ class KeyOperations:
         retirable = tuple(kek.key_id for kek in found.keks if kek.retirable)
         # The key store's backup must not need a KEK that the operator is told to retire.
         if await self._copies.renewal_problem():
-            note = "The backup in the bucket still needs the older keys: rewrap again when it is up to date."
-            return Rewrapped(report.moved, report.unchanged, (), note, finished=False)
+            return Rewrapped(report.moved, report.unchanged, (), BACKUP_IS_BEHIND, finished=False)
         return Rewrapped(report.moved, report.unchanged, retirable)
 
     async def _rewrap_and_review(self) -> Rewrapped:

@@ -82,13 +82,12 @@ class FormerKeyStore:
         if self.folders:
             reasons.append(
                 f"has the only keys of {_abbreviate(self.folders)}, which belongs to no topic: delete that"
-                " from the bucket, after copying it elsewhere with the key store and its keyring if anybody"
-                " needs it"
+                " from the bucket, since no command can restore it from there any more"
             )
         if self.topic_ids:
             reasons.append(
                 f"has the only copy of a remote key of the topic with the id {_abbreviate(self.topic_ids)}:"
-                " run `rivven keys reencrypt` for that topic, or delete it"
+                " delete and purge that topic, or keep it by restoring the cluster with that store's keyring"
             )
         return f"{found}, and {'; it also '.join(reasons) or 'is deleted once the backup is up to date'}"
 

@@ -53,6 +53,10 @@ class Rotated:
     """In a cluster: a sentence that says which nodes have rotated."""
 
 
+BACKUP_IS_BEHIND = "The backup in the bucket still needs the older keys: rewrap again when it is up to date."
+"""The note of a rewrap whose upload has failed. Do not reword it: a node of 0.6.0 says that only so."""
+
+
 @dataclass(frozen=True, slots=True)
 class Rewrapped:
     """How many keys were rewrapped, and which KEKs are no longer needed."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import click
 
+from rivven_cli.exits import timeout_hint
 from rivven_cli.name_value_pairs import parse_name_values
 from rivven_cli.output import (
     confirm,
@@ -130,5 +131,6 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
         )
         return
     confirm(f"Delete namespace {name} with all its topics?", yes)
-    rest.delete_namespace(session.admin_with_timeout(END_SECONDS), *parts)
+    with timeout_hint("a deletion that has begun goes on by itself once nothing holds it up"):
+        rest.delete_namespace(session.admin_with_timeout(END_SECONDS), *parts)
     report_done(output, f"namespace {name} deleted", {"name": name})

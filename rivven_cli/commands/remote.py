@@ -266,6 +266,11 @@ def restore(
             "the old key stores stay in the bucket until you delete the folders of those topics; until then"
             " the old keyrings open the backup, and `keys rewrap` and `keys shred` may not finish"
         )
+    if without and not rehearse:
+        warn(
+            "if anybody may need a left-out topic, copy the whole prefix before this node's first start, and"
+            " keep the saved keyrings: afterwards only that copy can restore it"
+        )
     if unknown := found["unknown"]:
         warn(f"{len(unknown)} objects or folders belong to no topic, such as {unknown[0]}; they are kept")
     if until:

@@ -13,7 +13,12 @@ import click
 
 from rivven.text import visible
 from rivven_cli.data_directory import data_dir_option, load_config_and_data_dir
-from rivven_cli.erasure_certificates import require_unused_path, save_certificate, write_certificate
+from rivven_cli.erasure_certificates import (
+    describe_keks_left,
+    require_unused_path,
+    save_certificate,
+    write_certificate,
+)
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.keys.move import move
 from rivven_cli.keys.passphrase import passphrase
@@ -209,7 +214,9 @@ def rewrap(session: CliSession, output: str) -> int:
     if made["warning"]:
         lines.append(made["warning"])
     report_done(output, lines, made)
-    return Exit.OK if made.get("finished", True) else Exit.UNFINISHED  # 0.6.0 does not say.
+    # 0.6.0 says so only in its warning.
+    finished = made.get("finished", "still needs the older keys" not in (made["warning"] or ""))
+    return Exit.OK if finished else Exit.UNFINISHED
 
 
 keys.add_command(move)
@@ -334,8 +341,11 @@ def certificate(session: CliSession, id_: str, file: Path, output: str) -> None:
     """Write an erasure certificate to FILE."""
     if file.exists():
         raise CommandFailed(f"{file} exists already", "name another file", Exit.EXISTS)
-    write_certificate(file, rest.get_erasure_certificate(session.admin, id_))
-    report_done(output, f"certificate {id_} written to {file}", {"id": id_, "certificate": str(file)})
+    content = rest.get_erasure_certificate(session.admin, id_)
+    write_certificate(file, content)
+    lines, facts = describe_keks_left(content)
+    facts = {"id": id_, "certificate": str(file), **facts}
+    report_done(output, [f"certificate {id_} written to {file}", *lines], facts)
 
 
 @keys.command("verify-certificate")

@@ -17,7 +17,7 @@ from rivven_cli.commands.namespace import (
     quota_option,
     remove_quota_option,
 )
-from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.exits import CommandFailed, Exit, timeout_hint
 from rivven_cli.output import (
     confirm,
     dry_run_option,
@@ -372,7 +372,11 @@ def erase(session: CliSession, name: str, file: Path | None, yes: bool, dry_run:
         )
         return
     confirm(f"Erase tenant {name}? Nobody can bring its records back, not even from a backup.", yes)
-    certificate = rest.erase_tenant(session.admin_with_timeout(END_SECONDS), name)
+    with timeout_hint(
+        "an erasure that has begun goes on by itself once nothing holds it up; then"
+        " `rivven keys certificates` lists its certificate"
+    ):
+        certificate = rest.erase_tenant(session.admin_with_timeout(END_SECONDS), name)
     save_certificate(output, certificate, target, f"tenant {name} is erased", {"tenant": name})
 
 
@@ -394,7 +398,8 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
         )
         return
     confirm(f"Delete tenant {name} with all its topics and users?", yes)
-    rest.delete_tenant(session.admin_with_timeout(END_SECONDS), name)
+    with timeout_hint("a deletion that has begun goes on by itself once nothing holds it up"):
+        rest.delete_tenant(session.admin_with_timeout(END_SECONDS), name)
     report_done(output, f"tenant {name} deleted", {"name": name})
 
 

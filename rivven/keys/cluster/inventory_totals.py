@@ -1,11 +1,11 @@
-"""Merges the nodes' key inventories and re-encryption progress into totals for the cluster.
+"""Merges the nodes' key inventories, rewraps and re-encryption progress into totals for the cluster.
 
 If a node did not answer, the `problem` of each topic that it hosts says so.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from uuid import UUID
 
@@ -13,7 +13,7 @@ from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.nodes import node_of
 from rivven.cluster.metadata.replica_history import Holders
 from rivven.keys.inventory import NOTHING, KeyInventory, Stored, TopicKeyUse
-from rivven.keys.operations import RewriteProgress
+from rivven.keys.operations import BACKUP_IS_BEHIND, Rewrapped, RewriteProgress
 
 
 def total_inventory(answers: Mapping[int, KeyInventory], image: MetadataImage) -> KeyInventory:
@@ -92,3 +92,14 @@ def _replica_nodes(topic_id: UUID, image: MetadataImage) -> set[int]:
 
 def _absent_node_problems(hosts: set[int], answered: Collection[int]) -> list[str]:
     return [f"node {node} is away or has no keys" for node in sorted(hosts.difference(answered))]
+
+
+def total_rewrap(parts: Sequence[Rewrapped], note: str) -> Rewrapped:
+    """Adds up the nodes' results of a rewrap. `note` follows their own notes."""
+    return Rewrapped(
+        rewrapped=sum(each.rewrapped for each in parts),
+        unchanged=sum(each.unchanged for each in parts),
+        retirable=tuple(kek for each in parts for kek in each.retirable),
+        note=" ".join(dict.fromkeys([*(each.note for each in parts if each.note), note])),
+        finished=all(each.finished and each.note != BACKUP_IS_BEHIND for each in parts),
+    )

@@ -29,7 +29,7 @@ from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, Unanswere
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError, StorageFailed
 from rivven.keys.cluster.erasure_certificate import ClusterErasure
-from rivven.keys.cluster.inventory_totals import total_inventory, total_progress
+from rivven.keys.cluster.inventory_totals import total_inventory, total_progress, total_rewrap
 from rivven.keys.cluster.kek_usage_reporting import KeyClaims, claims_of
 from rivven.keys.cluster.key_operation_runner import OrderWorker
 from rivven.keys.inventory import KeyInventory
@@ -175,13 +175,7 @@ class ClusterKeys:
 
     async def rewrap(self) -> Rewrapped:
         found, note = await self._submit_order(KeyOrder(self._new_id(), "rewrap"), Rewrapped)
-        retirable = tuple(kek for each in found for kek in each.retirable)
-        note = " ".join(dict.fromkeys([*(each.note for each in found if each.note), note]))
-        rewrapped, unchanged = sum(each.rewrapped for each in found), sum(each.unchanged for each in found)
-        finished = all(each.finished for each in found)
-        return await self._local.review_former_stores(
-            Rewrapped(rewrapped, unchanged, retirable, note, finished)
-        )
+        return await self._local.review_former_stores(total_rewrap(found, note))
 
     async def take_over_passphrase(self, *, remove: bool) -> Sequence[KeyringSealing]:
         """It is no order, because a node that is away could not start to carry it out."""

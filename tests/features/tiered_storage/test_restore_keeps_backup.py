@@ -141,6 +141,7 @@ def test_rewrap_and_shredding_do_not_finish_while_a_left_out_topic_keeps_the_old
         assert "--keyring FILE" in said and "keys init" not in said
         done = restore(node, "--force", "--keyring", saved, "--without", "left-out")
         assert done.returncode == 0 and "the old key stores stay" in done.stderr, done.stderr
+        assert "copy the whole prefix before this node's first start" in done.stderr
         node.start()
         wait_for_backup(node)
         keys, api = KeysCommand(node), api_of(node)

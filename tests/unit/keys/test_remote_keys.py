@@ -13,6 +13,7 @@ from rivven.cluster.metadata.key_operations import KeyOrder
 from rivven.config.storage import RemoteConfig
 from rivven.errors import StorageFailed
 from rivven.keys.cluster.erasure_certificate import ClusterErasure
+from rivven.keys.cluster.inventory_totals import total_rewrap
 from rivven.keys.key_store_backup import (
     FormerKeyStore,
     StoreCopies,
@@ -22,7 +23,7 @@ from rivven.keys.key_store_backup import (
     topics_in,
 )
 from rivven.keys.keyring_file import KeyringFile
-from rivven.keys.operations import PlaintextHistory
+from rivven.keys.operations import PlaintextHistory, Rewrapped
 from rivven.keys.shredding import steps as shredding
 from rivven.keys.shredding.certificate import certificate_of
 from rivven.keys.shredding.record import Erasure, OldKek
@@ -146,6 +147,17 @@ async def test_rewrap_and_shredding_wait_until_a_starting_node_may_write_to_the_
         backup.down = True
         certificate = json.loads(await operations.shred("orders", "user:a", accept_plaintext=False))
         assert certificate["state"] == "complete"
+
+
+@pytest.mark.parametrize(
+    ("note", "finished"),
+    [
+        ("", True),
+        ("The backup in the bucket still needs the older keys: rewrap again when it is up to date.", False),
+    ],
+)
+def test_cluster_rewrap_is_unfinished_if_an_older_node_only_warns_of_its_upload(note, finished):
+    assert total_rewrap([Rewrapped(1, 0, ()), Rewrapped(1, 0, (), note)], "Done.").finished is finished
 
 
 async def test_kek_of_a_kept_former_key_store_is_neither_retirable_nor_destroyed(site, monkeypatch):
