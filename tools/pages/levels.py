@@ -223,6 +223,11 @@ FEATURES: Final = (
         "denials of Create [bind a bridge's new mirrors](authorization.md#permissions-on-the-cluster)",
         "the bridge ignores them, until you set its topics again at this level",
     ),
+    Feature(
+        "SAVED_KEKS_LEVEL",
+        "every controller records that a [saved keyring](bucket.md#saved-keyrings) is retired",
+        "a controller of 0.6.0 or earlier does not",
+    ),
 )
 
 HEAD: Final = """\
