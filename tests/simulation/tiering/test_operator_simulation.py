@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 
 import pytest
 
@@ -93,6 +94,12 @@ WITHOUT_A_RULE = {
 def test_bucket_operator_simulation_detects_each_disabled_safety_rule(monkeypatch, rule):
     *switch, complaint = WITHOUT_A_RULE[rule]
     monkeypatch.setattr(*switch)
-    with pytest.raises(AssertionError, match=complaint):
-        for seed in range(80):
+    others = []
+    for seed in range(80):
+        try:
             Operator(4 * (seed // 2) + seed % 2).run()  # Single nodes are enough, and are quicker.
+        except AssertionError as error:
+            if re.search(complaint, str(error)):
+                return
+            others.append(str(error))  # In this history, another check has met the harm first.
+    pytest.fail(f"no history ends in {complaint!r}; the other complaints are {others}")
