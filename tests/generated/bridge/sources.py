@@ -14,7 +14,7 @@ from confluent_kafka.admin import (
     UserScramCredentialUpsertion,
 )
 
-from tests.features.bridges.sites import Site
+from tests.features.bridges.sites import SECONDS, Site
 from tests.shipped.apache_kafka import ACCOUNT
 from tests.shipped.connection import Account, Connection
 from tests.shipped.registry import user_with
@@ -89,6 +89,12 @@ class KafkaSource(Source):
         rules = [("topic", "*", "read"), ("topic", "*", "describe_configs"), ("group", "*", "describe")]
         self.admin_call("create_acls", [AclBinding(*self._rule(*rule, "allow")) for rule in rules])
         return self.served.connection(account=self.user)
+
+    def committed(self, group):
+        """Kafka may still be loading the group. A consumer waits for that, but an admin client fails."""
+        with closing(Consumer(self.settings(group_id=group))) as consumer:
+            consumer.committed([TopicPartition("any", 0)], SECONDS)
+        return super().committed(group)
 
     def restart(self):
         self._kafka.kill(1)
