@@ -43,7 +43,8 @@ def test_tenant_manages_its_acls_and_sessions_through_any_of_three_nodes(tmp_pat
         changed = acme.rivven(
             "acl", "add", "--principal=user:bob", "--resource=topic:x", "--action=produce", "--deny"
         )
-        assert (changed.returncode, changed.stderr) == (0, "")
+        warning = "rivven: warning: the ACL matches nothing: user:bob is not known\n"
+        assert (changed.returncode, changed.stderr) == (0, warning)
         with admin_of(cluster[2], acme.account()) as admin:
             assert len(admin.remove_rules(principal="User:bob")) >= 1
             cluster.until(lambda: not admin.rules())
