@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import math
 import os
 import subprocess
 import sys
@@ -74,7 +75,9 @@ async def connect(s, user):
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("count", [100, 1000])
-async def test_idle_tenants_load_no_authorization_state_and_use_little_memory(tmp_path, count):
+async def test_idle_tenants_load_no_authorization_state_and_use_little_memory(tmp_path, monkeypatch, count):
+    # A broker that grows this much freezes the heap. Then it is never collected, and its threads never end.
+    monkeypatch.setattr("rivven.app.process_tuning.OBJECTS_TO_SETTLE", math.inf)
     async with running(tmp_path) as s:
         await create(s, "first")
         tracemalloc.start()
