@@ -31,6 +31,11 @@ KINDS = "data transactions groups rights issuer sharing tokens subject transform
 """The kinds of things that a party makes, in their order."""
 
 
+def _without_lag_in_internal_topics(group):
+    """The console sums a group's lag over its topics, so the sum grows with an internal one among them."""
+    return group if set(group["topics"]).isdisjoint(kafka.INTERNAL_TOPICS) else group | {"lag": None}
+
+
 class Party:
     """`realm` is a namespace, or empty for the root. `note` is the text of its records and commits."""
 
@@ -241,6 +246,8 @@ class Party:
 
     def steady(self, answer, api):
         """An answer without the sizes of internal topics. The root sees that tenants make them grow."""
+        if not self.realm and api == f"GET {routes.CONSOLE}/groups" and "items" in answer:
+            return answer | {"items": [_without_lag_in_internal_topics(group) for group in answer["items"]]}
         if api not in (_OF_TOPICS if self.realm else _SIZES):
             return answer
         if isinstance(answer, list):
