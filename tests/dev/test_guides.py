@@ -230,14 +230,23 @@ def test_troubleshooting_page_commands_run_as_written(stranger):
 def test_connection_errors_match_those_quoted_on_the_troubleshooting_page(stranger):
     good = stranger.profile
     without_login = {name: value for name, value in good.items() if not name.startswith("sasl.")}
+    not_offered = {  # The development server also offers PLAIN.
+        "sasl.mechanism": "OAUTHBEARER",
+        "enable.sasl.oauthbearer.unsecure.jwt": "true",
+        "sasl.oauthbearer.config": "principal=alice",
+    }
     mistakes = [
         good | {"bootstrap.servers": f"127.0.0.1:{free_port()}"},
+        without_login | not_offered,
         {"bootstrap.servers": good["bootstrap.servers"]},
         {name: value for name, value in good.items() if name != "ssl.ca.location"},
         without_login | {"security.protocol": "SSL"},
         good | {"sasl.password": "wrong"},
     ]
-    for text, settings in zip(quoted("A client cannot connect"), mistakes, strict=True):
+    texts = quoted("A client cannot connect")
+    for of_several_nodes in ("advertise the same address", "different clusters"):  # No client causes these.
+        texts.remove(of_several_nodes)
+    for text, settings in zip(texts, mistakes, strict=True):
         file = stranger.saves("wrong.properties", "".join(f"{name}={settings[name]}\n" for name in settings))
         done = stranger.tries(f"rivven --command-config {file} --timeout 5 topic list")
         assert done.returncode and text in done.stderr + stranger.broker.printed(), done.stderr
