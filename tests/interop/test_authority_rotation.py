@@ -90,8 +90,10 @@ def company(tmp_path: Path) -> Iterator[Company]:
         yield made
 
 
-def loads_of(company: Company, authority: Authority, directory: Path) -> dict[str, Load]:
-    """Every client, producing with certificates of this authority."""
+def loads_of(
+    company: Company, authority: Authority, directory: Path, request: pytest.FixtureRequest
+) -> dict[str, Load]:
+    """Every client, producing with certificates of this authority until the test's end at the latest."""
     at = {item: company.connection(item, authority) for item in (*STEADY, "java")}
     found: dict[str, Load] = {
         "confluent": Confluent(at["confluent"], "confluent"),
@@ -102,6 +104,7 @@ def loads_of(company: Company, authority: Authority, directory: Path) -> dict[st
         properties = directory / f"java-{id(authority)}.properties"
         found["java"] = Java(at["java"], "java", java, properties, JAVA_RECORDS)
     for load in found.values():
+        request.addfinalizer(load.end)
         load.start()
     time.sleep(1)  # librdkafka connects to the bootstrap address and to the broker
     return found
@@ -115,11 +118,13 @@ def nobody_failed(loads: dict[str, Load]) -> dict[str, int]:
     return {name: load.acknowledged for name, load in loads.items()}
 
 
-def test_ca_rotation_disconnects_no_client_that_switched_in_time(company: Company, tmp_path: Path) -> None:
+def test_ca_rotation_disconnects_no_client_that_switched_in_time(
+    company: Company, tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
     reference = Reference(company.broker.connection("sasl_ssl").with_ca(company.both))
     for name in (*STEADY, "java"):
         reference.allow_prefix(NAME, reference.create_topic(name))
-    early = loads_of(company, company.old, tmp_path)
+    early = loads_of(company, company.old, tmp_path, request)
     before = company.accepted()
     newcomer = company.connection("java", company.new)
     assert is_refused(newcomer)
@@ -132,7 +137,7 @@ def test_ca_rotation_disconnects_no_client_that_switched_in_time(company: Compan
     while served_by(company.port("sasl_ssl")) != leaf.der or served_by(company.port("java")) != leaf.der:
         assert time.monotonic() < deadline, company.broker.tail()
     assert company.accepted() == before, "nobody had to connect again"
-    late = loads_of(company, company.new, tmp_path)
+    late = loads_of(company, company.new, tmp_path, request)
     forgotten = Client(company.connection("java", company.old))
     assert forgotten.metadata().brokers
     acknowledged = nobody_failed(early)
