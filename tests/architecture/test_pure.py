@@ -17,6 +17,7 @@ PURE = (
     "rivven_client.consumer.offset_ledger",
     "rivven_client.payloads.fields",
     "rivven_client.payloads.format",
+    "rivven_shared.effects",
     "rivven_shared.erasure_caveats",
     "rivven_shared.errors",
     "rivven_shared.token_text",
