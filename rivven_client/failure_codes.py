@@ -23,6 +23,7 @@ class FailureCode(StrEnum):
     NO_BUCKET = "NO_BUCKET"
     NETWORK_NOT_ALLOWED = "NETWORK_NOT_ALLOWED"
     WRONG_NODE = "WRONG_NODE"
+    PRECONDITION_FAILED = "PRECONDITION_FAILED"
 
     # These narrow down an error code of Kafka's protocol.
     TOO_FEW_BROKERS = "TOO_FEW_BROKERS"

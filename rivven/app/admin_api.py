@@ -302,6 +302,7 @@ class Administration:
     @cached_property
     def _authentication_and_dispatch(self) -> tuple[RequestAuthentication, AdminDispatch]:
         from rivven.http.admin.authentication import RequestAuthentication
+        from rivven.http.admin.conditional_requests import ConditionalRequests
         from rivven.http.admin.dispatch import AdminDispatch
         from rivven.http.admin.quorum_check import Isolation
 
@@ -316,6 +317,7 @@ class Administration:
             s.realms,
             login(bearer=self._features.tenants.invitation_login()),
             lambda: s.sessions.drawn_id(),
+            ConditionalRequests(s.metadata).run_handler,
         )
         return authentication, dispatch
 

@@ -36,6 +36,7 @@ from rivven.cluster.metadata.commands import InitialiseCluster, ReserveProducerI
 from rivven.cluster.metadata.key_operations import GiveOrder
 from rivven.cluster.metadata.nodes import LEVELS, EnrolNode, Node
 from rivven.cluster.metadata.placement import AlterSynced, ElectLongestLogs, ReplaceNode
+from rivven.cluster.metadata.preconditions import Conditional
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tokens import RecordTokenUses
 from rivven.cluster.peer_interfaces import Call, Peer
@@ -454,6 +455,8 @@ class Cluster:
 
     def _audit_forwarded(self, peer: Peer, command: Any, reply: Any) -> None:
         """Audit a forwarded command, so that a record exists even if the forwarding node omits its own."""
+        if isinstance(command, Conditional):
+            command = command.command
         if isinstance(command, _ROUTINE):
             return
         about = command.order if isinstance(command, GiveOrder) else command

@@ -68,6 +68,33 @@ A route that "has a dry run" is also served with `/dry-run` before its path, as 
 `DELETE /dry-run/v1/tenants/acme`. The broker then changes nothing, and answers with 204 or with the refusal.
 Other routes, and older nodes, answer with 404.
 
+## Conditional requests
+
+A program that reads a resource and writes it back can undo what somebody else has changed in between. To
+prevent that, send the `ETag` of the read as `If-Match` with the change. If the resource has changed since,
+the answer is 412 with the code `PRECONDITION_FAILED`, and nothing is changed. Read it again, and repeat.
+
+Roles, quotas, the data rules, tenants, namespaces, identity providers, bridges and transforms have ETags.
+The table of routes marks each route that "gives ETags" or "takes If-Match".
+
+| header of a change | the change is made only if |
+|---|---|
+| `If-Match: "TAG"` | the resource still has this ETag, or one of a list of them |
+| `If-Match: *` | the resource exists |
+| `If-None-Match: *` | the resource does not exist |
+
+- The GET of one resource has the header `ETag`. A list has `etags` beside its `items`, by each item's `name`,
+  `key` or `issuer`. The response to a change has no ETag.
+- An ETag covers the stored settings, and is the same on every node. It does not cover usage, state, lag or a
+  role's members, so it is of no use to a cache, and a GET ignores both headers.
+- Built-in roles, those of the roles file, and a tenant's roles as a namespace sees them have no ETag.
+- Send the ETag with its double quotes. If a proxy has put `W/` before it, take that off.
+- Any other change refuses both headers with 400. Those of topics and users set only what they name.
+- In a cluster, the controller compares in one step with the change. Of two changes from the same state, only
+  one is made, whichever nodes they reach. Below [cluster level](cluster-levels.md) 11, the receiving node
+  compares instead. It misses a change that is made at the same moment, and says so in `Rivven-Warning`.
+  Nodes of 0.6.0 and earlier give no ETag, and ignore both headers.
+
 ## Error codes
 
 Programs should check a problem's `code`. Its `detail` is for people, and may be reworded in any release.
@@ -83,6 +110,7 @@ Nodes of 0.5.0 and earlier send no `code`.
 | `NO_BUCKET` | 404 | the node has no `storage.remote` | |
 | `NETWORK_NOT_ALLOWED` | 403 | the client of a proxy is outside the allowed networks | |
 | `WRONG_NODE` | 421 | the header `Rivven-Node` names another node | |
+| `PRECONDITION_FAILED` | 412 | `If-Match` or `If-None-Match` [does not hold](#conditional-requests) | |
 
 Any other problem has a general code: the same as its `error`, such as `TOPIC_ALREADY_EXISTS`, or else its
 status, such as `HTTP_403`. A later release may give such a problem a code of its own, and keeps its `status`
@@ -123,6 +151,12 @@ All others answer them with 403.
 |---|---|---|---|
 """
 
+_REMARKS = {
+    "x-rivven-dry-run": "has a dry run",
+    "x-rivven-etag": "gives ETags",
+    "x-rivven-if-match": "takes If-Match",
+}
+
 
 def admin_page(document: Mapping[str, Any]) -> str:
     """The page for an OpenAPI document of the Admin API."""
@@ -139,5 +173,6 @@ def _rows(paths: Mapping[str, Mapping[str, Mapping[str, Any]]]) -> Iterator[str]
                 needs += " (tenants too)"
             if "x-rivven-operator" in operation:
                 needs += f"; the operator: {operation['x-rivven-operator']}"
-            what = operation["summary"] + (" (has a dry run)" if "x-rivven-dry-run" in operation else "")
+            remarks = [remark for key, remark in _REMARKS.items() if key in operation]
+            what = operation["summary"] + (f" ({', '.join(remarks)})" if remarks else "")
             yield f"| `{method.upper()} {path}` | {what} | {needs} | {shown} |"

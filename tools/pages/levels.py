@@ -224,6 +224,11 @@ FEATURES: Final = (
         "the bridge ignores them, until you set its topics again at this level",
     ),
     Feature(
+        "PRECONDITIONS_LEVEL",
+        "the controller compares [`If-Match`](admin-api.md#conditional-requests) in one step with the change",
+        "the receiving node compares, and misses a change that is made at the same moment",
+    ),
+    Feature(
         "SAVED_KEKS_LEVEL",
         "every controller records that a [saved keyring](bucket.md#saved-keyrings) is retired",
         "a controller of 0.6.0 or earlier does not",

@@ -19,6 +19,7 @@ from rivven.cluster.metadata.image import FAMILIES, MetadataImage
 from rivven.cluster.metadata.mirrors.bridges import Bridges, ForMirror
 from rivven.cluster.metadata.mirrors.inherited_rules_cleanup import ended_inheritances
 from rivven.cluster.metadata.ownership.cleanup import dropped_labels
+from rivven.cluster.metadata.preconditions import Conditional
 from rivven.cluster.metadata.tenants.encryption_key_rules import with_tenant_key
 from rivven.cluster.metadata.tenants.topics import check_stored_names
 from rivven.cluster.metadata.topic_names import ANY_NAME, TopicNameRule
@@ -40,6 +41,9 @@ class MetadataMachine:
         if isinstance(command, Wake):
             return Outcome()
         assert ticket is not None
+        if isinstance(command, Conditional):
+            command.precondition.require(self.image)
+            command = command.command
         # A bridge wraps its commands in `ForMirror`. `Bridges.with_follow_up_events` needs that wrapper.
         asked = command
         if isinstance(asked, ForMirror):

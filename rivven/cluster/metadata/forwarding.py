@@ -22,6 +22,7 @@ from rivven.cluster.metadata.commands import CreatePartitions, CreateTopic, Dele
 from rivven.cluster.metadata.image import FAMILIES, MetadataImage
 from rivven.cluster.metadata.nodes import UpgradeCluster
 from rivven.cluster.metadata.placement import ElectLeaders, ElectUncleanly, Reassign
+from rivven.cluster.metadata.preconditions import Conditional
 from rivven.cluster.metadata.tenants.realms import NESTED
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import ErrorCode, RivvenError
@@ -77,7 +78,7 @@ def _types_in_hint(hint: Any) -> Iterator[type]:
 
 @cache
 def known_types() -> dict[str, type]:
-    roots: list[type] = [Topic]
+    roots: list[type] = [Topic, Conditional]
     for family in (*FAMILIES, *NESTED):
         roots += [*family.commands, *(codec.event for codec in family.codecs)]
     kinds = {kind for root in roots for kind in _types_in_hint(root)}

@@ -24,6 +24,7 @@ from rivven.cluster.metadata.commands import (
 from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.preconditions import with_precondition
 from rivven.cluster.metadata.revocations import Revoke
 from rivven.cluster.metadata.tenants.realms import InRealm
 from rivven.cluster.metadata.tokens import IssueToken
@@ -168,7 +169,8 @@ class MetadataService:
         nothing.
         """
         await self.submit(InitialiseCluster(self.image.cluster_id))  # This brings the node up to date.
-        [(_, reply)] = self._runner.committed.decide(command, 0, now_ms).replies
+        asked = with_precondition(command, self.image)
+        [(_, reply)] = self._runner.committed.decide(asked, 0, now_ms).replies
         return cast(Reply, reply)
 
     async def submit_all(self, commands: Sequence[Command[Reply]]) -> list[Reply | BaseException]:
@@ -181,7 +183,7 @@ class MetadataService:
             refused: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
             refused.set_exception(DiskFull())
             return refused
-        return self._runner.submit(self._with_expiry(command))
+        return self._runner.submit(with_precondition(self._with_expiry(command), self.image))
 
     def _with_expiry(self, command: Any) -> Any:
         """Adds this node's `expiry_ms` to a command that also drops expired tokens or revocations for good.

@@ -17,6 +17,7 @@ from msgspec import structs
 from rivven.api.audit_events import change_event
 from rivven.api.offsets import LATEST
 from rivven.audit.events import FAILURE
+from rivven.cluster.metadata.preconditions import require_precondition
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.token_records import Token
 from rivven.cluster.metadata.tokens import LIFETIME_MAX_MS, RenewToken, Tokens
@@ -164,6 +165,7 @@ class TransformService:
                 " followed by up to 63 characters of A-Z a-z 0-9 _ -",
             )
         self._services.metadata.image.nodes.require_level(WASM_LEVEL, "transforms")
+        require_precondition(self._services.metadata.image)  # A later refusal would leave a token behind.
         await self._feature.modules.catch_up()
         module = rights.metadata.image.of(WasmModules).usable(asked["module"] or name, asked["version"] or 0)
         asked |= {"module": module.name, "version": module.version, "outputs": tuple(asked["outputs"])}

@@ -170,6 +170,8 @@ class Router:
     async def _perform(self, row: AnyRoute, call: AdminRequest, request: Request, body: bytes) -> Response:
         given = validate_request(row, request.scope["query_string"], body)
         call.query, call.body = given.get("query"), given.get("body", call.body)
+        call.if_match = _joined_header(request, "if-match")
+        call.if_none_match = _joined_header(request, "if-none-match")
         result = await self._dispatch.perform(row, call)
         if result is None or (call.dry_run and not row.dry_run_answers):
             answer = Response(status_code=row.status)
@@ -180,9 +182,17 @@ class Router:
             assert isinstance(row.response, type)
             answer = Response(answer_json(row.response, result), row.status, media_type="application/json")
         answer.headers["x-request-id"] = call.request_id
+        if call.etag is not None:
+            answer.headers["etag"] = call.etag
         if call.warning:
             answer.headers["rivven-warning"] = call.warning
         return answer
+
+
+def _joined_header(request: Request, name: str) -> str | None:
+    """Returns a header that holds a list, which may be spread over several lines. None if it is absent."""
+    values = request.headers.getlist(name)
+    return ", ".join(values) if values else None
 
 
 def _match_path(pattern: list[str], segments: list[str]) -> dict[str, str] | None:

@@ -8,7 +8,7 @@ The gate (`api.authorization_gate`) authorises and audits requests.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from itertools import count
 from typing import Any
 
@@ -49,6 +49,13 @@ CLIENT_ID_LENGTH_MAX = 128
 
 _log = logging.getLogger("rivven.http")
 
+RunHandler = Callable[[AnyRoute, AdminRequest], Awaitable[BaseModel | Raw | None]]
+"""Runs a route's handler for an authorised request. `conditional_requests` adds its preconditions here."""
+
+
+def _run_plainly(route: AnyRoute, call: AdminRequest) -> Awaitable[BaseModel | Raw | None]:
+    return route.handler(call)
+
 
 class AdminDispatch:
     """Passes Admin API requests through the gate, and limits each caller's running requests."""
@@ -62,7 +69,9 @@ class AdminDispatch:
         realms: LiveRealms | None = None,
         invitations: RequestAuthentication | None = None,
         drawn_id: Callable[[], str] = str,
+        run_handler: RunHandler = _run_plainly,
     ) -> None:
+        self._run_handler = run_handler
         self._drawn_id = drawn_id
         self.isolation = isolation or Isolation()
         self._authentication = authentication
@@ -136,7 +145,7 @@ class AdminDispatch:
         self._turns.begin(who)
         rule = route.operator if route.operator and call.chosen and not who.realm else route.permission
         try:
-            answer = await self._gate.perform(_RouteRequest(route, call, rule))
+            answer = await self._gate.perform(_RouteRequest(route, call, rule, self._run_handler))
         finally:
             self._running.add(who, -1)
         if isinstance(answer, Problem):
@@ -165,7 +174,14 @@ class _RouteRequest(GatedRequest[BaseModel | Raw | Problem | None]):
 
     log = _log
 
-    def __init__(self, route: AnyRoute, call: AdminRequest, rule: Permission | Open | Self_ | Filter) -> None:
+    def __init__(
+        self,
+        route: AnyRoute,
+        call: AdminRequest,
+        rule: Permission | Open | Self_ | Filter,
+        run_handler: RunHandler = _run_plainly,
+    ) -> None:
+        self._run_handler = run_handler
         self.rules = (rule,)
         self.access = call.access
         self._route = route
@@ -191,7 +207,7 @@ class _RouteRequest(GatedRequest[BaseModel | Raw | Problem | None]):
 
     async def handle(self) -> Any:
         try:
-            return await self._route.handler(self._call)
+            return await self._run_handler(self._route, self._call)
         except Problem as problem:
             return problem
 

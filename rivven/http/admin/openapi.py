@@ -13,6 +13,7 @@ from typing import Annotated, Any
 from fastapi import Body, FastAPI, Path, Query
 
 from rivven.api.permissions import Open
+from rivven.http.admin.conditional_requests import RESOURCES, OneResource
 from rivven.http.admin.oauth import FORM, FORM_SCHEMA
 from rivven.http.admin.problem_details import MEDIA_TYPE, ProblemDocument
 from rivven.http.admin.quorum_check import UNHEARD_FIELD, UNHEARD_HEADER
@@ -33,6 +34,11 @@ _SCHEMES = {
     "certificate": {"type": "mutualTLS"},
 }
 _UNHEARD = "The nodes that have not heard of this revocation. It is left out if there are none."
+_ETAG = "Stands for the resource's present settings. Send it as If-Match with a change."
+_PRECONDITIONS = {
+    "If-Match": "The ETag that was read. If the resource has changed since, nothing is changed.",
+    "If-None-Match": "With *, nothing is changed if the resource exists.",
+}
 
 
 def document_text(rows: Sequence[AnyRoute], version: str) -> bytes:
@@ -98,6 +104,24 @@ def _add_unheard_field(schemas: dict[str, Any], routes: Sequence[AnyRoute]) -> N
                 schemas[name]["properties"][UNHEARD_FIELD] = nodes
 
 
+def _describe_preconditions(operation: dict[str, Any], route: AnyRoute) -> None:
+    resource = RESOURCES.get((route.method, route.path))
+    if resource is None:
+        return
+    text = {"type": "string"}
+    if route.method == "GET":
+        operation["x-rivven-etag"] = True
+        if isinstance(resource, OneResource):
+            operation["responses"]["200"]["headers"] = {"ETag": {"description": _ETAG, "schema": text}}
+        return
+    operation["x-rivven-if-match"] = True
+    operation.setdefault("parameters", []).extend(
+        {"name": name, "in": "header", "required": False, "description": meaning, "schema": text}
+        for name, meaning in _PRECONDITIONS.items()
+    )
+    operation["responses"]["412"] = _ERRORS["default"] | {"description": "A precondition does not hold"}
+
+
 def _complete_document(document: dict[str, Any], routes: Sequence[AnyRoute]) -> None:
     schemas = document.setdefault("components", {}).setdefault("schemas", {})
     schema = ProblemDocument.model_json_schema(ref_template="#/components/schemas/{model}")
@@ -123,6 +147,7 @@ def _complete_document(document: dict[str, Any], routes: Sequence[AnyRoute]) -> 
             operation["responses"]["default"] = {"description": "An error of OAuth (RFC 6749 5.2)"}
         if route.method in UNSAFE:
             operation["x-rivven-audited"] = route.audited
+        _describe_preconditions(operation, route)
         if route.has_dry_run:
             operation["x-rivven-dry-run"] = True
         if isinstance(route.response, Media):

@@ -42,6 +42,11 @@ class Listing(BaseModel, Generic[Item]):
     next: str | None = Field(
         default=None, description="Send it as `after` for the next page; null at the end."
     )
+    etags: dict[str, str] = Field(
+        default={},
+        description="Each item's ETag, by its name, key or issuer. Left out if no item has one.",
+        exclude_if=lambda value: not value,
+    )
 
 
 def page(

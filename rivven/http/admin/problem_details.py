@@ -43,6 +43,7 @@ class ProblemCode(StrEnum):
     NO_BUCKET = "NO_BUCKET"
     NETWORK_NOT_ALLOWED = "NETWORK_NOT_ALLOWED"
     WRONG_NODE = "WRONG_NODE"
+    PRECONDITION_FAILED = "PRECONDITION_FAILED"
 
 
 class FieldProblem(BaseModel):

@@ -131,6 +131,10 @@ class AdminRequest(Generic[_Body_co, _Query_co]):
     """Maps the caller's topic, group and transactional names to stored ones; None without tenants."""
     dry_run: bool = False
     """Whether this is a dry run, in which the handler checks all that it can and changes nothing."""
+    if_match: str | None = None
+    """The header of this name. `conditional_requests` evaluates it and the next one, and sets `etag`."""
+    if_none_match: str | None = None
+    etag: str | None = None
 
     @property
     def prefix(self) -> str:

@@ -166,7 +166,7 @@ def _formatted(value, words):
 _CHANCE = re.compile(
     r".*_(at|until|for)_ms|created_ms|signature|time(stamp)?(_ms)?|instance|cluster_id|producer_id|session"
     r"|at_ms|token|kafka_password|password|access_token|felix_token|expires_in|kid|x|key_id|pem|rate"
-    r"|statement|(name_)?digest|(requested|starts|finished)_ms"
+    r"|statement|(name_)?digest|(requested|starts|finished)_ms|etags"
     r"|seconds_behind|causes"  # A cause of lag appears once it has lasted for some seconds.
 )
 
