@@ -30,13 +30,14 @@ from rivven_cli.applying.resources import (
     ResourceKey,
     unknown_name_message,
 )
-from rivven_cli.applying.retention_changes import settings_that_lose_records
-from rivven_cli.output import warn
+from rivven_cli.effects import warn_of_effects
+from rivven_cli.topic_effects import find_alteration_effects, find_deletion_effects
 from rivven_client.admin import dry_runs, rest, topics
 from rivven_client.admin.own_rights import is_allowed
 from rivven_client.admin.quorum import current_admin
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, NotAllowed
+from rivven_shared.effects.retention import describe_creation
 
 _THROTTLE = ".replication.throttled."
 _GONE = {
@@ -170,15 +171,14 @@ class TopicHandler(Handler):
                 raise ValueError(f"there is no namespace {realm}")
         if realm and not site.tenant:
             self._check_login(realm)
+        if change.before is None:
+            warn_of_effects(describe_creation(self.shown(change.key), change.after.get("config", {})))
         if change.wanted is None:
             change.needs, change.note = "topics", "with its records"
-            dry_runs.delete_topic(site.connection(realm), name)
+            dry_runs.check_topic_deletion(site.connection(realm), name)
+            warn_of_effects(find_deletion_effects(site.connection(realm), [name], counted=True))
         elif change.before is not None:
             self._change(change, change.before, dry_run=True)
-            if shorter := settings_that_lose_records(
-                site, change.key, change.before["config"], change.after["config"]
-            ):
-                warn(f"warning: {self.shown(change.key)} may lose records because of {', '.join(shorter)}")
         elif realm in self._namespaces:
             self._create(change, realm, dry_run=True)
         # The namespace does not exist yet, so validate in the caller's own, under an unused topic name.
@@ -243,9 +243,12 @@ class TopicHandler(Handler):
                 dict(new["config"].items() - before["config"].items()),
                 before["config"].keys(),
             )
-            (dry_runs if dry_run else topics).alter_topic(
-                connection, name, settings, list(removed - new["config"].keys())
-            )
+            unset = list(removed - new["config"].keys())
+            topics.alter_topic(connection, name, settings, unset, validate_only=dry_run)
+            if dry_run:
+                warn_of_effects(
+                    find_alteration_effects(connection, name, settings, unset, self.shown(change.key))
+                )
         if "partitions" in new:
             (dry_runs if dry_run else topics).add_partitions(connection, name, new["partitions"])
 

@@ -10,6 +10,7 @@ from typing import Any
 
 import click
 
+from rivven_cli.effects import change_each, confirm_effects, warn_of_effects, will_ask
 from rivven_cli.exits import CommandFailed, from_client_failure
 from rivven_cli.name_value_pairs import parse_name_values
 from rivven_cli.output import (
@@ -31,12 +32,8 @@ from rivven_cli.unit_options import Instant, convert_setting_units, print_parsed
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import ProfileError
+from rivven_shared.effects.retention import describe_creation
 
-READERS_SECONDS = 5.0
-"""How long `rivven topic delete` looks for consumer groups that read the topic.
-
-A coordinator that is down must not hold up the deletion.
-"""
 _OF_ONE_TOPIC = (FailureKind.EXISTS, FailureKind.INVALID, FailureKind.DENIED)
 
 _to_option = click.option(
@@ -103,6 +100,7 @@ def create(
                 copies=replication_factor,
             )
             made.append({"topic": each, "created": not validate_only})
+            warn_of_effects(describe_creation(each, config))
         except ClientFailed as failure:
             failures.append(failure)
             if failure.kind not in _OF_ONE_TOPIC:
@@ -188,9 +186,6 @@ def describe(session: CliSession, name: str, all_settings: bool, output: str) ->
 
 def _local_start_offsets(session: CliSession, name: str) -> dict[int, int]:
     """Returns each partition's local log start offset from the Admin API, or `{}` if that is unavailable."""
-    from rivven_client.failures import ClientFailed
-    from rivven_client.profile import ProfileError
-
     try:
         found = rest.topic_tiers(session.admin, name)
     except (ClientFailed, ProfileError) as failure:
@@ -223,6 +218,7 @@ def _count_or_auto(context: click.Context, option: click.Parameter, text: str | 
     metavar="N",
     help="Replicas of each partition, in a cluster. With auto, an internal topic follows the voters again.",
 )
+@yes_option
 @dry_run_option
 @output_option
 @pass_session
@@ -232,10 +228,16 @@ def alter(
     settings: tuple[str, ...],
     removed: tuple[str, ...],
     replicas: int | str | None,
+    yes: bool,
     dry_run: bool,
     output: str,
 ) -> None:
-    """Change a topic's settings or its replication factor. Other settings are unchanged."""
+    """Change a topic's settings or its replication factor. Other settings are unchanged.
+
+    It warns if the topic would keep fewer records. On a terminal, it then asks before any are lost.
+    """
+    from rivven_cli.topic_effects import find_alteration_effects
+    from rivven_client.admin import dry_runs
     from rivven_client.admin.topics import alter_topic
 
     changes = convert_setting_units(parse_name_values(settings, "--set"))
@@ -248,17 +250,22 @@ def alter(
         raise click.UsageError("Nothing to change: give --set, --unset or --replication-factor.")
     if removed:
         _warn_of_unknown_settings(session, name, removed)
+    effects = find_alteration_effects(session.connection, name, changes, removed)
     if dry_run:
-        from rivven_client.admin import dry_runs
-
         with _suggesting_settings(session, name):
             tried = dry_runs.alter_topic(session.connection, name, changes, removed)
-        rows = [asdict(change) for change in tried]
-        show_rows(output, rows, ("setting", "before", "after"))
+        warn_of_effects(effects)
+        show_rows(output, [asdict(change) for change in tried], ("setting", "before", "after"))
         return
     with _suggesting_settings(session, name):
+        if effects:  # Nobody is warned of a change that is then refused.
+            alter_topic(session.connection, name, changes, removed, validate_only=True)
+        confirm_effects(effects, f"Change {name}?", yes)
         alter_topic(session.connection, name, changes, removed)
-    report_done(output, f"topic {name} changed", {"topic": name, "set": changes, "unset": list(removed)})
+    facts: dict[str, Any] = {"topic": name, "set": changes, "unset": list(removed)}
+    if effects:
+        facts["effects"] = [asdict(effect) for effect in effects]
+    report_done(output, f"topic {name} changed", facts)
 
 
 def _warn_of_unknown_settings(session: CliSession, name: str, removed: tuple[str, ...]) -> None:
@@ -312,32 +319,42 @@ def _alter_replicas(session: CliSession, name: str, replicas: int | str, dry_run
 @output_option
 @pass_session
 def delete(session: CliSession, names: tuple[str, ...], yes: bool, dry_run: bool, output: str) -> None:
-    """Delete topics with all their records. It warns of groups that are reading them."""
+    """Delete topics with all their records. It warns of their readers and exports.
+
+    It checks all the topics first, and deletes none if one would be refused.
+    """
     from rivven_cli import topic_restore
+    from rivven_cli.topic_effects import find_deletion_effects
+    from rivven_client.admin import dry_runs
     from rivven_client.admin.topics import delete_topic
 
-    _warn_of_readers(session, names)
+    names = tuple(dict.fromkeys(names))
     if dry_run:
-        from rivven_client.admin import dry_runs
-
         found = {name: dry_runs.delete_topic(session.connection, name) for name in names}
+        warn_of_effects(find_deletion_effects(session.connection, names, counted=False))
         rows = [
-            {"topic": name, "partitions": setting[0], "records": setting[1]}
-            for name, setting in found.items()
+            {"topic": name, "partitions": counts[0], "records": counts[1]} for name, counts in found.items()
         ]
         show_rows(output, rows, ("topic", "partitions", "records"))
         return
+    if will_ask(yes) or len(names) > 1:
+        for name in names:
+            dry_runs.check_topic_deletion(session.connection, name)
+    with suppress(ProfileError):  # A missing --yes is reported first.
+        warn_of_effects(find_deletion_effects(session.connection, names, counted=will_ask(yes)))
     confirm(f"Delete {', '.join(names)} with all records?", yes)
     earlier = topic_restore.soft_deleted_topics(session, names)
-    for name in names:
-        delete_topic(session.connection, name)
-    restorable = (
-        []
-        if earlier is None
-        else [row for row in topic_restore.soft_deleted_topics(session, names) or () if row not in earlier]
-    )
-    facts = {"deleted": list(names), **({"kept": restorable} if restorable else {})}
-    report_done(output, [f"deleted {', '.join(names)}", *map(topic_restore.how_to_undo, restorable)], facts)
+
+    def report(deleted: list[str]) -> None:
+        now = None if earlier is None else topic_restore.soft_deleted_topics(session, tuple(deleted))
+        restorable = [row for row in now or () if row not in (earlier or ())]
+        facts = {"deleted": deleted, **({"kept": restorable} if restorable else {})}
+        report_done(
+            output, [f"deleted {', '.join(deleted)}", *map(topic_restore.how_to_undo, restorable)], facts
+        )
+
+    change_each(names, lambda name: delete_topic(session.connection, name), report)
+    report(list(names))
 
 
 @topic.command("restore")
@@ -382,22 +399,6 @@ def purge(
     report_done(output, f"purged {name}", {"topic": name, "ids": purge_topic(session.admin, name, topic_id)})
 
 
-def _warn_of_readers(session: CliSession, names: tuple[str, ...]) -> None:
-    from rivven_client.admin.groups import reading_groups, share_and_streams_groups
-    from rivven_client.connection import request_deadline
-
-    try:
-        with request_deadline(READERS_SECONDS):
-            groups = reading_groups(session.connection)
-    except (ClientFailed, ProfileError):
-        return  # The deletion itself reports connection errors.
-    with suppress(ClientFailed, ProfileError), request_deadline(READERS_SECONDS):
-        groups |= {each.group: read for each, read in share_and_streams_groups(session.connection).items()}
-    for group, read in groups.items():
-        if affected := [name for name in names if name in read]:
-            warn(f"warning: the group {group} is reading {', '.join(affected)}")
-
-
 @topic.command("trim")
 @click.argument("name", shell_complete=topics)
 @click.option("--offset", type=click.IntRange(0), metavar="N", help="Delete the records before this offset.")
@@ -432,6 +433,7 @@ def trim(
     output: str,
 ) -> None:
     """Delete the oldest records of a topic, and show the first offset of each partition before and after."""
+    from rivven_cli.topic_effects import find_trim_effects
     from rivven_client.admin import delete_records, dry_runs
 
     if sum((offset is not None, before is not None, everything)) != 1:
@@ -441,10 +443,11 @@ def trim(
     plan = delete_records.plan_trim(session.connection, name, partitions, offset, before)
     if before is not None and all(each.after == each.before for each in plan):
         warn(f"the range is empty: {name} begins with no record before that time")
-    if dry_run:
+    if dry_run or will_ask(yes):
         dry_runs.trim_topic(session.connection, name)
         _require_delete_on_the_topic(session, name)
-    else:
+    warn_of_effects(find_trim_effects(session.connection, name, plan))
+    if not dry_run:
         confirm(f"Delete up to {sum(each.after - each.before for each in plan)} records of {name}?", yes)
         delete_records.trim(session.connection, name, plan)
     show_rows(output, [asdict(each) for each in plan], ("partition", "before", "after"))

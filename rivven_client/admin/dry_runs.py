@@ -6,15 +6,18 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from rivven_client.admin import topics
 from rivven_client.admin.coordinators import describe_groups
 from rivven_client.admin.groups import describe_group
 from rivven_client.admin.own_rights import visible_settings
 from rivven_client.admin.quorum import current_admin, send_admin_write, timeout_options
 from rivven_client.admin.security import allowed_on_cluster
+from rivven_client.admin.topic_facts import check_deletion_on_broker, fetch_topic_facts
 from rivven_client.admin.topics import describe_partitions, topic_settings
 from rivven_client.arguments import checked
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
+from rivven_shared.effects.topics import find_trim_refusal
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,21 +34,8 @@ def alter_topic(
     connection: Connection, name: str, settings: Mapping[str, str], removed: Sequence[str]
 ) -> list[SettingChange]:
     """Validates a change of a topic's settings, and returns each setting's old and new value."""
-    from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
-
+    topics.alter_topic(connection, name, settings, removed, validate_only=True)
     wanted: dict[str, str | None] = {**settings, **dict.fromkeys(removed)}
-    entries = [
-        ConfigEntry(
-            key,
-            value,
-            incremental_operation=AlterConfigOpType.DELETE if value is None else AlterConfigOpType.SET,
-        )
-        for key, value in wanted.items()
-    ]
-    resource = ConfigResource(ConfigResource.Type.TOPIC, name, incremental_configs=entries)
-    send_admin_write(
-        connection, lambda admin: admin.incremental_alter_configs([resource], validate_only=True), name
-    )
     current = topic_settings(connection, name)[1]
     return [SettingChange(key, current.get(key), value) for key, value in wanted.items()]
 
@@ -64,36 +54,58 @@ def add_partitions(connection: Connection, name: str, total: int) -> int:
 
 
 def delete_topic(connection: Connection, name: str) -> tuple[int, int]:
-    """Validates a deletion, and returns the partition and record counts. Does not check for readers."""
-    found = _check_topic_deletable(connection, name)
-    if visible_settings(connection, name).get("deletion.protection") == "always":
-        raise ClientFailed(
-            f"{name}: the topic cannot be deleted while its deletion.protection is always: change that "
-            "setting first",
-            FailureKind.INVALID,
-        )
-    return found
+    """Validates a deletion, and returns the partition and record counts."""
+    check_topic_deletion(connection, name)
+    partitions = describe_partitions(connection, name)
+    return len(partitions), sum(max(0, part.latest - part.earliest) for part in partitions)
 
 
-def _check_topic_deletable(connection: Connection, name: str) -> tuple[int, int]:
+def check_topic_deletion(connection: Connection, name: str) -> None:
+    """Raises ClientFailed if a deletion would be refused. Only the Admin API knows all the reasons."""
+    from confluent_kafka.admin import AclOperation
+
+    try:
+        described = _describe_topic_with_rights(connection, name)
+    except ClientFailed as failure:
+        # Delete on the cluster also deletes a topic that the user may not describe.
+        if failure.kind is not FailureKind.DENIED or AclOperation.DELETE not in allowed_on_cluster(
+            connection
+        ):
+            raise
+    else:
+        _require_delete(described, name)
+        if described.is_internal:
+            raise ClientFailed(f"{name}: internal topics cannot be deleted", FailureKind.INVALID)
+        if visible_settings(connection, name).get("deletion.protection") == "always":
+            raise ClientFailed(
+                f"{name}: the topic cannot be deleted while its deletion.protection is always: change that "
+                "setting first",
+                FailureKind.INVALID,
+            )
+    check_deletion_on_broker(connection, name)
+
+
+def _describe_topic_with_rights(connection: Connection, name: str) -> Any:
     from confluent_kafka import TopicCollection
 
     current_admin(connection)
     asked = connection.read_each(
         lambda admin: admin.describe_topics(TopicCollection([name]), include_authorized_operations=True)
     )
-    _require_delete(connection.result(asked[name], name), name)
-    partitions = describe_partitions(connection, name)
-    return len(partitions), sum(max(0, part.latest - part.earliest) for part in partitions)
+    return connection.result(asked[name], name)
 
 
 def trim_topic(connection: Connection, name: str) -> None:
     """Raises ClientFailed unless the topic's records may be deleted, which needs DELETE on the topic."""
-    _check_topic_deletable(connection, name)
-    if visible_settings(connection, name).get("cleanup.policy") == "compact":
-        raise ClientFailed(
-            f"{name}: records cannot be deleted from a topic that is only compacted", FailureKind.INVALID
-        )
+    described = _describe_topic_with_rights(connection, name)
+    _require_delete(described, name)
+    refusal = find_trim_refusal(
+        is_internal=described.is_internal,
+        is_mirror=fetch_topic_facts(connection, name).is_mirror,
+        policy=visible_settings(connection, name).get("cleanup.policy"),
+    )
+    if refusal is not None:
+        raise ClientFailed(f"{name}: {refusal}", FailureKind.INVALID)
 
 
 def delete_group(connection: Connection, name: str) -> int:

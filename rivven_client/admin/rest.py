@@ -147,6 +147,8 @@ list_marks = GetAll[()]("/v1/marks")
 change_marks = Post[()]("/v1/marks")
 
 # Topics, groups and transactions
+get_topic = Get[str]("/v1/topics/{topic}")
+delete_topic = Delete[str]("/v1/topics/{topic}")
 topic_masks = Get[str]("/v1/topics/{topic}/masks")
 topic_tiers = Get[str]("/v1/topics/{topic}/tiers")
 list_deleted_topics = GetAll[()]("/v1/deleted-topics")

@@ -154,7 +154,12 @@ def add_partitions(connection: Connection, name: str, total: int) -> None:
 
 @checked
 def alter_topic(
-    connection: Connection, name: str, settings: Mapping[str, str], removed: Sequence[str]
+    connection: Connection,
+    name: str,
+    settings: Mapping[str, str],
+    removed: Sequence[str],
+    *,
+    validate_only: bool = False,
 ) -> None:
     """Sets and removes settings of a topic. Settings that are not named stay unchanged."""
     from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
@@ -167,7 +172,11 @@ def alter_topic(
         *(ConfigEntry(key, None, incremental_operation=AlterConfigOpType.DELETE) for key in removed),
     ]
     resource = ConfigResource(ConfigResource.Type.TOPIC, name, incremental_configs=entries)
-    send_admin_write(connection, lambda admin: admin.incremental_alter_configs([resource]), name)
+    send_admin_write(
+        connection,
+        lambda admin: admin.incremental_alter_configs([resource], validate_only=validate_only),
+        name,
+    )
 
 
 def cluster_info(connection: Connection) -> ClusterInfo:

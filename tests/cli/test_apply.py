@@ -300,7 +300,10 @@ def test_apply_command_warns_of_settings_that_may_delete_records(broker):
 
     shown({"retention.ms": -1, "retention.bytes": "1GiB"})
     diff = shown({"retention.bytes": "2GiB", "cleanup.policy": "compact,delete"}, "--dry-run")
-    assert "warning: kept may lose records because of cleanup.policy, retention.ms\n" in diff
+    assert (
+        "warning: the topic kept loses no record now, but keeps less, because cleanup.policy goes from delete"
+        " to compact,delete and retention.ms goes from no limit to 7 d\n"
+    ) in diff
 
 
 def check_documents(broker, replicas):

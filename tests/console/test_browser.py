@@ -468,7 +468,7 @@ def test_console_shows_resets_and_deletes_a_share_group(console, kafka):
     assert not any(member.beat().error_code for member in members)
     console.go(f"topic?name={name}")
     console.click("Delete topic")
-    console.sees("It is being read by thumbnails.")
+    console.sees("The group thumbnails is reading thumbnails.")
     console.submit("Cancel")
     assert not any(member.beat(member_epoch=-1).error_code for member in members)
     console.go(f"group?name={name}")
@@ -732,7 +732,7 @@ def test_console_sorts_lists_and_deletes_only_after_confirmation(console, kafka)
     console.sees("Stop its consumers first")
     console.go("topic?name=inventory")
     console.click("Delete topic")
-    console.sees("It is being read by warehouse.")
+    console.sees("The group warehouse is reading inventory.")
 
 
 @pytest.mark.nightly

@@ -178,6 +178,8 @@ def test_console_user_without_rights_sees_and_changes_nothing(kafka, admin, gues
             ("PATCH", f"/topics/{name}", {"name": "retention.ms", "value": "1"}),
             ("POST", f"/topics/{name}/messages", {"value": {"text": "v"}}),
             ("GET", f"/topics/{name}/messages/plan", {"to": "latest"}),
+            ("GET", f"/topics/{name}/settings/plan", {"name": "retention.ms", "value": "1"}),
+            ("GET", f"/topics/{name}/deletion/plan", {}),
             ("DELETE", f"/topics/{name}/messages", {"offsets": {0: 0}}),
             ("PUT", f"/topics/{name}/partitions", {"partitions": 2}),
             ("DELETE", "/group", {"group": group}),

@@ -44,7 +44,7 @@ _FLAGS = (
     "--host-resolver-rules=MAP localhost 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
 )
 _KEY_CODES = {"Enter": 13, "Tab": 9, "Escape": 27, "Home": 36, "ArrowLeft": 37, "/": 191}
-_TOP = "(document.querySelector('dialog[open]') ?? document)"
+_TOP = "([...document.querySelectorAll('dialog[open]')].at(-1) ?? document)"
 # What Chromium answers to a script whose page is replaced before the result is sent.
 _NAVIGATED = (
     "Inspected target navigated or closed",

@@ -18,6 +18,7 @@ from rivven.api.offsets import EARLIEST, LATEST
 from rivven.api.permissions import Filter, Permission, Reach
 from rivven.cluster.metadata.config_entries import ConfigSource
 from rivven.cluster.metadata.read_barrier import CatchUp
+from rivven.cluster.metadata.tenants.topic_sharing import Sharing
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.core.time_slices import current_time_slice, iterate_with_pauses
 from rivven.errors import RivvenError
@@ -28,7 +29,8 @@ from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.http.admin.services import AdminServices
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven.types import Operation, ResourceType
+from rivven.rights.cluster_right_shortcuts import DELETE_TOPIC
+from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
 if TYPE_CHECKING:
     from rivven.http.relay.topic_changes import TopicChanges
@@ -91,6 +93,16 @@ class TopicDescription(BaseModel):
     settings: dict[str, str | None] | None = Field(description="The topic's own; needs DescribeConfigs.")
     records: int | None = Field(description="The offsets between the start and the end of its partitions.")
     size_bytes: int | None = Field(description="On the leaders' disks; needs Describe on the cluster.")
+    mirror: bool = Field(
+        default=False,
+        description="Whether a bridge writes it. Left out if not.",
+        exclude_if=lambda value: not value,
+    )
+    exported_to: list[str] = Field(
+        default=[],
+        description="Namespaces; needs Delete on the topic or Describe on its namespace. Left out if empty.",
+        exclude_if=lambda value: not value,
+    )
 
 
 class DeletionResult(BaseModel):
@@ -190,6 +202,7 @@ class AdminTopicRoutes:
             async for topic_partition, end in iterate_with_pauses(ends.items())
         }
         settings = await self._settings(call, topics)
+        exports = find_visible_exports(call, topics)
         return [
             TopicDescription(
                 name=topic.name,
@@ -199,6 +212,8 @@ class AdminTopicRoutes:
                 settings=settings.get(topic.name),
                 records=_sum_over_partitions(records, topic),
                 size_bytes=_sum_over_partitions(sizes, topic),
+                mirror=topic.topic_id in self._metadata.image.mirrors,
+                exported_to=exports.get(topic.name, []),
             )
             async for topic in iterate_with_pauses(topics, 1)
         ]
@@ -223,6 +238,23 @@ class AdminTopicRoutes:
                     )
                     found[result.resource_name] = {each.name: each.value for each in own}
         return found
+
+
+def find_visible_exports(call: AdminRequest, topics: list[Topic]) -> dict[str, list[str]]:
+    """Returns the namespaces to which each topic is exported, if the caller may list exports or end them."""
+    if call.realm is None:
+        return {}
+    names = {topic.topic_id: topic.name for topic in topics}
+    found: dict[str, list[str]] = {}
+    for export in call.realm.metadata.image.of(Sharing).exports.values():
+        if export.topic_id in names:
+            found.setdefault(names[export.topic_id], []).append(export.to)
+    sees_all = bool(found) and call.access.sees(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME)
+    return {
+        name: sorted(namespaces)
+        for name, namespaces in found.items()
+        if sees_all or call.access.sees_with(DELETE_TOPIC, call.stored_topic(name))
+    }
 
 
 def _sum_over_partitions(values: dict[tuple[str, int], int], topic: Topic) -> int | None:

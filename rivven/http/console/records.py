@@ -15,6 +15,7 @@ from rivven.http.admin.request_checks import BODY_BYTES_MAX
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.console.responses import INT64_MAX, Index, Name, Number, answer
 from rivven.http.console.schemas import ConsoleSchemas
+from rivven.http.console.topic_effects import preview_trim
 from rivven.http.relay.in_process_client import (
     PARTITIONS_PER_REQUEST,
     Kafka,
@@ -126,15 +127,17 @@ class RecordRoutes:
 
     async def plan(self, call: AdminRequest[object, CutQuery]) -> Raw:
         """Preview a deletion of records: returns each partition's log start offset before and after it."""
-        query, partitions = call.query, partitions_of(self._kafka.topic(call, call.path["topic"]))
+        query, topic = call.query, self._kafka.topic(call, call.path["topic"])
+        partitions = partitions_of(topic)
         if query.partition is not None and not (
             partitions := partitions[query.partition : query.partition + 1]
         ):
             raise not_found("there is no such partition")
         starts, targets = await self._kafka.targets(call, partitions, query.to, query.value)
-        moved = (at for at in partitions if targets[at] > starts[at])
+        deleted = {at[1]: range(starts[at], targets[at]) for at in partitions if targets[at] > starts[at]}
         return await json_with_items(
-            {}, ({"partition": at[1], "from": starts[at], "to": targets[at]} for at in moved)
+            {"effects": await preview_trim(self._kafka, call, topic, deleted)},
+            ({"partition": index, "from": cut.start, "to": cut.stop} for index, cut in deleted.items()),
         )
 
     async def delete(self, call: AdminRequest[NewStarts]) -> None:

@@ -22,6 +22,7 @@ from rivven.http.console import (
     overview,
     quotas,
     records,
+    topic_effects,
     topics,
     transactions,
 )
@@ -120,6 +121,7 @@ def console_routes(
             query=OwnersQuery,
         ),
         *topics.routes(kafka),
+        *topic_effects.routes(kafka, services),
         *messages.routes(kafka, nodes.workers, schemas, rules),
         *records.routes(kafka, nodes.workers, schemas),
         *schemas.routes(),

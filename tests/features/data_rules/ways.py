@@ -128,6 +128,7 @@ NO_WAYS = {
         " DELETE /v1/exports/{topic}/{to_tenant}/{to_namespace}, GET /console/api/topics/{topic},"
         " PATCH /console/api/topics/{topic}, DELETE /console/api/topics/{topic},"
         " PUT /console/api/topics/{topic}/partitions, GET /console/api/topics/{topic}/messages/plan,"
+        " GET /console/api/topics/{topic}/settings/plan, GET /console/api/topics/{topic}/deletion/plan,"
         " DELETE /console/api/topics/{topic}/messages, GET /console/api/partitions,"
         " POST /v1/deleted-topics/{topic}/purge, GET /v1/topics/{topic}/masks,"
         " GET /v1/topics/{topic}, PATCH /v1/topics/{topic}, DELETE /v1/topics/{topic},"

@@ -24,7 +24,7 @@ _INVALID = {"unknown": 1}
 
 _OPEN = {
     *("GET /console/api/me", "GET /registry", "POST /registry", "GET /registry/schemas/types"),
-    *("GET /registry/config", "GET /registry/mode"),
+    *("GET /registry/config", "GET /registry/mode", "GET /console/api/new-topic/plan"),
     *("GET /registry/v1/metadata/id", "GET /registry/v1/metadata/version"),
     "GET /registry/associations/resources/{resource}",
     "GET /registry/associations/resources/{space}/{resource}",
@@ -211,6 +211,8 @@ def _of_the_consoles_topics():
         yield _page(f"GET {topic}{part}", seeing)
     yield _page("POST /topics", on_cluster_or("create", TOPIC), {"name": "{name}", "partitions": 1})
     yield _page(f"PATCH {topic}", f"alter-configs {TOPIC}", {"name": "retention.ms", "value": "7d"})
+    yield _page(f"GET {topic}/settings/plan", f"alter-configs {TOPIC}", query="name=retention.ms&value=1d")
+    yield _page(f"GET {topic}/deletion/plan", on_cluster_or("delete", TOPIC))
     yield _page(f"PUT {topic}/partitions", f"alter {OLD}", {"partitions": 2}, topic="{name}-old")
     yield _page(f"DELETE {topic}", on_cluster_or("delete", OLD), topic="{name}-old")
     yield _page(f"POST {topic}/search", f"read {TOPIC}")

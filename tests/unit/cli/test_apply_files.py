@@ -8,7 +8,6 @@ import re
 import pytest
 
 from rivven_cli.applying.files import read_entries
-from rivven_cli.applying.retention_changes import settings_reducing_retention
 from rivven_cli.applying.topics import setting_text
 from rivven_cli.exits import CommandFailed
 
@@ -198,26 +197,6 @@ def test_strimzi_kafka_user_maps_to_its_certificate_name_or_its_secret(tmp_path)
     (tmp_path / "f.yaml").write_text(USER + SECRET % "own")
     [user] = read_entries([tmp_path], secrets=tmp_path)
     assert user.entry.password_file == str(tmp_path / "own" / "key")
-
-
-@pytest.mark.parametrize(
-    ("old", "new", "losing"),
-    [
-        (("delete", "7", "-1"), ("delete", "30", "-1"), []),
-        (("delete", "7", "-1"), ("delete", "6", "9"), ["retention.bytes", "retention.ms"]),
-        (("delete", "7", "-1"), ("delete", None, "-1"), ["retention.ms"]),
-        (("delete", "7", "-1"), ("compact", "1", "-1"), ["cleanup.policy"]),
-        (("compact", "7", "-1"), ("compact", "1", "1"), []),
-        (("compact", "7", "-1"), ("delete", "-1", "-1"), []),
-        (("compact", "7", "-1"), ("compact,delete", "7", "-1"), ["cleanup.policy"]),
-    ],
-)
-def test_apply_command_counts_a_retention_change_as_data_loss_only_if_it_removes_more(old, new, losing):
-    names = ("cleanup.policy", "retention.ms", "retention.bytes")
-    assert (
-        settings_reducing_retention(dict(zip(names, old, strict=True)), dict(zip(names, new, strict=True)))
-        == losing
-    )
 
 
 def test_apply_command_reads_json_files_with_any_character_escaped(tmp_path):

@@ -18,7 +18,6 @@ from typing import Final, NamedTuple
 
 from rivven.cluster.metadata.effective_broker_configs import CLUSTER_SCOPE, BrokerValues
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.retention_changes import settings_reducing_retention
 from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC
 from rivven.cluster.metadata.topic_settings import CLEANUP_POLICY
 from rivven.cluster.metadata.topic_state import Topic
@@ -28,10 +27,14 @@ from rivven.config.topic_settings import TOPIC_DEFAULTS
 from rivven.features.tiered_storage.backup.object_format import SnapshotLabel, defaults_in_force
 from rivven.features.tiered_storage.backup.restore_preparation import Restoration
 from rivven.remote.manifest_reader import Archive
+from rivven_shared.effects.retention import (
+    DELETING_SETTINGS,
+    settings_hastening_compaction,
+    settings_reducing_retention,
+)
 
 _TOPICS_NAMED: Final = 5
-_OF_COMPACTION: Final = ("delete.retention.ms", "max.compaction.lag.ms", "min.compaction.lag.ms")
-_DELETING: Final = (CLEANUP_POLICY, "retention.bytes", "retention.ms", *_OF_COMPACTION, OFFSETS_RETENTION)
+_DELETING: Final = (*DELETING_SETTINGS, OFFSETS_RETENTION)
 
 
 class ChangedDefault(NamedTuple):
@@ -125,8 +128,7 @@ def _old_defaults(snapshot: SnapshotLabel, image: MetadataImage) -> dict[str, st
 def _keeping_less(old: Mapping[str, str], new: Mapping[str, str]) -> Iterator[str]:
     """Yields the settings by which a topic with the `new` effective ones loses records sooner."""
     yield from settings_reducing_retention(old, new)
-    if "compact" in new[CLEANUP_POLICY].split(","):
-        yield from (name for name in _OF_COMPACTION if int(new[name]) < int(old[name]))
+    yield from settings_hastening_compaction(old, new)
 
 
 async def _expiring_at(restoration: Restoration, topic: Topic, unknown: set[str], at_ms: int) -> set[str]:

@@ -276,6 +276,13 @@ CASES = {
         "headers": [["{name}", "{name}"]],
         "partition": 0,
     },
+    "GET /console/api/new-topic/plan": {"retention": "30", "policy": "delete"},
+    "GET /console/api/topics/{topic}/settings/plan": {
+        "name": "retention.ms",
+        "value": "900000",
+        "reset": False,
+    },
+    "GET /console/api/topics/{topic}/deletion/plan": {},
     "GET /console/api/topics/{topic}/messages/plan": {"to": "latest"},
     "DELETE /console/api/topics/{topic}/messages": {"offsets": {"0": 0}},
     "PUT /console/api/topics/{topic}/partitions": {"partitions": 7},

@@ -1,6 +1,7 @@
 // The settings of a topic.
 
 import { get, send } from "../api.js";
+import { askIfEffects, effectList } from "../effects.js";
 import { badge, code, detail, h, muted } from "../elements.js";
 import { DAY, duration, size } from "../format.js";
 import { ask, choice, field, filters, searchField } from "../forms.js";
@@ -46,10 +47,16 @@ export default function settings(page, topic, route) {
     const input = choices.length
       ? choice("Value", "value", [...new Set([...choices, value])], value)
       : field("Value", "value", { value: written(setting), hint: UNITS[suffix(setting)]?.hint });
-    return ask(name, [h("p", {}, meaning), input], "Save", (values) => send("PATCH", route, { name, ...values }));
+    return ask(name, [h("p", {}, meaning), input], "Save", async (values) => {
+      const { effects } = await get(`${route}/settings/plan`, { name, ...values });
+      return askIfEffects(effects, `Change ${name}?`, "Change", () => send("PATCH", route, { name, ...values }));
+    });
   }
-  const reset = ({ name }) =>
-    ask(name, h("p", {}, "The broker's default will apply."), "Use the default", () => send("PATCH", route, { name, value: null }));
+  async function reset({ name }) {
+    const { effects } = await get(`${route}/settings/plan`, { name, reset: true });
+    const content = [h("p", {}, "The broker's default will apply."), effectList(effects)];
+    return ask(name, content, "Use the default", () => send("PATCH", route, { name, value: null }), effects.length ? "danger" : "primary");
+  }
   async function load() {
     const text = (page.query.text ?? "").trim().toLowerCase();
     const found = ((await get(route)).settings ?? []).filter(({ name, meaning }) => `${name} ${meaning}`.toLowerCase().includes(text));

@@ -1,4 +1,5 @@
 import { get, path, send } from "../api.js";
+import { effectList } from "../effects.js";
 import { button, figures, h, heading, href, link, notice, tabBar, toast } from "../elements.js";
 import { count, counted, duration, messageCount, rate, retention, size } from "../format.js";
 import { ask, choice, field, show, showField } from "../forms.js";
@@ -18,9 +19,9 @@ function refused(topic, action, text) {
 }
 
 async function remove({ name }, route, graceMs) {
-  const reading = (await get("/groups", { topic: name }).catch(() => null))?.items.filter(({ readers }) => readers) ?? [];
+  const { effects } = await get(`${route}/deletion/plan`);
   const content = [
-    reading.length > 0 && notice("warn", `It is being read by ${reading.slice(0, 5).map(({ name }) => name).join(", ")}.`),
+    effectList(effects),
     h("p", {}, graceMs ? `It can be restored for ${duration(graceMs)}, unless a disk fills.` : "All its messages are deleted. This cannot be undone."),
     field("Type the topic's name", "name", { required: true, pattern: name.replaceAll(".", "\\.") }),
   ];
@@ -43,7 +44,7 @@ function askForCut(topic, route) {
 }
 
 async function trim(topic, route) {
-  const items = (await askForCut(topic, route))?.items;
+  const { items, effects } = (await askForCut(topic, route)) ?? {};
   if (!items?.length) return items && show("Delete messages", h("p", {}, "There are no such messages."));
   const preview = list(async (part) => slice(items, part), [
     ["Partition", (row) => row.partition],
@@ -51,7 +52,7 @@ async function trim(topic, route) {
     ["New first offset", (row) => count(row.to), "number"],
   ]);
   const total = counted(items.reduce((sum, row) => sum + row.to - row.from, 0), "message");
-  return ask(`Delete ${total} of ${topic.name}?`, [h("p", {}, "This cannot be undone. Messages that arrive from now on are kept."), preview], "Delete", async () => {
+  return ask(`Delete ${total} of ${topic.name}?`, [effectList(effects), h("p", {}, "This cannot be undone. Messages that arrive from now on are kept."), preview], "Delete", async () => {
     await send("DELETE", `${route}/messages`, { offsets: Object.fromEntries(items.map((row) => [row.partition, row.to])) });
     toast("The messages are deleted.");
   }, "danger");

@@ -1,4 +1,5 @@
 import { get, path, Problem, send } from "../api.js";
+import { askIfEffects } from "../effects.js";
 import { badges, button, h, heading, href, link, section, when } from "../elements.js";
 import { count, lines, messageCount, rate, retention, size } from "../format.js";
 import { ask, checkbox, choice, confirm, field, filters, searchField } from "../forms.js";
@@ -32,9 +33,14 @@ function create() {
       optional("Largest batch", "max.message.bytes", { hint: "512KiB, 8MiB" })),
     field("Further settings", "further", { rows: 2, placeholder: "segment.ms=1d", hint: "One on each line." }),
   ];
-  return ask("New topic", fields, "Create", async ({ name, partitions, replicas, further, ...settings }) => {
-    await send("POST", "/topics", { name, partitions, replicas: replicas || null, settings: settingsOf(settings, further) });
-    location.hash = href("topic", { name });
+  return ask("New topic", fields, "Create", async ({ name, partitions, replicas, further, ...usual }) => {
+    const settings = settingsOf(usual, further);
+    const query = { name, retention: settings["retention.ms"], policy: settings["cleanup.policy"] };
+    const effects = query.retention ? (await get("/new-topic/plan", query)).effects : [];
+    return askIfEffects(effects, `Create ${name}?`, "Create it anyway", async () => {
+      await send("POST", "/topics", { name, partitions, replicas: replicas || null, settings });
+      location.hash = href("topic", { name });
+    });
   }, "primary", "wide");
 }
 

@@ -1,0 +1,177 @@
+"""The console's previews of changes to a topic. They measure what `rivven_shared.effects` judges.
+
+A preview refuses what the change would. Its figures are read with the caller's rights.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import asdict
+
+from rivven.api.configs import ConfigResource
+from rivven.api.name_authorization import Names
+from rivven.api.offsets import EARLIEST, EARLIEST_LOCAL, LATEST
+from rivven.api.permissions import Filter, Permission, Reach, Self_
+from rivven.cluster.metadata.topic_settings import CLEANUP_POLICY
+from rivven.cluster.metadata.topic_state import Topic
+from rivven.config.units import to_plain_number
+from rivven.core.time_slices import iterate_with_pauses
+from rivven.errors import InvalidRequest
+from rivven.http.admin.large_responses import JSON
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
+from rivven.http.admin.services import AdminServices
+from rivven.http.admin.topics import find_visible_exports
+from rivven.http.console.consumers import Consumers, topics_of_members
+from rivven.http.console.responses import Name, answer
+from rivven.http.relay.in_process_client import Kafka, partitions_of
+from rivven.http.relay.topic_changes import TopicChanges
+from rivven.protocol import messages as m
+from rivven.protocol.api import ApiKey
+from rivven.types import Operation, PartitionByName, ResourceType
+from rivven_shared.effects.effect import Effect
+from rivven_shared.effects.retention import (
+    WATCHED_SETTINGS,
+    Contents,
+    RetentionChange,
+    count_records_before,
+    describe_creation,
+    describe_unchecked_change,
+    settings_after,
+)
+from rivven_shared.effects.topics import describe_deletion, describe_trim, find_trim_refusal
+
+_TOPIC = ResourceType.TOPIC
+
+
+class SettingQuery(Input):
+    """A change of one setting to preview. With `reset`, the setting returns to its default."""
+
+    name: Name
+    value: Name = ""
+    reset: bool = False
+
+
+class CreationQuery(Input):
+    """A new topic to preview, with its `retention.ms` and `cleanup.policy`."""
+
+    name: Name
+    retention: Name
+    policy: Name | None = None
+
+
+class TopicPreviews:
+    def __init__(self, kafka: Kafka, services: AdminServices) -> None:
+        self._kafka, self._services, self._consumers = kafka, services, Consumers(kafka)
+
+    async def creation(self, call: AdminRequest[object, CreationQuery]) -> Raw:
+        query = call.query
+        settings = {
+            "retention.ms": to_plain_number("retention.ms", query.retention),
+            CLEANUP_POLICY: query.policy,
+        }
+        return _answer_effects(describe_creation(query.name, settings))
+
+    async def setting(self, call: AdminRequest[object, SettingQuery]) -> Raw:
+        query, name = call.query, call.path["topic"]
+        changes = {query.name: None if query.reset else to_plain_number(query.name, query.value)}
+        await TopicChanges(self._kafka, call, name).configure(changes, dry_run=True)
+        if query.name not in WATCHED_SETTINGS:
+            return _answer_effects([])
+        if not (old := await self._read_settings(call, name)):
+            return _answer_effects(describe_unchecked_change(name, changes))
+        change = RetentionChange(name, old, settings_after(old, changes, self._kafka.metadata.topic_defaults))
+        contents = await self._measure_contents(call, self._kafka.topic(call, name), change)
+        return _answer_effects(change.effects(contents))
+
+    async def deletion(self, call: AdminRequest) -> Raw:
+        kafka, name = self._kafka, call.path["topic"]
+        names = Names(call.access, lambda: kafka.metadata.image, 0, call.translation)
+        await self._services.check_topic_deletion(names, call.stored_topic(name), call.now_ms)
+        topic = kafka.topic(call, name)
+        held = await self._read_held_offsets(call, topic)
+        groups, _ = await self._consumers.list_on_all_nodes(call)
+        members = await self._consumers.active_members(call, groups)
+        readers = [group for group in members if name in await topics_of_members(members[group])]
+        records = None if held is None else sum(map(len, held.values()))
+        exported_to = find_visible_exports(call, [topic]).get(name, [])
+        return _answer_effects(describe_deletion(name, records, readers, exported_to))
+
+    async def _read_settings(self, call: AdminRequest, name: str) -> dict[str, str | None]:
+        if not call.access.sees(Operation.DESCRIBE_CONFIGS, _TOPIC, call.stored_topic(name)):
+            return {}
+        kind = m.DescribeConfigsRequest
+        asked = kind.DescribeConfigsResource(
+            resource_type=ConfigResource.TOPIC,
+            resource_name=name,
+            configuration_keys=sorted(WATCHED_SETTINGS),
+        )
+        (result,) = (await self._kafka.send(call, ApiKey.DESCRIBE_CONFIGS, kind(resources=[asked]))).results
+        return {entry.name: entry.value for entry in result.configs}
+
+    async def _read_held_offsets(
+        self, call: AdminRequest, topic: Topic
+    ) -> dict[PartitionByName, range] | None:
+        """Returns the offsets that each partition holds, or None unless that is known of all."""
+        if not call.access.sees(Operation.DESCRIBE, _TOPIC, call.stored_topic(topic.name)):
+            return None
+        starts = await self._kafka.offsets(call, partitions_of(topic), EARLIEST)
+        ends = await self._kafka.offsets(call, starts, LATEST)
+        return {at: range(starts[at], ends[at]) for at in ends} if len(ends) == topic.partitions else None
+
+    async def _measure_contents(self, call: AdminRequest, topic: Topic, change: RetentionChange) -> Contents:
+        if not change.loses_records or (held := await self._read_held_offsets(call, topic)) is None:
+            return Contents()
+        expired = only_in_bucket = size = None
+        if (oldest_kept_ms := change.oldest_kept_ms(call.now_ms)) is not None:
+            expired = count_records_before(held, await self._kafka.offsets(call, held, oldest_kept_ms))
+        if change.drops_bucket:
+            only_in_bucket = count_records_before(held, await self._kafka.offsets(call, held, EARLIEST_LOCAL))
+        if change.lowers_size_limit:
+            sizes = await self._kafka.sizes(call, held)
+            size = max(sizes.values()) if len(sizes) == len(held) else None
+        return Contents(sum(map(len, held.values())), expired, only_in_bucket, size)
+
+
+async def preview_trim(
+    kafka: Kafka, call: AdminRequest, topic: Topic, deleted: Mapping[int, range]
+) -> list[Effect]:
+    """Returns what groups would miss. Raises RivvenError if the records cannot be deleted."""
+    metadata = kafka.metadata
+    # Only somebody who may try the deletion can learn of the topic's policy by it.
+    if call.access.sees(Operation.DELETE, _TOPIC, call.stored_topic(topic.name)):
+        refusal = find_trim_refusal(
+            is_internal=topic.internal,
+            is_mirror=topic.topic_id in metadata.image.mirrors,
+            policy=topic.configs.get(CLEANUP_POLICY, metadata.topic_defaults[CLEANUP_POLICY]),
+        )
+        if refusal is not None:
+            raise InvalidRequest(refusal)
+    if not deleted:
+        return []
+    consumers = Consumers(kafka)
+    groups, _ = await consumers.list_on_all_nodes(call)
+    positions = {
+        group: {
+            index: offset for (name, index), offset in offsets.items() if name == topic.name and offset >= 0
+        }
+        async for group, offsets in iterate_with_pauses((await consumers.positions(call, groups)).items(), 1)
+    }
+    return describe_trim(topic.name, deleted, positions)
+
+
+def _answer_effects(effects: Iterable[Effect]) -> Raw:
+    return answer(effects=[asdict(effect) for effect in effects])
+
+
+def routes(kafka: Kafka, services: AdminServices) -> list[AnyRoute]:
+    on, one, summary = TopicPreviews(kafka, services), "/topics/{topic}", "What would be lost"
+    anybody = Self_("it judges only the values in the request")
+    alter = Permission(Operation.ALTER_CONFIGS, _TOPIC, "{topic}")
+    delete = Filter("delete on the cluster, or on the topic")
+    return [
+        Route("GET", "/new-topic/plan", Reach.DATA, anybody, on.creation, summary, JSON, query=CreationQuery),
+        Route(
+            "GET", f"{one}/settings/plan", Reach.DATA, alter, on.setting, summary, JSON, query=SettingQuery
+        ),
+        Route("GET", f"{one}/deletion/plan", Reach.DATA, delete, on.deletion, summary, JSON),
+    ]

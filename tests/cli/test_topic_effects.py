@@ -1,0 +1,139 @@
+"""Commands say what a change of topics would destroy or skip, before they ask and before they act."""
+
+import os
+import pty
+import shlex
+import subprocess
+from contextlib import closing
+
+import pytest
+from confluent_kafka import Consumer
+
+from rivven_cli.exits import Exit
+from tests.cli.in_process import Terminal, quick_broker
+from tests.conformance.client import Client, now_ms
+from tests.shipped.broker import NO_RETENTION_CHECK, RIVVEN
+from tests.shipped.tenants import make_tenant
+from tests.shipped.waiting import until
+
+pytestmark = pytest.mark.slow
+
+DAY_MS = 86_400_000
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory):
+    settings = {**NO_RETENTION_CHECK, "delete.topic.grace.ms": DAY_MS, "log.retention.hours": 48}
+    with quick_broker(tmp_path_factory.mktemp("effects"), settings) as started:
+        yield started
+
+
+@pytest.fixture
+def kafka(broker):
+    with Client(broker.connection()) as client:
+        yield client
+
+
+@pytest.fixture
+def rivven(broker):
+    return Terminal(broker)
+
+
+def aged_topic(kafka):
+    """Creates a topic that keeps 14 days. It has 3 records of five days ago, and 2 of an hour ago."""
+    topic = kafka.create_topic(retention_ms=str(14 * DAY_MS))
+    kafka.produced(topic, *[b"v"] * 5, timestamps=[now_ms() - 5 * DAY_MS] * 3 + [now_ms() - 3_600_000] * 2)
+    return topic
+
+
+def answer_on_a_terminal(broker, line, answer):
+    """Runs a command on a terminal, answers its question, and returns what it has shown before that."""
+    login = broker.connection().librdkafka_file(broker.directory / "person.properties")
+    command = [RIVVEN, "--command-config", login, "--timeout", "90", *shlex.split(line)]
+    ours, its = pty.openpty()
+    with (
+        open(ours, "r+b", buffering=0) as screen,
+        subprocess.Popen(command, stdin=its, stdout=its, stderr=its) as process,
+    ):
+        os.close(its)
+        try:
+            shown = b""
+            while b"[y/N]" not in shown:
+                shown += (more := screen.read(4096))
+                assert more, shown
+            screen.write(f"{answer}\n".encode())
+            process.wait(120)
+        finally:
+            process.kill()
+    return shown.decode()
+
+
+def test_topic_alter_counts_what_it_would_delete_and_asks_only_a_person(broker, kafka, rivven, tmp_path):
+    topic = aged_topic(kafka)
+
+    def retention():
+        return rivven.json(f"topic describe {topic}")["settings"]["retention.ms"]
+
+    def warning(words):
+        return rivven(f"topic alter {topic} {words} --dry-run").err
+
+    everything = warning("--set retention.ms=30")
+    assert "up to 5 records" in everything and "from 14 d to 30 ms" in everything
+    assert "up to 3 records" in (reset := warning("--unset retention.ms")) and "to 2 d" in reset
+    assert "no record now" in warning("--set retention.bytes=1GiB")
+    assert "up to 5 records" in warning("--set retention.bytes=1")
+    assert warning("--set retention.ms=30d --unset cleanup.policy") == ""
+    (file := tmp_path / "shop.yaml").write_text(f"topics: [{{name: {topic}, config: {{retention.ms: 30}}}}]")
+    assert everything in rivven(f"apply -f {file} --dry-run").err
+    refused = rivven(f"topic alter {topic} --set retention.ms=30 --set segment.ms=0", Exit.REFUSED)
+    assert "warning" not in refused.err
+
+    assert "up to 5 records" in answer_on_a_terminal(
+        broker, f"topic alter {topic} --set retention.ms=30", "n"
+    )
+    assert retention() == str(14 * DAY_MS)
+    [effect] = rivven.json(f"topic alter {topic} --set retention.ms=1d")["effects"]
+    assert (effect["kind"], effect["records"], retention()) == ("deletes", 3, str(DAY_MS))
+    assert "only 30 ms" in rivven(f"topic create {topic}-new --set retention.ms=30").err
+
+
+def test_topic_trim_names_the_groups_that_would_skip_records(kafka, rivven):
+    topic = aged_topic(kafka)
+    assert kafka.commit("slow", topic, 1) == kafka.commit("fast", topic, 5) == 0
+    for how in ("--dry-run", "--yes"):
+        said = rivven(f"topic trim {topic} --offset 4 {how}").err
+        assert "the group slow skips up to 3 unread records" in said and "fast" not in said
+        rivven(f"topic trim __consumer_offsets --all -p 0 {how}", Exit.REFUSED)
+
+
+def test_topic_delete_checks_every_topic_before_it_deletes_one(broker, kafka, rivven):
+    topic, read = aged_topic(kafka), kafka.create_topic(deletion_protection="while_read")
+    with closing(Consumer(broker.connection().librdkafka(group_id="reader"))) as consumer:
+        consumer.subscribe([read])
+        until(lambda: consumer.poll(0.05) is None and consumer.assignment())
+        for other, code in {
+            "typo": Exit.NOT_FOUND,
+            read: Exit.REFUSED,
+            "__consumer_offsets": Exit.REFUSED,
+        }.items():
+            for how in ("--dry-run", "--yes"):
+                assert other in rivven(f"topic delete {topic} {other} {how}", code).err
+    assert not kafka.describe_topic(topic).error_code
+    assert rivven.json(f"topic delete {topic} {topic} --yes")["deleted"] == [topic]
+
+
+def test_topic_delete_reports_what_it_has_deleted_before_a_late_refusal(kafka, rivven, monkeypatch):
+    first, second = kafka.create_topic(), kafka.create_topic()
+    # Somebody else deletes the second topic while the question waits for its answer.
+    monkeypatch.setattr("rivven_cli.commands.topic.confirm", lambda *_: kafka.delete_topic(second))
+    printed = rivven(f"topic delete {first} {second}", Exit.NOT_FOUND)
+    assert f"deleted {first}\n" in printed.out and f"topic restore {first}" in printed.out
+    assert second in printed.err and second not in printed.out
+
+
+def test_topic_delete_warns_of_exports(broker):
+    owner = Terminal(broker, make_tenant(broker, "acme", ("prod", "dev")).account())
+    owner("topic create orders")
+    owner("topic export orders --to acme/dev")
+    for how in ("--dry-run", "--yes"):
+        assert "is exported to acme/dev" in owner(f"topic delete orders {how}").err
