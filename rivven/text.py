@@ -13,12 +13,17 @@ import json
 import re
 import zlib
 from collections.abc import Callable, Iterable
-from functools import cache
+from functools import cache, lru_cache
 from itertools import pairwise
 from typing import Any, Final
 
 _UNUSUAL: Final = re.compile(r"[^\n -~]+")
 """Matches runs of characters that may need escaping: all but printable ASCII and the newline."""
+
+_JSON_ESCAPE: Final = re.compile(
+    rb'\\(?:u[dD][89abAB][0-9a-fA-F]{2}\\u[dD][c-fC-F][0-9a-fA-F]{2}|u[0-9a-fA-F]{4}|["\\/bfnrt])'
+)
+"""Matches one escaped character of JSON, which may be a pair of surrogates."""
 
 _NOT_ONLY_TEXT: Final = re.compile(
     r"[-+]?(?:\.[0-9]+|[0-9]+(?:\.[0-9]*)?)(?:[eE][-+]?[0-9]+)?|0o[0-7]+|[yYnN]"
@@ -179,6 +184,16 @@ def json_text(value: Any, indent: int | None = None) -> str:
 def escape_json(document: str) -> str:
     """Escape the unprintable characters in a JSON document. They occur only in strings, so it stays valid."""
     return _escape_unprintable(document, _json_escape)
+
+
+def unescape_json(data: bytes) -> bytes:
+    """Replaces JSON's escapes by their characters in UTF-8, for a search. `data` need not be JSON."""
+    return _JSON_ESCAPE.sub(lambda found: _unescaped(found[0]), data)
+
+
+@lru_cache(maxsize=1_024)
+def _unescaped(escape: bytes) -> bytes:
+    return str(json.loads(b'"%s"' % escape)).encode(errors="surrogatepass")
 
 
 def yaml_text(value: Any) -> str:

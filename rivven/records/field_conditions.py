@@ -12,6 +12,7 @@ from typing import Any
 
 _OPERATOR = re.compile(r"!=|<=|>=|==|[=<>~]")
 _NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]{1,9})?")
+_SQL_STRING = re.compile(r"'(?:[^']|'')*'")
 _ORDERS: dict[str, Callable[[Any, Any], bool]] = {
     "<": operator.lt,
     "<=": operator.le,
@@ -38,8 +39,7 @@ class FieldCondition:
                 "the condition is incomplete: write a field, one of = != < <= > >= ~, and a value,"
                 " as in status = paid"
             )
-        with suppress(ValueError):
-            self._value = json.loads(self._value) if self._value.startswith('"') else self._value
+        self._value = _unquote(self._value)
         self._number = _number(self._value)
 
     def holds(self, document: bytes) -> bool:
@@ -69,6 +69,16 @@ class FieldCondition:
             isinstance(value, _Digits) and number is not None and number == self._number
         )
         return equal != (self._operator == "!=")
+
+
+def _unquote(text: str) -> str:
+    """Reads a string in the double quotes of JSON or the single ones of SQL. Other text stays as it is."""
+    if _SQL_STRING.fullmatch(text):
+        return text[1:-1].replace("''", "'")
+    if text.startswith('"'):
+        with suppress(ValueError):
+            return str(json.loads(text))
+    return text
 
 
 def _number(text: str) -> Decimal | None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any, NamedTuple, Protocol
 
@@ -11,6 +11,7 @@ from rivven.records.batch import BatchHeader, batch_body, batch_spans, crc_match
 from rivven.records.decode_errors import RecordsUnreadable
 from rivven.records.field_conditions import FieldCondition
 from rivven.records.record import RecordSpan, read_varint, record_at
+from rivven.text import unescape_json
 
 STEP_BYTES = 4 << 20
 """One step of a search opens no further batch once it has decompressed this many bytes."""
@@ -188,15 +189,24 @@ def _matching_records(
             yield from _matching_decoded(header, body, wanted, decoder)
             return
     lower = body.lower() if text else body
-    if text not in lower or (key or b"") not in body:
+    may_be_escaped = b"\\" in body
+    if (text not in lower and not may_be_escaped) or (key or b"") not in body:
         return
     for span in batch_spans(header, body):
         if not wanted.low <= header.base_offset + span.offset_delta < wanted.high:
             continue
         if key is not None and (span.key_start < 0 or body[span.key_start : span.key_end] != key):
             continue
-        if not text or any(at >= 0 and lower.find(text, at, end) >= 0 for at, end in _fields(body, span)):
+        found = not text or any(at >= 0 and lower.find(text, at, end) >= 0 for at, end in _fields(body, span))
+        if found or (may_be_escaped and _has_escaped_text(_field_contents(body, span), text)):
             yield span
+
+
+def _has_escaped_text(fields: Iterable[bytes | None], text: bytes) -> bool:
+    """Whether a field has the text, which is in lower case, once JSON's escapes are read."""
+    return any(
+        text in unescape_json(each[:WHOLE_BYTES_MAX]).lower() for each in fields if each and b"\\" in each
+    )
 
 
 def _matching_decoded(
@@ -208,7 +218,10 @@ def _matching_decoded(
             fields = _field_contents(body, span)
             decoded = decoder.searched(fields)
             is_key = key in (None, fields[0]) or (decoded[0] and key in (decoded[0], decoded[0].strip(b'"')))
-            if is_key and any(text in (each or b"").lower() for each in (*decoded, *fields)):
+            if not is_key:
+                continue
+            parts = (*decoded, *fields)
+            if any(text in (each or b"").lower() for each in parts) or _has_escaped_text(parts, text):
                 yield span
 
 

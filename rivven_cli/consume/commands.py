@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from rivven.text import escape_json, json_text, visible
+from rivven.text import escape_json, json_text, unescape_json, visible
 from rivven_cli import shell_completion
 from rivven_cli.consume.record_format import RecordFormat
 from rivven_cli.consume.stop_signals import closing_on_signal
@@ -211,7 +211,10 @@ def _compile_grep_pattern(text: str | None) -> re.Pattern[bytes] | None:
 
 
 def _record_matches(record: Received, wanted: re.Pattern[bytes]) -> bool:
-    return bool(wanted.search(record.value or b"") or wanted.search(record.key or b""))
+    parts = (record.value or b"", record.key or b"")
+    return any(
+        wanted.search(part) or (b"\\" in part and wanted.search(unescape_json(part))) for part in parts
+    )
 
 
 def _write_line(record: Received, keys: bool, headers: bool) -> None:

@@ -24,6 +24,8 @@ ORDER = (
         ("note", "note.inner"),
         ("at <= 2026-03-01", "at > 2026-10-01"),
         ('a.b.c = "x = y"', "a.b = x"),
+        ("a.b.c = 'x = y'", "a.b.c != 'x = y'"),
+        ("zip = '01234'", "zip = '01234"),
         ("tags ~ größe", "tags = ne"),
         ("items.n = 5", "items.n = 3"),
         ("items.1.n = 5", "items.0.n = 5"),

@@ -30,6 +30,24 @@ def test_message_search_skips_markers_and_aborted_records(backwards):
     assert sorted(offsets) == [1, 5] and found.low == found.high
 
 
+@pytest.mark.parametrize(
+    ("text", "offsets"),
+    [
+        ("müller", [0, 1, 2]),
+        ("😀", [3]),
+        ('a/b "c"', [3]),
+        ("\\u00fc", [1, 2, 4]),
+        ("mü", [0, 1, 2]),
+        ("ö", []),
+    ],
+)
+def test_message_search_finds_a_text_however_json_spells_it(text, offsets):
+    values = ['"Müller"', r'"M\u00fcller"', r'"\u004d\u00FCller"', r'"\ud83d\ude00 a\/b \"c\""']
+    values.append(r'"M\\u00fcller \ud83d \x"')
+    records = [Record(offset, 1, None, value.encode()) for offset, value in enumerate(values)]
+    assert search([build_batch(records)], high=5, text=text.encode())[0] == offsets
+
+
 def test_message_search_passes_over_compaction_gaps():
     offsets, found = search([batch(90)], start=40, high=50, backwards=True)
     assert (offsets, found.low, found.high) == ([], 0, 40)
