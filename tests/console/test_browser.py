@@ -240,7 +240,7 @@ def test_console_login_lands_on_charts_that_are_keyboard_accessible(console, bro
     assert console.run("document.activeElement.ariaLabel") == "Messages in"
     assert re.fullmatch(r"[0-9,.]+/s, now", console.run(moment))
     console.press("Home")
-    assert re.fullmatch(r".+, \d\d:\d\d:[03]0", console.run(moment))
+    assert re.fullmatch(r".+, \d\d:\d\d:[03]0 (UTC|[-+]\d\d:\d\d)", console.run(moment))
     assert console.run("document.querySelector('.chart .line').getBBox().width") >= 1
 
 

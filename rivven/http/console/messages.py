@@ -101,6 +101,8 @@ class _Search:
         several = len(self._query.left or ()) != 1
         self._limit = 1 if self._query.whole and several else self._query.limit
         self._ends: dict[int, int] = {}
+        self._held_back: dict[int, int] = {}
+        """By partition: the offset from which an open transaction keeps messages from this search."""
         self._unavailable: dict[int, str] = {}
         self._bytes = self._searched = self._unreadable = self._undecoded = 0
 
@@ -134,6 +136,7 @@ class _Search:
             items=items,
             left={scan.partition: (scan.low, scan.high) for scan in scans if scan.low < scan.high},
             ends=self._ends,
+            held_back=self._held_back,
             searched=self._searched,
             unreadable=self._unreadable,
             undecoded=self._undecoded,
@@ -154,7 +157,11 @@ class _Search:
             partitions = [
                 topic_partition for topic_partition in partitions if topic_partition[1] in query.left
             ]
-        ends = await kafka.offsets(call, partitions, LATEST, READ_COMMITTED)
+        # The high watermarks come first, so that what is written in between does not seem to be held back.
+        written = await kafka.offsets(call, partitions, LATEST) if query.left is None else {}
+        ends = await kafka.offsets(
+            call, written if query.left is None else partitions, LATEST, READ_COMMITTED
+        )
         starts = await kafka.offsets(call, ends, EARLIEST if query.time_ms is None else query.time_ms)
         scans = []
         async for some in current_time_slice().slices(partitions):
@@ -165,6 +172,8 @@ class _Search:
                     continue
                 low, high = query.left[index] if query.left else (0, INT64_MAX)
                 low = max(low, starts[topic_partition], query.offset, query.since.get(index, 0))
+                if ends[topic_partition] < written.get(topic_partition, 0):
+                    self._held_back[index] = ends[topic_partition]
                 self._ends[index] = high = min(high, ends[topic_partition])
                 # ListOffsets gives -1 if no record is as new as `time_ms`.
                 if starts[topic_partition] >= 0 and low < high:

@@ -68,11 +68,14 @@ export async function request(method, url, body, headers) {
   if (!response.ok) throw new Problem(response.status, problemIn(text));
   const unheard = response.headers.get("Rivven-Unheard-Nodes");
   if (unheard) dispatchEvent(new CustomEvent("unheard", { detail: unheard }));
-  return response.status === 204 ? null : JSON.parse(text);
+  if (response.status === 204) return null;
+  // A proxy that compresses marks the tag as weak, and a weak tag never matches.
+  const etag = response.headers.get("ETag")?.replace(/^W\//, "");
+  return etag ? { ...JSON.parse(text), etag } : JSON.parse(text);
 }
 
-export async function send(method, route, body) {
-  const headers = active ? {} : { "X-Refresh": "1" };
+export async function send(method, route, body, further = {}) {
+  const headers = active ? further : { ...further, "X-Refresh": "1" };
   const token = localStorage.getItem(TOKEN);
   active = false;
   try {
@@ -87,6 +90,14 @@ export async function send(method, route, body) {
 }
 
 export const get = (route, query) => send("GET", route + queryString(query));
+
+const STALE = "nothing was saved, because somebody else has changed this meanwhile. Cancel, and open the form again";
+
+// Saves a form, unless the resource has changed since `etag` was read. A node before 0.7.0 gives none.
+export function sendIfUnchanged(etag, method, route, body) {
+  const explained = (error) => Promise.reject(error.status === 412 ? new Problem(412, { detail: STALE }) : error);
+  return send(method, route, body, etag ? { "If-Match": etag } : {}).catch(explained);
+}
 
 export function queryString(query = {}) {
   const pairs = Object.entries(query)

@@ -1,10 +1,10 @@
 // A small chart of one figure over time. The pointer and the arrow keys pick a moment.
 
 import { fill, h } from "./elements.js";
-import { UNKNOWN, time } from "./format.js";
+import { UNKNOWN, time, zoneOffset } from "./format.js";
 
 const STEPS_MIN = 10;
-const clock = (ms) => time(ms).slice(11, 16);
+const clock = (ms) => `${time(ms).slice(11, 16)} ${zoneOffset(ms)}`;
 
 function svg(tag, attributes) {
   const element = document.createElementNS("http://www.w3.org/2000/svg", tag);

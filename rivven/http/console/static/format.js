@@ -27,8 +27,18 @@ export function relative(ms) {
   return ahead < 0 ? `${duration(-ahead, Math.round)} ago` : `in ${duration(ahead, Math.round)}`;
 }
 
-// The Swedish format is that of ISO 8601, in the browser's time zone.
-export const time = (at) => (at == null || at < 0 ? UNKNOWN : new Date(at).toLocaleString("sv"));
+export const zoneName = () => Intl.DateTimeFormat().resolvedOptions().timeZone;
+
+// The browser's offset from UTC at that moment, in a form that the commands read.
+export function zoneOffset(at) {
+  const minutes = -Math.round(new Date(at).getTimezoneOffset());
+  if (!minutes) return "UTC";
+  const parts = [Math.floor(Math.abs(minutes) / 60), Math.abs(minutes) % 60];
+  return (minutes < 0 ? "-" : "+") + parts.map((part) => String(part).padStart(2, "0")).join(":");
+}
+
+// The Swedish format is that of ISO 8601. Without its zone, a command would read the time as UTC.
+export const time = (at) => (at == null || at < 0 ? UNKNOWN : `${new Date(at).toLocaleString("sv")} ${zoneOffset(at)}`);
 
 export function retention(settings) {
   if (!settings) return UNKNOWN;

@@ -1,13 +1,15 @@
 // Forms and dialogs.
 
 import { busy, button, copyable, detail, fill, h, notice } from "./elements.js";
+import { zoneName } from "./format.js";
 
 export const ACTIONS = ["consume", "produce", "join", "describe", "create", "delete", "alter", "admin"];
 
 export function field(label, name, { hint, rows, ...given } = {}) {
   const attributes = { name, autocomplete: "off", autocapitalize: "off", spellcheck: "false", ...given };
   const input = rows ? h("textarea", { ...attributes, rows }, given.value) : h("input", attributes);
-  return h("label", {}, h("span", {}, label), input, detail(hint));
+  const zone = given.type === "datetime-local" && ` (${zoneName()})`;
+  return h("label", {}, h("span", {}, label, zone), input, detail(hint));
 }
 
 // An option is a value or [value, text].

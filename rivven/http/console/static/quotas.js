@@ -1,6 +1,6 @@
 // What the pages about tenants and namespaces share: quotas as fields and as tables.
 
-import { get, path, send } from "./api.js";
+import { get, path, send, sendIfUnchanged } from "./api.js";
 import { badge, badges, muted, table } from "./elements.js";
 import { UNKNOWN, count, lines, size, titled } from "./format.js";
 import { ask, field } from "./forms.js";
@@ -35,9 +35,17 @@ export function namespaceList(tenant, mayAlter) {
   const route = path`/v1/tenants/${tenant}/namespaces`;
   const create = () => ask("New namespace", [field("Name", "name", { required: true }), quotasField()], "Create",
     ({ name, quotas }) => send("POST", route, { name, quotas: quotaChanges(quotas) }));
-  const edit = ({ name, quotas }) => ask(`Quotas of ${name}`, quotasField(quotas), "Save",
-    (values) => send("PATCH", `${route}/${name.split("/")[1]}`, { quotas: quotaChanges(values.quotas, quotas) }));
-  const rows = list((part) => get(route, part), [
+  // The list is read again also after Cancel, because a refused form needs a newer row.
+  async function edit({ name, quotas, etag }) {
+    await ask(`Quotas of ${name}`, quotasField(quotas), "Save",
+      (values) => sendIfUnchanged(etag, "PATCH", `${route}/${name.split("/")[1]}`, { quotas: quotaChanges(values.quotas, quotas) }));
+    return true;
+  }
+  async function load(part) {
+    const answer = await get(route, part);
+    return { ...answer, items: answer.items.map((namespace) => ({ ...namespace, etag: answer.etags?.[namespace.name] })) };
+  }
+  const rows = list(load, [
     ["Namespace", ({ name }) => name],
     ["State", stateBadge, "short"],
     ["Topics", ({ used }) => count(used.topics), "number"],

@@ -90,7 +90,7 @@ async function* whole(route, { key, text, field, member }, rows) {
   }
 }
 
-async function exportRows({ route, topic, wanted, rows }, extension) {
+async function exportRows({ route, topic, wanted, rows, last }, extension) {
   const { head, line } = FORMATS[extension];
   const [lines, place] = [new Map(), ({ partition, offset }) => `${partition} ${offset}`];
   let [cut, length] = [0, 0];
@@ -100,8 +100,14 @@ async function exportRows({ route, topic, wanted, rows }, extension) {
     cut += wasCut(message);
     if ((length += text.length) > EXPORT_CHARACTERS_MAX) throw new Problem(413, { detail: "these messages are too large for a browser; use rivven consume" });
   }
-  download(`${topic.name}.${extension}`, [head, ...rows.map((row) => lines.get(place(row)) ?? "")]);
-  const flaws = [cut > 0 && ` Truncated: ${count(cut)}.`, lines.size < rows.length && ` No longer available: ${count(rows.length - lines.size)}.`].filter(Boolean);
+  // Written again in any other order, a key would end at an older value.
+  const oldestFirst = wanted.newest_first ? rows.toReversed() : rows;
+  download(`${topic.name}.${extension}`, [head, ...oldestFirst.map((row) => lines.get(place(row)) ?? "")]);
+  const flaws = [
+    cut > 0 && ` Truncated: ${count(cut)}.`,
+    lines.size < rows.length && ` No longer available: ${count(rows.length - lines.size)}.`,
+    hasMore(last) && " Only those in the list are exported, and there may be more.",
+  ].filter(Boolean);
   toast(`Exported ${counted(lines.size, "message")}.${flaws.join("")}`, flaws.length ? "warn" : "good");
 }
 
@@ -113,6 +119,14 @@ function warnings({ unavailable, unreadable, undecoded }) {
     unreadable > 0 && notice("warn", `${counted(unreadable, "message")} could not be decoded.`),
     undecoded > 0 && notice("warn", `Decoding took too long, so only the raw bytes of ${counted(undecoded, "message")} were searched.`),
   ];
+}
+
+// A reader with read_committed gets nothing after the first record of an open transaction, whoever wrote it.
+function heldBackNotice(heldBack) {
+  const places = Object.entries(heldBack).slice(0, 3).map(([partition, offset]) => ` Partition ${partition}: from offset ${offset}.`);
+  const partitions = counted(Object.keys(heldBack).length, "partition");
+  return notice("warn", `An open transaction holds back the newest messages of ${partitions}.`, places, " ",
+    link("See the transactions", "transactions"), ".");
 }
 
 function readerNotice(topic, name, { may_read: mayRead, masks, own_masks: own, imported, disabled }) {
@@ -129,6 +143,7 @@ class Results {
   element = h("div.view", { "aria-busy": true }, h("p.empty", {}, "Searching…"));
   rows = [];
   searched = 0;
+  heldBack = {};
 
   constructor(topic, write, wanted, live, masks) {
     Object.assign(this, { topic, write, wanted, live, masks, route: path`/topics/${topic.name}/${wanted.member ? "search-as" : "search"}` });
@@ -141,6 +156,7 @@ class Results {
     try {
       this.last = await send("POST", this.route, { ...this.wanted, ...position });
       this.searched += this.last.searched;
+      if (!position.left) this.heldBack = this.last.held_back ?? {};
       this.rows = merge(this.last);
     } catch (error) {
       this.problem = failure(error);
@@ -181,11 +197,14 @@ class Results {
     const reader = last.reader && readerNotice(this.topic, this.wanted.member, last.reader);
     if (reader && !last.reader.may_read) return reader;
     const paused = last.paused_at != null;
+    const isHeldBack = Object.keys(this.heldBack).length > 0;
+    const none = isHeldBack ? "Nothing found before the open transaction." : "No messages found.";
     const status = [
       live && "Live",
       counted(rows.length, "message"),
       (this.wanted.text || this.wanted.key || this.wanted.field) && `${count(this.searched)} searched`,
       this.skipped && "some were skipped to keep up",
+      live && isHeldBack && "an open transaction holds back newer ones",
       paused && !live && "the search has paused",
     ];
     const more = !live && hasMore(last) && button(paused ? "Search further" : "Load more", () => this.more());
@@ -200,8 +219,9 @@ class Results {
     return [
       reader,
       warnings(last),
+      !live && isHeldBack && heldBackNotice(this.heldBack),
       live && footer,
-      table(columns, rows, live ? "Waiting for messages…" : more ? "Nothing found so far." : "No messages found."),
+      table(columns, rows, live ? "Waiting for messages…" : more ? "Nothing found so far." : none),
       !live && footer,
     ];
   }

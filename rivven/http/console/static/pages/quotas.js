@@ -44,9 +44,13 @@ function create({ namespace }) {
   });
 }
 
+// The row may be older than somebody else's change, so a quota that is as it was shown is not sent.
 function edit({ entity, values }) {
   const fields = quotasOf(Object.keys(entity)).map((name) => quotaField(name, typed(name, values[name])));
-  return ask(`Quotas of ${described(entity)}`, fields, "Save", (given) => save(entity, given));
+  return ask(`Quotas of ${described(entity)}`, fields, "Save", (given) => {
+    const changes = Object.entries(given).filter(([name, text]) => text !== String(typed(name, values[name]) ?? ""));
+    return changes.length === 0 || save(entity, Object.fromEntries(changes));
+  });
 }
 
 // The row may be older than the last change, so all quotas go, and not only those that it shows.

@@ -1,4 +1,4 @@
-import { get, path, send } from "../api.js";
+import { get, path, send, sendIfUnchanged } from "../api.js";
 import { badges, button, code, heading, href, link, muted, section } from "../elements.js";
 import { ask, confirm, field } from "../forms.js";
 import { list, slice } from "../views.js";
@@ -15,12 +15,23 @@ export default async function role(page) {
   let role = await get(route);
   const description = new Text(role.description);
 
-  const edit = () => ask(`Edit ${name}`, roleFields(role), "Save", async (values) => {
-    const changed = await send("PUT", route, roleBody(values));
+  async function readAgain() {
     role = await get(route);
     description.data = role.description;
-    return changed;
-  }).then(showRemaining);
+    await permissions.reload();
+  }
+
+  // The page may have been open for long, so the form begins with the role as it is now.
+  async function edit() {
+    await readAgain();
+    const { etag } = role;
+    const changed = await ask(`Edit ${name}`, roleFields(role), "Save", async (values) => {
+      const answer = await sendIfUnchanged(etag, "PUT", route, roleBody(values));
+      await readAgain();
+      return answer;
+    });
+    await showRemaining(changed);
+  }
   const remove = () => confirm(`Delete ${name}?`, "Its members lose its permissions.", "Delete", async () => {
     const sources = await get(`${route}/sources`);
     await send("DELETE", route);
@@ -42,7 +53,7 @@ export default async function role(page) {
     ["Source", (row) => muted(row.source === "metadata" ? "granted" : row.where || row.source)],
     page.mayAlter && ["Actions", (row) => row.source === "metadata" && members.button("Revoke", () => revoke(row)), "buttons"],
   ], "Nobody has this role.");
-  const changes = role.source === "metadata" && [button("Delete", remove), permissions.button("Edit", edit)];
+  const changes = role.source === "metadata" && [button("Delete", remove), button("Edit", edit)];
   return [
     heading(name, description, page.mayAlter && [changes, members.button("Grant", grant, "primary")]),
     section("Permissions", permissions),

@@ -1,19 +1,24 @@
-import { get, send } from "../api.js";
+import { get, Problem, send } from "../api.js";
 import { badge, badges, detail, h, heading, link, muted } from "../elements.js";
-import { lines } from "../format.js";
+import { lines, words } from "../format.js";
 import { ask, field, show } from "../forms.js";
 import { list } from "../views.js";
 
 const PERMISSIONS_SHOWN = 5;
+const PERMISSION = /^("(?:[^"\\\0-\x1f]|\\["\\/bfnrt]|\\u[\da-fA-F]{4})*"|[^\s"]+)\s+(.+)$/;
 
 const described = ({ resource, actions }) =>
   `${actions.join(", ").replace("*", "anything")} on ${resource === "*" ? "everything" : resource}`;
-const written = ({ resource, actions }) => `${resource} ${actions.join(",")}`;
 
-// A resource's name may contain spaces, so the actions are taken from the end.
+// A space ends the resource, so one with spaces or invisible characters is written as a string of JSON.
+const quoted = (resource) => (/[\s"\p{C}]/u.test(resource) ? JSON.stringify(resource) : resource);
+const written = ({ resource, actions }) => `${quoted(resource)} ${actions.join(",")}`;
+
 function parsed(line) {
-  const [, resource = line, actions = ""] = line.match(/^(.+?)\s+([\w*-]+(?:,\s*[\w*-]+)*)$/) ?? [];
-  return { resource, actions: actions.split(/,\s*/).filter(Boolean) };
+  const found = line.match(PERMISSION);
+  if (!found) throw new Problem(422, { detail: `this line is not a resource followed by its actions: ${line}` });
+  const [, resource, actions] = found;
+  return { resource: resource.startsWith('"') ? JSON.parse(resource) : resource, actions: words(actions) };
 }
 
 export const roleBody = (values) => ({ ...values, permissions: lines(values.permissions).map(parsed) });
@@ -25,7 +30,7 @@ export const roleFields = ({ description, permissions = [] }) => [
     required: true,
     value: permissions.map(written).join("\n"),
     placeholder: "topic:orders-* produce,consume",
-    hint: "A resource and its actions on each line.",
+    hint: "A resource and its actions on each line. Put a resource with spaces in double quotes.",
   }),
 ];
 
