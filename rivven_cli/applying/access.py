@@ -135,6 +135,9 @@ class UserHandler(Handler):
                 if wanted.more["generated"]:
                     wanted.members["iterations"] = GENERATED_ITERATIONS
 
+    def list_needs(self, wanted: DeclaredResource) -> dict[ResourceKey, Members]:
+        return {wanted.key: wanted.given | ({} if wanted.password is None else {"password": None})}
+
     def check(self, change: PlannedChange, planned: Mapping[ResourceKey, PlannedChange]) -> None:
         self.site.require(self.site.tenant)
         if change.before is not None and self.known[change.key.name]["source"] == "file":
@@ -149,8 +152,7 @@ class UserHandler(Handler):
         if change.before is None:
             with suppress(Refused):  # An older node lacks the route.
                 rights = security.user_rights(self.site.api, change.key.name, change.after.get("groups", ()))
-                notes = [change.note, *(f"already applies: {right}" for right in rights)]
-                change.note = "; ".join(filter(None, notes))
+                _append_note(change, "already applies", rights)
         elif change.wanted is None:
             with suppress(Refused):
                 _append_note(
@@ -250,6 +252,12 @@ class RoleHandler(Handler):
         for each in wanted.members.get("permissions", ()):
             _check_can_match(why_resource_never_matches(each["resource"]), wanted, each["resource"] in stored)
 
+    def list_needs(self, wanted: DeclaredResource) -> dict[ResourceKey, Members]:
+        needs = super().list_needs(wanted)
+        if self._sources.get(wanted.key.name) == "tenant":
+            needs[wanted.key._replace(realm=self.site.tenant)] = {}
+        return needs
+
     def exported(self) -> list[Members]:
         found, members = [], dict[str, list[str]]()
         for key in sorted(MemberHandler(self.site).present(None)):
@@ -297,7 +305,7 @@ class RoleHandler(Handler):
 
 
 def _append_note(change: PlannedChange, opening: str, lines: Sequence[str]) -> None:
-    change.note = "; ".join(filter(None, [change.note, *(f"{opening}: {line}" for line in lines)]))
+    change.add_notes(f"{opening}: {line}" for line in lines)
 
 
 def _role_sources(site: ApplySite, role: str, key: str) -> list[str]:

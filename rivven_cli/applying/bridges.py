@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 
 from rivven_cli.applying.resources import (
+    ApplySite,
     DeclaredResource,
     FileEntry,
     Handler,
@@ -31,8 +32,18 @@ class BridgeEntry(FileEntry, frozen=True, kw_only=True):
     source_file: str | None = None
 
 
+def _realm_keys(namespace: str) -> list[ResourceKey]:
+    tenant = namespace.partition("/")[0]
+    return [ResourceKey("namespace", namespace, namespace), ResourceKey("tenant", tenant, tenant)]
+
+
 class BridgeHandler(Handler):
     kind, section, entry = "bridge", "bridges", BridgeEntry
+
+    def __init__(self, site: ApplySite) -> None:
+        super().__init__(site)
+        self._targets: dict[str, str] = {}
+        """The namespace into which each existing bridge copies, also if its entry leaves `into` out."""
 
     def wanted(self, entry: BridgeEntry, folder: Path) -> Iterator[DeclaredResource]:
         if self.site.tenant:
@@ -53,9 +64,11 @@ class BridgeHandler(Handler):
     def present(self, keys: Collection[ResourceKey] | None) -> dict[ResourceKey, Members]:
         """Returns the existing bridges. An export omits the address, which belongs in the properties file."""
         names = (*_MEMBERS, *(("address", "state") if keys else ()))
+        every = [] if self.site.tenant else list(rest.list_bridges(self.site.api))
+        self._targets = {each["name"]: each["into"] for each in every}
         return {
             ResourceKey(self.kind, "", each["name"]): {name: each[name] for name in names}
-            for each in (() if self.site.tenant else rest.list_bridges(self.site.api))
+            for each in every
             if keys or each["state"] != "promoted"
         }
 
@@ -63,6 +76,10 @@ class BridgeHandler(Handler):
         """Returns the names of the mirror topics of those bridges that do not copy into a tenant."""
         every = rest.list_bridges(self.site.api)
         return {name for each in every if not each["into"] for name in each["mirrors"]}
+
+    def list_needs(self, wanted: DeclaredResource) -> dict[ResourceKey, Members]:
+        into = wanted.given.get("into") or self._targets.get(wanted.key.name)
+        return super().list_needs(wanted) | {key: {} for key in (_realm_keys(into) if into else ())}
 
     def check(self, change: PlannedChange, planned: Mapping[ResourceKey, PlannedChange]) -> None:
         self.site.require("")
@@ -79,8 +96,7 @@ class BridgeHandler(Handler):
                 f"the source's address and credentials are missing: write them into {file}"
                 " (bootstrap.servers, security.protocol and the login), or name a file with source_file"
             )
-        into = change.after.get("into", "")
-        comes = {ResourceKey("namespace", into, into), ResourceKey("tenant", *[into.partition("/")[0]] * 2)}
+        comes = _realm_keys(change.after.get("into", ""))
         if any(key in planned and planned[key].before is None for key in comes):
             change.note = "the source is tried once the namespace exists"
         else:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, suppress
 
 import click
 
+from rivven.cluster.metadata.ownership.notes import LEFT, Note
 from rivven.errors import RivvenError
 from rivven_cli.applying.access import rule_of
 from rivven_cli.applying.files import LocatedEntry
@@ -14,43 +15,86 @@ from rivven_cli.applying.handlers import HANDLERS, SECTIONS
 from rivven_cli.applying.plan_checks import check_quotas, check_rights
 from rivven_cli.applying.queues import refuse_overlaps
 from rivven_cli.applying.resources import ApplySite, DeclaredResource, PlannedChange, ResourceKey
+from rivven_cli.applying.sets import (
+    Digests,
+    NamedSet,
+    digest_values,
+    is_inside,
+    key_of,
+    note_listing,
+    read_sets,
+    read_sets_elsewhere,
+    titles_of,
+)
+from rivven_cli.applying.shared_resources import (
+    Conflict,
+    Planned,
+    describe_members,
+    find_conflicts,
+    find_spared,
+)
 from rivven_cli.applying.unknown_names import warn_of_unknown_names
-from rivven_cli.applying.unowned_resources import NOTED_KINDS, unowned_label_key, unowned_resources_in
 from rivven_cli.exits import CommandFailed, Exit, from_client_failure
-from rivven_client.admin import rest
+from rivven_cli.output import warn
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
+
+_RIGHTS = frozenset({"user", "role", "member", "acl"})
+"""Whoever takes one of these out of a file expects access to end, and must be told if it does not."""
+
+_CONFLICTS_SHOWN = 5
 
 
 class ApplyPlan:
     """The ordered changes of one apply. Planning only reads, and raises CommandFailed or ClientFailed."""
 
     def __init__(
-        self, site: ApplySite, entries: Sequence[LocatedEntry], name: str | None, *, prune: bool
+        self,
+        site: ApplySite,
+        entries: Sequence[LocatedEntry],
+        name: str | None,
+        *,
+        prune: bool,
+        take_over: Collection[str] = (),
     ) -> None:
-        self.site, self.name = site, name
+        self.site = site
         self.handlers = {handler.kind: handler(site) for handler in HANDLERS}
         self.wanted = self._declared_resources(entries)
-        self.revision = 0
-        self.marks: dict[ResourceKey, str] = {}
-        """For each resource, the state of the label that records that this named apply set (--name) owns
-        it."""
         self.existing: set[ResourceKey] = set()
-        self._noted: set[ResourceKey] = set()
+        self.set: NamedSet | None = None
+        """The set that --name names."""
+        self.marks: dict[ResourceKey, str] = {}
+        """The states of its ownership labels, for the kinds of resources that this version knows."""
+        self._neighbours: list[NamedSet] = []
         if name is not None:  # Read the labels first, so that any later step of another apply is detected.
-            self._read_ownership_labels()
+            self._read_ownership_labels(name)
         made = [key for key, state in self.marks.items() if state == "made" and key not in self.wanted]
         planned = self._compute_changes(made if prune else [])
-        self.kept = [] if prune else made
-        """The resources that the files no longer declare. They stay unless --prune is given."""
-        left = self._still_present(self._noted - self.wanted.keys() - self.marks.keys())
-        self.unowned = [key for key in left if not self._is_pruned_indirectly(key, planned)]
+        self._listed = self._collect_needs()
+        for key in self._listed.keys() - self.wanted.keys():
+            planned.pop(key, None)
+        self.kept = [] if prune else [key for key in made if key not in self._listed]
+        """The resources that the files no longer need. They stay unless --prune is given."""
+        matters = take_over or any(change.before is not None for change in planned.values())
+        others = self._read_other_sets() if matters else []
+        self.spared = find_spared(planned, others)
+        """The resources that --prune leaves, each with the other sets that need it."""
+        for key in self.spared:
+            del planned[key]
+        self._refuse_conflicts(planned, others, take_over)
+        self.taken = self._find_taken([each for each in others if each.name in take_over])
+        """The resources that --take-over moves into the set, each with its owners so far."""
+        self._regranted = self._grant_again(planned)
+        self.unowned = self._find_unowned(planned)
         """The users and rights that have left the files, and stay because the set has not created them."""
-        self.notes = {} if name is None else self._changed_notes(name, prune=prune)
+        self.notes = self._list_due_notes(planned, prune=prune)
+        """The notes that the set has after this apply."""
         for change in planned.values():
             with self._errors_about(change.key):
                 self.handlers[change.key.kind].check(change, planned)
                 self._check_not_needed(change)
+            if change.wanted is None or "permissions" in change.differing:
+                change.add_notes(describe_members(change.key, others))
         with _translating_errors(""):
             check_quotas(site, planned)
             check_rights(site, planned.values())
@@ -81,14 +125,82 @@ class ApplyPlan:
             refuse_overlaps(found)
         return found
 
-    def _read_ownership_labels(self) -> None:
+    def _read_ownership_labels(self, name: str) -> None:
         with _translating_errors("--name: "):
-            marks = list(rest.list_marks(self.site.api, realm=self.site.realm))
-        own = [each for each in marks if each["set"] == self.name]
-        self.revision = min((each["revision"] for each in own), default=0)
-        every = {ResourceKey(*each["name"].split(":", 2)): each["state"] for each in own}
-        self.marks = {key: state for key, state in every.items() if key.kind in self.handlers}
-        self._noted = unowned_resources_in(every)
+            sets = read_sets(self.site, self.site.realm)
+        self.set = sets.pop(name, NamedSet(name, self.site.realm))
+        self.marks = {key: state for key, state in self.set.marks.items() if key.kind in self.handlers}
+        self._neighbours = list(sets.values())
+
+    def _read_other_sets(self) -> list[NamedSet]:
+        site = self.site
+        if self.set is not None:
+            with _translating_errors("--name: "):
+                return self._neighbours + read_sets_elsewhere(site)
+        with suppress(ClientFailed):  # Without --name, an apply needs neither this right nor the Admin API.
+            if site.session.connection.profile.admin_url:
+                site.require(site.realm)  # Asking leaves no denial.
+                return [*read_sets(site, site.realm).values(), *read_sets_elsewhere(site)]
+        return []
+
+    def _collect_needs(self) -> dict[ResourceKey, Digests]:
+        """Returns all that the files declare or imply, with the digests of the wanted values."""
+        found: dict[ResourceKey, Digests] = {}
+        for wanted in self.wanted.values():
+            for key, members in self.handlers[wanted.key.kind].list_needs(wanted).items():
+                found[key] = {**found.get(key, {}), **digest_values(members)}
+        return found
+
+    def _refuse_conflicts(self, planned: Planned, others: list[NamedSet], take_over: Collection[str]) -> None:
+        refused: list[Conflict] = []
+        for change in (each for each in planned.values() if each.action == "change"):
+            overwritten = self.handlers[change.key.kind].list_overwritten(change)
+            for conflict in find_conflicts(change, overwritten, self._listed, others):
+                if self.set is None:  # Like any other command, an apply without a set changes what it may.
+                    warn(f"warning: {self.shown(change.key)}: {conflict.reason}")
+                elif against := [each for each in conflict.sets if each.name not in take_over]:
+                    refused.append(conflict._replace(sets=against))
+                else:
+                    change.add_notes([f"overrides {titles_of(conflict.sets)}"])
+        if refused:
+            reasons = [
+                f"{self.wanted[each.change.key].where}: {self.shown(each.change.key)}: {each.reason}"
+                for each in refused[:_CONFLICTS_SHOWN]
+            ]
+            if refused[_CONFLICTS_SHOWN:]:
+                reasons.append(f"and {len(refused) - _CONFLICTS_SHOWN} more")
+            names = sorted({other.name for each in refused for other in each.sets})
+            options = " ".join(f"--take-over {name}" for name in names)
+            hint = f"nothing was changed; choose another name or the same values, or add {options}"
+            raise CommandFailed("; ".join(reasons), hint, Exit.REFUSED)
+
+    def _find_taken(self, owners: list[NamedSet]) -> dict[ResourceKey, list[NamedSet]]:
+        owned = {key for each in owners for key in self._listed.keys() & each.marks.keys()}
+        # A killed apply may have claimed what does not exist.
+        present = (owned & self.existing).union(self._still_present(owned - self.wanted.keys()))
+        return {key: [each for each in owners if key in each.marks] for key in sorted(present)}
+
+    def _grant_again(self, planned: dict[ResourceKey, PlannedChange]) -> set[ResourceKey]:
+        """Plans to restore the listed memberships that end with a pruned user, such as one who now logs in
+        through an identity provider. Returns their keys.
+        """
+        found = set()
+        for key, wanted in self.wanted.items():
+            user = self._user_of(key)
+            pruned = key.kind == "member" and user in planned and planned[user].wanted is None
+            if pruned and user.name != self.site.user:  # The caller's own deletion is the last step.
+                note = "the user is deleted, but the files still list it as a member"
+                planned[key] = PlannedChange(key, None, wanted, note=note)
+                found.add(key)
+        return found
+
+    def _user_of(self, membership: ResourceKey) -> ResourceKey:
+        return ResourceKey("user", self.site.tenant, membership.name.partition(" ")[2].removeprefix("User:"))
+
+    def _find_unowned(self, planned: Planned) -> list[ResourceKey]:
+        noted = {key_of(note.resource) for note in (self.set.notes if self.set else ())}
+        left = {key for key in noted - self._listed.keys() - self.marks.keys() if key.kind in _RIGHTS}
+        return [key for key in self._still_present(left) if not self._is_pruned_indirectly(key, planned)]
 
     def _still_present(self, keys: set[ResourceKey]) -> list[ResourceKey]:
         found: set[ResourceKey] = set()
@@ -97,27 +209,31 @@ class ApplyPlan:
                 found |= keys & self.handlers[kind].present([key for key in keys if key.kind == kind]).keys()
         return sorted(found)
 
-    def _is_pruned_indirectly(self, key: ResourceKey, planned: dict[ResourceKey, PlannedChange]) -> bool:
+    def _is_pruned_indirectly(self, key: ResourceKey, planned: Planned) -> bool:
         """Whether this is a membership whose role or user is pruned."""
-        if key.kind != "member":
-            return False
-        role, _, member = key.name.partition(" ")
-        user = ResourceKey("user", self.site.tenant, member.removeprefix("User:"))
-        return any(
-            each in planned and planned[each].wanted is None
-            for each in (ResourceKey("role", key.realm, role), user)
+        role = ResourceKey("role", key.realm, key.name.partition(" ")[0])
+        return key.kind == "member" and any(
+            each in planned and planned[each].wanted is None for each in (role, self._user_of(key))
         )
 
-    def _changed_notes(self, name: str, *, prune: bool) -> dict[ResourceKey, str]:
-        """Returns the new states of the set's notes. A note ends once --prune has named its resource."""
-        due = {key for key in self.wanted.keys() & self.existing if key.kind in NOTED_KINDS}
-        due -= self.marks.keys()
-        if not prune:
-            due.update(self.unowned)
-        return {
-            unowned_label_key(name, key): "claimed" if key in due else "dropped"
-            for key in sorted(due ^ self._noted)
-        }
+    def gets_label(self, change: PlannedChange) -> bool:
+        """Whether a set owns the resource after this change, because the change creates it."""
+        key = change.key
+        # A resource that the operator creates inside a tenant belongs to the tenant.
+        for_a_tenant = bool(key.realm) and not self.site.tenant and key.kind not in ("tenant", "namespace")
+        return change.before is None and self.handlers[key.kind].labelled and not for_a_tenant
+
+    def _list_due_notes(self, planned: Planned, *, prune: bool) -> set[Note]:
+        if self.set is None:
+            return set()
+        name = self.set.name
+        claimable = self.existing & self.wanted.keys()  # The runner confirms these claims.
+        owned = {key for key, change in planned.items() if self.gets_label(change)}
+        owned.update(key for key, state in self.marks.items() if state == "made" or key in claimable)
+        owned.update(self.taken)
+        due = {note_listing(name, key, values) for key, values in self._listed.items() if key not in owned}
+        # The warning about what has left the files ends once --prune has given it.
+        return due | {Note(LEFT, name, str(key)) for key in (() if prune else self.unowned)}
 
     def _compute_changes(self, pruned: list[ResourceKey]) -> dict[ResourceKey, PlannedChange]:
         planned = {}
@@ -138,7 +254,7 @@ class ApplyPlan:
     def _check_not_needed(self, change: PlannedChange) -> None:
         if change.wanted is None and change.key.kind in ("tenant", "namespace"):
             for key, thing in self.wanted.items():
-                if f"{key.realm}/".startswith(f"{change.key.name}/"):
+                if is_inside(key, change.key.name):
                     raise ValueError(
                         f"--prune would remove this {change.key.kind}, but {thing.where} declares "
                         f"{self.shown(key)} in it"
@@ -163,14 +279,14 @@ class ApplyPlan:
             ):
                 own.add(key)
 
-        def rank(change: PlannedChange) -> tuple[bool, bool, bool, int, int, str]:
+        def rank(change: PlannedChange) -> tuple[bool, bool, bool, bool, int, int, str]:
             key, deleting = change.key, change.wanted is None
             kind_rank, within = list(self.handlers).index(key.kind), self.handlers[key.kind].rank(key)
             if deleting and key.kind == "member":  # Before users: deleting one removes its memberships.
                 kind_rank = len(self.handlers)
             last = key in own, key in own and key.kind == "user"
             sign = -1 if deleting else 1
-            return *last, deleting, sign * kind_rank, sign * within, change.action
+            return *last, key in self._regranted, deleting, sign * kind_rank, sign * within, change.action
 
         return sorted(planned.values(), key=rank)
 

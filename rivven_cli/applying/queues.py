@@ -20,7 +20,9 @@ from rivven_cli.applying.resources import (
     Members,
     PlannedChange,
     ResourceKey,
+    without_empty_values,
 )
+from rivven_cli.applying.stored_settings import GROUPS, list_configured
 from rivven_cli.applying.topics import Count, TopicEntry, TopicHandler, setting_text
 from rivven_cli.output import warn
 from rivven_client.admin.groups import group_settings, share_and_streams_groups
@@ -77,7 +79,7 @@ class QueueHandler(Handler):
         }
         members = topic.members | {"group_config": of_group}
         key = ResourceKey(self.kind, topic.key.realm, f"{entry.name} {group}")
-        yield DeclaredResource(key, members, more={"given": dict(members)})
+        yield DeclaredResource(key, members)
 
     def present(self, keys: Collection[ResourceKey] | None) -> dict[ResourceKey, Members]:
         topics = self._topics.present({_topic_key(key) for key in keys or ()})
@@ -99,6 +101,18 @@ class QueueHandler(Handler):
         members["group_config"] = had.get("group_config", {}) | report.new_group_settings
         if letters in report.new_topics:
             members["dead_letter_topic"] = letters
+
+    def list_needs(self, wanted: DeclaredResource) -> dict[ResourceKey, Members]:
+        given, topic = wanted.given, _topic_key(wanted.key)
+        return {
+            wanted.key: without_empty_values({"group_config": given["group_config"]}),
+            topic: {name: given[name] for name in _OF_THE_TOPIC if name in given},
+            topic._replace(name=wanted.more["report"].dead_letter_topic): {},
+        }
+
+    def list_overwritten(self, change: PlannedChange) -> dict[ResourceKey, Collection[str]]:
+        changed = change.differing.keys()
+        return {change.key: changed & {"group_config"}, _topic_key(change.key): changed & _OF_THE_TOPIC}
 
     def check(self, change: PlannedChange, planned: Mapping[ResourceKey, PlannedChange]) -> None:
         assert change.wanted is not None
@@ -133,7 +147,7 @@ class QueueHandler(Handler):
             warn(f"warning: {text}")
 
     def _create(self, wanted: DeclaredResource, *, dry_run: bool) -> QueueReport:
-        (name, _, group), given = wanted.key.name.partition(" "), wanted.more["given"]
+        (name, _, group), given = wanted.key.name.partition(" "), wanted.given
         return create_queue(
             self.site.session.connection,
             name,
@@ -149,7 +163,7 @@ class QueueHandler(Handler):
         """Returns the work queues as file entries, without their topics, which are exported in their own
         section.
 
-        It warns if a queue's group is not found: no request lists groups that only have settings.
+        It warns if a queue's group is not found: not every login can list groups that only have settings.
         """
         connection, found = self.site.session.connection, list[Members]()
         names = {each.name for each in list_topics(connection)}
@@ -159,6 +173,8 @@ class QueueHandler(Handler):
         groups = set(topic_of.values())
         with suppress(ClientFailed):
             groups |= {each.group for each in share_and_streams_groups(connection) if each.kind == "share"}
+        with suppress(ClientFailed):
+            groups.update(list_configured(connection, GROUPS))
         for group in sorted(groups):
             with suppress(NotAllowed):
                 own, everything = (

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from difflib import get_close_matches
 from pathlib import Path
@@ -55,6 +55,11 @@ class DeclaredResource:
     password: str | None = field(default=None, repr=False)
     more: Members = field(default_factory=dict)
     """Extra data for the handler, which is not compared with the cluster."""
+    given: Members = field(init=False)
+    """The attributes that the file gives, without those that `Handler.complete` adds to `members`."""
+
+    def __post_init__(self) -> None:
+        self.given = dict(self.members)
 
 
 @dataclass
@@ -70,6 +75,9 @@ class PlannedChange:
     Empty if the change needs no such permission.
     """
     note: str = ""
+
+    def add_notes(self, lines: Iterable[str]) -> None:
+        self.note = "; ".join(filter(None, [self.note, *lines]))
 
     @property
     def action(self) -> str:
@@ -204,6 +212,17 @@ class Handler(ABC):
 
     def complete(self, wanted: DeclaredResource, before: Members | None) -> None:  # noqa: B027 - few need it
         """Adds to `wanted` the attributes that depend on the resource's current state, `before`."""
+
+    def list_needs(self, wanted: DeclaredResource) -> dict[ResourceKey, Members]:
+        """Returns the declared resource and those that it implies, each with the values that the file wants.
+
+        No set prunes them, and no other set changes those values unasked. It is called after `complete`.
+        """
+        return {wanted.key: wanted.given}
+
+    def list_overwritten(self, change: PlannedChange) -> dict[ResourceKey, Collection[str]]:
+        """Returns the attributes that a change of an existing resource replaces, by keys of `list_needs`."""
+        return {change.key: change.differing.keys()}
 
     @abstractmethod
     def check(self, change: PlannedChange, planned: Mapping[ResourceKey, PlannedChange]) -> None:

@@ -3,99 +3,46 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from itertools import groupby
-from typing import Any
+from typing import Any, TypeVar
 
 import click
 
 from rivven.cluster.metadata.ownership.labels import MARKS_PER_STEP_MAX
+from rivven.cluster.metadata.ownership.notes import Note
 from rivven.text import json_text, visible
-from rivven_cli.applying.bridges import BridgeHandler
 from rivven_cli.applying.files import LocatedEntry
-from rivven_cli.applying.handlers import HANDLERS, SECTIONS
+from rivven_cli.applying.handlers import HANDLERS
 from rivven_cli.applying.limits import warn_of_missing_topics
 from rivven_cli.applying.plan import ApplyPlan
 from rivven_cli.applying.resources import ApplySite, Members, PlannedChange, ResourceKey
+from rivven_cli.applying.sets import NamedSet, note_listing, read_sets, record_step, titles_of
 from rivven_cli.exits import CommandFailed, Exit, from_client_failure
 from rivven_cli.output import advice_text, show_one, show_rows, warn
 from rivven_cli.session import CliSession
-from rivven_client.admin import rest
-from rivven_client.admin.http import AdminApi
-from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused
 
-_NOT_IN_FILES = {
-    rest.list_exports: "the export of {topic} to {to}; see `rivven topic export`",
-    rest.list_imports: "the import of {source} as {alias}; see `rivven topic import`",
-    rest.list_transforms: "the transform {name}; see `rivven transform create`",
-    rest.list_consents: "the consent to the bridge {name}; see `rivven bridge allow`",
-}
+_Item = TypeVar("_Item")
 _SIGNS = {"create": ("+", "green"), "change": ("~", "yellow"), "delete": ("-", "red")}
-
-
-def export_resources(session: CliSession) -> dict[str, list[Members]]:
-    site, found = ApplySite(session), {}
-    for section, handler in SECTIONS.items():
-        # A root reader may be unable to list tenants, and a namespace administrator to list users.
-        above = section in ("tenants", "namespaces") or (section == "users" and "/" in site.realm)
-        try:
-            if above and not (site.tenant and section == "tenants"):  # Asking leaves no denial.
-                site.require(site.tenant, "DESCRIBE" if site.tenant else "ALTER")
-            found[section] = handler(site).exported()
-        except ClientFailed as failure:
-            if failure.code == FailureCode.NO_SUCH_ROUTE:  # An older broker lacks this resource kind.
-                continue
-            if failure.kind is not FailureKind.DENIED or not above:
-                raise
-            warn(f"you may not list the {section}, so they are left out")
-    if found.get("bridges"):  # Omit mirror topics: a topic created before its bridge never becomes a mirror.
-        mirrors = BridgeHandler(site).mirrors()
-        found["topics"] = [each for each in found["topics"] if each["name"] not in mirrors]
-        if mirrors and found.get("schemas"):
-            del found["schemas"]
-            warn("the file leaves out schemas, because they would take the ids that a bridge has to copy")
-    for line in _unexportable_resources(site):
-        warn(f"the file leaves out {line}")
-    return {section: entries for section, entries in found.items() if entries} or {"topics": []}
-
-
-def _unexportable_resources(site: ApplySite) -> Iterator[str]:
-    """Yields a description of each resource that an export cannot hold, if the caller may list it."""
-    lists: list[tuple[Callable[[AdminApi], Iterator[Any]], str, str]] = [
-        (partial(call, realm=site.namespace), text, "") for call, text in _NOT_IN_FILES.items()
-    ]
-    lists.append((rest.list_revocations, "revocations of certificates and JWTs", "DESCRIBE"))
-    if site.tenant:
-        lists.append(
-            (lambda api: rest.list_issuers(api, site.tenant), "the identity provider {issuer}", "ALTER")
-        )
-    for listing, text, needed in lists:
-        with suppress(ClientFailed):  # An older node lacks the route.
-            if needed:
-                site.require(site.tenant, needed)
-            yield from dict.fromkeys(text.format_map(each) for each in listing(site.api))
-    if site.tenant:
-        with suppress(ClientFailed):
-            site.require(site.tenant, "DESCRIBE")
-            others = (each["name"] for each in rest.list_namespaces(site.api))
-            yield from (f"what is inside the namespace {name}" for name in others if name != site.namespace)
 
 
 def show_sets(session: CliSession, name: str | None, output: str) -> None:
     """Prints the named apply sets of the caller's tenant or namespace, or the resources that one set owns."""
     site = ApplySite(session)
-    labels = rest.list_marks(site.api, realm=site.realm)
-    made = [
-        (each["set"], ResourceKey(*each["name"].split(":", 2))) for each in labels if each["state"] == "made"
-    ]
+    sets = read_sets(site, site.realm)
+    made = {own: [key for key, state in each.marks.items() if state == "made"] for own, each in sets.items()}
     if name is None:
-        counts = sorted(Counter(own for own, _ in made).items())
-        show_rows(output, [{"name": own, "resources": count} for own, count in counts], ("name", "resources"))
+        counts = [
+            {"name": own, "resources": len(made[own])}
+            for own in sorted(sets)
+            if made[own] or sets[own].listed
+        ]
+        show_rows(output, counts, ("name", "resources"))
         return
-    if not (keys := [key for own, key in made if own == name]):
+    keys = made.get(name, [])
+    if name not in sets or not (keys or sets[name].listed):
         raise CommandFailed(
             f"there is no set {name} of applied resources",
             "`rivven apply --list-sets` lists them",
@@ -115,9 +62,10 @@ def apply_entries(
     *,
     prune: bool,
     dry_run: bool,
+    take_over: Collection[str] = (),
 ) -> None:
     """Plans the changes that the entries need, shows them, and makes them unless this is a dry run."""
-    plan = ApplyPlan(ApplySite(session), entries, name, prune=prune)
+    plan = ApplyPlan(ApplySite(session), entries, name, prune=prune, take_over=take_over)
     runner, counts = ApplyRunner(plan), Counter(change.action for change in plan.changes)
     unchanged = len(plan.wanted) - counts["create"] - counts["change"]
     if output == "table":
@@ -142,13 +90,25 @@ def apply_entries(
             rows = [_row(plan, change) | {"done": at < runner.done} for at, change in enumerate(plan.changes)]
             facts: dict[str, Any] = {"set": name, "dry_run": dry_run, "changes": rows, "unchanged": unchanged}
             facts["not_owned"] = [*map(plan.shown, plan.unowned)]
+            facts["needed_by_others"] = _rows_with_sets(plan, plan.spared)
+            facts["taken_over"] = [
+                row | {"done": runner.has_taken_over} for row in _rows_with_sets(plan, plan.taken)
+            ]
             show_one(
                 output,
                 session.with_unconfirmed_nodes(output, facts | {"not_pruned": [*map(plan.shown, plan.kept)]}),
             )
     if output == "table":
         told = [f"{counts[word]} to {word}" if dry_run else f"{counts[word]} {word}d" for word in _SIGNS]
-        click.echo(", ".join([*(told if plan.changes else ["no changes"]), f"{unchanged} unchanged"]))
+        taken = [f"{len(plan.taken)} {'to take' if dry_run else 'taken'} over"] if plan.taken else []
+        click.echo(", ".join([*(told if plan.changes else ["no changes"]), f"{unchanged} unchanged", *taken]))
+    _warn_of_what_stays(plan)
+
+
+def _warn_of_what_stays(plan: ApplyPlan) -> None:
+    for key, sets in plan.spared.items():
+        what = "it is" if any(each.needs(key) for each in sets) else "it guards something that is"
+        warn(f"{plan.shown(key)} has left the files, but stays: {what} needed by {titles_of(sets)}")
     if plan.kept:
         warn(f"{len(plan.kept)} of the set are in no file, such as {plan.shown(plan.kept[0])}; see --prune")
     for key in plan.unowned:
@@ -166,7 +126,8 @@ class ApplyRunner:
 
     def __init__(self, plan: ApplyPlan) -> None:
         self.done = 0
-        self._plan, self._revision = plan, plan.revision
+        self.has_taken_over = False
+        self._plan = plan
         # A killed apply leaves labels in the state "claimed". If the resource exists, that apply created it.
         self._unsaid: dict[ResourceKey, str] = {
             key: "made" if key in plan.existing and key in plan.wanted else "dropped"
@@ -176,6 +137,10 @@ class ApplyRunner:
 
     def run(self) -> None:
         plan = self._plan
+        stored = plan.set.notes if plan.set else set()
+        # New notes come first and old ones go last, so that all that the set needs is always protected.
+        self._store_notes(plan.notes - stored, "claimed")
+        self._take_over()
         for changes in self._change_batches():
             try:
                 self._apply_changes(changes)
@@ -191,16 +156,38 @@ class ApplyRunner:
                 ) from None
             self.done += len(changes)
         self._finish()
-        self._store_notes()
+        self._store_notes(stored - plan.notes, "dropped")
 
-    def _store_notes(self) -> None:
-        notes = list(self._plan.notes.items())
+    def _store_notes(self, notes: set[Note], state: str) -> None:
+        plan = self._plan
         try:
-            for start in range(0, len(notes), MARKS_PER_STEP_MAX):
-                self._update_ownership_labels(dict(notes[start : start + MARKS_PER_STEP_MAX]), [])
+            for some in _slices(sorted(note.label for note in notes)):
+                assert plan.set is not None
+                record_step(plan.site, plan.set, dict.fromkeys(some, state))
         except ClientFailed as failure:
-            if failure.kind is not FailureKind.BUSY:  # The apply that has taken over stores its own.
-                warn(f"the set cannot note the users and rights that it has not created: {failure.reason}")
+            if failure.kind is not FailureKind.BUSY:
+                warn(f"the set cannot note what it lists without owning it: {failure.reason}")
+            elif state == "claimed":  # At the end, the later apply of this set removes the old notes.
+                raise
+
+    def _take_over(self) -> None:
+        """Moves labels from other sets into this one, in steps that every release of the broker knows.
+
+        Each label is first reduced to a claim, which this set may replace. So after a kill one of the two
+        sets has at least a claim, and the same command finishes the move. The former owner gets a note,
+        because its files may still list the resource.
+        """
+        plan, site = self._plan, self._plan.site
+        for owner in dict.fromkeys(each for owners in plan.taken.values() for each in owners):
+            for keys in _slices([key for key, owners in plan.taken.items() if owner in owners]):
+                labels = [*map(str, keys)]
+                notes = [note_listing(owner.name, key, {}).label for key in keys]
+                record_step(site, owner, dict.fromkeys([*labels, *notes], "claimed"))
+                self._update_ownership_labels(dict.fromkeys(keys, "claimed"), [])
+                if owner.realm != site.realm:  # There, the new claim has not replaced the old one.
+                    record_step(site, owner, dict.fromkeys(labels, "dropped"))
+                self._update_ownership_labels(dict.fromkeys(keys, "made"), [])
+        self.has_taken_over = True
 
     def _change_batches(self) -> Iterator[list[PlannedChange]]:
         for (kind, _), group in groupby(self._plan.changes, lambda change: (change.key.kind, change.action)):
@@ -208,12 +195,8 @@ class ApplyRunner:
             yield from (alike[start : start + size] for start in range(0, len(alike), size))
 
     def _apply_changes(self, changes: list[PlannedChange]) -> None:
-        plan, site = self._plan, self._plan.site
-        # A resource that the operator creates inside a tenant belongs to the tenant, so it gets no label.
-        new = [
-            each.key for each in changes if each.before is None and not _is_inside_a_tenant(each.key, site)
-        ]
-        new = [key for key in new if plan.handlers[key.kind].labelled]
+        plan = self._plan
+        new = [each.key for each in changes if plan.gets_label(each)]
         self._update_ownership_labels(
             dict.fromkeys(new, "claimed"), [each.key for each in changes if each.wanted is None]
         )
@@ -234,19 +217,15 @@ class ApplyRunner:
                 raise
 
     def _update_ownership_labels(self, claims: Mapping[ResourceKey, str], held: list[ResourceKey]) -> None:
-        site, name = self._plan.site, self._plan.name
-        if name is not None:
+        if self._plan.set is not None:
             marks = dict([*self._unsaid.items()][:MARKS_PER_STEP_MAX]) | dict(claims)
-            body = {"marks": {str(key): state for key, state in marks.items()}, "held": [*map(str, held)]}
-            answer = rest.change_marks(
-                site.api, body={"set": name, "after": self._revision, **body}, realm=site.realm
-            )
-            self._revision = answer["revision"]
+            labels = {str(key): state for key, state in marks.items()}
+            record_step(self._plan.site, self._plan.set, labels, held)
         self._unsaid = {}
 
 
-def _is_inside_a_tenant(key: ResourceKey, site: ApplySite) -> bool:
-    return bool(key.realm) and not site.tenant and key.kind not in ("tenant", "namespace")
+def _slices(items: list[_Item]) -> Iterator[list[_Item]]:
+    return (items[start : start + MARKS_PER_STEP_MAX] for start in range(0, len(items), MARKS_PER_STEP_MAX))
 
 
 def _differences(before: Members, after: Members, prefix: str = "") -> Iterator[tuple[str, Any, Any]]:
@@ -270,10 +249,23 @@ def _row(plan: ApplyPlan, change: PlannedChange) -> dict[str, Any]:
     }
 
 
+def _rows_with_sets(plan: ApplyPlan, sets: Mapping[ResourceKey, list[NamedSet]]) -> list[dict[str, Any]]:
+    return [
+        {
+            "kind": key.kind,
+            "name": plan.handlers[key.kind].shown(key),
+            "sets": sorted({each.title for each in sets[key]}),
+        }
+        for key in sets
+    ]
+
+
 def _show(plan: ApplyPlan) -> None:
     def text(value: Any) -> str:
         return "(unset)" if value is None else value if isinstance(value, str) and value else json_text(value)
 
+    for key, owners in plan.taken.items():
+        click.secho(advice_text(f"> {plan.shown(key)} (from {titles_of(owners)})"), fg="cyan")
     for change in plan.changes:
         (sign, colour), note = _SIGNS[change.action], f" ({change.note})" if change.note else ""
         click.secho(advice_text(f"{sign} {plan.shown(change.key)}{note}"), fg=colour)

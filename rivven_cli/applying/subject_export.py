@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
+from rivven.cluster.metadata.registry.records import READWRITE
 from rivven_cli.applying.resources import ApplySite, Members, without_empty_values
 from rivven_cli.output import warn
 from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
@@ -31,6 +34,23 @@ def exported_subjects(site: ApplySite) -> list[Members]:
     if subjects:
         warn("the file leaves out the ids of schemas, which stored records need; see `rivven schema import`")
     return [entry for subject in subjects if (entry := _entry(registry, subject))]
+
+
+def describe_registry_settings(registry: RegistryApi) -> Iterator[str]:
+    """Describes the settings and modes of the registry and its contexts, and the modes of subjects."""
+    config, mode = registry.setting("config"), registry.setting("mode")["mode"]
+    defaults = {theirs: _DEFAULTS[name] for name, theirs in SUBJECT_SETTINGS.items()}
+    if changed := sorted(name for name, value in config.items() if value != defaults.get(name)):
+        yield f"the settings {', '.join(changed)} of the whole registry; see `rivven schema compatibility`"
+    if mode != READWRITE:
+        yield f"the mode {mode} of the whole registry; see `rivven schema mode`"
+    contexts = [f":{name}:" for name in registry.contexts() if name != "."]
+    for context in contexts:
+        if registry.setting("config", context) != config:
+            yield f"the settings of the context {context}"
+    for scope in (*contexts, *sorted(registry.subjects(":*:"))):
+        if (own := registry.setting("mode", scope)["mode"]) != mode:
+            yield f"the mode {own} of {scope}; see `rivven schema mode`"
 
 
 def _entry(registry: RegistryApi, subject: str) -> Members:

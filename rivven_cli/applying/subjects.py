@@ -158,6 +158,10 @@ class SubjectHandler(Handler):
             warn(f"{subject} has the file's schema as version {numbers[-1]}, and {live[-1]} stays the latest")
         wanted.members["versions"] = len(live) + numbers.count(None)
 
+    def list_needs(self, wanted: DeclaredResource) -> dict[ResourceKey, Members]:
+        latest = self._declared[wanted.key.name][-1].source
+        return {wanted.key: wanted.given | {"versions": [latest.type, latest.text]}}
+
     def _resolve_references(
         self, version: DeclaredVersion, chain: tuple[DeclaredVersion, ...]
     ) -> DeclaredVersion:

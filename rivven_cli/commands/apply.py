@@ -49,7 +49,7 @@ def _parse_allow_delete(
     "--name", metavar="SET", help="The name of the set. The cluster records which resources it creates."
 )
 @click.option(
-    "--prune", is_flag=True, help="Delete resources that the set created and the files no longer contain."
+    "--prune", is_flag=True, help="Delete resources that the set created and no files need any more."
 )
 @click.option(
     "--allow-delete",
@@ -58,6 +58,12 @@ def _parse_allow_delete(
     metavar="KIND",
     callback=_parse_allow_delete,
     help=f"Allow deleting or weakening {', '.join(GUARDED)}; repeatable.",
+)
+@click.option(
+    "--take-over",
+    multiple=True,
+    metavar="SET",
+    help="Move into this set what the files list and SET owns, and overwrite SET's values; repeatable.",
 )
 @dry_run_option
 @output_option
@@ -71,6 +77,7 @@ def apply(
     name: str | None,
     prune: bool,
     allowed: set[str],
+    take_over: tuple[str, ...],
     dry_run: bool,
     output: str,
 ) -> None:
@@ -82,7 +89,9 @@ def apply(
             "--prune needs --name: it removes only resources that an earlier apply with the same --name "
             "has created."
         )
-    if list_sets and (paths or recursive or secrets or prune or allowed):
+    if take_over and name is None:
+        raise click.UsageError("--take-over needs --name: the set that takes the resources over.")
+    if list_sets and (paths or recursive or secrets or prune or allowed or take_over):
         raise click.UsageError("--list-sets takes only --name and --output.")
     if not list_sets and not paths:
         raise click.UsageError("Missing option '-f' / '--file'.")
@@ -93,14 +102,16 @@ def apply(
         show_sets(session, name, output)
     else:
         entries = read_entries(paths, recursive=recursive, secrets=secrets)
-        apply_entries(session, entries, name, allowed, output, prune=prune, dry_run=dry_run)
+        apply_entries(
+            session, entries, name, allowed, output, prune=prune, dry_run=dry_run, take_over=take_over
+        )
 
 
 @click.command()
 @click.option("-o", "--output", type=click.Choice(("yaml", "json"), case_sensitive=False), default="yaml")
 @pass_session
 def export(session: CliSession, output: str) -> None:
-    """Print all resources, except passwords, as a file for `rivven apply`."""
-    from rivven_cli.applying.run import export_resources
+    """Print the resources as a file for `rivven apply`, and name what it leaves out."""
+    from rivven_cli.applying.export import export_resources
 
     show_one(output, export_resources(session))

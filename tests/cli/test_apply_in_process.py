@@ -151,7 +151,14 @@ def test_strimzi_user_logs_in_with_the_password_of_its_secret_and_has_its_acl(ri
 
 @pytest.mark.parametrize(
     "options",
-    ["", "-f . --prune", "-f . --name a/b", "-f . --allow-delete users", "--list-sets --recursive"],
+    [
+        "",
+        "-f . --prune",
+        "-f . --name a/b",
+        "-f . --allow-delete users",
+        "--list-sets --recursive",
+        "-f . --take-over a",
+    ],
 )
 def test_apply_with_missing_or_conflicting_options_is_a_usage_error(rivven, options):
     assert rivven(f"apply {options}", Exit.USAGE).out == ""

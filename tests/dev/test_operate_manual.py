@@ -42,10 +42,11 @@ def reader(tmp_path_factory):
 def test_apply_guide_creates_prunes_and_exports_as_it_shows(reader):
     shop, create = section("operate/apply.md", "The first file")
     [prune] = section("operate/apply.md", "Removing things")
+    [hand_over] = section("operate/apply.md", "Hand a resource to another set")
     [export] = section("operate/apply.md", "Export")
     reader.saves("shop.yaml", shop)
     edit = "$ sed -i 's/7d/30d/; /^quotas/,+1d' shop.yaml\n"
-    reader.types(create + edit + prune + export)
+    reader.types(create + edit + prune + hand_over + export)
 
 
 def test_quota_guide_shows_the_usage_of_the_tenant_guides_tenant(reader):

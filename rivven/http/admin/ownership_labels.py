@@ -19,8 +19,9 @@ from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.types import Operation
 
-MarkName = Annotated[str, Field(max_length=2_300, pattern=r"^[a-z]+:[a-z0-9/-]*:")]
-"""The name of an ownership label. An ACL's is longest, with a principal and a resource of 1,024 characters.
+MarkName = Annotated[str, Field(max_length=2_500, pattern=r"^[a-z]+:[a-z0-9/-]*:")]
+"""The name of an ownership label. The note of an ACL is longest, with a principal and a resource of 1,024
+characters.
 """
 
 
@@ -42,7 +43,9 @@ class MarkStepRequest(Input):
     )
     marks: dict[MarkName, MarkState] = Field(default={}, max_length=2 * MARKS_PER_STEP_MAX)
     held: list[MarkName] = Field(
-        default=[], max_length=MARKS_PER_STEP_MAX, description="Refuse unless the set has made these."
+        default=[],
+        max_length=MARKS_PER_STEP_MAX,
+        description="Refuse unless the set has made these, and no other set lists them.",
     )
 
 

@@ -69,7 +69,7 @@ def test_documented_bridge_migration_moves_a_consumer_group_without_a_gap(source
     assert target.produce("orders", ["refused"])
     with pytest.raises(KafkaException, match="is a mirror"):
         target.admin_call("create_partitions", [NewPartitions("orders", 3)])
-    exported = yaml.safe_load(target.rivven("export"))
+    exported = yaml.safe_load(target.rivven("export").partition("rivven: ")[0])
     assert "from-central" in [each["name"] for each in exported["bridges"]]
     assert {"orders", "orders-local"} & {each["name"] for each in exported["topics"]} == {"orders-local"}
     said += str(exported) + types(target, "Pause and change", tmp_path)
@@ -343,7 +343,8 @@ def test_apply_command_creates_a_bridge_from_a_file_and_prunes_it_only_with_allo
         assert "key_id: bridge-key-us-eu-v1 -> bridge-key-us-eu-v2" in apply()
         file.write_text(document.replace("us-to-eu", "other").replace("eu-central-1", "eu-west-1"))
         assert "this cluster lies in eu-central-1" in apply(code=Exit.REFUSED)
-        file.write_text(exported := target.rivven("export"))
+        exported = target.rivven("export")
+        file.write_text(exported.partition("rivven: ")[0])
         assert "us-to-eu" in exported and login.account.password not in exported
         assert "no changes" in apply()
 

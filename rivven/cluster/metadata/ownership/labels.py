@@ -18,6 +18,7 @@ from msgspec import Struct
 
 from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.nodes import Nodes
+from rivven.cluster.metadata.ownership.notes import LISTED, parse_note
 from rivven.errors import ErrorCode, RivvenError
 from rivven.machine.command import Command
 
@@ -55,8 +56,9 @@ class SetMarked(Struct, frozen=True):
 class MarkStep(Command[int], frozen=True):
     """Command: change ownership labels for the next step of `rivven apply`. Reply: the set's new revision.
 
-    It is refused if the set's revision is no longer `after`, or if the set has not created every resource in
-    `held`. The labels of other sets stay, and only a `claimed` label can become `made`.
+    It is refused if the set's revision is no longer `after`. It is also refused if the set has not created a
+    resource in `held`, or another set lists one. The labels of other sets stay, and only a `claimed` label
+    can become `made`.
     """
 
     set: str
@@ -78,6 +80,8 @@ class Marks:
         self.revisions: dict[str, int] = {}
         """The revision of each `rivven apply` set. A set exists while it owns a resource."""
         self._counts = Counter[str]()
+        self._listings: dict[str, set[str]] = {}
+        """By the name of a resource's label: the names of the notes which say that a set lists it."""
 
     def decide(self, command: MarkStep, image: Image, now_ms: int) -> Decided:
         image.of(Nodes).require_level(MARKS_LEVEL, "named sets")
@@ -90,6 +94,13 @@ class Marks:
         if any(self.by_name.get(name) != (own, "made") for name in command.held):
             raise _conflict_error(
                 "a resource that `rivven apply` was to prune has been deleted meanwhile; apply again"
+            )
+        # The command plans around such resources. This stops one that planned too early, or is too old.
+        listing = {self.by_name[note][0] for name in command.held for note in self._listings.get(name, ())}
+        if others := sorted(listing - {own}):
+            raise _conflict_error(
+                f"the set {others[0]} lists a resource that `rivven apply` was to prune; apply again, with"
+                " version 0.7.0 or later of the command"
             )
         changed: dict[str, MarkState] = {}
         for name, state in command.marks.items():
@@ -121,12 +132,25 @@ class Marks:
             if state != "dropped":
                 self.by_name[name] = event.set, state
                 self._counts[event.set] += 1
+            self._index_note(name)
         if event.revision:
             self.revisions[event.set] = event.revision
         for name in touched:
             if not self._counts[name]:
                 del self._counts[name]
                 self.revisions.pop(name, None)
+
+    def _index_note(self, name: str) -> None:
+        note = parse_note(name)
+        if note is None or note.state != LISTED:
+            return
+        listings = self._listings.setdefault(note.resource, set())
+        if name in self.by_name:
+            listings.add(name)
+        else:
+            listings.discard(name)
+        if not listings:
+            del self._listings[note.resource]
 
     def events(self) -> Iterator[SetMarked]:
         marks, revisions = self.by_name.copy(), self.revisions.copy()
