@@ -57,6 +57,7 @@ _TURNED_AWAY_HINT = (
     "with admin.tls_ends_at_proxy, use the proxy's URL"
 )
 _NETWORK_HINT = "connect from an allowed network, or have the operator add yours; no right is missing"
+_STALE_HINT = "somebody else has changed it meanwhile; look at it again, and then repeat the change"
 
 ANSWER_BYTES_MAX = 64 << 20
 """The response size limit. A page has some 100 KB; this stops a wrong address from filling memory."""
@@ -78,6 +79,7 @@ _KINDS = {
     404: FailureKind.NOT_FOUND,
     408: FailureKind.TIMEOUT,
     409: FailureKind.EXISTS,
+    412: FailureKind.EXISTS,
     504: FailureKind.TIMEOUT,
 }
 
@@ -155,6 +157,7 @@ class AdminApi:
         self._dry_run = False
         self._is_unhurried = False
         self._node: int | None = None
+        self._precondition: Mapping[str, str] = {}
         self.unheard: set[int] = set()
         """The ids of the nodes that have not confirmed a revocation made through this client."""
 
@@ -188,6 +191,21 @@ class AdminApi:
         """Returns a client whose requests other nodes refuse. Nodes before 0.7.0 do not check that."""
         other = copy(self)
         other._node = node
+        return other
+
+    def if_match(self, etag: str | None) -> Self:
+        """Returns a client whose change is refused if the resource no longer has this ETag from `listing`.
+
+        Nodes before 0.7.0 give none. With None, the change is made in any case.
+        """
+        other = copy(self)
+        other._precondition = {} if etag is None else {"If-Match": etag}
+        return other
+
+    def if_absent(self) -> Self:
+        """Returns a client whose change is refused if the resource exists. Nodes before 0.7.0 ignore that."""
+        other = copy(self)
+        other._precondition = {"If-None-Match": "*"}
         return other
 
     def unhurried(self) -> Self:
@@ -233,12 +251,19 @@ class AdminApi:
         """PUTs raw bytes to the Admin API. Raises ClientFailed."""
         self._call("PUT", path, body, query)
 
-    def listing(self, path: str, query: Mapping[str, str | int] | None = None) -> Iterator[Any]:
-        """Yields every item of a paginated Admin API list, fetching page after page. Raises ClientFailed."""
+    def listing(
+        self, path: str, query: Mapping[str, str | int] | None = None, etags: dict[str, str] | None = None
+    ) -> Iterator[Any]:
+        """Yields every item of a paginated Admin API list, fetching page after page. Raises ClientFailed.
+
+        `etags` gets the items' ETags. One that it has stays, since a decision may rest on that earlier read.
+        """
         after = ""
         for _ in range(PAGES_MAX):
             wanted = {**(query or {}), "limit": PAGE_LIMIT, **({"after": after} if after else {})}
             page = self.get(path, wanted)
+            if etags is not None:
+                etags.update(page.get("etags", {}) | etags)
             yield from page["items"]
             if page.get("next") is None:
                 return
@@ -376,6 +401,7 @@ class AdminApi:
     def _encode_request(self, call: ApiCall) -> tuple[dict[str, str], bytes | None]:
         """Returns a request's headers and body."""
         headers = {"Accept": "application/json", "User-Agent": "rivven-cli", "Rivven-Keep-Alive": "optional"}
+        headers |= self._precondition
         if call.quorum_required:
             headers["Rivven-Quorum"] = "required"
         if self._node is not None:
@@ -537,6 +563,8 @@ def _raise_problem(status: int, problem: Mapping[str, Any]) -> NoReturn:
         reason += f"; {wrong.get('field')}: {wrong.get('reason')}"
         fields[str(wrong.get("field"))] = wrong.get("code") or code_of_older_field(str(wrong.get("reason")))
     hint = _NETWORK_HINT if code == FailureCode.NETWORK_NOT_ALLOWED else ""
+    if code == FailureCode.PRECONDITION_FAILED:
+        hint = _STALE_HINT
     if status == 429:  # The kind BUSY would give commands the exit status of "exists already".
         raise Unavailable(reason, kind, code=code, facts=facts, hint="try again later")
     # A 503 passes, but may come after a change was made, as when too few replicas confirm a write.

@@ -50,9 +50,14 @@ class GetAll(RestCall[*Given]):
     """An Admin API route that lists resources. Calling it yields every item, fetching page after page."""
 
     def __call__(
-        self, api: AdminApi, *given: *Given, query: Mapping[str, str | int] | None = None, realm: str = ""
+        self,
+        api: AdminApi,
+        *given: *Given,
+        query: Mapping[str, str | int] | None = None,
+        realm: str = "",
+        etags: dict[str, str] | None = None,
     ) -> Iterator[Any]:
-        return api.listing(self._path(given, realm), query)
+        return api.listing(self._path(given, realm), query, etags)
 
     def first_page(self, api: AdminApi, *given: *Given) -> Any:
         return api.get(self._path(given))
