@@ -237,7 +237,7 @@ class RoleHandler(Handler):
             yield DeclaredResource(ResourceKey("member", realm, f"{entry.name} {parse_member(member)}"), {})
 
     def present(self, keys: Collection[ResourceKey] | None) -> dict[ResourceKey, Members]:
-        found = list(rest.list_roles(self.site.api, realm=self.site.realm))
+        found = list(rest.list_roles(self.site.api, realm=self.site.realm, etags=self.etags))
         self._sources = {each["name"]: each["source"] for each in found}
         return {
             ResourceKey(self.kind, self.site.realm, each["name"]): {
@@ -301,7 +301,7 @@ class RoleHandler(Handler):
         elif change.before is None:
             rest.create_role(site.api, body={"name": name, **change.after}, realm=realm)
         else:
-            rest.put_role(site.api, name, body=change.after, realm=realm)
+            rest.put_role(site.api.if_match(self.etags.get(name)), name, body=change.after, realm=realm)
 
 
 def _append_note(change: PlannedChange, opening: str, lines: Sequence[str]) -> None:

@@ -64,7 +64,7 @@ class BridgeHandler(Handler):
     def present(self, keys: Collection[ResourceKey] | None) -> dict[ResourceKey, Members]:
         """Returns the existing bridges. An export omits the address, which belongs in the properties file."""
         names = (*_MEMBERS, *(("address", "state") if keys else ()))
-        every = [] if self.site.tenant else list(rest.list_bridges(self.site.api))
+        every = [] if self.site.tenant else list(rest.list_bridges(self.site.api, etags=self.etags))
         self._targets = {each["name"]: each["into"] for each in every}
         return {
             ResourceKey(self.kind, "", each["name"]): {name: each[name] for name in names}
@@ -118,4 +118,5 @@ class BridgeHandler(Handler):
             body["properties"] = change.wanted.more["properties"]
         if change.before is None:
             return str(rest.create_bridge(self.site.api, body={"name": change.key.name, **body})["note"])
-        return str(rest.change_bridge(self.site.api, change.key.name, body=body)["note"])
+        api = self.site.api.if_match(self.etags.get(change.key.name))
+        return str(rest.change_bridge(api, change.key.name, body=body)["note"])

@@ -50,7 +50,7 @@ class QuotaHandler(Handler):
         yield DeclaredResource(self._key(entry.entity), {"values": values})
 
     def present(self, keys: Collection[ResourceKey] | None) -> dict[ResourceKey, Members]:
-        found = rest.list_quotas(self.site.api, realm=self.site.namespace)
+        found = rest.list_quotas(self.site.api, realm=self.site.namespace, etags=self.etags)
         return {self._key(each["entity"]): {"values": _parse_quota_values(each["values"])} for each in found}
 
     def exported(self) -> list[Members]:
@@ -62,7 +62,9 @@ class QuotaHandler(Handler):
     def make(self, changes: Sequence[PlannedChange]) -> None:
         [change], site = changes, self.site
         values = dict.fromkeys((change.before or {}).get("values", ())) | change.after.get("values", {})
-        rest.change_quota(site.api, json.loads(change.key.name), values, realm=site.namespace)
+        etag = self.etags.get(self.shown(change.key))
+        api = site.api.if_absent() if change.before is None else site.api.if_match(etag)
+        rest.change_quota(api, json.loads(change.key.name), values, realm=site.namespace)
 
     def shown(self, key: ResourceKey) -> str:
         entity = json.loads(key.name)

@@ -198,6 +198,8 @@ class Handler(ABC):
 
     def __init__(self, site: ApplySite) -> None:
         self.site = site
+        self.etags: dict[str, str] = {}
+        """The ETags from which the plan was made, so that it undoes no later change of somebody else."""
 
     @abstractmethod
     def wanted(self, entry: Any, folder: Path) -> Iterator[DeclaredResource]:

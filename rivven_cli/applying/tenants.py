@@ -112,7 +112,10 @@ class TenantHandler(Handler):
 
     def present(self, keys: Collection[ResourceKey] | None) -> dict[ResourceKey, Members]:
         api, own = self.site.api, self.site.tenant
-        found = rest.list_tenants(api) if not own else [rest.get_tenant(api, own)] if keys else []
+        if own:
+            found = [rest.get_tenant(api, own)] if keys else []
+        else:
+            found = list(rest.list_tenants(api, etags=self.etags))
         names = ("display_name", "quotas", "networks", "key", "key_rotation_days")
         return {
             ResourceKey(self.kind, each["name"], each["name"]): {name: each[name] for name in names}
@@ -172,7 +175,7 @@ class TenantHandler(Handler):
         if change.wanted is None:
             rest.delete_tenant(site.session.admin_with_timeout(END_SECONDS), name)
         elif change.before is not None:
-            rest.change_tenant(site.api, name, body=_request_body(change))
+            rest.change_tenant(site.api.if_match(self.etags.get(name)), name, body=_request_body(change))
         else:
             admin, password = site.logins[name]
             made = rest.create_tenant(
@@ -215,7 +218,7 @@ class NamespaceHandler(Handler):
                 "display_name": each.get("display_name", ""),
                 "quotas": each["quotas"],
             }
-            for each in rest.list_namespaces(self.site.api)
+            for each in rest.list_namespaces(self.site.api, etags=self.etags)
         }
         self._tenants = {key.name.partition("/")[0] for key in found}
         for key in keys or ():
@@ -248,4 +251,5 @@ class NamespaceHandler(Handler):
         elif change.before is None:
             rest.create_namespace(site.api, tenant, body={"name": short, **change.after})
         else:
-            rest.change_namespace(site.api, tenant, short, body={"quotas": {}} | _request_body(change))
+            api = site.api.if_match(self.etags.get(change.key.name))
+            rest.change_namespace(api, tenant, short, body={"quotas": {}} | _request_body(change))
