@@ -9,7 +9,6 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from functools import cache
 from typing import Any
 
 import click
@@ -61,15 +60,11 @@ class AccessChange:
     def ending_user_sessions(self, name: str, credentials: Collection[str]) -> AbstractContextManager[None]:
         """Wraps the change that should end a user's sessions with these kinds of credentials."""
 
-        @cache
-        def is_in_tenant() -> bool:
-            admin = self.asking.admin
-            return bool(admin.realm) or "tenant" in rest.whoami(admin)
-
         def chosen(live: Mapping[str, Any]) -> bool:
             if live["principal"] != f"User:{name}" or live["credential"] not in credentials:
                 return False
-            return not live.get("realm") or is_in_tenant()  # An operator also sees namesakes in tenants.
+            # An operator also sees namesakes in tenants.
+            return not live.get("realm") or bool(self.asking.admin.find_realm())
 
         if self._session.logs_in_as(name):  # Checking again could count as a failed login.
             self.unchecked.append("sessions were not checked, because this command logs in as that user")

@@ -11,7 +11,6 @@ import re
 import stat
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import replace
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -20,8 +19,6 @@ import click
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import warn
 from rivven_cli.session import CliSession
-from rivven_client.admin import rest
-from rivven_client.failures import ClientFailed
 from rivven_client.profile import ADMIN_FILE, Profile, ProfileError, read_pairs
 from rivven_shared.file_owners import why_failed
 from rivven_shared.token_text import TOKEN_USER
@@ -73,12 +70,12 @@ class ClientFile:
 
     def set_user(self, name: str, password: str, mechanisms: Sequence[str]) -> None:
         """Call it before the user is created. Raises UsageError if the file cannot hold the password."""
-        realm = _find_realm(self._session)
+        realm = self._session.find_realm(kafka_first=True)
         self._set_login(self._choose_mechanism(mechanisms), f"{name}@{realm}" if realm else name, password)
 
     def check_token(self) -> None:
         """Call it before a token is created. Raises UsageError if no Kafka client could use it."""
-        realm = _find_realm(self._session)
+        realm = self._session.find_realm()
         if realm and "/" not in realm:
             raise click.UsageError(
                 f"A token for all of tenant {realm} opens no Kafka connection: add --namespace NAME."
@@ -232,24 +229,6 @@ def _is_own_copy(path: Path, text: str) -> bool:
         return is_own and path.read_bytes() == text.encode()
     except OSError:
         return False
-
-
-def _find_realm(session: CliSession) -> str:
-    """Returns the tenant or namespace in which the command acts, or "" for the root."""
-    profile = session.connection.profile
-    by_password = "sasl.username" in profile.settings and not profile.login_token
-    if profile.realm or (by_password and not profile.login[1]):
-        return profile.realm
-    from rivven_client.admin.discovery import with_admin_url
-    from rivven_client.admin.http import AdminApi
-
-    # A token or a certificate does not show its tenant, and a user of the root may be called `ops@corp`.
-    try:
-        found = with_admin_url(replace(profile, admin_token=""), session.timeout_s)
-        caller = rest.whoami(AdminApi(found, session.timeout_s))
-    except ClientFailed:
-        return profile.login[1] if by_password else ""
-    return "/".join(filter(None, (caller.get("tenant"), caller.get("namespace"))))
 
 
 def _format_for_librdkafka(settings: dict[str, str]) -> str:

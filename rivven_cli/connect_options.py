@@ -25,7 +25,7 @@ _OPTIONS: dict[str, dict[str, Any]] = {
     },
     "--admin-url": {"metavar": "URL", "help": "The Admin API: https://HOST:PORT."},
     "--namespace": {"metavar": "[TENANT/]NAME", "help": "Act in this namespace of your tenant."},
-    "--tenant": {"metavar": "NAME", "help": "Act on your entire tenant."},
+    "--tenant": {"metavar": "NAME", "help": "Act in your whole tenant; for data, in its namespace default."},
     "--timeout": {"type": Time("s", 0.1, 3600), "help": "How long to wait for a response; 15s by default."},
 }
 _EPILOG = "The connection options that `rivven --help` lists work here too."

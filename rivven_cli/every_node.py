@@ -31,9 +31,7 @@ class EveryNode:
     @cached_property
     def _status_route(self) -> Callable[[AdminApi], Any]:
         """The route that lists the nodes: the operator's `/v1/cluster`, or for tenants `/v1/node-urls`."""
-        admin = self._session.admin
-        of_a_tenant = admin.realm or "tenant" in rest.whoami(admin)
-        return rest.node_urls if of_a_tenant else rest.cluster_status
+        return rest.node_urls if self._session.admin.find_realm() else rest.cluster_status
 
     @cached_property
     def _status(self) -> Any:

@@ -49,7 +49,7 @@ def names_by_kafka(session: CliSession) -> KnownNames:
 
     users = []
     # In a tenant, the right to create ACLs may not cover its users, and asking would be audited as a denial.
-    if not session.may_be_a_tenant and not session.connection.profile.realm:
+    if not session.may_be_a_tenant:
         with suppress(ClientFailed):
             users = [each.user for each in list_users(session.connection)]
     return KnownNames(users=users, roles=BUILT_IN_ROLE_NAMES)

@@ -16,6 +16,7 @@ import click
 from rivven.text import cell, json_text, visible, yaml_text
 from rivven_cli.exits import print_error
 from rivven_cli.pasted_commands import add_typed_options
+from rivven_cli.realm_notice import add_realm
 from rivven_cli.unit_options import size_text
 
 Command = TypeVar("Command", bound=Callable[..., Any])
@@ -93,13 +94,13 @@ def did_you_mean(typed: str, known: Iterable[str]) -> str:
 
 
 def confirm(question: str, yes: bool) -> None:
-    """Asks the user on the terminal to confirm an action.
+    """Asks the user on the terminal to confirm an action. Outside the root, the question says where.
 
     Without a terminal, --yes is required. Raises Abort or UsageError.
     """
     if yes:
         return
-    question = visible(question)
+    question = visible(add_realm(question, is_asked=sys.stdin.isatty()))
     if not sys.stdin.isatty():
         raise click.UsageError(f"{question} Add --yes to confirm.")
     click.confirm(question, abort=True, err=True)

@@ -4,6 +4,7 @@ use."""
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from copy import copy
 from dataclasses import replace
 from functools import cached_property, wraps
@@ -14,8 +15,11 @@ import click
 
 from rivven_cli.exits import CommandFailed, from_client_failure
 from rivven_cli.pasted_commands import TYPED, add_typed_options
+from rivven_cli.realm_notice import NOTICE, Reach, RealmNotice, reach_of
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
+from rivven_client.realm_finder import RealmFinder
+from rivven_shared.realms import data_realm
 
 if TYPE_CHECKING:
     from rivven_client.admin.connection_pools import HttpPools
@@ -33,7 +37,7 @@ TIMEOUT_S = 15.0
 class CliSession:
     """The connection options of one call of the command."""
 
-    def __init__(self, typed: Mapping[str, Any]) -> None:
+    def __init__(self, typed: Mapping[str, Any], reach: Reach = Reach.NONE, *, dry_run: bool = False) -> None:
         self._profile: str | None = typed.get("--profile")
         self._command_config: Path | None = typed.get("--command-config")
         self._tenant_and_namespace: tuple[str | None, str | None] = (
@@ -47,6 +51,9 @@ class CliSession:
         self._connection: Connection | None = None
         self._admin: AdminApi | None = None
         self._registry: RegistryApi | None = None
+        self.notice = RealmNotice(self, reach, dry_run=dry_run)
+        self._realms = RealmFinder()
+        self._realms.before_request = self.notice.before_request
         self.unheard: set[int] = set()
         """The ids of the nodes that have not confirmed that they applied this command's revocation of
         access.
@@ -67,6 +74,7 @@ class CliSession:
             settings = {**_login_timeout_settings(self.timeout_s), **found.settings}
             self._connection = Connection(replace(found, settings=settings), self.timeout_s)
             self._connection.http_pools = self._http_pools
+            self._connection.before_first_client = self.notice.before_kafka_client
         return self._connection
 
     @property
@@ -78,7 +86,7 @@ class CliSession:
     def _http_pools(self) -> HttpPools:
         from rivven_client.admin.connection_pools import HttpPools
 
-        return HttpPools(self._find_profile())
+        return HttpPools(self._find_profile(), self._realms)
 
     @property
     def admin(self) -> AdminApi:
@@ -89,6 +97,42 @@ class CliSession:
             self._admin = AdminApi(self._find_profile(), self.timeout_s, self._http_pools)
             self._admin.unheard = self.unheard
         return self._admin
+
+    def find_realm(self, *, kafka_first: bool = False) -> str:
+        """Returns the tenant or namespace in which the command acts, or "" for the root.
+
+        It asks the Admin API if the profile has one. `kafka_first` asks that only if the Kafka login fails.
+        Raises ProfileError or ClientFailed.
+        """
+        profile = self._find_profile()
+        if profile.admin_url and not kafka_first:
+            return self.admin.find_realm()
+        try:
+            kafka = self.find_kafka_realm()
+        except (ClientFailed, click.UsageError):  # A token for a whole tenant opens no Kafka connection.
+            with suppress(ClientFailed):
+                return self.admin.find_realm()
+            raise
+        return profile.named_realm if data_realm(profile.named_realm) == kafka else kafka
+
+    def find_kafka_realm(self, *, new_connection: bool = False) -> str:
+        """Returns the namespace of the Kafka login, or "" for the root. Raises ProfileError or ClientFailed.
+
+        `new_connection` leaves no administration client open, for commands that need none.
+        """
+        connection = self.connection
+        profile = connection.profile
+        if new_connection:
+            seconds = self.timeout_s / 3 if profile.looks_like_root else self.timeout_s
+            found = self._realms.find_by_new_connection(profile, seconds)
+        else:
+            connection.admin()  # The first client makes the notice ask the same question.
+            found = self._realms.find_by_kafka(connection)
+        if found is not None:
+            return found
+        with suppress(ClientFailed):  # An older broker says it only here.
+            return data_realm(self.admin.find_realm())
+        return profile.named_realm if "/" in profile.named_realm else ""  # In Kafka, `bob@corp` is a name.
 
     def discover_admin(self) -> AdminApi:
         """Returns the Admin API, and asks the broker for its address if the profile has none, as a Kafka
@@ -158,16 +202,14 @@ class CliSession:
 
     @property
     def may_be_a_tenant(self) -> bool:
-        """Whether the profile has a tenant's user name, or a token. It asks no broker."""
+        """Whether the profile names a tenant, or has a token. It asks no broker."""
         from rivven_client.profile import ProfileError
 
         try:
             found = self._find_profile()
         except ProfileError:
             return False
-        return bool(found.admin_token or found.login_token) or "@" in str(
-            found.settings.get("sasl.username", "")
-        )
+        return bool(found.admin_token or found.login_token or found.named_realm)
 
     def client_ids(self) -> dict[str, str]:
         """The profile's `group.id` and `transactional.id`, also those of a Java application's file."""
@@ -226,8 +268,7 @@ class CliSession:
         if failure.kind is FailureKind.DENIED:
             from rivven_cli.error_hints import denial_hint, required_rights
 
-            command = " ".join([*ctx.command_path.split()[1:-1], ctx.command.name or ""])
-            if needs := required_rights(command, ctx.params, failure):
+            if needs := required_rights(_name_command(ctx), ctx.params, failure):
                 return denial_hint(self._find_profile(), self.timeout_s / 3, needs)
         elif failure.kind is FailureKind.UNREACHABLE and self._admin and self._admin.url in failure.reason:
             from rivven_client.admin.http import NEEDS_ADMIN_SECTION
@@ -291,6 +332,11 @@ def connection_option_callback(flag: str) -> Callable[[click.Context, click.Para
     return callback
 
 
+def _name_command(ctx: click.Context) -> str:
+    """Returns the words of the running command, such as "topic delete", also if an alias was typed."""
+    return " ".join([*ctx.command_path.split()[1:-1], ctx.command.name or ""])
+
+
 def session_of(ctx: click.Context) -> CliSession:
     """Returns a `CliSession` with the connection options that click has parsed so far."""
     return CliSession(ctx.meta.get(TYPED, {}))
@@ -302,7 +348,9 @@ def pass_session(function: Callable[Concatenate[CliSession, P], Result]) -> Call
     @wraps(function)
     def command(*arguments: P.args, **options: P.kwargs) -> Result:
         ctx = click.get_current_context()
-        session = session_of(ctx)
+        reach = reach_of(_name_command(ctx))
+        session = CliSession(ctx.meta.get(TYPED, {}), reach, dry_run=bool(ctx.params.get("dry_run")))
+        ctx.meta[NOTICE] = session.notice
         ctx.call_on_close(session.warn_of_unconfirmed_nodes)
         try:
             return function(session, *arguments, **options)

@@ -125,6 +125,8 @@ class Connection:
         """Whether a consumer's fetch has timed out (see `consumer.small_fetches`). Its reader clears it."""
         self.on_metadata_line: Callable[[str], None] | None = None
         """Gets librdkafka's debug lines about metadata (see `consumer.recreated_topics`)."""
+        self.before_first_client: Callable[[bool], None] | None = None
+        """Runs before a client is made, until it has returned once. It gets whether that is `admin`."""
         self._heard = False
         """Whether anything was received from a broker."""
         self._first_wait_began: float | None = None
@@ -169,6 +171,7 @@ class Connection:
     def admin(self) -> AdminClient:
         """The administration client, made on first use."""
         notice_fork()
+        self._prepare_first_client(is_admin=True)
         if (admin := self._admin) is None:
             from confluent_kafka.admin import AdminClient
 
@@ -177,6 +180,16 @@ class Connection:
                 configuration["bootstrap.servers"] = ",".join([self.profile.servers, *self._known_servers])
             admin = self._admin = _create_client(AdminClient, configuration)
         return admin
+
+    def _prepare_first_client(self, *, is_admin: bool = False) -> None:
+        # The callback is taken away while it runs, because it may use this connection.
+        prepare, self.before_first_client = self.before_first_client, None
+        try:
+            if prepare is not None:
+                prepare(is_admin)
+        except ClientFailed:
+            self.before_first_client = prepare
+            raise
 
     def admin_for_groups(self) -> tuple[AdminClient, Future[Any]]:
         """Returns the administration client for a request after which it may have to be replaced, and its
@@ -246,6 +259,7 @@ class Connection:
         """Creates a librdkafka producer that is idempotent and waits for all in-sync replicas."""
         from confluent_kafka import Producer
 
+        self._prepare_first_client()
         return _create_client(
             Producer, {**self._configuration(), "enable.idempotence": True, **(settings or {})}
         )
@@ -254,12 +268,14 @@ class Connection:
         """Creates a librdkafka consumer. These settings override those of the client profile."""
         from confluent_kafka import Consumer
 
+        self._prepare_first_client()
         return _create_client(Consumer, {**self._configuration(), **settings})
 
     def share_consumer(self, settings: Mapping[str, Any]) -> ShareConsumer:
         """Creates a librdkafka share consumer. These settings override those of the client profile."""
         from confluent_kafka import ShareConsumer
 
+        self._prepare_first_client()
         return _create_client(ShareConsumer, {**self._configuration(), **settings})
 
     def result(self, future: Future[Result], about: str = "") -> Result:

@@ -18,6 +18,7 @@ from typing import Any
 from urllib.parse import unquote
 
 from rivven_shared.file_owners import why_failed
+from rivven_shared.realms import data_realm
 from rivven_shared.secret_text import password_in
 from rivven_shared.token_text import PREFIX, token_of_scram_login
 
@@ -48,6 +49,7 @@ passed to it.
 ADMIN_FILE = "admin.properties"
 """The file beside a properties file that holds its Admin API settings. The development server writes one."""
 _REALM = re.compile("[a-z0-9-]{1,30}(/[a-z0-9-]{1,30})?")
+_EXTENSIONS = "sasl.oauthbearer.extensions"
 _MECHANISMS = ("sasl.mechanism", "sasl.mechanisms")
 
 
@@ -92,12 +94,14 @@ class Profile:
             source = jwt_callback(self.token_file)
         if source is None:
             return dict(self.settings)
-        extensions = {"namespace": self.realm} if self.realm else {}
-        if self.token_file:  # librdkafka sends these by itself only with the tokens that it fetches.
-            pairs = self.settings.get("sasl.oauthbearer.extensions", "").split(",")
-            extensions = {each[0].strip(): each[2] for pair in pairs if (each := pair.partition("="))[1]}
+        extensions = self._extensions  # librdkafka sends these by itself only with tokens that it fetches.
         more = ("", extensions) if extensions else ()
         return {**self.settings, "oauth_cb": lambda _: (*source(), *more)}
+
+    @property
+    def _extensions(self) -> dict[str, str]:
+        pairs = self.settings.get(_EXTENSIONS, "").split(",")
+        return {each[0].strip(): each[2] for pair in pairs if (each := pair.partition("="))[1]}
 
     @property
     def login(self) -> tuple[str, str]:
@@ -124,6 +128,35 @@ class Profile:
     def _uses_password(self) -> bool:
         return "sasl.username" in self.settings and not self.login_token
 
+    @property
+    def named_realm(self) -> str:
+        """The tenant or namespace that the options, the user name or a JWT's SASL extension name, or "".
+
+        A token, a certificate or a listener may select one too: see `RealmFinder`.
+        """
+        if self.realm:
+            return self.realm
+        if self.mechanism == "OAUTHBEARER":
+            return self._extensions.get("namespace", "")
+        return self.login[1] if self._uses_password else ""
+
+    @property
+    def has_one_login(self) -> bool:
+        """Whether Kafka's protocol and the Admin API get the same credential."""
+        password = self.settings.get("sasl.password", "")
+        if self.admin_token not in ("", password, self.login_token):
+            return False
+        uses_sasl = self.settings.get("security.protocol", "").upper().startswith("SASL_")
+        return not password or (uses_sasl and self.mechanism != "OAUTHBEARER")
+
+    @property
+    def looks_like_root(self) -> bool:
+        """Whether the profile has only a plain user name, or no credential. Only a Kafka listener can lead
+        such a login into a namespace."""
+        has_certificate = any(key.startswith(("ssl.certificate.", "ssl.keystore.")) for key in self.settings)
+        has_token = self.admin_token or self.login_token or self.mechanism == "OAUTHBEARER"
+        return not (self.named_realm or has_certificate or has_token)
+
     def in_realm(self, tenant: str | None, namespace: str | None) -> Profile:
         """Returns a profile with the same login that acts in its whole tenant, or in a namespace such as
         `dev` or `acme/dev`.
@@ -132,7 +165,7 @@ class Profile:
         """
         if tenant is None and namespace is None:
             return self
-        user, own = self.login
+        user, own = self.login[0], self.named_realm or self.login[1]
         named, _, short = (namespace or "").rpartition("/")
         # The arguments and the login may each name a tenant, and all that do must name the same.
         tenants = {tenant or "", named, own.partition("/")[0]} - {""}
@@ -144,9 +177,9 @@ class Profile:
             raise ProfileError(f"{realm!r} is not the name of a tenant or namespace")
         settings = dict(self.settings)
         if self.mechanism == "OAUTHBEARER":
-            given = settings.get("sasl.oauthbearer.extensions", "").split(",")
-            kept = [each for each in given if each and not each.strip().startswith("namespace=")]
-            settings["sasl.oauthbearer.extensions"] = ",".join([*kept, f"namespace={realm}"])
+            # Unlike a user name, the extension must name a namespace.
+            extensions = self._extensions | {"namespace": data_realm(realm)}
+            settings[_EXTENSIONS] = ",".join(f"{name}={value}" for name, value in extensions.items())
         elif self._uses_password:
             settings["sasl.username"] = f"{user}@{realm}"
         return replace(self, settings=settings, realm=realm)

@@ -75,7 +75,7 @@ def _check_transforms(trust: TransformTrust, admin: Admin | None) -> Iterator[tu
         yield "failed", f"cluster_id is not that of this cluster, which is {key.cluster_id}"
     elif public_key(key.pem) not in trusted_keys([pinned], [*_learnt_successions(state), *key.successions]):
         yield "failed", "cluster_key is neither this cluster's key nor one that has handed over to it"
-    elif key.realm != (profile.realm or profile.login[1] if trust.namespace is None else trust.namespace):
+    elif key.realm != (profile.named_realm if trust.namespace is None else trust.namespace):
         yield "failed", f"set `namespace` to where the login acts, which is {key.realm or 'the root'}"
     else:
         yield "ok", "the pins are those of this cluster"

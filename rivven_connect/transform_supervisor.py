@@ -48,7 +48,7 @@ class TransformRunner:
         self.trust, self.logging, self.stop = trust, logging, stop
         self.admin = Admin(given=profile, timeout_s=5)
         self.admin.api  # noqa: B018 - a missing admin.url is refused at the start
-        self.pins = Pins(trust, profile.realm or profile.login[1])
+        self.pins = Pins(trust, profile.named_realm)
         self._supervisors: dict[str, TransformSupervisor] = {}
         self._complaints: set[str] = set()
 

@@ -6,8 +6,8 @@ way, so that no password is sent to a guessed port.
 A URL that a node derives from its port has no path, and gets the host by which the asking client knows that
 node. One from the configuration ends with a slash, and is passed on unchanged.
 
-The same answer tells a tenant's client what it may do with the tenant's users. DescribeCluster cannot,
-because it answers for the client's namespace.
+The same answer names the client's namespace, and tells a tenant's client what it may do with the tenant's
+users. DescribeCluster cannot, because it answers for the client's namespace.
 """
 
 from __future__ import annotations
@@ -80,6 +80,11 @@ def describe_user_operations(context: RequestContext, realms: LiveRealms | None)
         if access.sees(operation, ResourceType.CLUSTER, CLUSTER_NAME)
     ]
     return [_build_entry("users.operations", allowed)]
+
+
+def describe_realm_of_login(context: RequestContext) -> list[ConfigEntry]:
+    """Returns `realm`: the client's namespace, which its token, certificate or listener may have chosen."""
+    return [_build_entry("realm", [context.principal.realm if context.principal else ""])]
 
 
 def _build_entry(name: str, values: list[str]) -> ConfigEntry:

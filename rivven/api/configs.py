@@ -12,7 +12,12 @@ from typing import TypeVar
 
 from msgspec import structs
 
-from rivven.api.admin_api_discovery import ADMIN_RESOURCE, admin_entries, describe_user_operations
+from rivven.api.admin_api_discovery import (
+    ADMIN_RESOURCE,
+    admin_entries,
+    describe_realm_of_login,
+    describe_user_operations,
+)
 from rivven.api.broker_loggers import alter_loggers, describe_loggers
 from rivven.api.encryption_check import EncryptionRule
 from rivven.api.feature_hooks import BridgeAdmission
@@ -226,7 +231,7 @@ class ConfigHandlers:
                 and strip_namespace_prefix(asked.resource_name) == ADMIN_RESOURCE
             ):
                 entries = admin_entries(self._admin_url, context.session.listener, self._metadata)
-                entries += describe_user_operations(context, self._realms)
+                entries += describe_user_operations(context, self._realms) + describe_realm_of_login(context)
                 result.configs = [_encode_config_entry(entry, False, False) for entry in entries]
                 continue
             try:

@@ -318,6 +318,7 @@ class Administration:
             login(bearer=self._features.tenants.invitation_login()),
             lambda: s.sessions.drawn_id(),
             ConditionalRequests(s.metadata).run_handler,
+            listeners_select=any(each.namespace or each.by_server_name for each in self._config.listeners),
         )
         return authentication, dispatch
 

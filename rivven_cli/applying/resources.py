@@ -20,6 +20,7 @@ from rivven_client.admin import rest
 from rivven_client.admin.http import AdminApi
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
+from rivven_shared.realms import data_realm
 from rivven_shared.secret_text import new_password_in
 
 Members = dict[str, Any]
@@ -101,13 +102,11 @@ class ApplySite:
     def __init__(self, session: CliSession) -> None:
         self.session = session
         profile = session.connection.profile
-        self.user, self.realm = profile.login[0], profile.realm or profile.login[1]
+        self.user, self.realm = profile.login[0], session.find_realm()
         if profile.admin_url:  # Topics and ACLs need no Admin API.
-            who = rest.whoami(session.admin)
-            self.user = who["principal"].partition(":")[2]
-            self.realm = profile.realm or "/".join(filter(None, (who.get("tenant"), who.get("namespace"))))
+            self.user = rest.whoami(session.admin)["principal"].partition(":")[2]
         self.tenant = self.realm.partition("/")[0]
-        self.namespace = f"{self.realm}/default" if self.realm and "/" not in self.realm else self.realm
+        self.namespace = data_realm(self.realm)
         self.logins: dict[str, tuple[str, str | None]] = {}
         """The login of each tenant's administrator, if the operator's apply file names that user or
         creates it."""

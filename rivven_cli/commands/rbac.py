@@ -31,6 +31,13 @@ def _api(session: CliSession, *, dry_run: bool = False) -> RbacApi:
     return RbacApi(session.admin.dry_run() if dry_run else session.admin)
 
 
+def _name_realm_of(session: CliSession, object_: str) -> None:
+    """A policy is stored where its object lies, which need not be the login's namespace."""
+    from rivven_client.admin.rbac import realm_of_object
+
+    session.notice.name(realm_of_object(object_))
+
+
 @click.group()
 def rbac() -> None:
     """Manage a tenant's policies, and who has its roles.
@@ -49,6 +56,7 @@ def rbac() -> None:
 @pass_session
 def create(session: CliSession, role: str, action: str, object_: str, output: str) -> None:
     """Create a policy: rivven rbac create role:shipping stream.subscribe stream:acme/prod/orders."""
+    _name_realm_of(session, object_)
     _api(session).add(role, action, object_)
     report_done(
         output, f"{role} has {action} on {object_}", {"subject": role, "action": action, "object": object_}
@@ -64,6 +72,7 @@ def create(session: CliSession, role: str, action: str, object_: str, output: st
 @pass_session
 def delete(session: CliSession, role: str, action: str, object_: str, dry_run: bool, output: str) -> None:
     """Delete a policy. The role keeps its members."""
+    _name_realm_of(session, object_)
     if dry_run:
         _api(session, dry_run=True).remove(role, action, object_)
         report_dry_run(
@@ -98,7 +107,10 @@ def list_(session: CliSession, groupings: bool, output: str) -> None:
 @output_option
 @pass_session
 def grant(session: CliSession, role: str, members: tuple[str, ...], output: str) -> None:
-    """Grant a role to users and groups: rivven rbac grant role:shipping user:bob."""
+    """Grant a role to users and groups: rivven rbac grant role:shipping user:bob.
+
+    It holds in the namespace of your login or of --namespace, or with --tenant in the whole tenant.
+    """
     api = _api(session)
     for member in members:
         api.assign(role, member)

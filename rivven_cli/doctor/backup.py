@@ -31,7 +31,7 @@ def backup_findings(session: CliSession) -> Iterator[CheckFinding]:
         # Both are asked first, because a refused request for the status would be audited as a denial.
         if not is_allowed(session.connection, "describe", "cluster"):
             return
-        if rest.whoami(session.admin).get("tenant"):
+        if session.admin.find_realm():
             return
     except ClientFailed:  # The other checks report that the Admin API does not answer.
         return

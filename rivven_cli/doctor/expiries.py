@@ -35,9 +35,7 @@ def expiry_findings(session: CliSession) -> Iterator[CheckFinding]:
         return
     try:
         # Both are asked first, because a refused request for the list would be audited as a denial.
-        if not is_allowed(session.connection, "describe", "cluster") or rest.whoami(session.admin).get(
-            "tenant"
-        ):
+        if not is_allowed(session.connection, "describe", "cluster") or session.admin.find_realm():
             return
         report = rest.expiries(session.admin)
     except ClientFailed as failure:

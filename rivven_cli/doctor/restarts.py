@@ -9,7 +9,6 @@ from rivven_cli.doctor.configuration import config_findings
 from rivven_cli.doctor.findings import FAILED, SKIPPED, WARNING, CheckFinding
 from rivven_cli.exits import Exit
 from rivven_cli.session import CliSession
-from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 
 _NOT_ASKED = {"down": "it is down", "unsupported": "its version does not tell"}
@@ -25,7 +24,7 @@ def restart_findings(session: CliSession) -> Iterator[CheckFinding]:
         # Both are asked first, because a refused request for the check would be audited as a denial.
         if not is_allowed(session.connection, "describe", "cluster"):
             raise ClientFailed("it needs Describe on the cluster", FailureKind.DENIED)
-        if rest.whoami(session.admin).get("tenant"):
+        if session.admin.find_realm():
             return
         nodes = fresh_verdicts(session)
     except ClientFailed as failure:

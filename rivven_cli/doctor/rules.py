@@ -109,7 +109,7 @@ def _check_roles(session: CliSession, known: KnownNames) -> Doubted:
 
 
 def _check_scopes(session: CliSession, known: KnownNames) -> Doubted:
-    if _is_in_tenant(session):  # Its tokens may name the roles of another namespace.
+    if session.admin.find_realm():  # Its tokens may name the roles of another namespace.
         known = KnownNames(roles=known.roles)
     for token in rest.list_tokens(session.admin):
         if token["state"] != "active":
@@ -127,12 +127,8 @@ def _check_quotas(session: CliSession, known: KnownNames) -> Doubted:
 
 
 def _check_policies(session: CliSession) -> Doubted:
-    if _is_in_tenant(session):
+    if session.admin.find_realm():
         return
     for policy in rest.list_policies(session.admin):
         for warning in policy.get("warnings", ()):
             yield f"policy {policy['id']} ({policy['file']}:{policy['line']})", warning
-
-
-def _is_in_tenant(session: CliSession) -> bool:
-    return bool(session.admin.realm or rest.whoami(session.admin).get("tenant"))

@@ -1,4 +1,4 @@
-"""What a client of the Admin API keeps between calls: its connections, and which node to ask first.
+"""What a client of the Admin API keeps between calls: its connections, its realm, and the order of nodes.
 
 Threads share it without a lock, which a fork could leave held. Each change is one assignment, and a lost race
 costs one more connection or attempt. A pool that is dropped closes its sockets when its last request ends.
@@ -13,6 +13,7 @@ from urllib.parse import SplitResult
 
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import Profile
+from rivven_client.realm_finder import RealmFinder
 from rivven_client.tls_handshake import tls_context
 from rivven_client.watched_files import Watched
 
@@ -26,7 +27,8 @@ class HttpPools:
     """The HTTP connections of one profile. Passwords and tokens are no part of them: each request has its
     own."""
 
-    def __init__(self, profile: Profile) -> None:
+    def __init__(self, profile: Profile, realms: RealmFinder | None = None) -> None:
+        self.realms = realms or RealmFinder()
         self._name = profile.name
         self._settings = dict(profile.settings)
         if profile.admin_ca:

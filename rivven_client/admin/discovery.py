@@ -1,4 +1,4 @@
-"""Asks a broker where its Admin API is."""
+"""Asks a broker where its Admin API is, and where a login acts."""
 
 from __future__ import annotations
 
@@ -17,6 +17,15 @@ from rivven_client.profile import Profile
 ADMIN_RESOURCE = "rivven:admin"
 CONNECT_SECONDS = 2.0
 
+_LOGIN_FAILURES = (
+    FailureKind.UNREACHABLE,
+    FailureKind.TIMEOUT,
+    FailureKind.AUTHENTICATION,
+    FailureKind.TLS,
+    FailureKind.CERTIFICATE,
+    FailureKind.SETTINGS,
+)
+
 
 def read_announcement(connection: Connection) -> dict[str, str]:
     """Returns the settings that a broker tells every authenticated client, such as `admin.url`."""
@@ -28,10 +37,27 @@ def read_announcement(connection: Connection) -> dict[str, str]:
         return {}  # The broker is Kafka, or an earlier version.
 
 
+def read_realm(connection: Connection) -> str | None:
+    """Returns the namespace in which a Kafka login acts, "" for the root, or None if the broker does not say.
+
+    Raises ClientFailed if the login fails.
+    """
+    from confluent_kafka.admin import ConfigResource
+
+    resource = ConfigResource(ConfigResource.Type.TOPIC, ADMIN_RESOURCE)
+    try:
+        entries = connection.read(lambda admin: admin.describe_configs([resource])[resource])
+    except ClientFailed as failure:
+        if failure.kind in _LOGIN_FAILURES:
+            raise
+        return None
+    return (entries["realm"].value or "") if "realm" in entries else None
+
+
 def find_admin_url(profile: Profile, timeout_s: float) -> str:
     """Discovers the Admin API's URL from a broker, and checks the login there. Raises ClientFailed."""
     servers = _addresses(profile.servers)
-    found = read_announcement(_connect(profile, timeout_s)).get("admin.url")
+    found = read_announcement(connect(profile, timeout_s)).get("admin.url")
     if not found:
         reason = f"the broker does not announce the address of its Admin API; {NEEDS_ADMIN_SECTION}"
         raise ClientFailed(reason, FailureKind.NOT_FOUND)
@@ -49,10 +75,11 @@ def with_admin_url(profile: Profile, timeout_s: float) -> Profile:
 
 def find_cluster_id(profile: Profile, timeout_s: float) -> str:
     """Returns the id of the cluster that the profile's brokers belong to. Raises ClientFailed."""
-    return cluster_info(_connect(profile, timeout_s)).cluster_id
+    return cluster_info(connect(profile, timeout_s)).cluster_id
 
 
-def _connect(profile: Profile, timeout_s: float) -> Connection:
+def connect(profile: Profile, timeout_s: float) -> Connection:
+    """Returns a connection for a side question. Raises ClientFailed at once if no broker listens."""
     if not any(map(_is_listening, _addresses(profile.servers))):  # librdkafka would try for seconds.
         raise ClientFailed(f"cannot connect to {profile.servers}", FailureKind.UNREACHABLE)
     return Connection(profile, timeout_s)

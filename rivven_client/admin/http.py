@@ -33,6 +33,7 @@ from rivven_client.error_texts import (
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, NoQuorum, OutcomeUnknown, Unavailable
 from rivven_client.profile import Profile
+from rivven_shared.realms import KAFKA_REALM_HEADER, SAME_LOGIN, UNKNOWN
 from rivven_shared.token_text import token_of_scram_login
 
 if TYPE_CHECKING:
@@ -58,6 +59,11 @@ _TURNED_AWAY_HINT = (
 )
 _NETWORK_HINT = "connect from an allowed network, or have the operator add yours; no right is missing"
 _STALE_HINT = "somebody else has changed it meanwhile; look at it again, and then repeat the change"
+_HINTS: dict[str, str] = {
+    FailureCode.NETWORK_NOT_ALLOWED: _NETWORK_HINT,
+    FailureCode.PRECONDITION_FAILED: _STALE_HINT,
+    FailureCode.REALMS_DIFFER: "name the namespace in the login or with --namespace, and check admin.token",
+}
 
 ANSWER_BYTES_MAX = 64 << 20
 """The response size limit. A page has some 100 KB; this stops a wrong address from filling memory."""
@@ -117,6 +123,8 @@ class ApiCall(NamedTuple):
     deadline: float
     quorum_required: bool
     has_next_node: bool = False
+    kafka_realm: str | None = None
+    """What the request says of the profile's Kafka login (`RealmFinder.claim`)."""
 
     @property
     def left_s(self) -> float:
@@ -174,8 +182,22 @@ class AdminApi:
 
     @property
     def realm(self) -> str:
-        """The tenant or namespace that requests act in, if it differs from the login's own."""
-        return self._profile.realm
+        """The tenant or namespace that the paths of requests name, or "" for that of the credential.
+
+        The options choose it. So does a JWT's SASL extension, which HTTP does not have.
+        """
+        profile = self._profile
+        sends_jwt = profile.mechanism == "OAUTHBEARER" and profile.has_one_login
+        return profile.named_realm if sends_jwt else profile.realm
+
+    @property
+    def sends_login(self) -> bool:
+        """Whether requests carry the profile's credential, which they do only over TLS."""
+        return self._urls[0].scheme == "https"
+
+    def find_realm(self) -> str:
+        """Returns the tenant or namespace in which requests act, or "" for the root. Raises ClientFailed."""
+        return self._pools.realms.find_by_admin_api(self, self._profile)
 
     @property
     def urls(self) -> list[str]:
@@ -283,15 +305,19 @@ class AdminApi:
 
         Nodes with a quorum go first, because the others may not know a new login yet.
         """
+        is_read, realms = is_read or method == "GET", self._pools.realms
+        if realms.before_request is not None:
+            realms.before_request(self, is_read)
         if self.realm and path.startswith("/v1/") and not path.startswith("/v1/tenants"):
-            path = f"/v1/tenants/{self.realm.replace('/', '/namespaces/')}{path.removeprefix('/v1')}"
+            path = f"/v1/tenants/{quote(self.realm).replace('/', '/namespaces/')}{path.removeprefix('/v1')}"
         if self._dry_run and method != "GET":
             path = re.sub("^(/registry)?", r"\1/dry-run", path)
         target = f"{path}?{urlencode(query)}" if query else path
         urls = list(self._urls)
         several = len(urls) > 1
         deadline = time.monotonic() + self._timeout_s
-        call = ApiCall(method, target, body, raw, is_read or method == "GET", deadline, several)
+        claim = realms.claim(self._profile, sends_login=self.sends_login)
+        call = ApiCall(method, target, body, raw, is_read, deadline, several, kafka_realm=claim)
         without_quorum: list[SplitResult] = []
         failures = []
         for number, url in enumerate(urls, 1):
@@ -341,6 +367,9 @@ class AdminApi:
         if answer.status == 404 and self._has_stray_path(_problem_in(text), call):
             self._drop_path()
             return self._attempt(call)
+        if answer.status == 428 and call.kafka_realm in (SAME_LOGIN, UNKNOWN):
+            claim = self._pools.realms.settle_claim(self._profile, call.left_s / 2)
+            return self._attempt(call._replace(kafka_realm=claim))
         if call.raw and answer.status == 200 and len(text) <= ANSWER_BYTES_MAX:
             return text
         if call.raw and answer.status == 404 and _NO_VALUE in text:
@@ -406,6 +435,8 @@ class AdminApi:
             headers["Rivven-Quorum"] = "required"
         if self._node is not None:
             headers["Rivven-Node"] = str(self._node)
+        if call.kafka_realm is not None:
+            headers[KAFKA_REALM_HEADER] = quote(call.kafka_realm)
         content = None
         if isinstance(call.body, bytes):
             content, headers["Content-Type"] = call.body, "application/octet-stream"
@@ -501,7 +532,7 @@ class AdminApi:
     def _authorization(self, timeout_s: float) -> dict[str, str]:
         """Returns the Authorization header: token, else password, else JWT. Empty over plain HTTP."""
         profile = self._profile
-        if self._urls[0].scheme != "https":
+        if not self.sends_login:
             return {}
         if profile.admin_token:
             return {"Authorization": f"Bearer {profile.admin_token}"}
@@ -562,9 +593,7 @@ def _raise_problem(status: int, problem: Mapping[str, Any]) -> NoReturn:
     for wrong in problem.get("fields") or ():
         reason += f"; {wrong.get('field')}: {wrong.get('reason')}"
         fields[str(wrong.get("field"))] = wrong.get("code") or code_of_older_field(str(wrong.get("reason")))
-    hint = _NETWORK_HINT if code == FailureCode.NETWORK_NOT_ALLOWED else ""
-    if code == FailureCode.PRECONDITION_FAILED:
-        hint = _STALE_HINT
+    hint = _HINTS.get(code, "")
     if status == 429:  # The kind BUSY would give commands the exit status of "exists already".
         raise Unavailable(reason, kind, code=code, facts=facts, hint="try again later")
     # A 503 passes, but may come after a change was made, as when too few replicas confirm a write.

@@ -11,15 +11,21 @@ from rivven_client.admin.http import AdminApi
 from rivven_client.failures import ClientFailed, FailureKind
 
 
+def realm_of_object(object_: str) -> str:
+    """Returns the tenant or namespace that a policy's object lies in, or "" if it names none."""
+    named = re.match("[a-z-]+:([a-z0-9-]+(/[a-z0-9-]+)?)(/|$)", object_)
+    return named[1] if named else ""
+
+
 class RbacApi:
     """Calls the Admin API's ``rbac`` routes, which manage a tenant's policies and role memberships.
 
-    If the login has a `namespace=`, listings and memberships are limited to that namespace.
+    A membership holds where the login acts. Listings are limited to a namespace that the client has chosen.
     """
 
     def __init__(self, api: AdminApi) -> None:
         self.api = api
-        self._tenant, _, self._namespace = api.realm.partition("/")
+        self._namespace = api.realm.partition("/")[2]
 
     def policies(self) -> list[Item]:
         wanted = (f"{self._namespace}/", "*/", "/") if self._namespace else ""
@@ -45,16 +51,17 @@ class RbacApi:
         rest.remove_grouping(self.api, self._tenant_of(), body=self._grouping(role, member))
 
     def _grouping(self, role: str, member: str) -> Item:
-        return {"role": role, "user": member, "namespace": self._namespace or None}
+        if self.api.realm and not self._namespace:
+            # This refuses a namespace's token, which the route would narrow to its namespace without a word.
+            rest.whoami(self.api)
+        return {"role": role, "user": member, "namespace": self.api.find_realm().partition("/")[2] or None}
 
     def _tenant_of(self, object_: str = "") -> str:
         """Returns the tenant of `object_`, or else the caller's. The broker validates it."""
-        if named := re.match("[a-z-]+:([a-z0-9-]+)(/|$)", object_):
-            return named[1]
-        self._tenant = self._tenant or rest.whoami(self.api).get("tenant", "")
-        if not self._tenant:
+        tenant = (realm_of_object(object_) or self.api.find_realm()).partition("/")[0]
+        if not tenant:
             raise ClientFailed("policies belong to a tenant: log in as USER@TENANT", FailureKind.DENIED)
-        return self._tenant
+        return tenant
 
 
 class RbacCalls(Calls):
@@ -92,7 +99,8 @@ class RbacCalls(Calls):
     def assign(self, role: str, member: str) -> None:
         """Gives a role to a user or group: `assign("role:shipping", "user:bob")`.
 
-        Unlike `grant`, it also works for a delegated administrator.
+        It holds in the login's namespace, or with `tenant=` in the whole tenant. Unlike `grant`, it also
+        works for a delegated administrator.
         """
         RbacApi(self.api).assign(role, member)
 

@@ -178,7 +178,7 @@ class KnownCopies:
                 if any(fnmatchcase(topic, pattern) for pattern in consent["topics"]):
                     yield f"the mirror of {topic} in the cluster of the bridge {consent['name']}"
         for bridge in self._list(
-            rest.list_bridges, "bridges", allowed=sees and not self._connection.profile.login[1]
+            rest.list_bridges, "bridges", allowed=sees and not self._connection.profile.named_realm
         ):
             for topic in topics:
                 if topic in bridge["mirrors"]:

@@ -21,6 +21,7 @@ PURE = (
     "rivven_shared.erasure_caveats",
     "rivven_shared.errors",
     "rivven_shared.token_text",
+    "rivven_shared.realms",
     "rivven_shared.lag",
     "rivven_shared.lag_causes",
     "rivven_keys.keyring",

@@ -43,7 +43,7 @@ def rivven(broker, capsys, tmp_path, monkeypatch):
         ended = run(["--command-config", str(file), "--timeout", "90", *words])
         said = capsys.readouterr()
         assert ended == code, said
-        return said.out + said.err
+        return said.out if "json" in words and not code else said.out + said.err
 
     return printed
 

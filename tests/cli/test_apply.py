@@ -21,7 +21,7 @@ from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import execute, spawn
 from tests.shipped.connection import Account
 from tests.shipped.plain_logins import PlainLoginBroker
-from tests.shipped.tenants import admin_of, api_of, make_tenant, rivven_as
+from tests.shipped.tenants import admin_of, api_of, make_tenant, rivven_as, without_acting_line
 
 pytestmark = pytest.mark.slow
 
@@ -51,7 +51,7 @@ def run(broker, content, *words, code=0, account=None, password=PASSWORD):
     done = rivven_as(broker, account, "apply", "-f", "-", *words, input=text, env=environment)
     assert done.returncode == code, done.stdout + done.stderr
     assert password not in done.stdout + done.stderr
-    return done.stdout + done.stderr
+    return done.stdout + without_acting_line(done.stderr)
 
 
 def changes(broker, content, *words, **options):

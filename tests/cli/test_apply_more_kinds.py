@@ -12,7 +12,7 @@ from tests.dev.runbook import blocks
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account
 from tests.shipped.plain_logins import PlainLoginBroker
-from tests.shipped.tenants import admin_of, api_of, make_tenant, rivven_as
+from tests.shipped.tenants import admin_of, api_of, make_tenant, rivven_as, without_acting_line
 
 pytestmark = pytest.mark.slow
 
@@ -38,7 +38,7 @@ def run(broker, content, *words, code=0, account=None):
     text = content if isinstance(content, str) else json.dumps(content)
     done = rivven_as(broker, account, "apply", "-f", "-", *words, input=text)
     assert done.returncode == code, done.stdout + done.stderr
-    return done.stdout + done.stderr
+    return done.stdout + without_acting_line(done.stderr)
 
 
 def example(heading):

@@ -215,9 +215,9 @@ WITH_TENANTS = [
     ("acme", "namespace list", "acme/prod"),
     ("acme", "namespace describe acme/prod", "33"),
     ("acme", "rbac create role:shipping stream.subscribe stream:acme/prod/orders", "shipping"),
-    ("acme", "rbac grant role:shipping user:alice", "alice"),
+    ("acme", "rbac grant --namespace prod role:shipping user:alice", "alice"),
     ("acme", "rbac list", "stream:acme/prod/orders"),
-    ("acme", "rbac revoke role:shipping user:alice", "alice"),
+    ("acme", "rbac revoke --namespace prod role:shipping user:alice", "alice"),
     ("acme", "rbac delete role:shipping stream.subscribe stream:acme/prod/orders", "shipping"),
     # No JWT is presented, so the broker has no reason to ask this provider for its keys.
     ("acme", "tenant issuer create acme https://localhost:1/acme --audience rivven", "trusted"),

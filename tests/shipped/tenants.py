@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 
 import yaml
@@ -33,6 +34,16 @@ def rivven_as(broker, account, *words, **options):
     settings = broker.connection(account=account).librdkafka_file(broker.directory / "command.properties")
     command = [RIVVEN, "--command-config", settings, "--admin-url", broker.admin_url(), "--timeout", "60"]
     return execute([*command, *words], timeout=120, **options)
+
+
+def acting_in(realm: str) -> str:
+    """The line with which a command names the tenant or namespace that it changes."""
+    return f"rivven: acting in the {'namespace' if '/' in realm else 'whole tenant'} {realm}\n"
+
+
+def without_acting_line(errors: str) -> str:
+    """A command's standard error without the line of `acting_in`, for tests that also run in the root."""
+    return re.sub(r"(?m)^rivven: acting in the .*\n", "", errors, count=1)
 
 
 @dataclass

@@ -107,6 +107,8 @@ Nodes of 0.5.0 and earlier send no `code`.
 | `INVALID_FIELDS` | 422 | see `fields`, each with the `code` `UNKNOWN_FIELD` or `INVALID_VALUE` | |
 | `RIGHT_MISSING` | 403 | the caller lacks a permission that the error may name | `operation`, `resource` |
 | `ERASURE_NOT_ALLOWED` | 422 | the topic lacks `erasure.enable=true` | `topic` |
+| `KAFKA_REALM_NEEDED` | 428 | the header `Rivven-Kafka-Realm` must [name a realm](#in-a-tenant) | |
+| `REALMS_DIFFER` | 422 | the request would act elsewhere than that header says | `kafka`, `request` |
 | `NO_BUCKET` | 404 | the node has no `storage.remote` | |
 | `NETWORK_NOT_ALLOWED` | 403 | the client of a proxy is outside the allowed networks | |
 | `WRONG_NODE` | 421 | the header `Rivven-Node` names another node | |
@@ -124,9 +126,21 @@ All others answer them with 403.
 - The plain path means the tenant or namespace that the caller authenticated in.
 - `/v1/tenants/{tenant}` or `/v1/tenants/{tenant}/namespaces/{namespace}` in the place of `/v1` names one.
   The OpenAPI document lists these paths as `x-rivven-other-paths`.
+- A tenant means the tenant itself. For what only namespaces have, it means its namespace `default`.
 - "The cluster" is then that tenant or namespace. For users, tokens and revocations it is always the tenant.
 - Every route under `/v1/audit` needs Alter on the whole tenant, which `tenant.manage` includes.
 - The root may use a tenant's path only where the table says what the operator needs.
+
+A client that also speaks Kafka's protocol can have the node compare the two logins. The header
+`Rivven-Kafka-Realm` says where the Kafka login acts. It is ignored if the path names where the request acts.
+
+| value | the answer |
+|---|---|
+| `root`, or `acme/prod` | 422 unless the request acts there, or in that namespace's tenant |
+| `same-login` | 428 if a listener could lead this credential into another namespace |
+| `unknown` | 428, unless the cluster has never had a tenant |
+
+After 428, [ask a broker](interop.md) for the `realm` of `rivven:admin`, and repeat the request with it.
 
 ## In a cluster
 

@@ -37,6 +37,7 @@ from rivven.http.admin.request_checks import (
 from rivven.http.admin.routes import DRY_RUN_ROOT, AdminRequest, AnyRoute, Media, Raw, Route
 from rivven.http.remote_endpoint import peer_in
 from rivven.types import Operation, ResourceType
+from rivven_shared.realms import KAFKA_REALM_HEADER
 
 MEDIA_TYPES = (
     "application/vnd.schemaregistry.v1+json",
@@ -91,8 +92,15 @@ class RegistryApplication:
         if dry_run := path != scope["path"]:
             route = route.as_dry_run()
         agent = "".join(header(b"user-agent")[:1])
+        kafka_realm = next(iter(header(KAFKA_REALM_HEADER.lower().encode())), None)
         admit = partial(
-            self._dispatch.admit, route, peer_in(scope), parameters, header(b"authorization"), agent
+            self._dispatch.admit,
+            route,
+            peer_in(scope),
+            parameters,
+            header(b"authorization"),
+            agent,
+            kafka_realm,
         )
         call = await admit()
         call.dry_run = dry_run

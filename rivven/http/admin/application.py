@@ -38,6 +38,7 @@ from rivven.http.admin.routes import DRY_RUN_ROOT, UNSAFE, AdminRequest, AnyRout
 from rivven.http.admin.validation import answer_json, validate_request
 from rivven.http.remote_endpoint import peer_in
 from rivven.text import escape_json
+from rivven_shared.realms import KAFKA_REALM_HEADER
 
 INVITATION_HEADER = "x-felix-bootstrap-token"
 """The header in which programs written for Felix send a tenant's invitation token."""
@@ -67,7 +68,8 @@ def build_application(
         authorization, agent = request.headers.getlist("authorization"), request.headers.get("user-agent", "")
         if row.invited and not authorization:
             authorization = [f"Bearer {token}" for token in request.headers.getlist(INVITATION_HEADER)]
-        return dispatch.admit(row, peer_in(request.scope), parameters, authorization, agent)
+        kafka_realm = request.headers.get(KAFKA_REALM_HEADER)
+        return dispatch.admit(row, peer_in(request.scope), parameters, authorization, agent, kafka_realm)
 
     app = Router(rows, dispatch, admit, answered)
     document.describe(rows, version)

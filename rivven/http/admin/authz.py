@@ -16,7 +16,7 @@ from typing import Any
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from rivven.api.permissions import Filter, Permission, Reach
+from rivven.api.permissions import ENTITIES, Filter, Permission, Reach
 from rivven.api.realm_security import BOUND_KINDS, LiveRealms, Realm
 from rivven.core.permission_actions import (
     CLUSTER,
@@ -46,6 +46,7 @@ from rivven.rights.explain import Account, Explainer, parse_question
 from rivven.rights.request_access import Access
 from rivven.text import is_address, token_id_in
 from rivven.types import CLUSTER_NAME, WILDCARD, Operation, ResourceType
+from rivven_shared.realms import data_realm
 
 NAME_LENGTH_MAX = 2_048
 
@@ -225,7 +226,7 @@ class AuthzRoutes:
 
         Also returns the request, rebound to the tenant or namespace whose rules decide them.
         """
-        name = call.chosen
+        name, typed = call.chosen, (action, resource)
         try:
             if call.realm is not None and _uses_policy_syntax(action, resource):
                 name, (resource, (action,)) = parse_policy(action, resource)
@@ -239,6 +240,8 @@ class AuthzRoutes:
             raise Problem(422, str(error)) from None
         if actions[0].resource_type in (ResourceType.USER, ResourceType.DELEGATION_TOKEN):
             name = tenant_of(name)
+        elif actions[0].resource_type in ENTITIES and not _uses_policy_syntax(*typed):
+            name = data_realm(name)  # A tenant itself has no topics, groups or transactional ids.
         if name == call.chosen:
             return call, actions
         bound = call.identity.credential.kind in BOUND_KINDS and "/" in call.identity.principal.realm
@@ -404,7 +407,7 @@ def explainer_for_realm(call: AdminRequest, of_root: Explainer) -> Explainer:
 
 def routes(explainer: Explainer, realms: LiveRealms) -> list[AnyRoute]:
     on = AuthzRoutes(explainer, realms)
-    row = partial(Route, in_realms=True, for_tenant="default unless named")
+    row = partial(Route, in_realms=True)
     others = Filter("any user about himself, describe on the cluster about others")
     return [
         row(

@@ -25,6 +25,7 @@ from rivven.core.fair_share import Ledger
 from rivven.core.time_slices import Scheduler
 from rivven.errors import RivvenError
 from rivven.http.admin.authentication import RequestAuthentication, unauthenticated_problem
+from rivven.http.admin.kafka_realm import require_same_realm
 from rivven.http.admin.problem_details import Problem, from_error, internal_error_problem, not_found
 from rivven.http.admin.quorum_check import Isolation
 from rivven.http.admin.realm_routing import RealmResolver
@@ -70,7 +71,10 @@ class AdminDispatch:
         invitations: RequestAuthentication | None = None,
         drawn_id: Callable[[], str] = str,
         run_handler: RunHandler = _run_plainly,
+        *,
+        listeners_select: bool = False,
     ) -> None:
+        self._listeners_select = listeners_select
         self._run_handler = run_handler
         self._drawn_id = drawn_id
         self.isolation = isolation or Isolation()
@@ -91,8 +95,9 @@ class AdminDispatch:
         parameters: Mapping[str, str],
         authorization: Sequence[str],
         user_agent: str,
+        kafka_realm: str | None = None,
     ) -> AdminRequest:
-        """Identify and authorise the caller. Raises a 401, 403 or 503 problem."""
+        """Identify and authorise the caller. Raises a 401, 403 or 503 problem, or one of `kafka_realm`."""
         self.isolation.check(route)
         identity, subject = Authenticated(ANONYMOUS), Subject(ANONYMOUS, peer.host, LISTENER)
         if route.invited or not isinstance(route.permission, Open):
@@ -115,7 +120,10 @@ class AdminDispatch:
                 token_id=identity.credential.token_id,
                 owner_groups=identity.owner_groups,
             )
-        return self.authorize(route, subject, identity, parameters)
+        call = self.authorize(route, subject, identity, parameters)
+        if kafka_realm is not None:
+            require_same_realm(route, call, kafka_realm, listeners_select=self._listeners_select)
+        return call
 
     def authorize(
         self, route: AnyRoute, subject: Subject, identity: Authenticated, parameters: Mapping[str, str]

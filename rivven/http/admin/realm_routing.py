@@ -4,6 +4,9 @@ Each realm has its own gate (`api.authorization_gate`), which applies its access
 
 A route (`row`) with `in_realms` has one handler and up to three paths. Its plain path means the caller's
 own realm. The same path under ``/v1/tenants/{tenant}`` or ``.../namespaces/{namespace}`` names a realm.
+
+A tenant means the same in a login and in a path: the tenant itself, and its namespace `default` for all that
+only namespaces have, as in a Kafka login.
 """
 
 from __future__ import annotations
@@ -19,7 +22,6 @@ from pydantic import BaseModel
 from rivven.api.authorization_gate import Gate
 from rivven.api.permissions import Filter, Open, Permission, Reach, Self_
 from rivven.api.realm_security import BOUND_KINDS, LiveRealms, Realm
-from rivven.cluster.metadata.tenants.realms import DEFAULT_NAMESPACE
 from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Raw, forbidden_problem
 from rivven.identity.authenticator import Credential
@@ -27,6 +29,7 @@ from rivven.protocol.namespaces import ROOT_TRANSLATION, Translation, tenant_of
 from rivven.rights.authorizer import Action, Decision, Subject
 from rivven.rights.authorizer_chain import WALL
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
+from rivven_shared.realms import data_realm
 
 PREFIXES = ("/v1/tenants/{tenant}", "/v1/tenants/{tenant}/namespaces/{namespace}")
 
@@ -108,14 +111,14 @@ class RealmResolver:
         if named and tenant_of(named) != tenant_of(own):
             raise self._refusal(row, subject, "the path names another tenant")
         chosen = named or own
-        # A token that is bound to a namespace cannot leave it. On a route for all the namespaces of a tenant,
-        # the request is narrowed to that one.
+        # A token that is bound to a namespace cannot leave it. If a route's only path is the tenant's, the
+        # request is narrowed to that namespace.
         if "/" in own and credential.kind in BOUND_KINDS and chosen != own:
-            if row.for_tenant != "all" or "/" in chosen:
+            if not row.admits_bound_tokens or "/" in chosen:
                 raise self._refusal(row, subject, f"the token was made for {own} and is valid only there")
             chosen = own
-        if "/" not in chosen and _means_default_namespace(row, named=bool(named)):
-            chosen = f"{chosen}/{DEFAULT_NAMESPACE}"
+        if _is_only_in_namespaces(row):
+            chosen = data_realm(chosen)
         realm = self._realms.of(chosen) if self._realms else None
         acting = realm.tenant if realm and row.reach is Reach.TENANT else realm
         if realm is None or acting is None or not acting.active:
@@ -146,10 +149,8 @@ class RealmResolver:
         return forbidden_problem()
 
 
-def _means_default_namespace(row: AnyRoute, *, named: bool) -> bool:
-    """Whether a request that names only a tenant means the tenant's namespace `default` on this route, as a
-    Kafka login does.
-    """
+def _is_only_in_namespaces(row: AnyRoute) -> bool:
+    """Whether a route is about something that a tenant itself does not have."""
     if row.reach is Reach.DATA:
         return not isinstance(row.permission, Self_)
-    return row.for_tenant == "default" or (row.for_tenant == "default unless named" and not named)
+    return row.for_tenant == "default"

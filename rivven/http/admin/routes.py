@@ -239,11 +239,12 @@ class AnyRoute:
     """The permission, outside of tenants, with which an operator may use the route in a tenant. With None, no
     operator may.
     """
-    for_tenant: Literal["itself", "default", "default unless named", "all"] = "itself"
-    """Which namespace a request means if it names only a tenant, on a route with `Reach.NAMESPACE`. With
-    `all`, the handler authorises in each namespace, and a token that is bound to one namespace sees only that
-    one.
+    for_tenant: Literal["itself", "default"] = "itself"
+    """`default` marks a route with `Reach.NAMESPACE` about something that only namespaces have. A request
+    that names only a tenant then acts in its namespace `default`.
     """
+    admits_bound_tokens: bool = False
+    """Whether a token of one namespace may use the tenant's path. The request then acts in that namespace."""
 
     def __post_init__(self) -> None:
         # A route whose declaration contradicts itself fails when it is built, and not at its first request.

@@ -11,7 +11,7 @@ from rivven_client.admin.rbac import RbacApi
 from rivven_client.failures import ClientFailed
 from tests.conformance.client import Client
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.tenants import admin_of, api_of, make_tenant
+from tests.shipped.tenants import acting_in, admin_of, api_of, make_tenant
 
 pytestmark = [pytest.mark.nightly, pytest.mark.cluster]
 
@@ -44,7 +44,7 @@ def test_tenant_manages_its_acls_and_sessions_through_any_of_three_nodes(tmp_pat
             "acl", "add", "--principal=user:bob", "--resource=topic:x", "--action=produce", "--deny"
         )
         warning = "rivven: warning: the ACL matches nothing: user:bob is not known\n"
-        assert (changed.returncode, changed.stderr) == (0, warning)
+        assert (changed.returncode, changed.stderr) == (0, acting_in("acme/prod") + warning)
         with admin_of(cluster[2], acme.account()) as admin:
             assert len(admin.remove_rules(principal="User:bob")) >= 1
             cluster.until(lambda: not admin.rules())

@@ -21,7 +21,7 @@ from tests.conformance.client import Client
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.command import execute
 from tests.shipped.connection import Account
-from tests.shipped.tenants import make_tenant, rivven_as
+from tests.shipped.tenants import make_tenant, rivven_as, without_acting_line
 
 pytestmark = pytest.mark.slow
 
@@ -37,7 +37,7 @@ def acme(tmp_path_factory):
 
 def typed(acme, line, account=None):
     done = rivven_as(acme.broker, account or acme.account(), *shlex.split(line), "-o", "json")
-    assert (done.returncode, done.stderr) == (0, "")
+    assert (done.returncode, without_acting_line(done.stderr)) == (0, "")
     return json.loads(done.stdout)
 
 

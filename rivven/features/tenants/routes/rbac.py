@@ -180,7 +180,7 @@ def _role_of_grouping(call: AdminRequest[Grouping]) -> str:
 def routes(realms: LiveRealms) -> list[AnyRoute]:
     on = RbacRoutes(realms)
     policies, groupings = "/v1/tenants/{tenant}/rbac/policies", "/v1/tenants/{tenant}/rbac/groupings"
-    row = partial(Route, reach=Reach.NAMESPACE, in_realms=True, for_tenant="all")
+    row = partial(Route, reach=Reach.NAMESPACE, in_realms=True, admits_bound_tokens=True)
     view = partial(row, permission=Filter("rbac.view on each object"), query=PageQuery)
     change = partial(row, status=204, audited="role_change", facts=lambda call: call.body.model_dump())
     policy = partial(

@@ -179,7 +179,7 @@ def routes(services: AdminServices, feature: TenantsFeature) -> list[AnyRoute]:
         audited="token_change",
         target="exchanged-token",
         in_realms=True,
-        for_tenant="all",
+        admits_bound_tokens=True,
     )
     return [
         exchanging(

@@ -1,0 +1,29 @@
+"""Names and compares realms, for the broker and its clients. Pure.
+
+A realm is the root (""), a tenant (`acme`) or a namespace (`acme/prod`). A tenant means the same wherever it
+is named: the tenant itself, and its namespace `default` for all that only namespaces have.
+"""
+
+from __future__ import annotations
+
+KAFKA_REALM_HEADER = "Rivven-Kafka-Realm"
+"""The HTTP header in which a client says where its Kafka login acts: a namespace, or one of these words."""
+
+ROOT_WORD, SAME_LOGIN, UNKNOWN = "root", "same-login", "unknown"
+
+
+def data_realm(realm: str) -> str:
+    """Returns the realm that has the topics and groups of a login to `realm`."""
+    return f"{realm}/default" if realm and "/" not in realm else realm
+
+
+def lies_in(inner: str, outer: str) -> bool:
+    """Whether two realms are the same, or `inner` is a namespace of the tenant `outer`."""
+    return outer in (inner, inner.partition("/")[0])
+
+
+def describe_realm(realm: str) -> str:
+    """Returns the words for a realm in a sentence, such as "the namespace acme/prod"."""
+    if not realm:
+        return "the root"
+    return f"the namespace {realm}" if "/" in realm else f"the whole tenant {realm}"
