@@ -35,6 +35,11 @@ def prefix_of(stored: str) -> str:
     return found[0] if found and found[1] else ""
 
 
+def realm_number_of(stored: str) -> int:
+    """Returns the number of the namespace that owns a stored name. The name must be a namespace's."""
+    return int(prefix_of(stored).removesuffix("/").rpartition(".")[2])
+
+
 def realm_of(stored: str) -> str:
     """Returns the namespace that owns a stored name, such as `acme/prod`, or "" for a
     name outside any tenant.

@@ -52,7 +52,7 @@ from rivven.cluster.metadata.roles import MEMBERS_PER_COMMAND_MAX, RoleDeleted, 
 from rivven.cluster.metadata.tenants.idp_issuers import IdpIssuers
 from rivven.cluster.metadata.tenants.resource_counts import BOUNDS, CODE_BYTES, SCHEMA_BYTES, count_changes
 from rivven.cluster.metadata.tenants.rule_versions import rules_version
-from rivven.cluster.metadata.tenants.topic_sharing import Sharing
+from rivven.cluster.metadata.tenants.topic_sharing import Sharing, TopicExport
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.cluster.metadata.topic_names import TRAIL_TOPIC
 from rivven.cluster.metadata.topic_state import Topic
@@ -61,6 +61,7 @@ from rivven.cluster.metadata.transforms import Transforms
 from rivven.cluster.metadata.users import ScramCredentials, UserSettingsFamily, deleted_users
 from rivven.cluster.metadata.wasm import CODE_BYTES_MAX, WasmModules
 from rivven.core.fair_share import allowance, tenant_allowance
+from rivven.core.permission_actions import BUILT_IN_ROLES
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.machine.command import Command
 from rivven.protocol.namespaces import prefix_for, realm_of, tenant_of
@@ -626,6 +627,8 @@ class Realms:
             # with it, or a later role or user of that name would inherit them.
             for deleted in (event for event in events if isinstance(event, RoleDeleted)):
                 decided += self._revoke_deleted_role(realm, deleted.name)
+            for export in (event for event in events if isinstance(event, TopicExport)):
+                decided += self._renew_import(export)
             if users := deleted_users(self.images[realm], events):
                 for name in self._names_in.get(realm, ()):
                     ended = self.images[name].of(Roles).revoked_with(users)
@@ -662,6 +665,24 @@ class Realms:
             members = () if needed else self.images[name].of(Roles).members_of(role)
             for start in range(0, len(members), MEMBERS_PER_COMMAND_MAX):
                 yield RealmEvent(name, RoleRevoked(role, members[start : start + MEMBERS_PER_COMMAND_MAX]))
+
+    def _revoke_roles_of_namespace(self, namespace: str) -> Iterator[RealmEvent]:
+        """Yields the events that revoke the roles which end with a namespace from their members elsewhere."""
+        tenant = tenant_of(namespace)
+        others = (name for name in (tenant, *self._names_in[tenant]) if name != namespace)
+        granted = {role for name in others for role, _ in self.images[name].of(Roles).bindings()}
+        for role in sorted(granted.difference(BUILT_IN_ROLES)):
+            if knows_role(self.images[namespace], role):
+                yield from self._revoke_deleted_role(namespace, role)
+
+    def _renew_import(self, export: TopicExport) -> Iterator[RealmEvent]:
+        """Yields the events by which an export revives the import of its topic from a former namespace."""
+        if self.state_of(export.to) in (None, "erasing"):
+            return
+        root = self.root()
+        source = root.topics_by_id[export.topic_id].name
+        for event in self.images[export.to].of(Sharing).follow_recreated_owner(source, root):
+            yield RealmEvent(export.to, event)
 
     def _create_tenant(self, command: CreateTenant, image: Image, now_ms: int) -> Decided:
         asked = command.tenant
@@ -808,7 +829,8 @@ class Realms:
             _check_not_default(found)
         if any(self._held[found.name, count] for count in ("topics", _INTERNAL, SOFT_DELETED_PARTITIONS)):
             raise InvalidRequest(f"{found.name} still has topics, so it cannot be removed")
-        return tuple(map(RealmDropped, (*self._names_in.get(found.name, ()), found.name))), None
+        revoked = self._revoke_roles_of_namespace(found.name) if isinstance(found, Namespace) else ()
+        return (*revoked, *map(RealmDropped, (*self._names_in.get(found.name, ()), found.name))), None
 
     # -- applying --------------------------------------------------------------------------------------------
 

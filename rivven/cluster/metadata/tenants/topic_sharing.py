@@ -18,7 +18,13 @@ from rivven.cluster.metadata.topic_names import RESERVED_TOPICS, collision_key, 
 from rivven.cluster.metadata.topics import Topics
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError, UnknownTopicOrPartition
 from rivven.machine.command import Command
-from rivven.protocol.namespaces import Translation, realm_of, strip_namespace_prefix
+from rivven.protocol.namespaces import (
+    Translation,
+    realm_number_of,
+    realm_of,
+    strip_namespace_prefix,
+    tenant_of,
+)
 
 EXPORTS_MAX = 1_000
 """The limit on one namespace's exports. A topic counts once for each namespace that gets it.
@@ -187,6 +193,9 @@ class Sharing:
                 raise RivvenError(
                     f"the topic is already imported as {other.alias}", ErrorCode.DUPLICATE_RESOURCE
                 )
+        if (old := self.imports.get(alias)) is not None and _is_namesake(old.source, source):
+            made = TopicImport(alias, source, now_ms)
+            return (ImportDropped(alias), made), made
         taken = collision_key(alias) in map(collision_key, self.imports)
         if taken or image.of(Topics).colliding_topic(own) is not None:
             raise RivvenError(
@@ -199,6 +208,20 @@ class Sharing:
             )
         made = TopicImport(alias, source, now_ms)
         return (made,), made
+
+    def follow_recreated_owner(self, source: str, image: Any) -> tuple[ImportDropped | TopicImport, ...]:
+        """Returns the events that point an import at `source`, if its owner's namespace was made anew.
+
+        A new tenant of the same name may be somebody else, so its topics must be imported again.
+        """
+        if any(each.source == source for each in self.imports.values()):
+            return ()
+        tenant = image.realms.tenants[tenant_of(realm_of(source))]
+        for old in self.imports.values():
+            # Numbers only rise, so a namespace with a higher one than the tenant's was made by that tenant.
+            if _is_namesake(old.source, source) and realm_number_of(old.source) > tenant.number:
+                return ImportDropped(old.alias), TopicImport(old.alias, source, old.created_ms)
+        return ()
 
     def has_alias(self, stored: str) -> bool:
         """Whether the name of a new topic in this namespace collides with an import's alias."""
@@ -219,6 +242,11 @@ class Sharing:
 
     def events(self) -> Iterator[Any]:
         return iter([*self.exports.values(), *self.imports.values()])
+
+
+def _is_namesake(one: str, other: str) -> bool:
+    """Whether two stored names of topics differ at most in their namespace's number."""
+    return realm_of(one) == realm_of(other) and strip_namespace_prefix(one) == strip_namespace_prefix(other)
 
 
 def export_granting_read(image: Any, reader: str, stored: str) -> TopicExport | None:
