@@ -4,6 +4,9 @@ A caller's *wishes* are (action, object) pairs, and must all lie in one realm. T
 the wishes, the caller's present rights and the scope of the caller's own token have in common. A scope only
 limits a token and grants nothing, so one that is wider than the caller's rights does no harm.
 
+A scope names no namespace, so that of a token for a whole tenant joins what the caller holds anywhere in it.
+The response's `scope` must not read as if all of that held everywhere, and so says where each part holds.
+
 `Rights` map each resource pattern to a bit field of operations.
 """
 
@@ -12,7 +15,9 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from functools import reduce
 from string import punctuation
+from typing import NamedTuple
 from urllib.parse import quote
 
 from rivven.api.realm_security import LiveRealms, Realm
@@ -73,6 +78,15 @@ _IN_OAUTH_SCOPE = punctuation.replace('"', "").replace("\\", "")
 """The characters that RFC 6749 3.3 allows in a scope token, besides letters and digits."""
 
 
+class Narrowed(NamedTuple):
+    """The tenant or namespace of a new token, and its scope."""
+
+    realm: Realm
+    scope: tuple[str, ...]
+    by_realm: dict[str, tuple[str, ...]]
+    """What holds in all of `realm`, and for a tenant what holds only in single namespaces, as scopes."""
+
+
 def requested_permissions(actions: Sequence[str], objects: Sequence[str]) -> list[Wish]:
     """Returns every (action, object) combination. Raises WordError if there are too many."""
     if len(actions) * len(objects) > WISHES_MAX:
@@ -94,9 +108,7 @@ def parse_oauth_scope(words: Iterable[str], resources: Sequence[str]) -> list[Wi
     return pairs + (requested_permissions(actions, objects) if actions or objects or not pairs else [])
 
 
-def narrow_realm_and_scope(
-    live: LiveRealms, subject: Subject, wishes: Sequence[Wish]
-) -> tuple[Realm, tuple[str, ...]] | None:
+def narrow_realm_and_scope(live: LiveRealms, subject: Subject, wishes: Sequence[Wish]) -> Narrowed | None:
     """Returns the tenant or namespace, and the scope, of a token that has those of the requested permissions
     (`wishes`) which `subject` holds. Returns None if it holds none. Raises WordError.
     """
@@ -110,6 +122,7 @@ def narrow_realm_and_scope(
     # is used if `exact` needs too many entries.
     exact: Rights = {}
     rough: Rights = {}
+    held: dict[str, Rights] = {}
     for granting in realms or [realm]:
         wanted = _to_permits(asked, granting.name if is_cluster_admin(unscoped, granting.chain) else "")
         # Users and tokens belong to the tenant, so a namespace's token has no rights on them.
@@ -117,23 +130,60 @@ def narrow_realm_and_scope(
             wanted = {each: field for each, field in wanted.items() if each.resource_type not in _OF_TENANT}
         wanted = wanted if ceiling is None else intersect_rights(wanted, ceiling)
         _add_permits(rough, wanted)
-        _add_permits(exact, rights_held(wanted, unscoped, granting.chain) if realms else wanted)
+        held[granting.name] = rights_held(wanted, unscoped, granting.chain) if realms else wanted
+        _add_permits(exact, held[granting.name])
     if not scope_of(exact):
         return None
     for scope in map(scope_of, (exact, rough)):
         if len(scope) <= SCOPE_ENTRIES_MAX and len(json.dumps(scope)) <= SCOPE_CHARACTERS_MAX:
-            return realm, scope
+            by_realm = _split_by_realm(realm, unscoped, held) if realm is realm.tenant else {name: scope}
+            return Narrowed(realm, scope, by_realm)
     raise WordError("The token would name too many permissions: ask for fewer resources.")
 
 
-def oauth_scope(realm: str, scope: Sequence[str], wishes: Sequence[Wish], requested: Sequence[str]) -> str:
+def _split_by_realm(tenant: Realm, subject: Subject, held: dict[str, Rights]) -> dict[str, tuple[str, ...]]:
+    """Returns the scope that holds in the whole tenant, and what each namespace adds to it."""
+    of_tenant = held[tenant.name]
+    whole = {each: field for each, field in of_tenant.items() if each.resource_type is not _CLUSTER}
+    # `held` may be only an upper bound, but whether the caller manages the tenant must be exact.
+    on_cluster = {each: field for each, field in of_tenant.items() if each.resource_type is _CLUSTER}
+    whole |= rights_held(on_cluster, subject, tenant.chain)
+    in_namespaces = {
+        name: {each: field for each, field in rights.items() if each.resource_type not in _OF_TENANT}
+        for name, rights in held.items()
+        if name != tenant.name
+    }
+    if in_namespaces:
+        common = reduce(intersect_rights, in_namespaces.values())
+        _add_permits(
+            whole, {each: field for each, field in common.items() if each.resource_type is not _CLUSTER}
+        )
+    scopes = {tenant.name: scope_of(whole)}
+    for name, rights in in_namespaces.items():
+        added = {
+            each: field for each, field in rights.items() if not _covers_permissions(whole, {each: field})
+        }
+        scopes[name] = scope_of(added)
+    return scopes
+
+
+def oauth_scope(token: Narrowed, wishes: Sequence[Wish], requested: Sequence[str]) -> str:
     """Returns the response's `scope` (RFC 8693 2.2.1): the `requested` words if all were granted, since some
     clients fail on any other text. Otherwise it lists the token's actions with their objects.
     """
-    permits = [permit for permit in map(parse_entry, scope) if isinstance(permit, Permit)]
-    granted = rights_of((grant for permit in permits for grant in grants_of(permit)), implied=True)
-    if not requested or not all(_grants_requested_permission(granted, realm, wish) for wish in wishes):
-        requested = sorted({word for permit in permits for word in _to_oauth_scopes(realm, permit)})
+    realm = token.realm.name
+    anywhere = rights_of_scope(token.scope, token.realm.roles)
+    everywhere = rights_of_scope(token.by_realm[realm], token.realm.roles)
+    if not requested or not all(
+        _grants_requested_permission(anywhere if wish[0] is None else everywhere, realm, wish)
+        for wish in wishes
+    ):
+        words: set[str] = set()
+        for name, scope in token.by_realm.items():
+            for permit in map(parse_entry, scope):
+                if isinstance(permit, Permit):
+                    words.update(_to_oauth_scopes(name, permit))
+        requested = sorted(words)
     return " ".join(quote(word, _IN_OAUTH_SCOPE) for word in requested)
 
 
@@ -211,7 +261,11 @@ def _granting_realms(live: LiveRealms, realm: Realm) -> list[Realm]:
         for each in realms.namespaces_of(realm.name)
         if realms.images[each.name].has_changed or each.name.endswith(f"/{DEFAULT_NAMESPACE}")
     ]
-    return [realm, *filter(None, map(live.of, names))] if len(names) <= NAMESPACES_COMPARED_MAX else []
+    if len(names) > NAMESPACES_COMPARED_MAX:
+        return []
+    # The namespaces without rules of their own are all alike, so one stands for them.
+    alike = [each.name for each in realms.namespaces_of(realm.name) if each.name not in names][:1]
+    return [realm, *filter(None, map(live.of, [*names, *alike]))]
 
 
 def _to_permits(asked: Iterable[tuple[str | None, str]], managed: str) -> Rights:

@@ -125,7 +125,7 @@ class ExchangeRoutes:
         found = narrow_realm_and_scope(jwts.live, subject, wishes)
         if found is None:
             raise OAuthProblem(403, "invalid_scope", "you hold none of the permissions that you ask for")
-        realm, scope = found
+        realm, scope = found.realm, found.scope
         text, token_id = jwts.sign(realm, replace(identity, scope=scope, expires_at_ms=ends_s * 1000), now_ms)
         if len(text) > TOKEN_CHARACTERS_MAX:
             raise WordError(
@@ -133,7 +133,7 @@ class ExchangeRoutes:
             )
         call.made = f"exchanged-token:{token_id}"
         call.outcome = {"realm": realm.name, "perms": list(scope), "expires_at_ms": ends_s * 1000}
-        granted = oauth_scope(realm.name, scope, wishes, requested)
+        granted = oauth_scope(found, wishes, requested)
         return AccessToken(access_token=text, expires_in=ends_s - now_ms // 1000, scope=granted)
 
     async def key_set(self, call: AdminRequest) -> PublicKeySet:
