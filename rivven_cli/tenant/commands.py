@@ -225,7 +225,10 @@ def alter(
     audit_bytes: int | None,
     output: str,
 ) -> None:
-    """Change a tenant's quotas, networks, regions or audit limits. Other settings are unchanged."""
+    """Change a tenant's quotas, networks, regions or audit limits. Other settings are unchanged.
+
+    --network and --region replace the whole list, so name those that stay too.
+    """
     if networks and any_network:
         raise click.UsageError("--network and --any-network exclude each other.")
     if regions and any_region:
@@ -241,7 +244,26 @@ def alter(
     }
     if not (body := {field: value for field, value in body.items() if value is not None}):
         raise click.UsageError("Name something to change, such as --quota topics=100.")
-    report_done(output, f"tenant {name} changed", rest.change_tenant(session.admin, name, body=body))
+    before = rest.get_tenant(session.admin, name) if networks or regions else {}
+    changed = rest.change_tenant(session.admin, name, body=body)
+    report_done(output, f"tenant {name} changed", changed)
+    if networks and (dropped := _find_dropped_networks(before["networks"], changed["networks"])):
+        warn(
+            f"warning: --network replaces the list, so clients from {', '.join(dropped)} are now refused"
+            " unless a new network includes them; to keep a network, name it too"
+        )
+    if regions and (dropped := [each for each in before.get("regions", ()) if each not in regions]):
+        warn(f"warning: --region replaces the list, so {', '.join(dropped)} is no longer allowed")
+
+
+def _find_dropped_networks(before: list[str], after: list[str]) -> list[str]:
+    """Returns the former networks that lie in none of the present ones."""
+    from ipaddress import ip_network
+
+    def is_within(inner: Any, outer: Any) -> bool:
+        return bool(inner.version == outer.version and inner.subnet_of(outer))
+
+    return [old for old in before if not any(is_within(ip_network(old), ip_network(new)) for new in after)]
 
 
 @tenant.command("suspend")
