@@ -5,9 +5,9 @@ The answer is only advice: no command fails for the lack of it.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import fields
+from dataclasses import fields, replace
 from typing import TYPE_CHECKING, Any
 
 from rivven_cli.acl_parsing import BUILT_IN_ROLE_NAMES
@@ -18,6 +18,7 @@ from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed
 from rivven_shared.names import without_type
 from rivven_shared.names.certificates import likely_name
+from rivven_shared.names.coverage import describe_namespaces_left_out
 from rivven_shared.names.principals import denial_key, split_principal
 from rivven_shared.names.unknown_names import KnownNames
 
@@ -52,7 +53,12 @@ def names_by_kafka(session: CliSession) -> KnownNames:
     if not session.may_be_a_tenant:
         with suppress(ClientFailed):
             users = [each.user for each in list_users(session.connection)]
-    return KnownNames(users=users, roles=BUILT_IN_ROLE_NAMES)
+    known = KnownNames(users=users, roles=BUILT_IN_ROLE_NAMES)
+    tenant = session.connection.profile.realm
+    if not tenant or "/" in tenant:
+        return known
+    default = f"{tenant}/default"
+    return replace(known, realm=default, left_out=[describe_namespaces_left_out("denial", default, None)])
 
 
 def normalize_principal(session: CliSession, principal: str) -> str:
@@ -101,8 +107,16 @@ def acl_warnings(known: KnownNames, rule: Rule) -> list[str]:
     return found
 
 
-def warn_of_acls(session: CliSession, rules: Iterable[Rule], *, allow: bool) -> None:
+def warn_of_acls(session: CliSession, rules: Sequence[Rule], *, allow: bool) -> None:
     # A wrong Allow shows at its first use, so it is not worth a second login at the Admin API.
     known = names_by_kafka(session) if allow else known_names(session)
     for why in dict.fromkeys(why for rule in rules for why in acl_warnings(known, rule)):
         warn(f"warning: the ACL {'matches' if known.complete else 'may match'} nothing: {why}")
+    warn_of_left_out(known, rules)
+
+
+def warn_of_left_out(known: KnownNames, rules: Iterable[Rule]) -> None:
+    """Says which tenants or namespaces the denials among these ACLs do not reach."""
+    denied = (rule.principal for rule in rules if rule.permission == "deny")
+    for sentence in dict.fromkeys(each for name in denied for each in known.left_out_by_denial(name)):
+        warn(f"warning: {sentence}")

@@ -171,7 +171,7 @@ def _security_routes(services: AdminServices) -> list[AnyRoute]:
     parts: list[Callable[[AdminServices | Realm], list[AnyRoute]]] = [
         _token_routes,
         roles.routes,
-        lambda own: users.routes(own, entropy, iterations),
+        lambda own: users.routes(own, entropy, iterations, services.sessions),
         lambda own: quotas.routes(own.metadata, services.names),
         lambda own: ownership_labels.routes(own.metadata),
     ]

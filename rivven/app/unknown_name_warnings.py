@@ -17,7 +17,7 @@ from rivven.app.services import Services
 from rivven.cluster.metadata.acls import AclsAdded, why_never_matches
 from rivven.cluster.metadata.quotas import QuotasChanged
 from rivven.cluster.metadata.tenants.idp_issuers import IdpIssuer, IdpIssuers
-from rivven.cluster.metadata.tenants.realms import RealmEvent
+from rivven.cluster.metadata.tenants.realms import RealmEvent, Tenant
 from rivven.cluster.metadata.topics import Topics
 from rivven.config.oidc import OidcIssuerConfig
 from rivven.core.permission_actions import TYPE_WORDS
@@ -26,6 +26,7 @@ from rivven.rights.cedar.engine import CedarAuthorizer
 from rivven.rights.ineffective_denials import why_ineffective
 from rivven.types import AclBinding, PatternType, Permission
 from rivven_shared.names import without_type
+from rivven_shared.names.coverage import describe_tenants_left_out
 from rivven_shared.names.principals import PRINCIPAL_TYPES, ROLE, split_principal
 from rivven_shared.names.unknown_names import KnownNames
 
@@ -62,6 +63,8 @@ class BrokerNames:
             granted=granted,
             super_users=() if realm else self._super_users(),
             complete=PRINCIPAL_TYPES,
+            tenants=[realm.tenant.name] if realm else list(own.metadata.image.realms.tenants),
+            realm=realm.name if realm else "",
             **self._prefixes(realm),
         )
 
@@ -141,8 +144,10 @@ class NameLog:
         self._names = BrokerNames(s)
         self._new: dict[str, list[AclBinding | QuotasChanged]] = {}
         """What awaits the review, by tenant or namespace. The root is ""."""
+        self._has_warned_of_forbids = False
 
     def start(self) -> None:
+        self._log_forbids_outside_tenants()
         self._log_file_warnings()
         self._s.authentication.users.on_file_change.append(self._log_file_warnings)
         self._s.roles.on_file_change.append(self._log_file_warnings)
@@ -152,9 +157,23 @@ class NameLog:
         for warning in self._names.file_warnings():
             _log.warning("%s", warning)
 
+    def _log_forbids_outside_tenants(self) -> None:
+        """Warns once if there are tenants, and the operator forbids things only in the root."""
+        s = self._s
+        tenants = s.metadata.image.realms.tenants
+        if self._has_warned_of_forbids or not tenants or s.config.tenants.policy_dir is not None:
+            return
+        engines = (each for each in s.chain.engines.values() if isinstance(each, CedarAuthorizer))
+        if any(not policy.permits for engine in engines for policy in engine.policies):
+            self._has_warned_of_forbids = True
+            left_out = describe_tenants_left_out("denial", None)
+            _log.warning("authorization.cedar.policy_dir has a forbid: %s", left_out)
+
     def _on_commit(self, events: tuple[Any, ...]) -> None:
         waiting = bool(self._new)
         for each in events:
+            if isinstance(each, Tenant):
+                self._log_forbids_outside_tenants()
             realm, event = (each.realm, each.event) if isinstance(each, RealmEvent) else ("", each)
             if new := _denials_and_quotas(event):
                 own = self._new.setdefault(realm, [])

@@ -91,13 +91,18 @@ class GrantFinder:
             f"policy {policy.rule}" for policy in self._policies() if named & _principals_named_by(policy)
         )
 
+    def find_named_principals(self) -> set[str]:
+        """Returns every principal that an ACL or a policy names, or that has a role."""
+        named = {rule.principal for image, _ in self._realm_images() for rule in image.of(Acls).bindings}
+        named.update(*map(_principals_named_by, self._policies()))
+        named.update(binding.member for binding in self._bindings())
+        return named
+
     def misspelling_warnings(self, principals: Collection[str]) -> Iterator[str]:
         """Warns of the new users and groups that rules miss, by a type in the name or by their capitals."""
         if not principals:
             return
-        named = {rule.principal for image, _ in self._realm_images() for rule in image.of(Acls).bindings}
-        named.update(*map(_principals_named_by, self._policies()))
-        named.update(binding.member for binding in self._bindings())
+        named = self.find_named_principals()
         by_lower_case = {principal.lower(): principal for principal in sorted(named)}
         for principal in principals:
             kind, _, name = principal.partition(":")

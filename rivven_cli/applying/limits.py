@@ -184,3 +184,5 @@ def _show_warnings(answer: Members) -> None:
     for warning in answer["warnings"]:
         if not warning.endswith(" yet"):  # See `warn_of_missing_topics`, which knows the files.
             warn(warning)
+    for sentence in answer.get("left_out", ()):
+        warn(f"warning: {sentence}")

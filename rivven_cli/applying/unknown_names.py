@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from rivven_cli.applying.access import member_of, rule_of
 from rivven_cli.applying.resources import ApplySite, DeclaredResource, ResourceKey
-from rivven_cli.known_names import acl_warnings, known_names
+from rivven_cli.known_names import acl_warnings, known_names, warn_of_left_out
 from rivven_cli.output import warn
 from rivven_shared.names import without_type
 from rivven_shared.names.principals import read_principal
@@ -30,6 +30,7 @@ def warn_of_unknown_names(site: ApplySite, wanted: Mapping[ResourceKey, Declared
     ]
     for warning in dict.fromkeys(warnings):
         warn(warning)
+    warn_of_left_out(known, [rule_of(key) for key in checked if key.kind == "acl"])
 
 
 def _warn_of_types_in_names(user: DeclaredResource) -> None:

@@ -14,7 +14,7 @@ import click
 from rivven.text import duration_text, shell_word, token_id_in, visible
 from rivven_cli.authz.dry_run import replay, test
 from rivven_cli.known_names import normalize_principal, plain_name
-from rivven_cli.output import advice_text, output_option, show_one, show_rows
+from rivven_cli.output import advice_text, output_option, show_one, show_rows, warn
 from rivven_cli.pasted_commands import add_options, options_for_administrator, typed_options
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.unit_options import AuditMoment
@@ -23,6 +23,7 @@ from rivven_client.failures import ClientFailed, FailureKind
 from rivven_shared.names.principals import split_principal
 
 _KEPT_SECONDS = 86_400
+_EFFECT_COLUMNS = ("effect", "operation", "resource", "host", "via")
 
 
 @click.group()
@@ -195,6 +196,7 @@ def who_can(session: CliSession, action: str, resource: str, from_address: str |
         show_rows(output, answer["holders"], ("principal", "decided_by", "rule"))
         if not answer["complete"]:
             click.echo("There are more users than were looked at.", err=True)
+        _print_left_out(answer)
     else:
         show_one(output, answer)
 
@@ -213,10 +215,22 @@ def describe(session: CliSession, principal: str | None, output: str) -> None:
     facts = {name: answer.get(name) for name in ("principal", "realm", "groups", "roles", "scope")}
     facts["disabled"] = answer.get("disabled") or None
     show_one(output, {name: value for name, value in facts.items() if value is not None})
-    show_rows(output, answer["effects"], ("effect", "operation", "resource", "host", "via"))
+    show_rows(output, answer["effects"], _EFFECT_COLUMNS)
+    for namespace in answer.get("namespaces", ()):
+        click.echo()
+        show_one(output, {"namespace": namespace["realm"], "further roles": namespace["roles"]})
+        show_rows(output, namespace["effects"], _EFFECT_COLUMNS)
+    if not answer["complete"]:
+        click.echo("There are more permissions than can be listed.", err=True)
+    _print_left_out(answer)
     if answer["not_listed"]:
         asked = ", ".join(answer["not_listed"])
         click.echo(f"{asked} decides too and can only be asked: see `rivven authz explain`.", err=True)
+
+
+def _print_left_out(answer: dict[str, Any]) -> None:
+    for sentence in answer.get("left_out", ()):
+        warn(sentence)
 
 
 def _print_explanation(answer: dict[str, Any], options: list[str]) -> None:

@@ -10,7 +10,7 @@ import click
 from rivven.core.permission_actions import BUILT_IN_ROLES
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.known_names import parse_known_names
-from rivven_cli.output import output_option, show_one, show_rows
+from rivven_cli.output import output_option, show_one, show_rows, warn
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
 from rivven_shared.names.unknown_names import KnownNames
@@ -107,6 +107,9 @@ def list_(session: CliSession, output: str) -> None:
     """List the active policies and where each is defined (needs Describe on the cluster)."""
     rows = list(rest.list_policies(session.admin))
     show_rows(output, rows, ("id", "effect", "file", "line"))
+    for row in rows:
+        for sentence in row.get("left_out", ()):
+            warn(f"warning: policy {row['id']}: {sentence}")
 
 
 def _known_names(session: CliSession, rbac: Path | None, live: bool) -> KnownNames:

@@ -110,7 +110,9 @@ def create(
             facts = create_revocation(session.admin, kind, value, issuer=issuer or "", reason=reason, **times)
         lines = []
         if output == "table":
-            show_one(output, {name: fact for name, fact in facts.items() if name != "warning"})
+            show_one(
+                output, {name: fact for name, fact in facts.items() if name not in ("warning", "left_out")}
+            )
     if effect.answered:
         facts["tokens_refused"] = sorted(effect.tokens)
     change.report(output, lines, facts)
@@ -118,7 +120,8 @@ def create(
         click.echo(f"rivven: API tokens that end with it: {', '.join(sorted(effect.tokens))}", err=True)
     if output == "table" and change.ended == [] and not effect.tokens and not change.unchecked:
         click.echo("rivven: no open session and no API token rests on it", err=True)
-    for warning in filter(None, dict.fromkeys([facts.get("warning"), *effect.warnings])):
+    warnings = [facts.get("warning"), *effect.warnings, *facts.get("left_out", ())]
+    for warning in filter(None, dict.fromkeys(warnings)):
         warn(f"warning: {warning}")
 
 
@@ -143,7 +146,7 @@ class _RevocationEffect:
         answers = nodes.answers(lambda api: rest.revocation_matches(api, query=self._query))
         for prefix, answer in answers.items():
             self.answered = True
-            self.warnings += answer["warnings"]
+            self.warnings += [*answer["warnings"], *answer.get("left_out", ())]
             for match in answer["matches"]:
                 is_session = match["kind"] == "session"
                 key = prefix + match["id"] if is_session else match["id"]

@@ -14,7 +14,7 @@ from rivven_cli.session import CliSession, pass_session
 from rivven_shared.names import without_type
 from rivven_shared.names.principals import denial_key
 
-_COLUMNS = ("id", "principal", "mechanism", "listener", "address", "client_id", "connected", "expires")
+_DETAILS = ("mechanism", "listener", "address", "client_id", "connected", "expires")
 
 
 @click.group()
@@ -32,7 +32,7 @@ def list_(session: CliSession, principal: str | None, output: str) -> None:
     rows = [
         _row(live) for live in everywhere.fetch() if principal is None or _matches_filter(live, principal)
     ]
-    show_rows(output, rows, _COLUMNS)
+    _show_sessions(output, rows)
     everywhere.report_missing_nodes()
 
 
@@ -67,7 +67,7 @@ def delete(
             raise CommandFailed(f"the principal {name} has no session", "", Exit.NOT_FOUND)
     if dry_run:
         rows = [_row(live) for live in everywhere.fetch() if live["id"] in chosen]
-        show_rows(output, rows, _COLUMNS)
+        _show_sessions(output, rows)
         everywhere.report_missing_nodes()
         return
     confirm(f"End {len(chosen)} session{'s' if len(chosen) != 1 else ''}?", yes)
@@ -82,6 +82,12 @@ def delete(
     if output == "table":
         click.echo("rivven: their credentials stay valid, so the clients can connect again", err=True)
     everywhere.report_missing_nodes()
+
+
+def _show_sessions(output: str, rows: list[dict[str, Any]]) -> None:
+    """Users of several tenants may have one name, so the table then says where each has logged in."""
+    realm = ("realm",) if any(row.get("realm") for row in rows) else ()
+    show_rows(output, rows, ("id", "principal", *realm, *_DETAILS))
 
 
 def _row(live: dict[str, Any]) -> dict[str, Any]:

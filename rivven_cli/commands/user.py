@@ -100,6 +100,8 @@ def create(
         if file is not None:
             file.set_user(name, password, mechanisms or MECHANISMS)
         effect = AccessChange(session)
+        if not exists:
+            _warn_of_lockouts(effect.asking, name, ())
         with _replacing_password(session, effect, name, password) if exists else nullcontext():
             facts = _store_credentials(session, name, password, generate, mechanisms, iterations)
             written = _write_client_file(file, facts, output)
@@ -263,6 +265,8 @@ def groups(
     change = {"add_groups": list(add), "remove_groups": list(remove)}
     if dry_run:
         _dry_run(session, name, change)
+        if add:
+            _warn_of_lockouts(session, name, add)
         steps = [*(f"join {group}" for group in add), *(f"leave {group}" for group in remove)]
         report_dry_run(output, f"let user {name} {', '.join(steps)}", {"name": name, **change})
         return
@@ -379,6 +383,14 @@ def _write_client_file(file: ClientFile | None, facts: dict[str, Any], output: s
     if output == "table":  # The terminal need not see what the file has.
         facts.pop("password", None)
     return f"; its client file is {file.path}"
+
+
+def _warn_of_lockouts(session: CliSession, name: str, groups: tuple[str, ...]) -> None:
+    """Says whom a new name locks out. Afterwards the name is a local one, and the broker cannot tell."""
+    with suppress(ClientFailed):  # The change works without the Admin API.
+        found = rest.user_rights(session.admin, name, query=[("groups", group) for group in groups])
+        for sentence in found.get("lockouts", ()):
+            warn(f"warning: {sentence}")
 
 
 def _warn_of_rights(session: CliSession, name: str, *, with_tokens: bool) -> None:

@@ -142,6 +142,8 @@ def _change(
         ) from None
     for warning in answer["warnings"]:
         warn(warning)
+    for sentence in answer.get("left_out", ()):
+        warn(f"warning: {sentence}")
     if dry_run:
         message = f"revision {answer['revision']} stays in force; dry run: {_summary(answer) or 'no change'}"
     else:

@@ -23,7 +23,15 @@ from typing import NamedTuple
 
 from rivven_shared.names import without_type
 from rivven_shared.names.certificates import likely_name, name_key, user_key
-from rivven_shared.names.principals import GROUP, PRINCIPAL_TYPES, ROLE, USER, denial_key, split_principal
+from rivven_shared.names.principals import (
+    GROUP,
+    PRINCIPAL_TYPES,
+    ROLE,
+    USER,
+    denial_key,
+    split_login,
+    split_principal,
+)
 from rivven_shared.names.resources import why_name_never_matches
 
 _SEARCHED_NAMES, _SEARCHED_CHARACTERS = 1_000, 64
@@ -73,6 +81,18 @@ class KnownNames:
     """The principal types of which all names and prefixes are given."""
     super_users: Collection[str] = ()
     """As principals."""
+    tenants: Collection[str] = ()
+    """In the root all tenants, and in a tenant that one."""
+    realm: str = ""
+    """The namespace that these names are of, or "" for the root."""
+    left_out: Collection[str] = ()
+    """Says which tenants or namespaces a denial that is stored here does not reach."""
+
+    def left_out_by_denial(self, principal: str) -> list[str]:
+        """Says what a denial leaves out. The root's own users, groups and roles never get into a tenant."""
+        kind, name = split_principal(principal)
+        is_local = name in self._local_names.get(kind, ()) and not self._check_login(name)
+        return [] if is_local and not self.realm else list(self.left_out)
 
     def acl_warnings(
         self, principal: str, kind: str, name: str, *, prefixed: bool, denies: bool
@@ -218,6 +238,8 @@ class KnownNames:
             return UnknownName(kind, name, name.strip())
         if prefix and rest.startswith(prefix):
             return UnknownName(kind, name, rest)
+        if kind == USER and (login := self._check_login(name)):
+            return login
         if inner_kind and not prefix and self._equivalent_name(kind, name) != name:
             if inner_kind == kind:
                 return UnknownName(kind, name, inner)
@@ -229,6 +251,15 @@ class KnownNames:
                     kind, name, self._equivalent_name(USER, prefix + subject) or prefix + subject
                 )
         return None
+
+    def _check_login(self, name: str) -> UnknownName | None:
+        """Finds the login of a tenant's user, as in ``bob@acme/prod``, in the place of its name."""
+        user, realm = split_login(name)
+        tenant, slash, _ = realm.partition("/")
+        if tenant not in self.tenants and (not slash or USER in self.complete):
+            return None
+        advice = f"that is a login, and only rules that hold in the tenant {tenant} reach its user {user}"
+        return UnknownName(USER, name, advice=f"{advice}, under that plain name")
 
     def _check_mapped_subject(self, name: str) -> UnknownName | None:
         """Finds a whole subject where a mapping leaves only its common name, if that name is in use."""

@@ -11,7 +11,6 @@ is "". A login keeps two realms:
 
 from __future__ import annotations
 
-import re
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import lru_cache
@@ -39,21 +38,13 @@ from rivven.identity.users import Users
 from rivven.protocol.namespaces import tenant_of
 from rivven.protocol.scram import ScramMechanism, ScramVerifier
 from rivven.types import Principal
+from rivven_shared.names.principals import REALM, split_login
 from rivven_shared.token_text import is_token_id
 
 TOKENS_REMEMBERED = 10_000
 """The size of the cache from token id to tenant, which saves a search through all tenants."""
 
-_REALM = re.compile(r"[a-z0-9-]{1,30}(/[a-z0-9-]{1,30})?")
 _in_networks = lru_cache(4_096)(in_ranges)
-
-
-def split_login(name: str) -> tuple[str, str]:
-    """Splits a login name like `alice@acme/prod` into the user and the tenant or namespace. For any other
-    form of name, the second part is "".
-    """
-    user, _, realm = name.rpartition("@")
-    return (user, realm) if user and _REALM.fullmatch(realm) else (name, "")
 
 
 def narrower_realm(one: str, other: str) -> str | None:
@@ -317,7 +308,7 @@ class _Bearer(BearerAuthentication):
                 verdict = logins.admit(verdict, host)
             return verdict if finish is None else finish(verdict)
 
-        selected = narrower_realm(realm, logins.selected) if not realm or _REALM.fullmatch(realm) else None
+        selected = narrower_realm(realm, logins.selected) if not realm or REALM.fullmatch(realm) else None
         if selected is None:
             return finish_login(Rejected("the login names no namespace, or another one than its connection"))
         logins.selected, logins.claimed = selected, selected or tenant_claimed_by(text)

@@ -10,14 +10,17 @@ names of the tenant's policies.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable
 from dataclasses import replace
 from functools import partial
+from itertools import islice
 from typing import Any
 
 from pydantic import BaseModel, ConfigDict, Field
 
 from rivven.api.permissions import ENTITIES, Filter, Permission, Reach
 from rivven.api.realm_security import BOUND_KINDS, LiveRealms, Realm
+from rivven.cluster.metadata.tenants.topic_sharing import Sharing
 from rivven.core.permission_actions import (
     CLUSTER,
     ERASE,
@@ -29,6 +32,7 @@ from rivven.core.permission_actions import (
     parse_member,
     parse_policy,
 )
+from rivven.http.admin.coverage import find_namespaces_with_rules, is_for_whole_tenant, may_describe
 from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import (
     AdminRequest,
@@ -37,12 +41,13 @@ from rivven.http.admin.routes import (
     Route,
     forbidden_problem,
     tenant_only_field,
+    tenant_only_list,
 )
 from rivven.identity.authenticator import Credential
 from rivven.identity.tokens import in_ranges
 from rivven.protocol.namespaces import tenant_of
 from rivven.rights.authorizer import Action, Decision, Subject, Verdict, canonical_host
-from rivven.rights.explain import Account, Explainer, parse_question
+from rivven.rights.explain import Account, Effect, Explainer, parse_question
 from rivven.rights.request_access import Access
 from rivven.text import is_address, token_id_in
 from rivven.types import CLUSTER_NAME, WILDCARD, Operation, ResourceType
@@ -183,6 +188,8 @@ class WhoCanAnswer(BaseModel):
     address: str
     holders: list[HolderInfo]
     complete: bool = Field(description="Whether every candidate was looked at.")
+    exported_to: list[str] = tenant_only_list("The namespaces that the topic is exported to, for reading.")
+    left_out: list[str] = tenant_only_list("Says who else may have the permission.")
 
 
 class EffectInfo(BaseModel):
@@ -193,6 +200,14 @@ class EffectInfo(BaseModel):
     operation: str
     host: str
     via: str = Field(description="The ACL, or the role with file and line.")
+
+
+class NamespaceRights(BaseModel):
+    """What a principal has in one namespace, beyond what it has in the tenant itself."""
+
+    realm: str
+    roles: list[str]
+    effects: list[EffectInfo]
 
 
 class ShowAnswer(BaseModel):
@@ -207,6 +222,8 @@ class ShowAnswer(BaseModel):
     effects: list[EffectInfo]
     complete: bool = Field(description="Whether everything is listed.")
     not_listed: list[str] = Field(description="Engines that decide too but can only be asked.")
+    namespaces: list[NamespaceRights] = tenant_only_list("For a whole tenant: what its namespaces add.")
+    left_out: list[str] = tenant_only_list("Says which namespaces are not listed.")
 
 
 class AuthzRoutes:
@@ -304,33 +321,27 @@ class AuthzRoutes:
                 holders.append(HolderInfo(principal=member, decided_by=first.engine, rule=first.rule))
             if number % CANDIDATES_PER_TURN == 0:
                 await asyncio.sleep(0)
+        exported_to = _find_importers(asked, actions)
+        left_out = [
+            f"the topic is exported to {name}, which decides who reads it there" for name in exported_to
+        ]
+        if asked.realm is not None and asked.realm is asked.realm.tenant and _is_about_data(actions):
+            left_out.append("this leaves out the roles and ACLs of namespaces; ask in each with --namespace")
         return WhoCanAnswer(
             action=query.action,
             resource=query.resource,
             address=query.address,
             holders=holders,
             complete=len(candidates) <= CANDIDATES_MAX,
+            exported_to=exported_to,
+            left_out=left_out,
         )
 
     async def show(self, call: AdminRequest[object, ShowQuery]) -> ShowAnswer:
         query = call.query
         subject, explainer = self._subject(call, query.principal), self._explainer(call)
-        effects: list[EffectInfo] = []
-        complete = True
-        for effect in explainer.effects(subject):
-            if len(effects) >= EFFECTS_MAX:
-                complete = False
-                break
-            effects.append(
-                EffectInfo(
-                    effect=effect.verdict.value,
-                    resource=effect.resource,
-                    operation=effect.operation,
-                    host=effect.host,
-                    via=effect.via,
-                )
-            )
-        return ShowAnswer(
+        effects, complete = _list_effects(explainer.effects(subject), EFFECTS_MAX)
+        answer = ShowAnswer(
             realm=call.chosen,
             principal=_member_name(subject),
             groups=list(subject.groups),
@@ -341,6 +352,46 @@ class AuthzRoutes:
             complete=complete,
             not_listed=explainer.unlisted(),
         )
+        if call.realm is not None and is_for_whole_tenant(call):
+            await self._add_namespaces(answer, call, call.realm.tenant, subject)
+        elif call.realm is not None:
+            tenant = call.realm.tenant.name
+            answer.left_out = [f"this lists only {call.chosen}; --tenant {tenant} includes all namespaces"]
+        return answer
+
+    async def _add_namespaces(
+        self, answer: ShowAnswer, call: AdminRequest, tenant: Realm, subject: Subject
+    ) -> None:
+        """Adds what the subject has in each further namespace in which the caller may ask about it."""
+
+        def ask_in(realm: Realm) -> tuple[Explainer, Subject]:
+            there = replace(subject, principal=replace(subject.principal, realm=realm.name))
+            return _explainer_of(realm), there
+
+        explainer, there = ask_in(tenant)
+        tenant_roles, tenant_effects = set(explainer.roles_of(there)), set(explainer.effects(there))
+        room = EFFECTS_MAX - len(answer.effects)
+        is_about_caller = subject is call.subject
+        # Whoever may not list the namespaces must not learn from this whether there are any.
+        is_partial = not is_about_caller and not may_describe(call, tenant)
+        for name in find_namespaces_with_rules(tenant):
+            await asyncio.sleep(0)
+            realm = self._realms.of(name)
+            if realm is None or realm.tenant is not tenant or name == call.chosen:
+                continue
+            if not is_about_caller and not may_describe(call, realm):
+                is_partial = True
+                continue
+            explainer, there = ask_in(realm)
+            roles = [role for role in explainer.roles_of(there) if role not in tenant_roles]
+            added = (effect for effect in explainer.effects(there) if effect not in tenant_effects)
+            effects, complete = _list_effects(added, room)
+            room -= len(effects)
+            answer.complete &= complete
+            if roles or effects:
+                answer.namespaces.append(NamespaceRights(realm=name, roles=roles, effects=effects))
+        if is_partial:
+            answer.left_out = ["this leaves out any namespace in which you lack Describe on the cluster"]
 
     def _subject_of_token(self, call: AdminRequest, query: ExplainQuery) -> Subject:
         """Returns the subject of a login with an API token. Raises a problem if it could not log in."""
@@ -399,8 +450,10 @@ def is_disabled(call: AdminRequest, realms: LiveRealms, subject: Subject) -> boo
 
 
 def explainer_for_realm(call: AdminRequest, of_root: Explainer) -> Explainer:
-    if (realm := call.realm) is None:
-        return of_root
+    return of_root if call.realm is None else _explainer_of(call.realm)
+
+
+def _explainer_of(realm: Realm) -> Explainer:
     walled = partial(_tenant_isolation_denial, realm)
     return Explainer(realm.chain, realm.roles, realm.users, lambda: realm.metadata.image.acls, walled)
 
@@ -441,6 +494,40 @@ def routes(explainer: Explainer, realms: LiveRealms) -> list[AnyRoute]:
             query=ShowQuery,
         ),
     ]
+
+
+def _list_effects(effects: Iterable[Effect], most: int) -> tuple[list[EffectInfo], bool]:
+    """Returns the first effects, and whether these are all."""
+    first = list(islice(effects, most + 1))
+    listed = [
+        EffectInfo(
+            effect=each.verdict.value,
+            resource=each.resource,
+            operation=each.operation,
+            host=each.host,
+            via=each.via,
+        )
+        for each in first[:most]
+    ]
+    return listed, len(first) <= most
+
+
+def _is_about_data(actions: list[Action]) -> bool:
+    """Whether a namespace decides these actions, which are all on one resource."""
+    of_tenant = (ResourceType.CLUSTER, ResourceType.USER, ResourceType.DELEGATION_TOKEN)
+    return actions[0].resource_type not in of_tenant
+
+
+def _find_importers(call: AdminRequest, actions: list[Action]) -> list[str]:
+    """Returns the namespaces that an export lets perform these actions, without saying whether they exist."""
+    if call.realm is None or actions[0].resource_type is not ResourceType.TOPIC:
+        return []
+    if any(action.operation not in (Operation.READ, Operation.DESCRIBE) for action in actions):
+        return []
+    image = call.realm.metadata.image
+    if (topic := image.topics.get(call.realm.prefix + actions[0].resource_name)) is None:
+        return []
+    return sorted(to for topic_id, to in image.of(Sharing).exports if topic_id == topic.topic_id)
 
 
 def _check_address(address: str) -> None:

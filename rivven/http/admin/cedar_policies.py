@@ -9,7 +9,7 @@ from pydantic import BaseModel, Field
 from rivven.api.permissions import Permission, Reach
 from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.resource_name_listing import NameSource, names_visible_to_caller
-from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Route, tenant_only_list
 from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.cedar.engine import CedarAuthorizer
 from rivven.rights.cedar.unknown_names import unknown_names
@@ -26,6 +26,7 @@ class PolicyInfo(BaseModel):
     line: int = Field(description="The line of `file` it begins on, from 1.")
     text: str
     warnings: list[str] = Field(description="The ids and names in it that match nothing.")
+    left_out: list[str] = tenant_only_list("For a forbid: says which tenants it does not reach.")
 
 
 def routes(chain: AuthorizerChain, names: NameSource) -> list[AnyRoute]:
@@ -41,7 +42,10 @@ def routes(chain: AuthorizerChain, names: NameSource) -> list[AnyRoute]:
         shown = page(found.values(), lambda policy: policy.id, _policy_info, call.query)
         known = names_visible_to_caller(call, names)
         for item in shown.items:
-            item.warnings = unknown_names(found[item.id], known)
+            policy = found[item.id]
+            item.warnings = unknown_names(policy, known)
+            if not policy.permits:
+                item.left_out = known.left_out_by_denial(":".join(policy.principal.uid or ()))
             await asyncio.sleep(0)  # The search for a similar name may take milliseconds.
         return shown
 

@@ -10,8 +10,8 @@ from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
 from rivven.api.realm_security import Realm
+from rivven.http.admin.coverage import find_left_out, may_describe, may_list_tenants
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
-from rivven.rights.request_access import Access
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 from rivven_shared.names.principals import ROLE
 from rivven_shared.names.unknown_names import KnownNames
@@ -38,6 +38,9 @@ class KnownNamesInfo(BaseModel):
     subject_prefixes: list[str] = Field(description="What comes before the subject of a certificate.")
     super_users: list[str] = Field(description="The principals whom no denial binds.")
     complete: list[str] = Field(description="The types of principal that are listed in full.")
+    tenants: list[str] = Field(description="The tenants that the caller may list, or else its own.")
+    realm: str = Field(description="The namespace that these names are of; empty outside tenants.")
+    left_out: list[str] = Field(description="Says which tenants or namespaces a denial here does not reach.")
     warnings: list[str] = Field(description="What matches nothing in the files of this node.")
 
 
@@ -51,27 +54,23 @@ def names_visible_to_caller(call: AdminRequest, source: NameSource) -> KnownName
         for name in islice(known.topics, _LISTED)
         if call.access.sees(Operation.DESCRIBE, ResourceType.TOPIC, call.stored_topic(name))
     ]
-    if not _may_list_users(call):
-        return KnownNames(roles=known.roles, topics=topics, complete=(ROLE,))
-    return replace(known, topics=topics, granted=sorted(known.granted)[:_LISTED])
-
-
-def _may_list_users(call: AdminRequest) -> bool:
-    """Users belong to a tenant, so a right in one of its namespaces is not enough."""
-    if (realm := call.realm) is None:
-        return True
-    if realm.gate_for(Reach.TENANT, call.identity.principal, call.identity.credential) is realm.closed_gate:
-        return False
-    subject = replace(call.subject, principal=replace(call.subject.principal, realm=realm.tenant.name))
-    return Access(subject, realm.tenant.chain).sees(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME)
+    left_out = find_left_out(call, "denial", known.tenants)
+    tenants = known.tenants if call.realm or may_list_tenants(call) else ()
+    # Users belong to a tenant, so a right in one of its namespaces is not enough.
+    if call.realm is not None and not may_describe(call, call.realm.tenant):
+        known = KnownNames(roles=known.roles, complete=(ROLE,), realm=known.realm)
+    granted = sorted(known.granted)[:_LISTED]
+    return replace(known, topics=topics, granted=granted, tenants=tenants, left_out=left_out)
 
 
 def routes(source: NameSource) -> list[AnyRoute]:
 
     async def listing(call: AdminRequest) -> KnownNamesInfo:
         known = names_visible_to_caller(call, source)
-        names = {field.name: sorted(getattr(known, field.name)) for field in fields(known)}
-        return KnownNamesInfo(**names, warnings=[] if call.realm else source.file_warnings())
+        lists = (field.name for field in fields(known) if field.name != "realm")
+        names = {name: sorted(getattr(known, name)) for name in lists}
+        warnings = [] if call.realm else source.file_warnings()
+        return KnownNamesInfo(**names, realm=known.realm, warnings=warnings)
 
     return [
         Route(

@@ -23,8 +23,9 @@ from rivven.cluster.metadata.revocations import (
 )
 from rivven.cluster.metadata.service import MetadataService
 from rivven.config.timestamps import check_milliseconds
+from rivven.http.admin.coverage import find_left_out_by_revocation
 from rivven.http.admin.pagination import Listing, PageQuery, page
-from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route, tenant_only_list
 from rivven.http.admin.services import AdminServices
 from rivven.identity.revocation_impact import RevocationReview
 from rivven.types import Operation
@@ -34,6 +35,7 @@ _Item = TypeVar("_Item")
 
 _WARNINGS_LISTED = 100
 _CHECKS_PER_TURN = 100
+_LEFT_OUT = "Says which tenants may still accept the JWT."
 
 
 class RevocationInfo(BaseModel):
@@ -50,6 +52,12 @@ class RevocationInfo(BaseModel):
     warning: str = Field(default="", description="Why it may match nothing; or empty.")
 
 
+class CreatedRevocation(RevocationInfo):
+    """A new revocation."""
+
+    left_out: list[str] = tenant_only_list(_LEFT_OUT)
+
+
 class RevocationMatch(BaseModel):
     """A session of this node, or an API token, that a revocation ends or narrowly misses."""
 
@@ -64,6 +72,7 @@ class RevocationMatches(BaseModel):
 
     matches: list[RevocationMatch]
     warnings: list[str]
+    left_out: list[str] = tenant_only_list(_LEFT_OUT)
 
 
 class RevocationWarning(BaseModel):
@@ -143,6 +152,9 @@ class RevocationRoutes:
             call.now_ms,
         )
 
+    def _find_left_out(self, call: AdminRequest, entry: Revocation) -> list[str]:
+        return find_left_out_by_revocation(call, entry, self._services.metadata.image.realms)
+
     def audited_name(self, call: AdminRequest[RevocationRequest]) -> str:
         return f"revocation:{self._review(call).with_canonical_issuer(Revocation(**dict(call.body))).id}"
 
@@ -150,10 +162,11 @@ class RevocationRoutes:
         by_id, review = self._metadata(call).image.of(Revocations).by_id, self._review(call)
         return page(by_id, str, lambda key: _revocation_info(by_id[key], review), call.query)
 
-    async def revoke(self, call: AdminRequest[RevocationRequest]) -> RevocationInfo:
+    async def revoke(self, call: AdminRequest[RevocationRequest]) -> CreatedRevocation:
         review = self._review(call)
         entry = review.with_canonical_issuer(Revocation(**dict(call.body), revoked_at_ms=call.now_ms))
-        return _revocation_info(await call.submit(self._metadata(call), Revoke(entry)), review)
+        stored = _revocation_info(await call.submit(self._metadata(call), Revoke(entry)), review)
+        return CreatedRevocation(**dict(stored), left_out=self._find_left_out(call, entry))
 
     async def remove(self, call: AdminRequest) -> None:
         await call.submit(self._metadata(call), TakeBack(call.path["id"]))
@@ -172,7 +185,9 @@ class RevocationRoutes:
             if (use.kind, use.id) not in hit and (why := review.explain_miss(entry, use, users)):
                 found.append(RevocationMatch(kind=use.kind, id=use.id, user=use.user, stays_because=why))
         warnings = filter(None, (review.warning(entry), review.weakening_warning(entry)))
-        return RevocationMatches(matches=found, warnings=list(warnings))
+        return RevocationMatches(
+            matches=found, warnings=list(warnings), left_out=self._find_left_out(call, entry)
+        )
 
     async def warnings(self, call: AdminRequest) -> RevocationWarnings:
         review, certificates = self._review(call), self._services.client_certificates
@@ -241,7 +256,7 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             Permission(Operation.ALTER),
             on.revoke,
             "Revoke a certificate or a JWT; its sessions are closed",
-            RevocationInfo,
+            CreatedRevocation,
             RevocationRequest,
             status=201,
             audited="session_change",

@@ -75,6 +75,11 @@ def tenant_only_field(description: str) -> Any:
     return Field(default="", description=description, exclude_if=lambda value: not value)
 
 
+def tenant_only_list(description: str) -> Any:
+    """Like `tenant_only_field`, for a list."""
+    return Field(default=[], description=description, exclude_if=lambda value: not value)
+
+
 @dataclass(frozen=True, slots=True)
 class Media:
     """Declares the content type of a route whose response is not the JSON of a model."""

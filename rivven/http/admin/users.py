@@ -23,6 +23,7 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.problem_details import Problem, not_found, wrong_field
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
+from rivven.identity import lockouts
 from rivven.identity.authenticator import Entropy
 from rivven.identity.passwords import (
     PASSWORD_LENGTH_MAX,
@@ -30,6 +31,7 @@ from rivven.identity.passwords import (
     generate_password,
     verifiers_of,
 )
+from rivven.identity.sessions import Sessions
 from rivven.identity.users import USER_NAME_LENGTH_MAX, User, check_user_name
 from rivven.protocol.scram import ScramVerifier, derive_verifier
 from rivven.rights.grants import GrantFinder, abbreviate_lines
@@ -67,7 +69,9 @@ class UserInfo(BaseModel):
 class ChangedUser(UserInfo):
     """A user after a change."""
 
-    warnings: list[str] = Field(default=[], description="The new groups that seem to be misspelt.")
+    warnings: list[str] = Field(
+        default=[], description="New groups that seem misspelt, or lock somebody out."
+    )
 
 
 class NewUser(Input):
@@ -117,7 +121,7 @@ class PasswordSet(BaseModel):
         repr=False, description="The random password, shown once; null for a given one."
     )
     rights: list[str] = Field(default=[], description="The roles and ACLs that already apply to a new user.")
-    warnings: list[str] = Field(default=[], description="A new name or group that seems to be misspelt.")
+    warnings: list[str] = Field(default=[], description="New names that seem misspelt, or lock somebody out.")
 
 
 class RightsQuery(BaseModel):
@@ -134,12 +138,22 @@ class UserRights(BaseModel):
     rights: list[str] = Field(description="One line for each role, ACL and policy.")
     references: list[str] = Field(description="What names the user itself, and outlives it.")
     tokens: list[str] = Field(description="The valid API tokens that it owns, or has made for others.")
+    lockouts: list[str] = Field(
+        default=[],
+        description="Whom the user and the groups would lock out, as far as their names are new.",
+        exclude_if=lambda value: not value,
+    )
 
 
 class UserRoutes:
     """The handlers of the user routes. `iterations` is the SCRAM iteration count for chosen passwords."""
 
-    def __init__(self, own: AdminServices | Realm, entropy: Entropy, iterations: int) -> None:
+    def __init__(
+        self, own: AdminServices | Realm, entropy: Entropy, iterations: int, sessions: Sessions
+    ) -> None:
+        self._authentication = own.authentication
+        self._tenant = own.roles.realm
+        self._sessions = sessions
         self._metadata = own.metadata
         self._grants = GrantFinder(lambda: own.metadata.image, own.roles, own.chain)
         self._chain = own.chain
@@ -174,11 +188,13 @@ class UserRoutes:
             raise Problem(
                 409, "there is a user of this name already", error=ErrorCode.DUPLICATE_RESOURCE.name
             )
+        self._refuse_own_lockout(call, [name, *call.body.groups])
+        locked_out = self._find_lockouts(name, call.body.groups)
         check_room(self._metadata.image, 1)  # before its password costs a second of processor time
         made = await self._set_password(name, call.body.password, new=True, groups=tuple(call.body.groups))
         made.rights = self._rights(name, call.body.groups)
         principals = [f"User:{name}", *(f"Group:{group}" for group in call.body.groups)]
-        made.warnings = list(self._grants.misspelling_warnings(principals))
+        made.warnings = [*self._grants.misspelling_warnings(principals), *locked_out]
         made.rights += abbreviate_lines(
             line for _, line in self._grants.tokens_of([f"User:{name}"], call.now_ms)
         )
@@ -193,7 +209,24 @@ class UserRoutes:
             rights=self._rights(call.path["name"], groups),
             references=abbreviate_lines(line for _, line in self._grants.rules_naming(principals)),
             tokens=abbreviate_lines(line for _, line in tokens),
+            lockouts=self._find_lockouts(call.path["name"], call.query.groups),
         )
+
+    def _find_lockouts(self, user: str, groups: Sequence[str]) -> list[str]:
+        """Says whom this user would lock out, if it existed and were in these groups."""
+        found: list[str] = []
+        if self._users.find(user) is None:
+            tenants = [self._tenant] if self._tenant else self._metadata.image.realms.tenants
+            found += lockouts.describe_taken_login(user, tenants)
+        if names := lockouts.find_new_names(self._users, [user, *groups]):
+            connected = lockouts.find_connected_principals(self._sessions.all(), self._tenant)
+            issuers, in_rules = self._authentication.issuers.all(), self._grants.find_named_principals()
+            found += lockouts.describe_external_lockouts(names, issuers, in_rules, connected)
+        return found
+
+    def _refuse_own_lockout(self, call: AdminRequest, names: Sequence[str]) -> None:
+        if reason := lockouts.explain_own_lockout(self._users, names, call.subject.groups):
+            raise Problem(422, reason)
 
     def _rights(self, name: str, groups: Sequence[str]) -> list[str]:
         return abbreviate_lines(self._grants.of_user(name, groups))
@@ -223,9 +256,12 @@ class UserRoutes:
             tuple(body.remove_groups),
             demote=body.super_user is False,
         )
+        self._refuse_own_lockout(call, body.add_groups)
+        locked_out = self._find_lockouts(name, body.add_groups)
         await call.submit(self._metadata, command)
         warnings = self._grants.misspelling_warnings([f"Group:{group}" for group in body.add_groups])
-        return ChangedUser(**self._user_info(self._require_user(name)).model_dump(), warnings=list(warnings))
+        changed = self._user_info(self._require_user(name))
+        return ChangedUser(**changed.model_dump(), warnings=[*warnings, *locked_out])
 
     async def delete(self, call: AdminRequest) -> None:
         """Delete a user with all its credentials, settings and roles, and end its sessions."""
@@ -279,8 +315,10 @@ class UserRoutes:
         return lambda: verifiers_of(password, self._entropy, self._iterations)
 
 
-def routes(own: AdminServices | Realm, entropy: Entropy, iterations: int) -> list[AnyRoute]:
-    users = UserRoutes(own, entropy, iterations)
+def routes(
+    own: AdminServices | Realm, entropy: Entropy, iterations: int, sessions: Sessions
+) -> list[AnyRoute]:
+    users = UserRoutes(own, entropy, iterations, sessions)
     may_describe, change = Permission(Operation.DESCRIBE), Permission(Operation.ALTER)
     return [
         Route(

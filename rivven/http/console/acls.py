@@ -53,13 +53,13 @@ def routes(kafka: Kafka, names: NameSource) -> list[AnyRoute]:
 
     async def add(call: AdminRequest[NewRule]) -> Raw:
         try:
-            creations, unmatched = _acl_creations(call.body, names_visible_to_caller(call, names))
+            creations, warnings = _acl_creations(call.body, names_visible_to_caller(call, names))
         except WordError as error:
             raise Problem(422, str(error)) from None
         request = m.CreateAclsRequest(creations=creations)
         for result in (await kafka.send(call, ApiKey.CREATE_ACLS, request)).results:
             raise_on_error(result)
-        return answer(unmatched=unmatched)
+        return answer(**warnings)
 
     async def remove(call: AdminRequest[StoredRule]) -> None:
         rule: AclBinding = call.body.rule
@@ -127,8 +127,8 @@ def _acl_fields(rule: AclBinding) -> dict[str, str]:
     }
 
 
-def _acl_creations(rule: NewRule, known: KnownNames) -> tuple[list[Any], list[str]]:
-    """Returns the ACLs for a request, and why they match nothing, if that is so."""
+def _acl_creations(rule: NewRule, known: KnownNames) -> tuple[list[Any], dict[str, Any]]:
+    """Returns the ACLs for a request, and the answer's warnings of what they miss or leave out."""
     if rule.resource == WILDCARD:
         raise WordError("An ACL cannot be for all types of resource. Name a type of resource, as in topic:*.")
     (pattern,) = parse_resource(rule.resource, rule.pattern)
@@ -152,4 +152,6 @@ def _acl_creations(rule: NewRule, known: KnownNames) -> tuple[list[Any], list[st
     found = known.acl_warnings(principal, kind, pattern.name, prefixed=prefixed, denies=denies)
     if denies:
         found += why_ineffective(operations_for(rule.action, kind)[0].name, kind, rule.host)
-    return creations, found
+    if denies and (left_out := known.left_out_by_denial(principal)):
+        return creations, {"unmatched": found, "left_out": left_out}
+    return creations, {"unmatched": found}

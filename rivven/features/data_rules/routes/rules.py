@@ -28,9 +28,10 @@ from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.data_rules.routes.models import RuleDocument
 from rivven.features.data_rules.start import DataRulesFeature
+from rivven.http.admin.coverage import find_left_out
 from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.problem_details import Problem, not_found
-from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route, tenant_only_list
 from rivven.rules.rule import DataRule, MaskField
 from rivven.types import WILDCARD, Operation, ResourceType
 
@@ -107,6 +108,7 @@ class RulesChanged(RulesDifference):
     dry_run: bool
     lifted: list[LiftedInfo] = Field(description="The masks that hide less than before.")
     warnings: list[str] = Field(description="Each lifted mask, and then what is probably not meant.")
+    left_out: list[str] = tenant_only_list("Says which tenants or namespaces a new mask does not reach.")
 
 
 class RevisionInfo(RulesDifference):
@@ -262,8 +264,14 @@ class _Handlers:
             call.outcome = {"revision": revision, **call.outcome} | {
                 word: names[:NAMES_AUDITED] for word, names in difference.items() if names
             }
+        has_new_mask = any(isinstance(rule.config, MaskField) for rule in new_rules)
         return RulesChanged(
-            revision=revision, dry_run=call.body.dry_run, lifted=lifted, warnings=warnings, **difference
+            revision=revision,
+            dry_run=call.body.dry_run,
+            lifted=lifted,
+            warnings=warnings,
+            left_out=find_left_out(call, "mask", self._root.image.realms.tenants) if has_new_mask else [],
+            **difference,
         )
 
     async def _unmasked_copy_warnings(self, call: AdminRequest, rules: Sequence[DataRule]) -> list[str]:

@@ -96,10 +96,11 @@ export function ask(title, content, verb, action, style = "primary", width = "",
 export const confirm = (title, text, verb, action) => ask(title, h("p", {}, text), verb, action, "danger");
 
 // Takes the answer to a new ACL or quota. The warning stays until the next one, or the next page.
-export function warnOfUnmatched({ unmatched }) {
+export function warnOfUnmatched({ unmatched, left_out: leftOut = [] }) {
   document.querySelector("main > .unmatched")?.remove();
-  if (!unmatched.length) return;
-  const warning = notice("warn", `Saved, but it matches nothing: ${unmatched.join("; ")}`);
+  const reasons = [...(unmatched.length ? [`it matches nothing: ${unmatched.join("; ")}`] : []), ...leftOut];
+  if (!reasons.length) return;
+  const warning = notice("warn", `Saved, but ${reasons.join("; ")}`);
   warning.classList.add("unmatched");
   document.querySelector("main").prepend(warning);
 }

@@ -26,6 +26,7 @@ from rivven.identity.authenticator import Authenticated
 from rivven.identity.authenticator_services import AuthenticationServices
 from rivven.identity.decoy_credentials import Decoys
 from rivven.identity.password_check_queue import PasswordVerifications
+from rivven.identity.sessions import Sessions
 from rivven.identity.users import FileUser, Users
 from rivven.protocol.scram import ScramMechanism
 from rivven.rights.authorizer import Subject
@@ -61,7 +62,7 @@ class World:
             roles=RoleDirectory(),
             chain=SimpleNamespace(engines={}, super_users=()),
         )
-        rows = module.routes(own, os.urandom, 4096)
+        rows = module.routes(own, os.urandom, 4096, Sessions())
         self.rows = {(row.method, row.path): row for row in rows}
 
     async def call(self, method: str, path: str, user: str = "", /, **body: Any) -> Any:
