@@ -151,8 +151,10 @@ class UserHandler(Handler):
             change.note = "nobody knows its password until `rivven user passwd`"
         if change.before is None:
             with suppress(Refused):  # An older node lacks the route.
-                rights = security.user_rights(self.site.api, change.key.name, change.after.get("groups", ()))
-                _append_note(change, "already applies", rights)
+                groups = [("groups", group) for group in change.after.get("groups", ())]
+                found = rest.user_rights(self.site.api, change.key.name, query=groups)
+                _append_note(change, "already applies", found["rights"])
+                _append_note(change, "warning", found.get("lockouts", ()))
         elif change.wanted is None:
             with suppress(Refused):
                 _append_note(

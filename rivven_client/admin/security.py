@@ -154,9 +154,9 @@ def delete_user(connection: Connection, user: str) -> None:
     send_admin_write(connection, lambda admin: admin.alter_user_scram_credentials(alterations), user)
 
 
-def user_rights(api: AdminApi, user: str, groups: Sequence[str] = ()) -> list[str]:
+def user_rights(api: AdminApi, user: str) -> list[str]:
     """One line for each role and ACL that applies to the name, whether or not the user exists."""
-    return list(rest.user_rights(api, user, query=[("groups", group) for group in groups])["rights"])
+    return list(rest.user_rights(api, user)["rights"])
 
 
 def allowed_on_cluster(connection: Connection) -> Sequence[Any]:

@@ -156,7 +156,9 @@ def test_scope_of_an_exchanged_token_says_in_which_namespace_each_right_holds(si
     assert "tenant.manage" not in asked.json()["scope"]
 
 
-def test_new_local_name_says_which_external_group_it_locks_out(site):
+def test_new_local_name_says_which_external_group_it_locks_out(site, tmp_path):
+    (files := tmp_path / "set.yaml").write_text(json.dumps({"users": [{"name": "app", "groups": ["qa"]}]}))
+    assert "locks out the external group qa" in site.alice(f"apply -f {files} --dry-run").out
     assert "locks out the external group qa" in site.alice("user create qa --generate").err
     assert not accepted(site.broker, site.issuer.token("tester", groups=["qa"]), "acme/prod")
     assert "locks out" not in site.alice("user create qa-app --generate").err
