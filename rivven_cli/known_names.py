@@ -21,6 +21,7 @@ from rivven_shared.names.certificates import likely_name
 from rivven_shared.names.coverage import describe_namespaces_left_out
 from rivven_shared.names.principals import denial_key, split_principal
 from rivven_shared.names.unknown_names import KnownNames
+from rivven_shared.realms import data_realm
 
 if TYPE_CHECKING:
     from rivven_client.admin.security import Rule
@@ -57,7 +58,7 @@ def names_by_kafka(session: CliSession) -> KnownNames:
     tenant = session.connection.profile.realm
     if not tenant or "/" in tenant:
         return known
-    default = f"{tenant}/default"
+    default = data_realm(tenant)
     return replace(known, realm=default, left_out=[describe_namespaces_left_out("denial", default, None)])
 
 

@@ -325,8 +325,13 @@ class AuthzRoutes:
         left_out = [
             f"the topic is exported to {name}, which decides who reads it there" for name in exported_to
         ]
-        if asked.realm is not None and asked.realm is asked.realm.tenant and _is_about_data(actions):
-            left_out.append("this leaves out the roles and ACLs of namespaces; ask in each with --namespace")
+        is_about_data = actions[0].resource_type in (*ENTITIES, ResourceType.RULE)
+        if (
+            is_about_data
+            and is_for_whole_tenant(call)
+            and asked.chosen in (call.chosen, data_realm(call.chosen))
+        ):
+            left_out.append(f"this answers only for {asked.chosen}; ask in other namespaces with --namespace")
         return WhoCanAnswer(
             action=query.action,
             resource=query.resource,
@@ -362,7 +367,7 @@ class AuthzRoutes:
     async def _add_namespaces(
         self, answer: ShowAnswer, call: AdminRequest, tenant: Realm, subject: Subject
     ) -> None:
-        """Adds what the subject has in each further namespace in which the caller may ask about it."""
+        """Adds what the subject has in each namespace in which the caller may ask about it."""
 
         def ask_in(realm: Realm) -> tuple[Explainer, Subject]:
             there = replace(subject, principal=replace(subject.principal, realm=realm.name))
@@ -372,15 +377,14 @@ class AuthzRoutes:
         tenant_roles, tenant_effects = set(explainer.roles_of(there)), set(explainer.effects(there))
         room = EFFECTS_MAX - len(answer.effects)
         is_about_caller = subject is call.subject
-        # Whoever may not list the namespaces must not learn from this whether there are any.
-        is_partial = not is_about_caller and not may_describe(call, tenant)
+        hidden = []
         for name in find_namespaces_with_rules(tenant):
             await asyncio.sleep(0)
             realm = self._realms.of(name)
-            if realm is None or realm.tenant is not tenant or name == call.chosen:
+            if realm is None or realm.tenant is not tenant:
                 continue
             if not is_about_caller and not may_describe(call, realm):
-                is_partial = True
+                hidden.append(name)
                 continue
             explainer, there = ask_in(realm)
             roles = [role for role in explainer.roles_of(there) if role not in tenant_roles]
@@ -390,8 +394,8 @@ class AuthzRoutes:
             answer.complete &= complete
             if roles or effects:
                 answer.namespaces.append(NamespaceRights(realm=name, roles=roles, effects=effects))
-        if is_partial:
-            answer.left_out = ["this leaves out any namespace in which you lack Describe on the cluster"]
+        if hidden:  # Whoever may ask about others in the tenant may also list its namespaces.
+            answer.left_out = [f"this leaves out {', '.join(hidden)}, where you lack Describe on the cluster"]
 
     def _subject_of_token(self, call: AdminRequest, query: ExplainQuery) -> Subject:
         """Returns the subject of a login with an API token. Raises a problem if it could not log in."""
@@ -510,12 +514,6 @@ def _list_effects(effects: Iterable[Effect], most: int) -> tuple[list[EffectInfo
         for each in first[:most]
     ]
     return listed, len(first) <= most
-
-
-def _is_about_data(actions: list[Action]) -> bool:
-    """Whether a namespace decides these actions, which are all on one resource."""
-    of_tenant = (ResourceType.CLUSTER, ResourceType.USER, ResourceType.DELEGATION_TOKEN)
-    return actions[0].resource_type not in of_tenant
 
 
 def _find_importers(call: AdminRequest, actions: list[Action]) -> list[str]:

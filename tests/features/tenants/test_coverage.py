@@ -94,9 +94,15 @@ def test_administrator_of_default_is_not_told_the_names_of_other_namespaces(site
     site.acme.api("default").post(path("roles", "admin", "members"), {"members": ["user:dan"]})
     [said] = api_of(site.broker, dan).get("/v1/known-names")["left_out"]
     assert "acme/default" in said and "acme/prod" not in said
+
+
+def test_listing_of_rights_names_the_namespaces_that_the_caller_may_not_look_into(site):
+    ida = Account("ida@acme", new_user(site.acme, "ida"))
+    site.acme.api(None).post(path("roles", "readonly", "members"), {"members": ["user:ida"]})
+    site.alice("acl create --principal user:ida --resource cluster --action describe --deny")
     give(site.acme.api(), "hidden", "user:somebody", ("topic:x", "consume"))
-    listed = api_of(site.broker, dan).get("/v1/authz/permissions", {"principal": "user:somebody"})
-    assert listed["left_out"] and "hidden" not in json.dumps(listed)
+    listed = api_of(site.broker, ida).get("/v1/authz/permissions", {"principal": "user:somebody"})
+    assert "acme/prod" in listed["left_out"][0] and "hidden" not in json.dumps(listed)
 
 
 def test_restrictions_of_the_operator_name_the_tenants_that_they_leave_out(site, tmp_path):
