@@ -27,6 +27,7 @@ from __future__ import annotations
 from base64 import b64decode, b64encode
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import chain
 from types import MappingProxyType
 from typing import Any, ClassVar
 from uuid import UUID
@@ -69,6 +70,7 @@ from rivven.cluster.metadata.partition_state import (
     unpack_rows,
 )
 from rivven.cluster.metadata.topic_names import (
+    CACHE_PREFIX,
     RESERVED_TOPICS,
     TRANSACTION_TOPIC,
     collision_key,
@@ -156,6 +158,9 @@ class PartitionsAdded(Struct, frozen=True):
 
     topic_id: UUID
     partitions: int
+    earlier: tuple[int, ...] = ()
+    """Only where the state is written anew as events: the counts that a cache has had before. They travel in
+    this event because an older version would refuse a new kind of event."""
 
 
 class TopicConfigsChanged(Struct, frozen=True):
@@ -266,8 +271,14 @@ class Topics:
             PartitionsAdded,
             "partitions",
             lambda event: event.topic_id.hex,
-            lambda event: {"id": event.topic_id.hex, "partitions": event.partitions},
-            lambda document: PartitionsAdded(UUID(document["id"]), document["partitions"]),
+            lambda event: {
+                "id": event.topic_id.hex,
+                "partitions": event.partitions,
+                **({"earlier": list(event.earlier)} if event.earlier else {}),
+            },
+            lambda document: PartitionsAdded(
+                UUID(document["id"]), document["partitions"], tuple(document.get("earlier", ()))
+            ),
         ),
         EventCodec(
             TopicConfigsChanged,
@@ -303,6 +314,8 @@ class Topics:
         """The soft-deleted topics, by the prefix of their namespace and then by their `soft_deleted_name`."""
         self.by_former_name: dict[str, set[UUID]] = {}
         """By stored name: the ids of the topics that were once soft-deleted under it, restored ones too."""
+        self.earlier_counts: dict[UUID, tuple[int, ...]] = {}
+        """By the id of a cache that has grown: the numbers of partitions that it has had before."""
         self._topics_view: TopicsView | None = None
         self.partition_count = 0
         self.replica_counts: Counter[int] = Counter()
@@ -395,6 +408,7 @@ class Topics:
                 self.partition_count += partitions
             case TopicDeleted(topic_id):
                 topic = self.by_id.pop(topic_id)
+                self.earlier_counts.pop(topic_id, None)
                 self._drop_names(topic)
                 self.partition_count -= topic.partitions
                 self._count_replicas(topic.rows, -1)
@@ -418,8 +432,12 @@ class Topics:
                         self.replicas_version = version
                     rows[index : index + 1] = (row,)
                 self._put(replace(topic, rows=tuple(rows), version=self.version))
-            case PartitionsAdded(topic_id, partitions):
+            case PartitionsAdded(topic_id, partitions, earlier):
                 topic = self.by_id[topic_id]
+                if earlier:
+                    self.earlier_counts[topic_id] = earlier
+                elif strip_namespace_prefix(topic.name).startswith(CACHE_PREFIX):
+                    self.earlier_counts[topic_id] = (*self.earlier_counts.get(topic_id, ()), topic.partitions)
                 self.partition_count += partitions - topic.partitions
                 self._put(replace(topic, partitions=partitions, version=self.version))
             case TopicConfigsChanged(topic_id, configs, since):
@@ -465,7 +483,13 @@ class Topics:
                 del self.by_former_name[name]
 
     def events(self) -> Iterator[Any]:
-        return (event for topic in list(self.by_id.values()) for event in creation_events(topic))
+        grown = [
+            PartitionsAdded(topic_id, self.by_id[topic_id].partitions, earlier)
+            for topic_id, earlier in self.earlier_counts.items()
+        ]
+        return chain(
+            (event for topic in list(self.by_id.values()) for event in creation_events(topic)), grown
+        )
 
 
 class BrokerConfigs:

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 from rivven.api.fetch import READ_COMMITTED
 from rivven.cluster.metadata.tenants.topic_sharing import export_granting_read
 from rivven.cluster.metadata.topic_names import CACHE_PREFIX
 from rivven.cluster.metadata.topic_settings import running_config
+from rivven.cluster.metadata.topics import Topics
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError, UnknownTopicOrPartition
 from rivven.features.caches.index import max_ttl_ms
 from rivven.http.admin.problem_details import Problem
@@ -64,13 +66,14 @@ class CacheEntry:
             raise UnknownTopicOrPartition("there is no such cache")
         self._settings = topic.configs
         self._partition = partition_of(key, topic.partitions)
+        self._earlier_counts = kafka.metadata.image.of(Topics).earlier_counts.get(topic.topic_id, ())
         self._rules = rules_of(self._stored)
 
     async def get(self) -> bytes | None:
         """Returns the key's value, or None if it is missing or expired."""
         self._require_unmasked_key()
         await self._require_unchanged_key(None)
-        return await self._retry_at_leader(self._read)
+        return await self._retry_at_leader(self._partition, self._read)
 
     async def put(self, value: bytes, ttl_ms: int | None) -> None:
         """Writes the value, and returns once the in-sync replicas have it."""
@@ -81,13 +84,22 @@ class CacheEntry:
         if ttl_ms is not None and longest_ms is not None and ttl_ms > longest_ms:
             raise InvalidRequest(f"a cache entry's ttl must be at most the cache's own ttl, {longest_ms} ms")
         await self._require_unchanged_key(ttl_ms or longest_ms)
-        batch = entry_batch(self._key, value, self._call.now_ms, ttl_ms or longest_ms)
-        await self._retry_at_leader(lambda leader: self._write(leader, batch))
+        await self._replace_entry(entry_batch(self._key, value, self._call.now_ms, ttl_ms or longest_ms))
 
     async def delete(self) -> None:
         await self._require_unchanged_key(None)
-        batch = entry_batch(self._key, None, self._call.now_ms, None)
-        await self._retry_at_leader(lambda leader: self._write(leader, batch))
+        await self._replace_entry(entry_batch(self._key, None, self._call.now_ms, None))
+
+    async def _replace_entry(self, batch: bytearray) -> None:
+        """Writes a batch to the key's partition, after a tombstone to each partition that it has had before.
+
+        Adding partitions again can move the key back to one of those, where its old value would be found.
+        """
+        former = {partition_of(self._key, count) for count in self._earlier_counts} - {self._partition}
+        for partition in sorted(former):
+            tombstone = entry_batch(self._key, None, self._call.now_ms, None)
+            await self._retry_at_leader(partition, partial(self._write, partition, tombstone))
+        await self._retry_at_leader(self._partition, partial(self._write, self._partition, batch))
 
     def _require_unmasked_key(self) -> None:
         """Raises a 403 if a mask hides the cache's keys from the caller, who could otherwise test guesses."""
@@ -116,12 +128,12 @@ class CacheEntry:
             reason = "a rule on write changes this key or its expiry; a mask on a cache needs `key: clear`"
             raise Problem(409, reason, error=ErrorCode.POLICY_VIOLATION.name)
 
-    async def _retry_at_leader(self, attempt: Callable[[int], Awaitable[T]]) -> T:
+    async def _retry_at_leader(self, partition: int, attempt: Callable[[int], Awaitable[T]]) -> T:
         now = asyncio.get_running_loop().time
         deadline = now() + TIMEOUT_MS / 1000
         while True:
             try:
-                return await attempt(self._kafka.leader(self._stored, self._partition))
+                return await attempt(self._kafka.leader(self._stored, partition))
             except RivvenError as error:
                 if error.code not in _STATUS or self._stored not in self._kafka.metadata.image.topics:
                     raise
@@ -129,9 +141,9 @@ class CacheEntry:
                     raise Problem(_STATUS[error.code], error.message, error=error.code.name) from None
             await asyncio.sleep(0.1)
 
-    async def _write(self, leader: int, batch: bytearray) -> None:
+    async def _write(self, partition: int, batch: bytearray, leader: int) -> None:
         kind = m.ProduceRequest
-        partitions = [kind.PartitionProduceData(index=self._partition, records=bytes(batch))]
+        partitions = [kind.PartitionProduceData(index=partition, records=bytes(batch))]
         topics = [kind.TopicProduceData(name=self._name, partition_data=partitions)]
         request = kind(acks=-1, timeout_ms=TIMEOUT_MS, topic_data=topics)
         response: m.ProduceResponse = await self._kafka.send(self._call, ApiKey.PRODUCE, request, leader)
