@@ -45,6 +45,7 @@ from rivven_client.failures import (
     Unavailable,
     from_kafka_error,
 )
+from rivven_client.producer.bulk import PARTITIONERS
 from rivven_client.producer.core import Sender
 from rivven_client.producer.transactions import ProducerTransactions
 from rivven_client.profile import Profile
@@ -66,7 +67,6 @@ running again."""
 INPUT_CHECK_S: Final = 2.0
 """How often an idle transform checks whether its input topic was deleted and recreated."""
 
-_PARTITIONERS: Final = {"crc32": "consistent_random", "murmur2": "murmur2_random"}
 _READING: Final = {
     "isolation.level": "read_committed",
     "session.timeout.ms": 10_000,
@@ -209,7 +209,7 @@ class TransformLoop:
         job, profile = self._job, Profile(**login)
         self._joined_at = None
         self._connection = Connection(profile, program="rivven-transform")
-        sending = _SENDING | {"partitioner": _PARTITIONERS[job.partitioner]}
+        sending = _SENDING | {"partitioner": PARTITIONERS[job.partitioner]}
         with ExitStack() as clients:
             self._sender = Sender(
                 {"given": profile, "delivery_timeout_s": 30, "unreachable_after_s": 10, "settings": sending},

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import click
 
+from rivven.core.permission_actions import CACHE_PREFIX
 from rivven_cli.exits import CommandFailed, from_client_failure
 from rivven_cli.output import output_option, report_done, warn
 from rivven_cli.produce.documents import csv_rows, json_values, with_format_warning
@@ -47,6 +48,12 @@ if TYPE_CHECKING:
     type=click.Choice(["lines", "json", "csv"], case_sensitive=False),
     help="What a record is: a line (the default), a JSON value or array element, or a CSV row as JSON.",
 )
+@click.option(
+    "--header-line",
+    type=click.IntRange(1),
+    metavar="N",
+    help="With --input-format csv: the line that names the columns. The lines above it are skipped.",
+)
 @click.option("--json", "as_json", is_flag=True, help="Each line is a record as `consume -o json` prints it.")
 @click.option(
     "--keep-partitions", is_flag=True, help="With --json: write each record to the partition it names."
@@ -59,6 +66,12 @@ if TYPE_CHECKING:
 )
 @click.option("--header", "headers", multiple=True, metavar="NAME=VALUE", help="A header; repeatable.")
 @click.option("--partition", "-p", type=click.IntRange(0), help="Write to this partition.")
+@click.option(
+    "--partitioner",
+    type=click.Choice(["crc32", "murmur2"], case_sensitive=False),
+    help="How a key chooses its partition: crc32 as in librdkafka (the default), "
+    "or murmur2 as in Java (the default for a cache).",
+)
 @click.option(
     "--compression",
     type=click.Choice(["none", "gzip", "snappy", "lz4", "zstd"], case_sensitive=False),
@@ -85,22 +98,21 @@ def produce(
     values: tuple[str, ...],
     files: tuple[Path, ...],
     input_format: str | None,
+    header_line: int | None,
     as_json: bool,
     keep_partitions: bool,
     key: str | None,
     key_separator: str | None,
     headers: tuple[str, ...],
     partition: int | None,
+    partitioner: str | None,
     compression: str,
     tombstone: bool,
     output: str,
     **schemas: Any,
 ) -> None:
     """Write VALUES, or the lines of standard input, to TOPIC and wait until they are acknowledged."""
-    if key is not None and key_separator is not None:
-        raise click.UsageError("--key and --key-separator exclude each other.")
-    if key_separator == "":
-        raise click.UsageError("--key-separator must not be empty.")
+    _check_key_options(key, key_separator, partition, partitioner)
     if tombstone and (key is None or values):
         raise click.UsageError("--tombstone needs --key and takes no value.")
     if files and (values or tombstone):
@@ -113,7 +125,7 @@ def produce(
         )
     if keep_partitions and (not as_json or partition is not None):
         raise click.UsageError("--keep-partitions needs --json, and cannot be combined with --partition.")
-    source = _Input(values, files, input_format, keyed=key_separator is not None)
+    source = _Input(values, files, input_format, keyed=key_separator is not None, header_line=header_line)
     pairs = _headers(headers)
     from rivven_client.producer.bulk import ANY_PARTITION, record
 
@@ -139,7 +151,27 @@ def produce(
             else encoders.encoded("key", _encode_optional(key), pairs, "--key")
         )
         blocks = iter([[record(None, own_key, partition=target_partition, headers=pairs)]])
-    _write(session, topic, blocks, compression, output)
+    _write(session, topic, blocks, compression, _choose_partitioner(topic, partitioner), output)
+
+
+def _check_key_options(
+    key: str | None, separator: str | None, partition: int | None, partitioner: str | None
+) -> None:
+    if key is not None and separator is not None:
+        raise click.UsageError("--key and --key-separator exclude each other.")
+    if separator == "":
+        raise click.UsageError("--key-separator must not be empty.")
+    if partition is not None and partitioner is not None:
+        raise click.UsageError("--partition and --partitioner exclude each other.")
+
+
+def _choose_partitioner(topic: str, given: str | None) -> str | None:
+    """Returns the partitioner for a topic, or None to leave it to the client's settings."""
+    if not topic.startswith(CACHE_PREFIX):
+        return given
+    if given == "crc32":
+        warn(f"warning: {topic} is a cache, which looks for a key only where murmur2 puts it")
+    return given or "murmur2"
 
 
 def _with_produce_hint(session: CliSession, topic: str, failure: ClientFailed) -> CommandFailed:
@@ -194,7 +226,12 @@ def _too_large_error(session: CliSession, topic: str, failure: ClientFailed) -> 
 
 
 def _write(
-    session: CliSession, topic: str, blocks: Iterator[list[Record]], compression: str, output: str
+    session: CliSession,
+    topic: str,
+    blocks: Iterator[list[Record]],
+    compression: str,
+    partitioner: str | None,
+    output: str,
 ) -> None:
     """Produces the blocks of records and prints the result. An empty block means that the input paused."""
     from rivven_client.producer.bulk import BulkWriter
@@ -204,6 +241,7 @@ def _write(
             session.connection,
             topic,
             compression=compression,
+            partitioner=partitioner,
             progress=progress.update,
             check_stop=stop.check,
         )
@@ -306,8 +344,11 @@ class _Input:
     files: tuple[Path, ...]
     form: str | None
     keyed: bool = False
+    header_line: int | None = None
 
     def __post_init__(self) -> None:
+        if self.header_line is not None and self.form != "csv":
+            raise click.UsageError("--header-line needs --input-format csv.")
         if self.is_document and (self.values or self.keyed):
             raise click.UsageError(f"--input-format {self.form} takes neither values nor --key-separator.")
 
@@ -334,7 +375,7 @@ class _Input:
             return json_values(chunks_of_text(stream), name)
         lines = blocks_of_lines(stream)
         if self.form == "csv":
-            return csv_rows(lines, name)
+            return csv_rows(lines, name, self.header_line)
         return lines if self.form else with_format_warning(lines, name, keyed=self.keyed)
 
 

@@ -12,6 +12,15 @@ from collections.abc import Iterator
 import click
 
 from rivven_cli.output import warn
+from rivven_cli.produce.csv_header import (
+    COLUMN_NAME,
+    COMMENT_MARKS,
+    HEADER_LINE_HINT,
+    SEPARATOR_LINE,
+    from_header_line,
+    guess_separator,
+    without_title,
+)
 from rivven_cli.produce.lines import LINE_BYTES_MAX
 
 _SNIFFED_BYTES = 4 * 1024 * 1024
@@ -22,8 +31,6 @@ _SPACE = re.compile(r"[ \t\r\n\x1a\ufeff]*")
 Ctrl-Z.
 """
 _NUMBER_MAY_GO_ON = re.compile(r"[0-9.eE+-]*\Z")
-_COLUMN = re.compile(r"[^\W\d][\w .()/%#€$\ufffd-]{0,60}")
-_SEPARATOR_LINE = re.compile(r'"?sep=(.)"?')
 _DECODER = json.JSONDecoder(parse_int=str, parse_float=str)
 
 
@@ -73,22 +80,20 @@ def _json_notice(head: list[str]) -> str:
 
 
 def _csv_notice(head: list[str], name: str) -> str:
-    if not (name.lower().endswith((".csv", ".tsv")) or _SEPARATOR_LINE.fullmatch(head[0])):
+    if not (name.lower().endswith((".csv", ".tsv")) or SEPARATOR_LINE.fullmatch(head[0])):
         try:
-            columns, *rows = csv.reader(head, delimiter=_guess_separator(head[0]))
+            columns, *rows = csv.reader(head, delimiter=guess_separator(head[0]))
         except csv.Error:
             return ""
-        named = len(set(columns)) == len(columns) > 1 and all(map(_COLUMN.fullmatch, filter(None, columns)))
+        named = len(set(columns)) == len(columns) > 1 and all(
+            map(COLUMN_NAME.fullmatch, filter(None, columns))
+        )
         if not (named and rows and len(rows[0]) == len(columns)):
             return ""
     return (
         "looks like CSV, and each line becomes a record, the header too: "
         "--input-format csv writes each row as a JSON object"
     )
-
-
-def _guess_separator(header: str) -> str:
-    return max("\t;,|", key=re.sub(r'"[^"]*"', "", header).count)
 
 
 class _JsonText:
@@ -174,7 +179,11 @@ def json_values(chunks: Iterator[bytes], name: str) -> Iterator[list[bytes]]:
 class _Table:
     """Makes JSON objects of the lines of a CSV text, whose first row names the columns."""
 
-    def __init__(self) -> None:
+    def __init__(self, name: str, *, is_header_named: bool) -> None:
+        self.name = name
+        self.is_header_certain = is_header_named
+        """Whether the user has named the header's line, or has been warned that it may be a title."""
+        self.has_rows = False
         self.separator = ""
         self.columns: list[str] = []
         self.begun: list[str] = []
@@ -191,8 +200,8 @@ class _Table:
         if not self.begun and not line.strip(" \t\x1a"):
             return None
         if not self.separator:
-            told = _SEPARATOR_LINE.fullmatch(line)
-            self.separator = told[1] if told else _guess_separator(line)
+            told = SEPARATOR_LINE.fullmatch(line)
+            self.separator = told[1] if told else guess_separator(line)
             if told:
                 return None
         self.size = len(line) + 1 + (self.size if self.begun else 0)
@@ -208,16 +217,22 @@ class _Table:
                 return None
             raise
         self.begun = []
+        if len(self.columns) == 1 and not self.is_header_certain:
+            self._warn_of_one_column(line)
         return self._row_to_json(cells) if any(cells) else None
+
+    def _warn_of_one_column(self, line: str) -> None:
+        other = guess_separator(line)
+        if other != self.separator and other in line:
+            self.is_header_certain = True
+            warn(f"{self.name} is read as one column, although a row has {other!r}: {HEADER_LINE_HINT}")
 
     def _row_to_json(self, cells: list[str]) -> bytes | None:
         if not self.columns:
             self.columns = [cell.strip() for cell in cells]
             names = list(filter(None, self.columns))
-            if len(cells) == 1 and cells[0].startswith(("#", "```")):
-                raise ValueError(
-                    "the first row must name the CSV columns: remove the lines above the header row"
-                )
+            if len(cells) == 1 and cells[0].startswith(COMMENT_MARKS) and not self.is_header_certain:
+                raise ValueError("the first row must name the CSV columns")
             if len(set(names)) < len(names):
                 raise ValueError("the first row must name each column once")
             return None
@@ -226,15 +241,23 @@ class _Table:
         pairs = list(zip(self.columns, cells, strict=False))
         if any(cells[len(self.columns) :]) or any(cell for column, cell in pairs if not column):
             raise ValueError("a cell is in a column that has no name in the first row")
+        self.has_rows = True
         row = {column: cell for column, cell in pairs if column}
         return json.dumps(row, ensure_ascii=False, separators=(",", ":")).encode()
 
 
-def csv_rows(blocks: Iterator[list[bytes]], name: str) -> Iterator[list[bytes]]:
-    """Yields each row after the header as a JSON object of texts. Raises UsageError."""
+def csv_rows(
+    blocks: Iterator[list[bytes]], name: str, header_line: int | None = None
+) -> Iterator[list[bytes]]:
+    """Yields each row after the header as a JSON object of texts. Raises UsageError.
+
+    Without `header_line`, the header is the first row that is no title.
+    """
     csv.field_size_limit(LINE_BYTES_MAX)
-    table, number = _Table(), 0
-    for lines in blocks:
+    table, number = _Table(name, is_header_named=header_line is not None), 0
+    for lines in (
+        without_title(blocks, name) if header_line is None else from_header_line(blocks, name, header_line)
+    ):
         rows: list[bytes] = []
         try:
             for line in lines:
@@ -243,7 +266,9 @@ def csv_rows(blocks: Iterator[list[bytes]], name: str) -> Iterator[list[bytes]]:
                     rows.append(row)
         except (ValueError, csv.Error) as error:
             yield rows
-            reason = "save the text as UTF-8" if isinstance(error, UnicodeError) else error
+            reason = str(error) if table.has_rows or header_line else f"{error}; {HEADER_LINE_HINT}"
+            if isinstance(error, UnicodeError):
+                reason = "save the text as UTF-8"
             raise click.UsageError(f"{name}, line {number}: {reason}.") from None
         if rows or not lines:
             yield rows

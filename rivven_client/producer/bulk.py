@@ -36,6 +36,8 @@ SETTINGS = {
     "queue.buffering.max.kbytes": 262_144,
     "topic.metadata.propagation.max.ms": 5_000,  # Then a missing topic is an error.
 }
+PARTITIONERS = {"crc32": "consistent_random", "murmur2": "murmur2_random"}
+"""librdkafka's names for the hashes of keys: its own default, and that of Java clients and caches."""
 CONNECT_S = 0.25
 QUEUE_POLL_S = 0.005  # short: the queue must not run empty while we wait for room in it
 PURGE_S = 5.0
@@ -87,6 +89,8 @@ class BulkWriter:
     A delivery report costs more than sending the record. So large inputs use a producer that reports only
     errors. The last record is held back until `pause`, and then sent by a producer that reports its offset.
 
+    `partitioner` is one of `PARTITIONERS`. Without it, the connection's settings decide.
+
     `check_stop` is called during every wait, at points where it may raise without spoiling the counts.
     """
 
@@ -96,6 +100,7 @@ class BulkWriter:
         topic: str,
         *,
         compression: str = "none",
+        partitioner: str | None = None,
         progress: Callable[[int], None] = lambda _acknowledged: None,
         check_stop: Callable[[], None] = lambda: None,
     ) -> None:
@@ -105,6 +110,8 @@ class BulkWriter:
         self._progress = progress
         self._reports = _DeliveryReports()
         self._settings = {**SETTINGS, "compression.type": compression, "on_delivery": self._reports}
+        if partitioner is not None:
+            self._settings["partitioner"] = PARTITIONERS[partitioner]
         self._telling = connection.producer(self._settings)
         self._quick: Producer | None = None
         self._held: list[Record] = []

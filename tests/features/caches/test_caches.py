@@ -3,13 +3,16 @@
 import asyncio
 from datetime import timedelta
 from urllib.parse import quote
+from zlib import crc32
 
 import pytest
 from confluent_kafka import Producer
 
 import rivven_client
+from rivven.records.cache_entries import partition_of
 from rivven_client import JSON, TLS, ClientFailed
 from rivven_client.sync import Cache
+from tests.cli.in_process import Terminal
 from tests.conformance.client import Client, fresh, read_all
 from tests.features.caches.web import web
 from tests.shipped.broker import ShippedBroker
@@ -84,6 +87,31 @@ def test_invalid_cache_request_is_refused_and_changes_nothing(broker, http):
     assert http.get(at).content == b"kept"
     for method in ("GET", "PUT", "DELETE"):
         assert http.request(method, "/v1/caches/none/key").json()["error"] == "UNKNOWN_TOPIC_OR_PARTITION"
+
+
+def test_produce_command_writes_and_deletes_keys_where_the_cache_looks(broker, http):
+    name, keys = new_cache(broker), [f"user-{number}" for number in range(8)]
+    rivven = Terminal(broker)
+    rivven(f"produce cache.{name} --key-separator = " + " ".join(f"{key}=dark" for key in keys))
+    assert [http.get(f"/v1/caches/{name}/{key}").content for key in keys] == [b"dark"] * 8
+    key = next(key for key in keys if crc32(key.encode()) % 3 != partition_of(key.encode(), 3))
+    assert "warning" in rivven(f"produce cache.{name} --key {key} --tombstone --partitioner crc32").err
+    assert http.get(f"/v1/caches/{name}/{key}").status_code == 200
+    rivven(f"produce cache.{name} --key {key} --tombstone")
+    assert http.get(f"/v1/caches/{name}/{key}").status_code == 404
+
+
+def test_removed_or_replaced_value_does_not_return_when_partitions_are_added_twice(broker, http):
+    name, rivven = new_cache(broker, partitions=2), Terminal(broker)
+    keys = (f"user-{number}".encode() for number in range(99))
+    returning = (key for key in keys if partition_of(key, 2) == partition_of(key, 4) != partition_of(key, 3))
+    removed, replaced = (f"/v1/caches/{name}/{next(returning).decode()}" for _ in range(2))
+    assert [http.put(at, content=b"old").status_code for at in (removed, replaced)] == [204, 204]
+    rivven(f"topic add-partitions cache.{name} 3")
+    assert (http.delete(removed).status_code, http.put(replaced, content=b"new").status_code) == (204, 204)
+    assert http.get(replaced).content == b"new"
+    rivven(f"topic add-partitions cache.{name} 4")
+    assert [http.get(at).status_code for at in (removed, replaced)] == [404, 404]
 
 
 def test_cache_access_requires_the_permissions_of_its_topic(broker):

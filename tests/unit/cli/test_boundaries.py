@@ -47,6 +47,7 @@ MAY_IMPORT_THE_BROKER = {
     "main.py",
     "output.py",
     "passwords.py",
+    "produce/commands.py",
     "query/output.py",
     "rules/commands.py",
     "schema/commands.py",

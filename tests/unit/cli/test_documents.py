@@ -60,6 +60,35 @@ def test_produce_command_converts_csv_rows_to_json_objects(encoding, newline, se
     ]
 
 
+@pytest.mark.parametrize("separator", ",;\t")
+@pytest.mark.parametrize("title", ["Sales report\n", "Sales\n\n", "Sales|\n|\n", "sep=|\nSales\n"])
+def test_produce_command_skips_a_title_above_a_csv_header_and_says_so(capsys, title, separator):
+    text = f"{title}id|name\n1|Ann\n".replace("|", separator).encode()
+    for blocks in (lines(text.decode()), ([line] for line in text.splitlines())):
+        assert flat(csv_rows(blocks, "f")) == [b'{"id":"1","name":"Ann"}']
+        assert "skipped as a title" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("above", ["Customers\n", "# Exported\n# By Ann\n", "Sales, March, 2026\n"])
+def test_produce_command_asks_for_the_header_line_of_a_doubtful_csv(above):
+    text = f"{above}name,city\nAnn,Paris\n"
+    with pytest.raises(click.UsageError, match="--header-line"):
+        flat(csv_rows(lines(text), "f"))
+    assert flat(csv_rows(lines(text), "f", above.count("\n") + 1)) == [b'{"name":"Ann","city":"Paris"}']
+
+
+@pytest.mark.parametrize("header_line", [2, 9])
+def test_produce_command_refuses_a_header_line_without_text(header_line):
+    with pytest.raises(click.UsageError, match="--header-line"):
+        flat(csv_rows(lines("Sales\n\nid\n1\n"), "f", header_line))
+
+
+def test_produce_command_keeps_a_single_csv_column_with_commas_and_warns_once(capsys):
+    rows = flat(csv_rows(lines("name\nSmith, John\nDoe, Jane\n"), "f"))
+    assert rows == [b'{"name":"Smith, John"}', b'{"name":"Doe, Jane"}']
+    assert capsys.readouterr().err.count("--header-line") == 1
+
+
 @pytest.mark.parametrize(
     "text", ["a,a\n1,2", "# Exported\na,b", "a,b\n1", "a,b\n1,2,3", 'a,b\n1,"2\n3', "a,b\n1,ä", 'a,b\n"1"x,2']
 )
