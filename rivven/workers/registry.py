@@ -35,6 +35,7 @@ register_jobs("rivven.records.timestamps", "first_offset_with_timestamp", "max_t
 register_jobs("rivven.telemetry.client_metrics_export", "export_metrics")
 register_jobs("rivven.records.search", "search_batches", "whole_records")
 register_jobs("rivven.records.cache_entries", "cache_keys", "cache_value")
+register_jobs("rivven.records.key_placement", "sample_keys")
 register_jobs("rivven.records.job_delays", "delays_in")
 register_jobs("rivven.records.missing_offsets", "find_missing_offsets")
 register_jobs("rivven.rules.review", "first_unusable", "masks_against_schemas", "newest_records")

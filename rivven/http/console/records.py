@@ -13,6 +13,7 @@ from rivven.http.admin.large_responses import JSON, json_with_items
 from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.request_checks import BODY_BYTES_MAX
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
+from rivven.http.console.key_partition import find_key_partition
 from rivven.http.console.responses import INT64_MAX, Index, Name, Number, answer
 from rivven.http.console.schemas import ConsoleSchemas
 from rivven.http.console.topic_effects import preview_trim
@@ -26,7 +27,6 @@ from rivven.http.relay.in_process_client import (
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.records.batch import build_batch
-from rivven.records.cache_entries import partition_of
 from rivven.records.record import Record
 from rivven.records.search import HEADERS_MAX
 from rivven.types import Operation, ResourceType
@@ -105,8 +105,14 @@ class RecordRoutes:
         )
         if key and len(key) > KEY_BYTES_MAX:
             raise InvalidRequest(f"in the console, a record's key may have at most {KEY_BYTES_MAX} bytes")
-        if (index := body.partition) is None:
-            index = call.now_ms % topic.partitions if key is None else partition_of(key, topic.partitions)
+        if body.partition is not None:
+            index = body.partition
+        elif key is None:
+            index = call.now_ms % topic.partitions
+        else:
+            index = await find_key_partition(
+                self._kafka, self._workers, call, topic, key, is_tombstone=value is None
+            )
         if index >= topic.partitions:
             raise not_found("there is no such partition")
         headers = [(name, None if text is None else text.encode()) for name, text in body.headers]

@@ -119,6 +119,7 @@ NO_WAYS = {
     " rivven.shards.leader_term",
     "It reads only a source's position, and writes nothing.": "rivven_connect.postgres.dry_run",
     "It gives only the names of fields that its caller can read.": "GET /console/api/topics/{topic}/rules",
+    "It gives only the partitions of a key that its caller can read.": "rivven.http.console.key_partition",
     "It gives only the schema ids that records name.": "rivven.features.bridges.schema_samples",
     "It only removes records, and serves none.": "rivven.features.erasure.bucket_objects",
     "It is an ordinary client.": "rivven_cli.bench.simulated_clients",

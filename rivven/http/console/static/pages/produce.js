@@ -91,7 +91,11 @@ export default async function produce(topic, like) {
   const arrange = () => (value.hidden = value.disabled = tombstone.control.checked);
   tombstone.addEventListener("change", arrange);
   arrange();
-  const partition = choice("Partition", "partition", [["", "By key, as in Java"], ...Array(topic.partitions).keys()], like?.partition);
+  const partition = choice("Partition", "partition", [["", "By key"], ...Array(topic.partitions).keys()], like?.partition);
+  // A copy begins in the partition of its original, which is not that of another key.
+  let inherited = !!like;
+  partition.addEventListener("change", () => (inherited = false));
+  key.addEventListener("input", () => inherited && (partition.control.value = ""));
   return ask(`Produce to ${topic.name}`, [key, value, h("div.fields", {}, partition, tombstone), headers], "Produce", async (values) => {
     const message = { key: key.read(), value: values.tombstone ? null : value.read(), headers: headers.read(), partition: values.partition || null };
     const stored = await send("POST", path`/topics/${topic.name}/messages`, message);

@@ -1,0 +1,97 @@
+"""Chooses the partition for a message from the console, by the keys that its topic holds.
+
+It reads the oldest and the newest records of some partitions. The oldest show whether partitions were added
+since. The fetches are made in the caller's name, so the choice tells no more than the caller may read.
+`rivven.records.key_placement` decides.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+from rivven.api.offsets import EARLIEST, LATEST
+from rivven.cluster.metadata.topic_names import CACHE_PREFIX
+from rivven.cluster.metadata.topic_state import Topic
+from rivven.errors import RivvenError
+from rivven.http.admin.problem_details import Problem
+from rivven.http.admin.routes import AdminRequest
+from rivven.http.relay.in_process_client import Kafka, partitions_of, raise_on_error, stored_topic
+from rivven.protocol import messages as m
+from rivven.protocol.api import ApiKey
+from rivven.records.cache_entries import partition_of
+from rivven.records.key_placement import KeyEvidence, KeySample
+from rivven.types import Operation, ResourceType
+from rivven.workers.pool import WorkerPool
+
+SAMPLED_PARTITIONS = 16
+SAMPLE_BYTES = 256 << 10
+NEWEST_RECORDS = 200
+SAMPLING_SECONDS = 30
+
+
+async def find_key_partition(
+    kafka: Kafka, workers: WorkerPool, call: AdminRequest, topic: Topic, key: bytes, *, is_tombstone: bool
+) -> int:
+    """Returns the partition of a key. Raises a 409 if the caller must choose it."""
+    if topic.partitions == 1 or topic.name.startswith(CACHE_PREFIX):
+        return partition_of(key, topic.partitions)
+    evidence = KeyEvidence(key, topic.partitions)
+    await _TopicSampler(kafka, workers, call, topic, evidence).sample_topic()
+    if (partition := evidence.choose_partition(is_tombstone=is_tombstone)) is None:
+        raise Problem(409, evidence.describe_doubt())
+    return partition
+
+
+class _TopicSampler:
+    def __init__(
+        self, kafka: Kafka, workers: WorkerPool, call: AdminRequest, topic: Topic, evidence: KeyEvidence
+    ) -> None:
+        self._kafka, self._workers, self._call = kafka, workers, call
+        self._topic, self._evidence = topic, evidence
+        self._stored = stored_topic(call, topic.name)
+
+    async def sample_topic(self) -> None:
+        kafka, call, evidence = self._kafka, self._call, self._evidence
+        starts = await kafka.offsets(call, partitions_of(self._topic), EARLIEST)
+        ends = await kafka.offsets(call, starts, LATEST)
+        likely = set(evidence.hash_key().values())
+        filled = sorted(
+            (at for at in ends if starts[at] < ends[at]), key=lambda at: (at[1] not in likely, at[1])
+        )
+        # A fetch without the permission would be audited as a denial.
+        may_read = call.access.sees(Operation.READ, ResourceType.TOPIC, self._stored)
+        now = asyncio.get_running_loop().time
+        deadline, read_whole = now() + SAMPLING_SECONDS, 0
+        for at in filled[:SAMPLED_PARTITIONS] if may_read else ():
+            if now() < deadline:
+                read_whole += await self._sample_partition(at[1], starts[at], ends[at])
+        evidence.is_complete = len(ends) == self._topic.partitions and read_whole == len(filled)
+
+    async def _sample_partition(self, partition: int, start: int, end: int) -> bool:
+        """Adds a partition's oldest and newest records to the evidence. Returns whether those were all."""
+        try:
+            following = await self._sample_from(partition, start)
+            if following >= end:
+                return True
+            newest = max(following, end - NEWEST_RECORDS)
+            return await self._sample_from(partition, newest) >= end and newest == following
+        except RivvenError:  # The other partitions may still tell enough.
+            return False
+
+    async def _sample_from(self, partition: int, offset: int) -> int:
+        """Adds one fetch to the evidence, and returns the offset after it.
+
+        Uncommitted records count too, because their producers have hashed their keys all the same.
+        """
+        kind, evidence = m.FetchRequest, self._evidence
+        asked = kind.FetchPartition(
+            partition=partition, fetch_offset=offset, partition_max_bytes=SAMPLE_BYTES
+        )
+        request = kind(topics=[kind.FetchTopic(topic=self._topic.name, partitions=[asked])])
+        leader = self._kafka.leader(self._stored, partition)
+        response = raise_on_error(await self._kafka.send(self._call, ApiKey.FETCH, request, leader))
+        batches = bytes(raise_on_error(response.responses[0].partitions[0]).records or b"")
+        job = batches, offset, evidence.key, partition, evidence.partitions
+        sample = KeySample(*await self._workers.run("sample_keys", *job))
+        evidence.add_sample(partition, sample)
+        return sample.following
