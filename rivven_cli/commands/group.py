@@ -1,4 +1,4 @@
-"""`rivven group`: list, describe, alter, reset-offsets, delete, redrive."""
+"""`rivven group`: list, describe, alter, delete, redrive. `group_reset` has reset-offsets."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, Any, get_args
 import click
 
 from rivven.text import duration_text, visible
+from rivven_cli.commands.group_reset import reset_offsets
+from rivven_cli.effects import warn_of_effects
 from rivven_cli.every_node import EveryNode
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.name_value_pairs import parse_name_values
@@ -31,9 +33,11 @@ from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.shell_completion import groups
 from rivven_cli.shell_completion import topics as topics_known
-from rivven_cli.unit_options import Instant, convert_setting_units, print_parsed_time
+from rivven_cli.unit_options import convert_setting_units
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
+from rivven_shared.effects.effect import Effect
+from rivven_shared.effects.offsets import describe_group_deletion
 
 if TYPE_CHECKING:
     from rivven_client.admin.groups import GroupInfo, OffsetInfo
@@ -264,97 +268,7 @@ def _warn_if_unusable(session: CliSession, topic: str) -> None:
             warn(f"warning: dead letters wait until {topic} is created with {stem}group.enable=true")
 
 
-@group.command("reset-offsets")
-@click.argument("name", shell_complete=groups)
-@click.option(
-    "--topic",
-    "topics",
-    multiple=True,
-    shell_complete=topics_known,
-    metavar="NAME",
-    help="A topic; all with committed offsets if not given.",
-)
-@click.option("--to-earliest", is_flag=True, help="To the oldest record.")
-@click.option("--to-latest", is_flag=True, help="To the end.")
-@click.option("--to-offset", type=click.IntRange(0), metavar="OFFSET")
-@click.option(
-    "--to-time",
-    type=Instant(),
-    help="To a time: 15m (ago), or 2026-01-31T12:00, in UTC unless a zone follows.",
-)
-@click.option("--shift-by", type=int, metavar="N", help="Forwards, or with a negative number backwards.")
-@click.option("--share", is_flag=True, help="If the group does not exist, create it as a share group.")
-@click.option("--dry-run", is_flag=True, help="Only show what would be set.")
-@yes_option
-@output_option
-@pass_session
-def reset_offsets(
-    session: CliSession,
-    name: str,
-    topics: tuple[str, ...],
-    to_earliest: bool,
-    to_latest: bool,
-    to_offset: int | None,
-    to_time: int | None,
-    shift_by: int | None,
-    share: bool,
-    dry_run: bool,
-    yes: bool,
-    output: str,
-) -> None:
-    """Set the offsets of a group that has no members."""
-    chosen = sum((to_earliest, to_latest, to_offset is not None, to_time is not None, shift_by is not None))
-    if chosen != 1:
-        raise click.UsageError(
-            "Give exactly one of --to-earliest, --to-latest, --to-offset, --to-time, --shift-by."
-        )
-    from rivven_client.admin.groups import (
-        commit_offsets,
-        positions,
-        set_start_offsets,
-        shifted_offsets,
-        target_offsets,
-    )
-
-    connection = session.connection
-    current, is_share = positions(connection, name)
-    wanted = topics or tuple(dict.fromkeys(topic for topic, _ in current))
-    if not wanted:
-        raise CommandFailed(
-            f"group {name} has no committed offsets", "name a topic with --topic", Exit.NOT_FOUND
-        )
-    if not current and _is_missing(session, name):
-        warn(f"warning: there is no group {name} yet; setting its offsets creates it")
-    if shift_by is not None:
-        targets = shifted_offsets(connection, name, wanted, shift_by)
-    elif to_time is not None:
-        print_parsed_time("--to-time", to_time, future="the group skips what it has not read")
-        targets = target_offsets(connection, wanted, to="time", value=to_time)
-        if targets == target_offsets(connection, wanted, to="latest"):
-            warn("the range is empty: no record is that new, so the group goes to the end")
-    elif to_offset is not None:
-        targets = target_offsets(connection, wanted, to="offset", value=to_offset)
-    else:
-        targets = target_offsets(connection, wanted, to="earliest" if to_earliest else "latest")
-    rows = [
-        {"topic": topic, "partition": partition, "from": current.get((topic, partition)), "to": offset}
-        for (topic, partition), offset in sorted(targets.items())
-    ]
-    if not dry_run:
-        confirm(f"Set {len(rows)} offsets of group {name}?", yes)
-        (set_start_offsets if share or is_share else commit_offsets)(connection, name, targets)
-    show_rows(output, rows, ("topic", "partition", "from", "to"))
-
-
-def _is_missing(session: CliSession, name: str) -> bool:
-    """Whether the broker says that there is no such group. False if it cannot be asked."""
-    from rivven_client.admin.groups import describe_group
-
-    try:
-        describe_group(session.connection, name)
-    except ClientFailed as failure:
-        return failure.kind is FailureKind.NOT_FOUND
-    return False
+group.add_command(reset_offsets)
 
 
 @group.command("delete")
@@ -367,16 +281,50 @@ def delete(session: CliSession, names: tuple[str, ...], yes: bool, dry_run: bool
     """Delete groups that have no members, with their offsets."""
     from rivven_client.admin.groups import delete_group
 
+    checked = {name: _check_deletion(session, name, dry_run=dry_run) for name in dict.fromkeys(names)}
+    known = {name: info for name, info in checked.items() if info is not None}
+    warn_of_effects([effect for info in known.values() for effect in _describe_deletion(info)])
     if dry_run:
-        from rivven_client.admin import dry_runs
-
-        rows = [{"group": name, "offsets": dry_runs.delete_group(session.connection, name)} for name in names]
+        rows = [{"group": name, "offsets": len(_committed_offsets(info))} for name, info in known.items()]
         show_rows(output, rows, ("group", "offsets"))
         return
-    confirm(f"Delete {', '.join(names)} with all committed offsets?", yes)
-    for name in names:
-        delete_group(session.connection, name)
-    report_done(output, f"deleted {', '.join(names)}", {"deleted": list(names)})
+    if not yes and (unknown := [name for name in checked if name not in known]):
+        warn(f"warning: {', '.join(unknown)} cannot be inspected, so what would be lost is unknown")
+    confirm(f"Delete {', '.join(checked)} with all committed offsets?", yes)
+    deleted: list[str] = []
+    try:
+        # Those that could not be checked go first, so that a refusal of one leaves the others.
+        for name in sorted(checked, key=known.__contains__):
+            delete_group(session.connection, name)
+            deleted.append(name)
+    except ClientFailed:
+        if deleted:
+            warn(f"deleted before this failure: {', '.join(deleted)}")
+        raise
+    report_done(output, f"deleted {', '.join(checked)}", {"deleted": list(checked)})
+
+
+def _check_deletion(session: CliSession, name: str, *, dry_run: bool) -> GroupInfo | None:
+    """Returns a group that can be deleted, or None if only the attempt can tell. Raises ClientFailed."""
+    from rivven_client.admin.group_checks import Unchecked, check_deletion
+
+    try:
+        return check_deletion(session.connection, name)
+    except Unchecked as unchecked:
+        if dry_run:
+            raise unchecked.failure from None
+        return None
+
+
+def _committed_offsets(info: GroupInfo) -> list[OffsetInfo]:
+    return [each for each in info.offsets if each.committed >= 0]
+
+
+def _describe_deletion(info: GroupInfo) -> list[Effect]:
+    from rivven_shared.lag_causes import total_lag
+
+    offsets, lag = len(_committed_offsets(info)), total_lag([each.lag for each in info.offsets])
+    return describe_group_deletion(info.group, offsets, lag, is_share=info.kind == "share")
 
 
 @group.command("redrive")

@@ -7,8 +7,6 @@ from dataclasses import dataclass
 from typing import Any
 
 from rivven_client.admin import topics
-from rivven_client.admin.coordinators import describe_groups
-from rivven_client.admin.groups import describe_group
 from rivven_client.admin.own_rights import visible_settings
 from rivven_client.admin.quorum import current_admin, send_admin_write, timeout_options
 from rivven_client.admin.security import allowed_on_cluster
@@ -106,16 +104,6 @@ def trim_topic(connection: Connection, name: str) -> None:
     )
     if refusal is not None:
         raise ClientFailed(f"{name}: {refusal}", FailureKind.INVALID)
-
-
-def delete_group(connection: Connection, name: str) -> int:
-    """Validates deleting a group, which must be empty, and returns its number of committed offsets."""
-    asked = describe_groups(connection, [name], with_rights=True)
-    info = describe_group(connection, name)
-    _require_delete(connection.result(asked[name], name), name)
-    if info.members:
-        raise ClientFailed(f"{name}: the group has {len(info.members)} members", FailureKind.INVALID)
-    return sum(each.committed >= 0 for each in info.offsets)
 
 
 def change_rules(connection: Connection) -> None:

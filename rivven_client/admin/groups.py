@@ -16,6 +16,7 @@ from rivven_client.arguments import checked
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind, WrongArgument, from_kafka_error
 from rivven_client.types import PartitionByName
+from rivven_shared.effects.offsets import HAS_MEMBERS, OffsetMove, find_wanted_offset
 from rivven_shared.lag import NO_COMMIT, group_partitions, lag_of
 
 if TYPE_CHECKING:
@@ -237,7 +238,9 @@ def commit_offsets(connection: Connection, group: str, offsets: Mapping[Partitio
             denied = failure.kind is FailureKind.DENIED
             if denied:
                 raise failure
-            raise ClientFailed(failure.reason, FailureKind.INVALID).with_code_of(failure)
+            has_members = part.error.name() in ("UNKNOWN_MEMBER_ID", "REBALANCE_IN_PROGRESS")
+            reason = f"{group}: {HAS_MEMBERS}" if has_members else failure.reason
+            raise ClientFailed(reason, FailureKind.INVALID).with_code_of(failure)
 
 
 def positions(connection: Connection, group: str) -> tuple[dict[PartitionByName, int], bool]:
@@ -309,37 +312,52 @@ def target_offsets(
     `to` is earliest, latest, offset or time, and `value` is that offset, or that time in milliseconds since
     1970.
     """
-    from confluent_kafka.admin import OffsetSpec
-
     if to not in ("earliest", "latest", "offset", "time"):
         raise WrongArgument(
             f'{to!r} is not a position in a partition: give "earliest", "latest", an offset or a time'
         )
-    targets: dict[PartitionByName, int] = {}
-    for topic in topics:
-        numbers = partition_numbers(connection, topic)
-        earliest = offsets_at(connection, topic, numbers, OffsetSpec.earliest())
-        latest = offsets_at(connection, topic, numbers, OffsetSpec.latest())
-        chosen = {"earliest": earliest, "latest": latest}.get(to)
-        if to == "time":
-            # A partition without a record that late starts at its end, as Kafka's own tools do it.
-            found = offsets_at(connection, topic, numbers, OffsetSpec.for_timestamp(value or 0))
-            chosen = {number: offset if offset >= 0 else latest[number] for number, offset in found.items()}
+    partitions = [(topic, number) for topic in topics for number in partition_numbers(connection, topic)]
+    moves = plan_moves(connection, partitions, to, value or 0, {})
+    return {(move.topic, move.partition): move.target for move in moves}
+
+
+def plan_moves(
+    connection: Connection,
+    partitions: Iterable[PartitionByName],
+    to: str,
+    value: int | Mapping[PartitionByName, int],
+    current: Mapping[PartitionByName, int],
+) -> list[OffsetMove]:
+    """Plans the reset of a group that is at the `current` offsets, in partitions that exist.
+
+    `to` is earliest, latest, offset, shift or time. `value` is the offset, the shift, or the time in
+    milliseconds since 1970. Offsets may also be given by partition.
+    """
+    from confluent_kafka.admin import OffsetSpec
+
+    moves = []
+    for topic, numbers in group_by_topic(partitions).items():
+        starts = offsets_at(connection, topic, numbers, OffsetSpec.earliest())
+        ends = offsets_at(connection, topic, numbers, OffsetSpec.latest())
+        if isinstance(value, Mapping):
+            values = {number: value[topic, number] for number in numbers}
+        elif to == "time":
+            values = offsets_at(connection, topic, numbers, OffsetSpec.for_timestamp(value))
+        else:
+            values = dict.fromkeys(numbers, value)
         for number in numbers:
-            wanted = chosen[number] if chosen is not None else value or 0
-            targets[topic, number] = min(max(wanted, earliest[number]), latest[number])
-    return targets
+            offset, start, end = current.get((topic, number)), starts[number], ends[number]
+            wanted = find_wanted_offset(to, values[number], offset, start, end)
+            moves.append(OffsetMove(topic, number, offset, wanted, start, end))
+    return moves
 
 
-@checked
-def shifted_offsets(
-    connection: Connection, group: str, topics: Sequence[str], by: int
-) -> dict[PartitionByName, int]:
-    """Committed offsets moved by a number of records, kept within what the partitions hold."""
-    low = target_offsets(connection, topics, to="earliest")
-    high = target_offsets(connection, topics, to="latest")
-    current, _ = positions(connection, group)
-    return {key: min(max(current[key] + by, low[key]), high[key]) for key in low if current.get(key, -1) >= 0}
+def group_by_topic(partitions: Iterable[PartitionByName]) -> dict[str, list[int]]:
+    """Returns the numbers of these partitions by topic."""
+    numbers: dict[str, list[int]] = {}
+    for topic, number in dict.fromkeys(partitions):
+        numbers.setdefault(topic, []).append(number)
+    return numbers
 
 
 def has_subscribed(described: Any) -> bool:

@@ -17,13 +17,20 @@ from rivven_client.failures import ClientFailed
 
 def visible_settings(connection: Connection, name: str) -> dict[str, str]:
     """Returns a topic's settings, or none if the caller may not describe them. Raises ClientFailed."""
+    return topic_settings(connection, name)[1] if may_on_topic(connection, name, "DESCRIBE_CONFIGS") else {}
+
+
+def may_on_topic(connection: Connection, name: str, operation: str) -> bool:
+    """Whether the caller has this ACL operation on a topic.
+
+    Raises ClientFailed if it may not describe the topic.
+    """
     from confluent_kafka import TopicCollection
 
     asked = connection.read_each(
         lambda admin: admin.describe_topics(TopicCollection([name]), include_authorized_operations=True)
     )
-    sees = _has_operation(connection.result(asked[name], name), "DESCRIBE_CONFIGS")
-    return topic_settings(connection, name)[1] if sees else {}
+    return _has_operation(connection.result(asked[name], name), operation)
 
 
 def sees_group_settings(connection: Connection, name: str) -> bool:

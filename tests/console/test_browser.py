@@ -11,6 +11,7 @@ from contextlib import closing
 
 import pytest
 from confluent_kafka import Consumer
+from kafka.partitioner.default import murmur2
 
 from rivven.records.batch import Record, build_batch
 from rivven_cli.exits import Exit
@@ -478,6 +479,7 @@ def test_console_shows_resets_and_deletes_a_share_group(console, kafka):
     console.submit("Reset")
     assert members[0].progress() == (6, 34)
     console.click("Delete group")
+    console.sees("share.auto.offset.reset", "may skip 34 unread records")
     console.submit("Delete")
     assert (members[0].progress(), kafka.delete_topic(name)) == ((-1, -1), 0)
 
@@ -496,8 +498,8 @@ def test_console_resets_offsets_only_for_a_group_without_members(console, kafka,
     assert kafka.commit("replay", "orders", 150) == 0
     console.go("group?name=replay")
     console.click("Reset offsets")
-    console.submit("Preview", to="shift", value=-20)
-    console.sees("reads 20 again")
+    console.submit("Preview", to="shift", value=-20, partition=0)
+    console.sees("reads 20 again", "The group replay reads up to 20 records of orders again.")
     console.submit("Reset")
     assert kafka.committed("replay", "orders").committed_offset == 130
     console.go("group?name=warehouse")
@@ -643,12 +645,60 @@ def test_console_produces_a_message_by_keyboard_and_copies_it(console, kafka):
     console.click("Tombstone")
     console.click("Produce")
     console.sees("The key is not JSON")
-    console.submit("Produce", key_format="text")
+    assert console.run("document.querySelector('dialog [name=partition]').value") == "", "another key"
+    console.submit("Produce", key_format="text", partition=1)
     console.sees(f"{HOSTILE} null")
     first, second = read_all(kafka.fetch(topic, 0, partition=1).records)
     assert (first.key, json.loads(first.value)["id"]) == (b"cust-7", 2**53 + 1)
     assert (second.key.decode(), second.value) == (HOSTILE, None)
     assert list(first.headers) == list(second.headers) == [("source", b"console")]
+
+
+def test_console_tombstone_reaches_the_partition_of_its_key_or_asks(console, kafka, broker):
+    topic = kafka.create_topic(partitions=3)
+    keys = [f"customer-{number}" for number in range(8)]
+    assert (
+        rivven_as(
+            broker, None, "produce", topic, "--key-separator", "=", *(f"{key}=v" for key in keys)
+        ).returncode
+        == 0
+    )
+
+    def places(key):
+        """The partition and the value of each record of a key."""
+        found = [(index, read_all(kafka.fetch(topic, 0, partition=index).records)) for index in range(3)]
+        return [(index, each.value) for index, own in found for each in own if each.key == key.encode()]
+
+    def begin_tombstone():
+        console.go(f"topic?name={topic}")
+        console.click("Produce")
+        console.sees(f"Produce to {topic}")
+        console.click("Tombstone")
+
+    def by_murmur2(key):
+        return (murmur2(key.encode()) & 0x7FFF_FFFF) % 3
+
+    once, twice, *_ = (key for key in keys if places(key)[0][0] != by_murmur2(key))
+    [(home, _)] = places(once)
+    begin_tombstone()
+    console.submit("Produce", key=once)
+    assert places(once) == [(home, b"v"), (home, None)]
+
+    assert (
+        rivven_as(broker, None, "produce", topic, "v", "-k", twice, "--partitioner", "murmur2").returncode
+        == 0
+    )
+    (first, _), (second, _) = places(twice)
+    begin_tombstone()
+    console.enter(key=twice)
+    console.click("Produce")
+    console.sees("Choose a partition", f"partitions {first}, {second}")
+    assert len(places(twice)) == 2
+    console.submit("Produce", partition=second)
+    begin_tombstone()
+    console.submit("Produce", key=twice)
+    assert places(twice) == [(first, b"v"), (first, None), (second, b"v"), (second, None)]
+    assert kafka.delete_topic(topic) == 0
 
 
 def test_console_export_keeps_text_values_as_text(console, kafka, tmp_path):

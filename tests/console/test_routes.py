@@ -338,7 +338,10 @@ def test_console_api_shows_group_lag_and_resets_offsets(broker, kafka, admin, gu
         ("time", began + 99, 10),
     ]:
         plan = admin.get("/group/plan", group=group, topic=topic, to=to, value=value)
-        assert plan["items"] == [{"partition": 0, "from": 4, "to": offset}]
+        counts = {"skips": max(0, offset - 4), "repeats": max(0, 4 - offset)}
+        assert plan["items"] == [{"partition": 0, "from": 4, "to": offset, **counts}]
+        assert plan["effects"][-1]["records"] == abs(offset - 4)
+    assert admin.ask("GET", "/group/plan", group=group, topic=topic, to="latest", partition=1).status == 404
     kafka.allow(guest.name, Operation.READ, ResourceType.GROUP, group)
     assert guest.get("/group", group=group)["topics"] == []
     assert guest.ask("PUT", "/group/offsets", group=group, topic=topic, offsets={0: 7}).status == 403
@@ -512,6 +515,17 @@ def test_console_produces_for_a_user_whose_client_has_overdrawn_its_quota(broker
     visitor = Visitor(web_of(broker).as_user(account))
     visitor.do("POST", f"/topics/{topic}/messages", value={"text": "small"})
     assert kafka.list_offset(topic, -1).offset == 2
+
+
+def test_console_asks_for_the_partition_of_a_key_if_the_caller_may_not_read(broker, kafka, admin, guest):
+    topic = kafka.create_topic(partitions=7)
+    route, tombstone = f"/topics/{topic}/messages", {"key": {"text": "schlüssel"}, "value": None}
+    admin.do("POST", route, key=tombstone["key"], value={"text": "v"}, partition=5)
+    kafka.allow(guest.name, Operation.WRITE, ResourceType.TOPIC, topic)
+    refused = guest.ask("POST", route, **tombstone)
+    assert refused.status == 409 and "could not be read" in refused.json["detail"]
+    kafka.allow(guest.name, Operation.READ, ResourceType.TOPIC, topic)
+    assert guest.do("POST", route, **tombstone) == {"partition": 5, "offset": 1}
 
 
 def test_console_api_deletes_messages_and_groups(broker, kafka, admin):

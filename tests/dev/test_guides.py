@@ -209,6 +209,7 @@ def follow_consumer_groups(stranger):
         )
     assert re.search(r"^payments +0 +2 +3 +1 ", reader.runs_next(), re.MULTILINE), "committed, end and lag"
     reader.runs_next()
+    reader.runs_next()
     assert reader.runs_next() == "one\n", "the new protocol goes on at the offset that was reset"
     assert re.search(r"^billing +empty +consumer$", stranger.types("rivven group list"), re.MULTILINE)
     reader.runs_next()

@@ -17,7 +17,7 @@ from rivven.core.time_slices import current_time_slice, iterate_with_pauses
 from rivven.errors import ErrorCode
 from rivven.http.admin.job_counts import JobCounts
 from rivven.http.admin.large_responses import JSON, json_with_items
-from rivven.http.admin.problem_details import Problem
+from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.admin.services import AdminServices
 from rivven.http.console.consumers import Consumers, SeenMember, is_share
@@ -48,13 +48,12 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.rights.explain import Explainer
 from rivven.types import Operation, PartitionByName, ResourceType
+from rivven_shared.effects.offsets import HAS_MEMBERS, OffsetMove, describe_group_deletion, describe_reset
 from rivven_shared.lag import LagSum
 from rivven_shared.lag_causes import total_lag
 
 MEMBERS_MAX = 200
 TOPICS_MAX = 1_000
-
-_HAS_MEMBERS = "the group has members; stop its consumers first"
 
 
 class GroupsQuery(SortedQuery):
@@ -79,6 +78,7 @@ class PlanQuery(Input):
 
     group: Name
     topic: Name
+    partition: Index | None = None
     to: Literal["earliest", "latest", "offset", "time", "shift"]
     value: int = Field(default=0, ge=-INT64_MAX, le=INT64_MAX)
 
@@ -152,6 +152,8 @@ class GroupRoutes:
         counted = [at for at in rows if not is_share(group) or rows[at]["committed"] is not None]
         topics = {topic async for topic, _ in iterate_with_pauses(counted)}
         lag = total_lag([lags[at] async for at in iterate_with_pauses(counted)])
+        offsets = len([at async for at in iterate_with_pauses(rows) if rows[at]["committed"] is not None])
+        deletion = describe_group_deletion(name, offsets, lag, is_share=is_share(group))
         return answer(
             **_summary(group, topics, lag),
             **position,
@@ -159,6 +161,7 @@ class GroupRoutes:
             jobs=jobs and jobs.model_dump(),
             causes=list(map(asdict, causes)),
             unchecked=unchecked,
+            deletion_effects=list(map(asdict, deletion)),
             may=rights(call, ResourceType.GROUP, call.stored(name)),
             member_count=None if members is None else len(members),
             members=[member.shown() for member in (members or [])[:MEMBERS_MAX]],
@@ -186,21 +189,22 @@ class GroupRoutes:
         return rows, await JobStates(self._kafka, call, name).counts(begun)
 
     async def preview_reset(self, call: AdminRequest[object, PlanQuery]) -> Raw:
-        """The offsets that a reset would commit."""
+        """The offsets that a reset would commit, and what the group would skip or read again."""
         query, kafka = call.query, self._kafka
         call.require(Operation.DESCRIBE, ResourceType.GROUP, call.stored(query.group))
         group = await self._consumers.find(call, query.group)
         committed = await self._consumers.positions_of(call, query.group, group)
         call.require(Operation.DESCRIBE, ResourceType.TOPIC, stored_topic(call, query.topic))
         partitions = partitions_of(kafka.topic(call, query.topic))
-        _, targets = await kafka.targets(call, partitions, query.to, query.value, committed)
-        moved = (
-            topic_partition
-            for topic_partition in partitions
-            if query.to != "shift" or topic_partition in committed
-        )
-        items = ({"partition": at[1], "from": committed.get(at), "to": targets[at]} for at in moved)
-        return await json_with_items({}, items)
+        if query.partition is not None:
+            if query.partition >= len(partitions):
+                raise not_found("there is no such partition")
+            partitions = [partitions[query.partition]]
+        if query.to == "shift":
+            partitions = [at async for at in iterate_with_pauses(partitions) if at in committed]
+        moves = await kafka.plan_moves(call, partitions, query.to, query.value, committed)
+        effects = list(map(asdict, describe_reset(query.group, moves)))
+        return await json_with_items({"effects": effects}, map(_format_move, moves))
 
     async def reset(self, call: AdminRequest[NewOffsets]) -> None:
         body, kind = call.body, m.OffsetCommitRequest
@@ -219,7 +223,7 @@ class GroupRoutes:
             response = await self._kafka.send(call, ApiKey.OFFSET_COMMIT, request, node)
             for entry in response.topics[0].partitions:
                 if entry.error_code in (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.REBALANCE_IN_PROGRESS):
-                    raise Problem(409, _HAS_MEMBERS)
+                    raise Problem(409, HAS_MEMBERS)
                 raise_on_error(entry)
 
     async def delete(self, call: AdminRequest[NamedGroup]) -> None:
@@ -229,7 +233,7 @@ class GroupRoutes:
         if result.error_code == ErrorCode.NON_EMPTY_GROUP:
             raise Problem(
                 409,
-                f"{_HAS_MEMBERS}. A share group also cannot be deleted while its dead letters wait to be"
+                f"{HAS_MEMBERS}. A share group also cannot be deleted while its dead letters wait to be"
                 " written",
             )
         raise_on_error(result)
@@ -241,6 +245,11 @@ async def _count_topic_readers(members: dict[str, list[SeenMember]], topic: str)
         name: sum(any(at[0] == topic for at in member.partitions) for member in members[name])
         async for (name,) in current_time_slice().slices(members, 1)
     }
+
+
+def _format_move(move: OffsetMove) -> dict[str, int | None]:
+    offsets = {"partition": move.partition, "from": move.current, "to": move.target}
+    return offsets | {"skips": move.skips, "repeats": move.repeats}
 
 
 def _sum_topics(lags: Mapping[str, LagSum]) -> int | None:

@@ -5,7 +5,7 @@ partitions.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -18,7 +18,7 @@ from rivven.api.permissions import Self_
 from rivven.cluster.metadata.partition_state import NO_LEADER
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
-from rivven.core.time_slices import current_time_slice
+from rivven.core.time_slices import current_time_slice, iterate_with_pauses
 from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.console.logins import CLIENT_ID, logged_out
@@ -29,6 +29,7 @@ from rivven.protocol.api import ApiKey
 from rivven.rights.authorizer import Subject
 from rivven.rights.quotas import WAIT_MAX_S
 from rivven.types import CLUSTER_NAME, Operation, PartitionByName, Principal, ResourceType
+from rivven_shared.effects.offsets import OffsetMove, find_wanted_offset
 
 RELAYED = Self_("the gate decides about the Kafka requests that the route makes")
 
@@ -139,17 +140,26 @@ class Kafka:
         return found
 
     async def targets(
+        self, call: AdminRequest, partitions: list[PartitionByName], to: str, value: int
+    ) -> tuple[dict[PartitionByName, int], dict[PartitionByName, int]]:
+        """Returns the log start offset and the target offset of each partition, as `plan_moves` finds it."""
+        starts, targets = {}, {}
+        async for move in iterate_with_pauses(await self.plan_moves(call, partitions, to, value, {})):
+            starts[move.topic, move.partition] = move.start
+            targets[move.topic, move.partition] = move.target
+        return starts, targets
+
+    async def plan_moves(
         self,
         call: AdminRequest,
         partitions: list[PartitionByName],
         to: str,
         value: int,
-        since: dict[PartitionByName, int] | None = None,
-    ) -> tuple[dict[PartitionByName, int], dict[PartitionByName, int]]:
-        """Returns the log start offset and the target offset of each partition.
+        current: Mapping[PartitionByName, int],
+    ) -> list[OffsetMove]:
+        """Plans a move from the `current` offset in each partition. Raises RivvenError if a leader is silent.
 
-        `to` chooses the target: `earliest`, `latest`, an `offset`, a `time`, or a `shift` from `since`. The
-        target is clamped to the log's range. Raises RivvenError if a leader does not answer.
+        `to` chooses the target: `earliest`, `latest`, an `offset`, a `time`, or a `shift`.
         """
         starts = await self.offsets(call, partitions, EARLIEST)
         found = ends = await self.offsets(call, starts, LATEST)
@@ -157,22 +167,12 @@ class Kafka:
             found = await self.offsets(call, ends, max(value, 0))
         if len(found) < len(partitions):
             raise RivvenError("the leader of a partition does not answer", ErrorCode.BROKER_NOT_AVAILABLE)
-
-        def target(topic_partition: PartitionByName) -> int:
-            wanted = {
-                "earliest": 0,
-                "latest": ends[topic_partition],
-                "offset": value,
-                "time": found[topic_partition] if found[topic_partition] >= 0 else ends[topic_partition],
-                "shift": (since or {}).get(topic_partition, 0) + value,
-            }[to]
-            return min(max(wanted, starts[topic_partition]), ends[topic_partition])
-
-        return starts, {
-            topic_partition: target(topic_partition)
-            async for some in current_time_slice().slices(partitions)
-            for topic_partition in some
-        }
+        moves = []
+        async for at in iterate_with_pauses(partitions):
+            offset, start, end = current.get(at), starts[at], ends[at]
+            wanted = find_wanted_offset(to, found[at] if to == "time" else value, offset, start, end)
+            moves.append(OffsetMove(*at, offset, wanted, start, end))
+        return moves
 
     async def sizes(
         self, call: AdminRequest, partitions: Iterable[PartitionByName]

@@ -1,7 +1,8 @@
 import { get, send } from "../api.js";
+import { effectList } from "../effects.js";
 import { button, code, detail, figures, fill, h, heading, href, link, muted, notice, section, table, toast, when } from "../elements.js";
 import { count, counted, duration, UNKNOWN } from "../format.js";
-import { ask, choice, confirm, field, show, showField } from "../forms.js";
+import { ask, choice, field, show, showField } from "../forms.js";
 import { list, slice } from "../views.js";
 
 const TARGETS = [
@@ -22,9 +23,10 @@ function askForPlan(group) {
   };
   target.addEventListener("change", arrange);
   arrange();
-  const fields = [choice("Topic", "topic", group.topics), target, number, moment];
-  return ask("Reset offsets", fields, "Preview", async ({ topic, to, value, time }) => {
-    const plan = await get("/group/plan", { group: group.name, topic, to, value: time ? Date.parse(time) : value });
+  const partition = field("Partition", "partition", { type: "number", min: 0, placeholder: "All" });
+  const fields = [choice("Topic", "topic", group.topics), partition, target, number, moment];
+  return ask("Reset offsets", fields, "Preview", async ({ topic, partition, to, value, time }) => {
+    const plan = await get("/group/plan", { group: group.name, topic, partition, to, value: time ? Date.parse(time) : value });
     return { topic, ...plan };
   });
 }
@@ -33,27 +35,25 @@ async function reset(group) {
   if (group.state !== "Empty") return show("Reset offsets", h("p", {}, "The group has members. Stop its consumers first."));
   const plan = await askForPlan(group);
   if (!plan) return false;
-  const effect = ({ from, to }) => (to < from ? `reads ${count(from - to)} again` : `skips ${count(to - from)}`);
+  const effect = ({ skips, repeats }) => (repeats ? `reads ${count(repeats)} again` : skips ? `skips ${count(skips)}` : UNKNOWN);
   const preview = list(async (part) => slice(plan.items, part), [
     ["Partition", (row) => row.partition],
     ["From", (row) => count(row.from), "number"],
     ["To", (row) => count(row.to), "number"],
-    ["Effect", (row) => (row.from == null || row.from === row.to ? UNKNOWN : effect(row))],
+    ["Effect", effect],
   ], "Nothing would change.");
   const offsets = Object.fromEntries(plan.items.map((row) => [row.partition, row.to]));
   const again = group.type === "Share" && muted("All messages from the new offsets on are delivered again, also finished ones.");
-  return ask(`Reset offsets of ${plan.topic}?`, [preview, again], "Reset", async () => {
+  return ask(`Reset offsets of ${plan.topic}?`, [preview, effectList(plan.effects), again], "Reset", async () => {
     await send("PUT", "/group/offsets", { group: group.name, topic: plan.topic, offsets });
     toast("The offsets are reset.");
   }, "danger");
 }
 
-function remove({ name, state, type }) {
+function remove({ name, state, deletion_effects }) {
   if (state !== "Empty") return show("Delete group", h("p", {}, "The group has members. Stop its consumers first."));
-  const text = type === "Share"
-    ? "It forgets which messages are finished. A consumer that joins it again begins where share.auto.offset.reset says."
-    : "Its committed offsets are lost. A consumer that joins it again begins where auto.offset.reset says.";
-  return confirm(`Delete ${name}?`, text, "Delete", () => send("DELETE", "/group", { group: name }).then(() => (location.hash = href("groups"))));
+  const effects = effectList(deletion_effects) ?? h("p", {}, "It has no offsets in the topics that you may see.");
+  return ask(`Delete ${name}?`, effects, "Delete", () => send("DELETE", "/group", { group: name }).then(() => (location.hash = href("groups"))), "danger");
 }
 
 function members(group) {
