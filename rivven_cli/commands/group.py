@@ -13,7 +13,7 @@ import click
 
 from rivven.text import duration_text, visible
 from rivven_cli.commands.group_reset import reset_offsets
-from rivven_cli.effects import warn_of_effects
+from rivven_cli.effects import change_each, warn_of_effects, will_ask
 from rivven_cli.every_node import EveryNode
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.name_value_pairs import parse_name_values
@@ -278,7 +278,10 @@ group.add_command(reset_offsets)
 @output_option
 @pass_session
 def delete(session: CliSession, names: tuple[str, ...], yes: bool, dry_run: bool, output: str) -> None:
-    """Delete groups that have no members, with their offsets."""
+    """Delete groups that have no members, with their offsets.
+
+    It checks all the groups first, and deletes none if one would be refused.
+    """
     from rivven_client.admin.groups import delete_group
 
     checked = {name: _check_deletion(session, name, dry_run=dry_run) for name in dict.fromkeys(names)}
@@ -288,20 +291,17 @@ def delete(session: CliSession, names: tuple[str, ...], yes: bool, dry_run: bool
         rows = [{"group": name, "offsets": len(_committed_offsets(info))} for name, info in known.items()]
         show_rows(output, rows, ("group", "offsets"))
         return
-    if not yes and (unknown := [name for name in checked if name not in known]):
+    unknown = [name for name in checked if name not in known]
+    if unknown and will_ask(yes):
         warn(f"warning: {', '.join(unknown)} cannot be inspected, so what would be lost is unknown")
     confirm(f"Delete {', '.join(checked)} with all committed offsets?", yes)
-    deleted: list[str] = []
-    try:
-        # Those that could not be checked go first, so that a refusal of one leaves the others.
-        for name in sorted(checked, key=known.__contains__):
-            delete_group(session.connection, name)
-            deleted.append(name)
-    except ClientFailed:
-        if deleted:
-            warn(f"deleted before this failure: {', '.join(deleted)}")
-        raise
-    report_done(output, f"deleted {', '.join(checked)}", {"deleted": list(checked)})
+
+    def report(deleted: list[str]) -> None:
+        report_done(output, f"deleted {', '.join(deleted)}", {"deleted": deleted})
+
+    # Those that could not be checked go first, so that a refusal of one leaves the others.
+    change_each([*unknown, *known], lambda name: delete_group(session.connection, name), report)
+    report(list(checked))
 
 
 def _check_deletion(session: CliSession, name: str, *, dry_run: bool) -> GroupInfo | None:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from rivven_cli.effects import warn_of_effects
+from rivven_cli.effects import warn_of_effects, will_ask
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import confirm, output_option, show_rows, warn, yes_option
 from rivven_cli.session import CliSession, pass_session
@@ -135,16 +135,16 @@ def reset_offsets(
         moves = _plan_from_file(connection, choices, saved, current)
     else:
         moves = _plan_to_target(connection, name, choices, option, value, current)
-    if check_reset(connection, name, sorted({move.topic for move in moves}), share=share) is None:
+    offsets = {(move.topic, move.partition): move.target for move in moves}
+    if check_reset(connection, name, offsets, share=share) is None:
         warn(f"warning: there is no group {name} yet; setting its offsets creates it")
-    is_asked = not (yes or dry_run) and sys.stdin.isatty()
+    is_asked = will_ask(yes) and not dry_run
     if is_asked:
         with redirect_stdout(sys.stderr):  # The question goes there too.
             _show_moves(moves, "table")
     warn_of_effects(describe_reset(name, moves))
     if not dry_run:
         confirm(f"Set {format_count(len(moves), 'offset')} of group {name}?", yes)
-        offsets = {(move.topic, move.partition): move.target for move in moves}
         (set_start_offsets if share or is_share else commit_offsets)(connection, name, offsets)
     if is_asked and output == "table" and sys.stdout.isatty():
         click.echo(f"{format_count(len(moves), 'offset')} set")

@@ -5,12 +5,13 @@ The broker decides again when the change is sent. These checks keep a command fr
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection
 
 from rivven_client.admin.groups import GroupInfo, describe_group, group_from_api
 from rivven_client.admin.own_rights import may_on_group, may_on_topic
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
+from rivven_client.types import PartitionByName
 from rivven_shared.effects.offsets import HAS_MEMBERS
 
 _WITHOUT_MEMBERS = ("empty", "dead", "unknown")
@@ -24,14 +25,16 @@ class Unchecked(Exception):
         self.failure = failure
 
 
-def check_reset(connection: Connection, name: str, topics: Iterable[str], *, share: bool) -> GroupInfo | None:
-    """Raises ClientFailed if the group's offsets in these topics cannot be set.
+def check_reset(
+    connection: Connection, name: str, partitions: Collection[PartitionByName], *, share: bool
+) -> GroupInfo | None:
+    """Raises ClientFailed if the group's offsets in these partitions cannot be set.
 
     `share` asks for a share group. Returns the group, or None if the reset would create it.
     """
     if not may_on_group(connection, name, "READ"):
         raise ClientFailed(f"{name}: not authorised to set the group's offsets", FailureKind.DENIED)
-    for topic in topics:
+    for topic in sorted({topic for topic, _ in partitions}):
         if not may_on_topic(connection, topic, "READ"):
             raise ClientFailed(f"{topic}: not authorised to set offsets in this topic", FailureKind.DENIED)
     try:
@@ -43,6 +46,9 @@ def check_reset(connection: Connection, name: str, topics: Iterable[str], *, sha
     _require_empty(group)
     if share and group.kind != "share":
         raise ClientFailed(f"{name}: the group exists, and is no share group", FailureKind.INVALID)
+    # Dead letters are counted for the whole group, but hold up only their own partitions.
+    if all((each.topic, each.partition) in partitions for each in group.offsets):
+        _require_letters_written(group)
     return group
 
 
@@ -60,6 +66,7 @@ def check_deletion(connection: Connection, name: str) -> GroupInfo:
     if not may_delete:
         raise ClientFailed(f"{name}: not authorised to delete it", FailureKind.DENIED)
     _require_empty(group)
+    _require_letters_written(group)
     return group
 
 
@@ -76,3 +83,11 @@ def _require_empty(group: GroupInfo) -> None:
     if group.members or group.state not in _WITHOUT_MEMBERS:
         hint = "`rivven group describe` lists them"
         raise ClientFailed(f"{group.group}: {HAS_MEMBERS}", FailureKind.INVALID, hint=hint)
+
+
+def _require_letters_written(group: GroupInfo) -> None:
+    if group.jobs is not None and group.jobs.dead_letter_topic and group.jobs.unwritten:
+        hint = "`rivven group describe` says why"
+        raise ClientFailed(
+            f"{group.group}: the group has unwritten dead letters", FailureKind.INVALID, hint=hint
+        )

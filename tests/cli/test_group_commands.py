@@ -9,10 +9,10 @@ from confluent_kafka import AcknowledgeType, ShareConsumer, TopicPartition
 
 from rivven.records.batch import Record, build_batch
 from rivven.types import Operation, ResourceType
-from rivven_client.failures import NotAllowed, Unavailable
+from rivven_client.failures import ClientFailed, NotAllowed, Unavailable
 from rivven_client.jobs.redrive import Redrive, Stuck
 from tests.conformance.client import Client, fresh, now_ms, read_all
-from tests.conformance.sharing import ACCEPT, Sharer, configure, send_dead_letters
+from tests.conformance.sharing import ACCEPT, REJECT, Sharer, configure, send_dead_letters
 from tests.conformance.streaming import Thread, part
 from tests.conformance.transactional import Transactional
 from tests.features.dead_letters.queues import copies, reject_all
@@ -123,6 +123,21 @@ def test_an_unusable_dead_letter_topic_gets_a_warning(queue):
     for topic, words in [(queue.dead, []), ("dlq.none", ["is created"]), (queue.name, ["'dlq.'", " has "])]:
         queue.group("alter", "--set", f"errors.deadletterqueue.topic.name={topic}")
         assert all(word in line for word, line in zip(words, queue.said.splitlines(), strict=True))
+
+
+def test_dry_runs_refuse_while_a_share_groups_dead_letters_are_unwritten(queue):
+    name = queue.name
+    settings = {"share.auto.offset.reset": "earliest", "errors.deadletterqueue.topic.name": "dlq.missing"}
+    queue.admin.alter_group(name, settings)
+    queue.kafka.produced(name, b"a")
+    member = Sharer(queue.kafka, name)
+    assert member.wait() and member.acknowledge((0, 0, REJECT)) == 0
+    member.beat(member_epoch=-1)
+    for words in (["delete"], ["reset-offsets", "--to-latest"]):
+        queue.group(*words, "--dry-run", code=16)
+        assert "unwritten dead letters" in queue.said
+    with pytest.raises(ClientFailed):
+        queue.admin.delete_group(name)
 
 
 def test_group_commands_recognise_a_streams_group_without_a_flag(queue):
