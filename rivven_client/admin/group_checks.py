@@ -81,13 +81,13 @@ def _is_surely_missing(connection: Connection, name: str) -> bool:
 def _require_empty(group: GroupInfo) -> None:
     # The members are hidden from a user who may not describe their topics.
     if group.members or group.state not in _WITHOUT_MEMBERS:
-        hint = "`rivven group describe` lists them"
+        hint = "the group's description lists them"
         raise ClientFailed(f"{group.group}: {HAS_MEMBERS}", FailureKind.INVALID, hint=hint)
 
 
 def _require_letters_written(group: GroupInfo) -> None:
     if group.jobs is not None and group.jobs.dead_letter_topic and group.jobs.unwritten:
-        hint = "`rivven group describe` says why"
+        hint = "the group's description says why"
         raise ClientFailed(
             f"{group.group}: the group has unwritten dead letters", FailureKind.INVALID, hint=hint
         )
