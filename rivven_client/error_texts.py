@@ -113,6 +113,14 @@ def is_interrupted_login(librdkafka_text: str) -> bool:
     return any(cause in librdkafka_text for cause in _LOGIN_INTERRUPTED)
 
 
+def is_over_connection_quota(librdkafka_text: str) -> bool:
+    """Whether a login was refused only because the quota `connections` is used up.
+
+    librdkafka gives that the code of a wrong password.
+    """
+    return "the quota connections=" in librdkafka_text
+
+
 def is_outside_transaction(librdkafka_text: str) -> bool:
     """Whether librdkafka has refused a call because no transaction is open, which it calls the state Ready.
 

@@ -6,7 +6,12 @@ from collections.abc import Mapping
 from enum import Enum
 from typing import TYPE_CHECKING, Any, Self
 
-from rivven_client.error_texts import code_of_kafka_message, is_interrupted_login, is_tls_alert
+from rivven_client.error_texts import (
+    code_of_kafka_message,
+    is_interrupted_login,
+    is_over_connection_quota,
+    is_tls_alert,
+)
 from rivven_client.error_wording import from_librdkafka
 
 if TYPE_CHECKING:
@@ -205,6 +210,9 @@ def _classify_error(error: KafkaError, about: str) -> ClientFailed:
         return ClientFailed(reason, FailureKind.CERTIFICATE)
     if code == KafkaError._AUTHENTICATION and is_interrupted_login(original):
         return ClientFailed(reason, FailureKind.UNREACHABLE)
+    if is_over_connection_quota(original):
+        hint = "the login is right; end other connections with `rivven session delete`, or raise the quota"
+        return ClientFailed(reason, FailureKind.AUTHENTICATION, hint=hint)
     if "supported mechanisms:" in original:
         reason += _refused_mechanism_hint(original)
     if code == KafkaError.MSG_SIZE_TOO_LARGE:

@@ -38,7 +38,7 @@ from rivven.identity.token_format import TokenHashKeys
 from rivven.identity.token_service import TokenService
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.secrets import SecretService
-from rivven.log.compaction.compactor import JOB_SECONDS_MAX, NICENESS
+from rivven.log.compaction.compactor import JOB_SECONDS_MAX, NICENESS, Compactor
 from rivven.protocol.api import ApiKey
 from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.roles import RoleDirectory
@@ -107,6 +107,7 @@ class Services:
     handlers: HandlerSet
     handles: TopicHandles
     kafka: Dispatch
+    compactor: Compactor
 
     def __init__(self, config: Config, config_path: Path | None) -> None:
         self.config = config

@@ -46,3 +46,4 @@ from rivven.workers.registry import register_jobs
 
 register_jobs("rivven.log.upgrade_check_jobs", "examine_segment")
 register_jobs("rivven.log.damage_check_jobs", "check_part")
+register_jobs("rivven.log.expiry_check_jobs", "find_expired_end")

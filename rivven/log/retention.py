@@ -200,7 +200,7 @@ def _new_start(log: PartitionLog, loaded: LoadedLog, expiry_ms: int, bound: int)
     """Returns the log start offset after retention. Rolls the active segment if it has expired too."""
     age_max, size_max = log.config.local_retention
     # Whole segments go, oldest first, until one must stay. `bound` is the end of the uploaded records.
-    excess = _committed_bytes(log, loaded) - size_max if size_max >= 0 else 0
+    excess = excess_bytes(log, loaded)
     start = log.log_start_offset
     stays_remote = log.config.remote_storage_enable and bound < LONG_MAX
     for number, segment in enumerate(loaded.segments):
@@ -226,6 +226,12 @@ def _new_start(log: PartitionLog, loaded: LoadedLog, expiry_ms: int, bound: int)
         excess -= segment.end_position
         start = end
     return start
+
+
+def excess_bytes(log: PartitionLog, loaded: LoadedLog) -> int:
+    """Returns by how much the log exceeds its retention by size. It is 0 or less if it does not."""
+    _, size_max = log.config.local_retention
+    return _committed_bytes(log, loaded) - size_max if size_max >= 0 else 0
 
 
 def _committed_bytes(log: PartitionLog, loaded: LoadedLog) -> int:

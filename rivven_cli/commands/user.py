@@ -28,6 +28,7 @@ from rivven_cli.passwords import generated_password, password_file_option, typed
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.unconfirmed_revocations import confirming_revocation
 from rivven_client.admin import rest
+from rivven_client.error_texts import is_over_connection_quota
 from rivven_client.failures import ClientFailed
 from rivven_shared.names import without_type
 
@@ -143,7 +144,17 @@ def passwd(
     """Change a user's password, and close its sessions."""
     name = existing_user(session, name)
     password = _password(password_file, generate or (dry_run and password_file is None))
-    if not _exists(session, name):
+    try:
+        exists = _exists(session, name)
+    except ClientFailed as failure:
+        if not is_over_connection_quota(failure.reason):
+            raise
+        if mechanisms or iterations or dry_run:
+            hint = "without --mechanism, --iterations and --dry-run, this command needs no such connection"
+            raise CommandFailed(failure.reason, hint, from_client_failure(failure).code) from None
+        _replace_password_by_admin_api(session, name, None if generate else password, output)
+        return
+    if not exists:
         raise CommandFailed(f"there is no user {name}", "see `rivven user list`", Exit.NOT_FOUND)
     if dry_run:
         from rivven_client.admin.security import require_on_users
@@ -323,6 +334,22 @@ def _replacing_password(
     )  # First, in case it is the caller's password.
     with effect.ending_user_sessions(name, ["password"]), confirming_revocation(session, name, password):
         yield
+
+
+def _replace_password_by_admin_api(session: CliSession, name: str, password: str | None, output: str) -> None:
+    """Changes a password while the quota `connections` is used up, perhaps by somebody who has stolen it.
+
+    Without `password`, the broker generates one.
+    """
+    warn("the quota connections is used up, so the Admin API hashes the password, with the broker's settings")
+    effect = AccessChange(session)
+    _note_remaining_rights(effect, name, tokens="not ended by a new password")
+    with effect.ending_user_sessions(name, ["password"]):
+        answer = rest.put_password(session.admin, name, body={"password": password})
+    facts: dict[str, Any] = {"user": name, "mechanisms": list(MECHANISMS)}
+    if password is None:
+        facts["password"] = answer["password"]
+    effect.report(output, f"password of user {name} changed", facts)
 
 
 def _note_remaining_rights(effect: AccessChange, name: str, **openings: str) -> None:

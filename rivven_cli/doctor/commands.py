@@ -28,6 +28,7 @@ from rivven_cli.doctor.tokens import token_findings
 from rivven_cli.error_hints import login_hint
 from rivven_cli.exits import Exit, from_client_failure
 from rivven_cli.output import output_option
+from rivven_cli.refused_records import explain_policy_violation
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.shell_completion import topics
 from rivven_client.failures import ClientFailed, FailureKind
@@ -76,7 +77,7 @@ def doctor(session: CliSession, topic: str | None, output: str) -> int:
     connection.profile = replace(profile, settings=settings)
     report = CheckReport(output)
     if _check_bootstrap_servers(connection, report) and _check_cluster(connection, report):
-        _check_test_record(connection, topic, report)
+        _check_test_record(session, topic, report)
         if ids:
             from rivven_cli.doctor.client_ids import id_findings
 
@@ -199,7 +200,7 @@ def _login_failure_finding(connection: Connection, failure: ClientFailed, who: s
     cure = next((cure for words, cure in _CURES.items() if words in failure.reason), "")
     if cure:
         return CheckFinding("login", who, FAILED, failure.reason, cure, Exit.AUTHENTICATION)
-    cure = (
+    cure = failure.hint or (
         login_hint(connection.profile) if failure.kind is FailureKind.AUTHENTICATION else failure.kind.value
     )
     if failure.kind in (FailureKind.UNREACHABLE, FailureKind.TIMEOUT):
@@ -212,18 +213,19 @@ def _login_failure_finding(connection: Connection, failure: ClientFailed, who: s
     return CheckFinding("login", who, FAILED, failure.reason, cure, from_client_failure(failure).code)
 
 
-def _check_test_record(connection: Connection, topic: str | None, report: CheckReport) -> None:
+def _check_test_record(session: CliSession, topic: str | None, report: CheckReport) -> None:
     """Produces and consumes one test record, in `topic` or else in a temporary topic."""
     from rivven_client.admin.own_rights import is_allowed
     from rivven_client.admin.topics import create_topic, partition_numbers
 
+    connection = session.connection
     if topic is not None:
         try:
             partition_numbers(connection, topic)  # This look-up does not auto-create the topic.
         except ClientFailed as failure:
             report.add(_failure_finding(topic, failure, FAILED))
             return
-        _round_trip(connection, topic, report, refusal=FAILED)
+        _round_trip(session, topic, report, refusal=FAILED)
         return
     made = f"rivven-doctor-{uuid.uuid4().hex[:12]}"
     try:
@@ -234,7 +236,7 @@ def _check_test_record(connection: Connection, topic: str | None, report: CheckR
         report.add(_failure_finding("a topic for a test", failure, SKIPPED))
         return
     try:
-        _round_trip(connection, made, report, refusal=SKIPPED)
+        _round_trip(session, made, report, refusal=SKIPPED)
     finally:
         _remove(connection, made, report)
 
@@ -270,10 +272,11 @@ def _purge_if_kept(connection: Connection, topic: str, report: CheckReport) -> N
         report.add(CheckFinding("record", f"purging {topic}", WARNING, failure.reason, fix))
 
 
-def _round_trip(connection: Connection, topic: str, report: CheckReport, refusal: str) -> None:
+def _round_trip(session: CliSession, topic: str, report: CheckReport, refusal: str) -> None:
     from rivven_client.consumer.record_reader import RecordReader, Start
     from rivven_client.producer.record_writer import RecordWriter
 
+    connection = session.connection
     value = f"rivven doctor {uuid.uuid4()}".encode()
     try:
         writer = RecordWriter(connection, topic)
@@ -290,7 +293,10 @@ def _round_trip(connection: Connection, topic: str, report: CheckReport, refusal
         finally:
             reader.close()
     except ClientFailed as failure:
-        report.add(_failure_finding(f"to {topic} and back", failure, refusal))
+        explained = (
+            explain_policy_violation(session, failure) if failure.code == "POLICY_VIOLATION" else failure
+        )
+        report.add(_failure_finding(f"to {topic} and back", explained, refusal))
         return
     if received is None or received.value != value:
         cure = "does something delete or change records there?"
@@ -312,9 +318,8 @@ def _failure_finding(tried: str, failure: ClientFailed, refusal: str) -> CheckFi
         needed = "the user needs produce and consume on this topic; `rivven authz describe` lists its rights"
         cure = needed if refusal == FAILED else "name one for the test with --topic"
         return CheckFinding("record", tried, refusal, failure.reason, cure, Exit.DENIED)
-    return CheckFinding(
-        "record", tried, FAILED, failure.reason, failure.kind.value, from_client_failure(failure).code
-    )
+    failed = from_client_failure(failure)
+    return CheckFinding("record", tried, FAILED, failure.reason, failed.hint, failed.code)
 
 
 def _check_clock(connection: Connection, topic: str, stamp: int, before: int, after: int) -> CheckFinding:

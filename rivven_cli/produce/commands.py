@@ -22,6 +22,7 @@ from rivven_cli.produce.json_records import record_from_json
 from rivven_cli.produce.lines import blocks_of_lines, chunks_of_text, with_warnings
 from rivven_cli.produce.stop_signals import ProduceStopped, StopRequest, outcome_of_stop
 from rivven_cli.progress import Progress
+from rivven_cli.refused_records import explain_policy_violation
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.shell_completion import topics
 from rivven_client.failure_codes import FailureCode
@@ -189,6 +190,8 @@ def _with_produce_hint(session: CliSession, topic: str, failure: ClientFailed) -
             f"a compacted topic needs keys; `rivven rules test --topic {topic} --value V` names a broken rule"
         )
         return CommandFailed(failure.reason, hint, from_client_failure(failure).code)
+    if failure.code == "POLICY_VIOLATION":
+        return from_client_failure(explain_policy_violation(session, failure))
     general = from_client_failure(failure)
     hint = session.hint_for(failure, click.get_current_context())
     return CommandFailed(general.reason, hint or general.hint, general.code)

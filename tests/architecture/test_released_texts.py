@@ -42,6 +42,7 @@ PINNED = [
     Pinned("rivven/api/tenant_settings.py", "{} must be {} (tenants.topic_limits)", "queues"),
     Pinned("rivven/api/tenant_settings.py", "^at most {}$", "queues"),
     Pinned("rivven/api/tenant_settings.py", "^at least {}$", "queues"),
+    Pinned("rivven/rights/tenant_meters.py", "^the quota {}={} of", "user passwd"),
     Pinned("rivven/errors.py", "the topic is a mirror", "erase"),
     # The schema registry, whose texts are also Confluent's
     Pinned("rivven/features/registry/application.py", "^HTTP 404 Not Found$", "dry runs"),

@@ -203,6 +203,10 @@ class Compactor:
         self._first_dirty: dict[CleanableLog, int] = {}
         self._uncleanable: set[CleanableLog] = set()
         self._paused_until: dict[CleanableLog, float] = {}
+        self._requested_ends: dict[CleanableLog, int] = {}
+        """The offsets up to which logs are to be compacted, whatever their dirty ratio."""
+        self._repeats: set[CleanableLog] = set()
+        """The logs that are to have one pass even without new records."""
         self.totals = CompactionTotals()
 
     async def run(self) -> None:
@@ -232,6 +236,16 @@ class Compactor:
         there.
         """
         return await self._first_dirty_offset(log, log.path)
+
+    def request_passes(self, log: CleanableLog, end: int, *, again: bool) -> None:
+        """Has the log compacted up to `end` whatever its dirty ratio, in its topic's turn. With `again`, one
+        pass runs even without new records, so that expired tombstones are dropped.
+        """
+        if again:
+            self._repeats.add(log)
+        if again or self._requested_ends.get(log) != end:
+            self._requested_ends[log] = end
+            self._wake()
 
     async def force(self, log: CleanableLog, *, again: bool) -> bool:
         """Runs a pass whatever the dirty ratio. With `again` it runs even without new records, so that
@@ -273,6 +287,8 @@ class Compactor:
         now = self._clock.monotonic()
         self._gives_way_until[log.topic_id] = now + (now - began)
         self.totals.passes += finished
+        if finished:
+            self._repeats.discard(log)
         if finished and lane is self._long and now - began < QUICK_SECONDS_MAX / 2:
             self._slow_topics.discard(log.topic_id)
         if self._worker_for_topic(log.topic_id) is not lane:
@@ -323,7 +339,7 @@ class Compactor:
             view = self._cleanable_view(log) if self._worker_for_topic(log.topic_id) is lane else None
             if view is None or not view.segments:
                 continue
-            plan = plan_cleaning(view, await self._first_dirty_offset(log, view.directory), expiry_ms)
+            plan = self._plan_pass(log, view, await self._first_dirty_offset(log, view.directory), expiry_ms)
             if plan is not None:
                 # Topics that have had no recent turn come first, then urgent plans, then the dirtiest.
                 rank = -self._gives_way_until.get(log.topic_id, now), plan.urgent, plan.dirty_ratio
@@ -342,11 +358,20 @@ class Compactor:
         """
         key = (log.topic_id, log.partition)
         view = None if key in self._claims else self._cleanable_view(log)
-        plan = None if view is None else plan_cleaning(view, self._first_dirty.get(log, 0), expiry_ms)
+        plan = None if view is None else self._plan_pass(log, view, self._first_dirty.get(log, 0), expiry_ms)
         if view is None or plan is None:
             return None
         self._claims.add(key)
         return log, view, plan
+
+    def _plan_pass(
+        self, log: CleanableLog, view: CleanableView, first_dirty: int, expiry_ms: int
+    ) -> CleaningPlan | None:
+        again = log in self._repeats
+        if again or self._requested_ends.get(log, 0) > first_dirty:
+            plan = plan_cleaning(view, first_dirty, expiry_ms, forced=True)
+            return plan if plan is not None and (again or plan.end_offset > first_dirty) else None
+        return plan_cleaning(view, first_dirty, expiry_ms)
 
     def _cleanable_view(self, log: CleanableLog) -> CleanableView | None:
         try:
@@ -361,10 +386,11 @@ class Compactor:
         self._paused_until[log] = self._clock.monotonic() + FAILURE_PAUSE_MS / 1000
 
     def _retain_partitions(self, present: set[CleanableLog]) -> None:
-        for state in (self._first_dirty, self._paused_until):
+        for state in (self._first_dirty, self._paused_until, self._requested_ends):
             for log in state.keys() - present:
                 del state[log]
         self._uncleanable &= present
+        self._repeats &= present
         if self._slow_topics:
             self._slow_topics &= {log.topic_id for log in present}
         self.totals.uncleanable_partitions = len(self._uncleanable)

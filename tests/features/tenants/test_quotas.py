@@ -13,13 +13,16 @@ from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, ResourceType
+from rivven_cli.exits import Exit
 from rivven_client.admin.http import path
 from rivven_client.failures import ClientFailed
+from tests.cli.in_process import Terminal
 from tests.conformance import sharing
-from tests.conformance.client import Client, batch, fetch_request, produce_request
+from tests.conformance.client import Client, batch, fetch_request, now_ms, produce_request
 from tests.conformance.wire import Refused
 from tests.shipped import trail
 from tests.shipped.broker import ShippedBroker
+from tests.shipped.connection import Account
 from tests.shipped.tenants import admin_of, api_of, make_tenant, rivven_as
 from tests.shipped.waiting import until
 
@@ -226,6 +229,61 @@ def test_full_tenant_storage_quota_refuses_only_producers(broker):
         assert client.commit("billing", "orders", 1) == 0
         assert client.delete_topic("large") == 0
         until(lambda: client.produce("orders", batch(b"x")).error_code == 0)
+
+
+def test_full_storage_quota_frees_itself_of_dead_records_and_keeps_the_live_ones(broker):
+    large, hour_ms = bytes(50_000), 3_600_000
+    topics = {
+        "overwritten": {"cleanup_policy": "compact", "min_cleanable_dirty_ratio": "1"},
+        "trimmed": {},
+        "expired": {"retention_ms": str(24 * hour_ms)},
+        "excess": {"retention_bytes": "100"},
+    }
+    tenant = make_tenant(broker, "stuck", ("prod",))
+    rivven = Terminal(broker, tenant.account())
+    with Client(tenant.connection()) as client:
+        for name, settings in topics.items():
+            client.create_topic(name, **settings)
+        client.create_topic("live", cleanup_policy="compact")
+        client.produced("live", bytes(5000))
+        for name in topics:
+            age_ms = 12 * hour_ms if name == "expired" else 0
+            records = batch(large, timestamps=[now_ms() - age_ms])
+            assert client.produce(name, records).error_code == 0
+            client.produced(name, b"new" * 100)
+        rivven("topic alter expired --set retention.ms=6h")
+        rivven("topic trim trimmed --offset 1 --yes")
+
+        api_of(broker).patch(path("tenants", "stuck"), {"quotas": {"storage": 5000}})
+        until(lambda: 5000 < used(tenant)["storage"] < 10_000, 120)
+        for name in topics:
+            assert client.values(name, 1) == [b"new" * 100]
+        assert client.values("live") == [bytes(5000)]
+        for line in "produce trimmed x", "doctor --topic trimmed":
+            printed = rivven(line, Exit.REFUSED)
+            assert "storage=5000 of stuck is used up" in printed.out + printed.err
+
+        # More rounds pass until these records have expired, and the live log is not closed again.
+        folder = broker.data / "partitions" / f"{client.topic_id('live')}-0"
+        before = used(tenant)["storage"]
+        rivven("topic alter trimmed --set retention.ms=1")
+        until(lambda: used(tenant)["storage"] < before, 120)
+        assert sorted(int(file.stem) for file in folder.glob("*.log")) == [0, 1]
+
+        api_of(broker).patch(path("tenants", "stuck"), {"quotas": {"storage": 10_000}})
+        until(lambda: client.produce("overwritten", batch(b"x")).error_code == 0)
+
+
+def test_password_can_be_changed_while_its_thief_uses_up_the_connection_quota(broker):
+    tenant = make_tenant(broker, "robbed", quotas={"connections": 1})
+    password = tenant.api().post(path("users"), {"name": "bob"})["password"]
+    rivven = Terminal(broker, tenant.account())
+    with Client(broker.connection(account=Account("bob@robbed/prod", password))):
+        refused = rivven("user passwd bob --generate --iterations 4096", Exit.AUTHENTICATION)
+        assert "connections=1" in refused.err
+        changed = rivven.json("user passwd bob --generate")
+        until(lambda: not used(tenant).get("connections"))
+    Client(broker.connection(account=Account("bob@robbed/prod", changed["password"]))).close()
 
 
 def test_login_over_the_connection_quota_gets_a_quota_error_and_succeeds_later(broker):

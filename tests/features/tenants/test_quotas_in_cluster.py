@@ -69,6 +69,34 @@ def test_tenant_rate_quota_is_split_evenly_over_three_nodes_and_unused_parts_go_
     cluster.until(unthrottled_after_a_rest)
 
 
+def test_full_storage_quota_frees_every_replica_without_a_write(cluster):
+    account, asked = (
+        make_tenant(cluster[1], "stuck", quotas={"storage": 50_000}).account(),
+        m.CreateTopicsRequest,
+    )
+    cluster.until(lambda: all(used(cluster, node, "stuck").get("namespaces") == 2 for node in (1, 2, 3)))
+    topic = asked.CreatableTopic(
+        name="state",
+        num_partitions=-1,
+        replication_factor=-1,
+        assignments=[asked.CreatableReplicaAssignment(partition_index=0, broker_ids=[1, 2, 3])],
+        configs=[asked.CreatableTopicConfig(name="cleanup.policy", value="compact")],
+    )
+    with cluster.client(1, account) as client:
+        client.call(ApiKey.CREATE_TOPICS, 7, asked(topics=[topic], timeout_ms=30_000))
+        cluster.until(lambda: client.fetch("state", 0).error_code == 0)
+        client.produced("state", bytes(100_000), b"last")
+        folders = [cluster[node].data / "partitions" / f"{client.topic_id('state')}-0" for node in (1, 2, 3)]
+
+        def is_compacted(folder):
+            first = folder / f"{0:020d}.log"
+            return (folder / "compaction.checkpoint").exists() and first.stat().st_size < 1000
+
+        cluster.until(lambda: all(map(is_compacted, folders)))
+        assert client.values("state") == [b"last"]
+        cluster.until(lambda: client.produce("state", batch(b"more")).error_code == 0)
+
+
 def test_tenant_quotas_count_usage_across_nodes_once_per_partition_and_survive_controller_failover(cluster):
     account = spread(cluster, "summed", storage=100_000)
     for node in 1, 2:

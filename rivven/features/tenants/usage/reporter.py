@@ -11,8 +11,8 @@ import os
 import time
 from collections.abc import Collection
 from contextlib import suppress
-from functools import partial
-from typing import Any
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct, msgpack
 
@@ -32,6 +32,9 @@ from rivven.rights.quotas import Quotas, RequestRates
 from rivven.rights.tenant_meters import BUSY_LOOP, LOOP_BURST_S, REPORT_S, SUMS, Meter, Meters, SharedRate
 from rivven.telemetry.registry import AnyFamily
 from rivven.telemetry.tenant_metrics import TenantMetrics
+
+if TYPE_CHECKING:
+    from rivven.features.tenants.usage.reclaim import StorageReclaim
 
 _log = logging.getLogger("rivven.quotas")
 
@@ -134,6 +137,7 @@ class NodeUsage:
             elif found.quotas != meter.quotas:
                 meter.set_quotas(found.quotas, now)
         meters.check_storage()
+        self._stored.measure_all_next()
         if image.realms.tenants and (self._task is None or self._task.done()):
             self._task = self._s.tasks.spawn(self._run(), "usage of tenants")
 
@@ -157,9 +161,21 @@ class NodeUsage:
             for counts in self._counts:
                 await counts.count()
             await self._report()
+            self._free_full_quotas()
             self.events.write_if_due()
             await asyncio.sleep(max(due - clock.monotonic(), REPORT_S / 10))
         self._allocator = None
+
+    def _free_full_quotas(self) -> None:
+        for meter in self.meters.by_number.values():
+            if meter.full is not None and meter.tenant is not None and self._s.accepting:
+                self._reclaim.start_for(meter)
+
+    @cached_property
+    def _reclaim(self) -> StorageReclaim:
+        from rivven.features.tenants.usage.reclaim import StorageReclaim
+
+        return StorageReclaim(self._s)
 
     async def _report(self) -> None:
         used, metrics = dict[Meter, float](), self._s.metrics

@@ -17,7 +17,7 @@ from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import RivvenError
-from rivven.protocol.namespaces import realm_of
+from rivven.protocol.namespaces import realm_of, tenant_of
 from rivven.rights.connection_throttle import HOLD_S
 from rivven.rights.quotas import CONNECTIONS
 from rivven.rights.tenant_meters import REPORT_S, Meter, Meters
@@ -49,6 +49,10 @@ class StoredBytes:
             if partition.leads and (partition.log.disk_bytes or partition.remote):
                 self._taken_over[partition] = self._meters.now()
 
+    def measure_all_next(self) -> None:
+        """Makes the next round measure the idle namespaces too, because one may have got a quota."""
+        self._round = 0
+
     async def measure(self) -> None:
         now, meters = self._meters.now(), self._meters
         moved, self._moved = self._moved, {realm_of(each.topic_name) for each in self._taken_over}
@@ -63,14 +67,21 @@ class StoredBytes:
         ]
         self._round += 1
         async for namespace in iterate_with_pauses(due):
-            size = await self._size_of(namespace)
-            if size or namespace.number in meters.by_number:
+            size, has_replicas = await self._size_of(namespace)
+            # A node with only followers needs the meter too, to learn that it must free their space.
+            if size or namespace.number in meters.by_number or (has_replicas and self._is_limited(namespace)):
                 meter = self._meter(namespace.name)
                 if meter is not None and meter.number == namespace.number:
                     meter.set("storage", size)
 
-    async def _size_of(self, namespace: Namespace) -> int:
-        size, topics = 0, self._metadata.image.of(Topics)
+    def _is_limited(self, namespace: Namespace) -> bool:
+        tenant = self._metadata.image.realms.find(tenant_of(namespace.name))
+        return "storage" in namespace.quotas or (tenant is not None and "storage" in tenant.quotas)
+
+    async def _size_of(self, namespace: Namespace) -> tuple[int, bool]:
+        """Returns the bytes of the partitions that this node leads, and whether it has any replica."""
+        size, has_replicas = 0, False
+        topics = self._metadata.image.of(Topics)
         own = [
             *topics.in_namespace(namespace.prefix).values(),
             *topics.soft_deleted_in(namespace.prefix).values(),
@@ -79,9 +90,10 @@ class StoredBytes:
             if topic.internal:
                 continue
             for partition in self._replicas.partitions_of(topic.name):
+                has_replicas = True
                 if partition.leads and partition not in self._taken_over:
                     size += partition.stored_bytes
-        return size
+        return size, has_replicas
 
 
 def _may_have_changed(meter: Meter | None) -> bool:
