@@ -10,7 +10,7 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -21,8 +21,21 @@ if TYPE_CHECKING:
 
 UNIT_CONFIG, UNIT_DATA = Path("/etc/rivven/rivven.yaml"), Path("/var/lib/rivven/data")
 
+
+class _DataDirectory(click.Path):
+    """Refuses the empty text that an unset shell variable leaves, which would be the working directory."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if value == "":
+            self.fail("the path is empty.", param, ctx)
+        return super().convert(value, param, ctx)
+
+
 data_dir_option = click.option(
-    "--data-dir", type=click.Path(path_type=Path, file_okay=False), metavar="DIR", help="Overrides data_dir."
+    "--data-dir",
+    type=_DataDirectory(path_type=Path, file_okay=False),
+    metavar="DIR",
+    help="Overrides data_dir.",
 )
 
 
@@ -83,6 +96,12 @@ def load_config_and_data_dir(
             others.append(trail.parent)
         restore_ownership_at_exit(config.data_dir, *filter(None, others))
     return config
+
+
+def with_found_data_dir(config: Config, path: Path | None) -> Config:
+    """Returns `config` with the directory that holds its data, if the systemd unit keeps them in another."""
+    candidates = [config.data_dir, *_systemd_data_dirs(path, config.data_dir, serves=False)]
+    return config.model_copy(update={"data_dir": next(filter(has_data, candidates), config.data_dir)})
 
 
 def _resolve_data_dir(

@@ -17,6 +17,7 @@ from rivven.app.client_limits import build_admission, follow_connection_limits
 from rivven.app.clock_skew_monitor import ClockWatch
 from rivven.app.coordinator_handover import hand_over_groups
 from rivven.app.credential_expiry import follow_expiries
+from rivven.app.dynamic_settings import follow_dynamic_settings
 from rivven.app.first_start import ensure_credentials, ensure_dev_certificates
 from rivven.app.groups import start_groups, start_transactions
 from rivven.app.handlers import serve_kafka
@@ -129,6 +130,7 @@ class Broker:
         if s.client_certificates is not None:
             s.client_certificates.log_warnings()
         s.tasks.spawn(s.auditing.maintain_files(s.metadata), "audit files")
+        follow_dynamic_settings(s)
         start_retention(s)
         s.on_stop(Stage.WORK, s.metrics.stalls.stop)
         s.metrics.stalls.start()

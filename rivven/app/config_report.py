@@ -13,7 +13,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from rivven.app.config_changes import changed_static_keys
+from rivven.app.dynamic_settings import hidden_values
 from rivven.app.services import Services
+from rivven.config.ignored_variables import ignored_variable_warnings
 from rivven.config.load import ConfigError
 from rivven.config.node_consistency import shared_values
 from rivven.core.watched_files import FILE_BYTES_MAX, Signature, check_all, refused_changes, signature_of
@@ -44,6 +46,7 @@ class ConfigReporter:
     def __init__(self, s: Services) -> None:
         self._s = s
         self._values = shared_values(s.config)
+        self._ignored = ignored_variable_warnings(s.config, os.environ)
         self._making: asyncio.Task[dict[str, Any]] | None = None
         self._compared: tuple[Signature, list[str]] | None = None
         """The state of the configuration file when it was last parsed, and the keys that waited then."""
@@ -63,12 +66,15 @@ class ConfigReporter:
             waiting = await self._keys_needing_restart()
         except ConfigError as error:
             refused += map(str, error.problems)
+        config = self._s.config
         return {
             "refused": _redact_and_truncate(refused),
             "stale": _redact_and_truncate(self._s.oidc.key_fetch_problems()),
             "waiting": _redact_and_truncate(waiting),
             "settings": await asyncio.to_thread(self._settings) if self._s.cluster else {},
             "secret_ids": list(self._s.cluster.links.secret_ids) if self._s.cluster else [],
+            "hidden": _redact_and_truncate(hidden_values(config, self._s.metadata.image.broker_configs)),
+            "ignored": _redact_and_truncate(self._ignored),
         }
 
     async def _keys_needing_restart(self) -> list[str]:

@@ -8,7 +8,6 @@ from typing import Literal
 from pydantic import Field, field_validator, model_validator
 
 from rivven.config.secrets import SecretReference
-from rivven.config.units import to_plain_number
 from rivven.config.value_types import FilePath, HostPort, Strict
 from rivven.types import AUDITED_CHANGES
 
@@ -134,8 +133,7 @@ class AuditRetention(Strict):
 
     @field_validator("max_bytes", mode="before")
     @classmethod
-    def _size_or_auto(cls, given: object) -> object:
-        size = to_plain_number("max_bytes", given, any_case=True) if isinstance(given, str) else given
+    def _size_or_auto(cls, size: object) -> object:
         if size is None or size == "auto":
             return size
         if not str(size).isdecimal() or int(str(size)) < TRAIL_BYTES_MIN:

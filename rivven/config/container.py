@@ -29,7 +29,7 @@ from rivven.config.errors import ConfigError, ConfigProblem
 from rivven.config.listeners import ListenerConfig
 from rivven.config.load import validate
 from rivven.config.models import Config
-from rivven.config.value_types import Address
+from rivven.config.value_types import Address, check_path
 
 HOST_VARIABLE = "RIVVEN_DEV_HOST"
 NODES_VARIABLE = "RIVVEN_DEV_NODES"
@@ -84,7 +84,7 @@ def container_profile(env: Mapping[str, str], data_dir: Path | None = None) -> C
     admin_ports = _admin_ports(env, len(nodes))
     clustered = len(nodes) > 1
     usual_root = "data-cluster" if clustered else "data"  # The command `rivven` finds its login in these.
-    root = (data_dir or Path(env.get(f"{ENVIRONMENT_PREFIX}DATA_DIR", usual_root))).expanduser().absolute()
+    root = (data_dir or _data_root(env, usual_root)).expanduser().absolute()
     private = root / "dev"
     clients = Path(env.get(CLIENTS_VARIABLE) or "clients").resolve()
     if private.resolve().is_relative_to(clients):
@@ -112,6 +112,14 @@ def container_profile(env: Mapping[str, str], data_dir: Path | None = None) -> C
     return ContainerProfile(
         config, nodes, is_first=node_id == 1, private=private, clients=clients, admin_ports=admin_ports
     )
+
+
+def _data_root(env: Mapping[str, str], usual: str) -> Path:
+    variable = f"{ENVIRONMENT_PREFIX}DATA_DIR"
+    try:
+        return Path(str(check_path(env.get(variable, usual))))
+    except ValueError as error:
+        raise _variable_error(variable, str(error)) from None
 
 
 def _wants_plaintext(env: Mapping[str, str]) -> bool:

@@ -4,7 +4,7 @@
 BROKER a single underscore stands for a dot: ``RIVVEN_BROKER__NUM_PARTITIONS`` is
 ``broker.num.partitions``. Lists of names are separated by commas. A variable with ``__`` that names no key
 is refused; others are left alone, because platforms set such variables for a service called rivven
-(RIVVEN_SERVICE_HOST).
+(RIVVEN_SERVICE_HOST). `ignored_variables` reports those that nearly name a key.
 """
 
 from __future__ import annotations
@@ -14,8 +14,9 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
+from rivven.config.broker_settings import BROKER_SETTINGS
 from rivven.config.errors import ConfigError, ConfigProblem
-from rivven.config.setting_paths import fields_below_key, key_path, model_for_key_path
+from rivven.config.setting_paths import fields_below_key, fields_of, key_path, model_for_key_path
 
 ENVIRONMENT_PREFIX = "RIVVEN_"
 OVERRIDES_MAX = 500  # variables; every key of the file several times over
@@ -30,10 +31,7 @@ def apply_environment_overrides(env: Mapping[str, str], data: dict[str, Any]) ->
     """
     origins: dict[str, str] = {}
     for variable in sorted(env):
-        if not variable.startswith(ENVIRONMENT_PREFIX):
-            continue
-        parts = variable.removeprefix(ENVIRONMENT_PREFIX).lower().split("__")
-        if not _concerns_configuration(parts):
+        if not is_configuration_variable(variable):
             continue
         if len(origins) >= OVERRIDES_MAX:
             raise ConfigError(
@@ -44,17 +42,32 @@ def apply_environment_overrides(env: Mapping[str, str], data: dict[str, Any]) ->
                 ]
             )
         try:
-            origins[_set_key_from_variable(data, parts, env[variable])] = variable
+            origins[_set_key_from_variable(data, _name_parts(variable), env[variable])] = variable
         except ValueError as error:
             raise ConfigError([ConfigProblem(f"environment variable {variable}", "", str(error))]) from None
     return origins
 
 
-def _concerns_configuration(parts: list[str]) -> bool:
+def is_configuration_variable(variable: str) -> bool:
+    """Whether the variable is read as a key of the configuration, and refused if it names none."""
+    if not variable.startswith(ENVIRONMENT_PREFIX):
+        return False
+    parts = _name_parts(variable)
     # An operator may have unrelated variables with these three names, and a string cannot set a section.
     return len(parts) > 1 or (
         parts[0] in fields_below_key(()) and parts[0] not in ("broker", "cluster", "processes")
     )
+
+
+def broker_setting_variable(name: str) -> str:
+    """Returns the variable that sets a broker setting."""
+    file_key = BROKER_SETTINGS[name].file_key
+    key = file_key.replace(".", "__") if file_key else f"broker__{name.replace('.', '_')}"
+    return ENVIRONMENT_PREFIX + key.upper()
+
+
+def _name_parts(variable: str) -> list[str]:
+    return variable.removeprefix(ENVIRONMENT_PREFIX).lower().split("__")
 
 
 def _set_key_from_variable(data: dict[str, Any], parts: list[str], text: str) -> str:
@@ -64,8 +77,12 @@ def _set_key_from_variable(data: dict[str, Any], parts: list[str], text: str) ->
     """
     location: list[int | str] = []
     section: Any = data
-    if parts[0] == "broker" and len(parts) == 2:
-        name = parts[1].replace("_", ".")
+    if parts[0] == "broker":
+        name = ".".join(parts[1:]).replace("_", ".")
+        if len(parts) > 2:
+            near = difflib.get_close_matches(name, BROKER_SETTINGS, n=1)
+            hint = f"; did you mean {broker_setting_variable(near[0])}?" if near else ""
+            raise ValueError(f"below BROKER, a single underscore stands for a dot{hint}")
         _child_section(section, "broker", {})[name] = text
         return f"broker.{name}"
     for depth, part in enumerate(parts):
@@ -130,7 +147,7 @@ def _key_type_text(location: list[int | str], part: str) -> str:
             else ""
         )
         raise ValueError(f"no such key: {key_path([*location, part])}{hint}")
-    annotation = model.model_fields[part].annotation
+    annotation = fields_of(model)[part].annotation
     return (
         annotation.__name__
         if isinstance(annotation, type) and not hasattr(annotation, "__args__")

@@ -9,7 +9,7 @@ import re
 from collections.abc import Mapping
 
 from rivven.config.broker_settings import BROKER_SETTINGS
-from rivven.config.environment import ENVIRONMENT_PREFIX
+from rivven.config.environment import broker_setting_variable
 from rivven.config.server_properties import unknown_setting_advice
 
 _INSTEAD = {
@@ -55,8 +55,7 @@ def _advice_for_variable(name: str) -> str | None:
     for names, advice in _INSTEAD.items():
         if re.fullmatch(names, name):
             return advice
-    if setting := BROKER_SETTINGS.get(name):
-        key = setting.file_key.replace(".", "__") if setting.file_key else f"broker__{name.replace('.', '_')}"
-        return f"use {ENVIRONMENT_PREFIX}{key.upper()}"
+    if name in BROKER_SETTINGS:
+        return f"use {broker_setting_variable(name)}"
     for_a_file = unknown_setting_advice(name)
     return for_a_file.removeprefix(_OF_KAFKA) if for_a_file.startswith(_OF_KAFKA) else None

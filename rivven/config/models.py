@@ -6,7 +6,6 @@ unknown keys are refused by `load`. Units are in the names.
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Mapping
 from functools import cached_property
 from pathlib import Path
@@ -40,8 +39,8 @@ from rivven.config.tenants import TenantsConfig
 from rivven.config.tls import TlsConfig
 from rivven.config.topic_settings import topic_config
 from rivven.config.tracing import ClientMetricsConfig, TracingConfig
-from rivven.config.units import parse_boolean_word, to_plain_number
-from rivven.config.value_types import BindAddress, FilePath, Seconds, Strict, parse_bind
+from rivven.config.units import configured_number, parse_boolean_word, to_digits
+from rivven.config.value_types import BindAddress, FilePath, Seconds, Strict, convert_values, parse_bind
 
 LISTENERS_MAX = 16  # each takes a socket and an entry in every Metadata answer
 """Limit (Configuration): listeners. Refusal: exit code 3; the error names file and key.
@@ -316,7 +315,7 @@ class Config(Strict):
     def _settings_as_text(cls, values: object) -> object:
         if not isinstance(values, Mapping):
             raise ValueError("the section must be a mapping of Kafka setting names to values")
-        return {name: _setting_text(str(name), value) for name, value in values.items()}
+        return convert_values(values, _setting_text)
 
     @model_validator(mode="after")
     def _check_consistency(self) -> Config:
@@ -478,9 +477,8 @@ def _setting_text(name: str, value: object) -> str:
         value = parse_boolean_word(value)
     text = _yaml_value_text(value)
     if setting is not None and setting.type in (SettingKind.INT, SettingKind.LONG):
-        with contextlib.suppress(ValueError):
-            return str(int(text, 0))  # 1_000 and 0x10
-    return to_plain_number(name, text, any_case=True)
+        text = to_digits(text)
+    return configured_number(name, text)
 
 
 def _yaml_value_text(value: object) -> str:
@@ -491,4 +489,4 @@ def _yaml_value_text(value: object) -> str:
         return ",".join(value)
     if isinstance(value, int | float | str):
         return str(value)
-    raise ValueError("each setting needs a text, number, boolean or list of names")
+    raise ValueError("the setting needs a value: a text, number, boolean or list of names")

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import get_args
 
 from pydantic import BaseModel
+from pydantic.fields import FieldInfo
 
 from rivven.config.models import Config
 
@@ -21,8 +22,12 @@ def key_path(location: Sequence[int | str]) -> str:
 def fields_below_key(location: Sequence[int | str]) -> list[str]:
     """The keys known below a key path (list indexes are skipped)."""
     model = model_for_key_path(location)
-    fields = model.model_fields.items() if model else ()
-    return [info.alias or name for name, info in fields if not info.exclude]
+    return list(fields_of(model)) if model else []
+
+
+def fields_of(model: type[BaseModel]) -> dict[str, FieldInfo]:
+    """A section's fields, by their keys in the file."""
+    return {info.alias or name: info for name, info in model.model_fields.items() if not info.exclude}
 
 
 def model_for_key_path(location: Sequence[int | str]) -> type[BaseModel] | None:
@@ -31,7 +36,7 @@ def model_for_key_path(location: Sequence[int | str]) -> type[BaseModel] | None:
     for part in location:
         if isinstance(part, int):
             continue
-        info = model.model_fields.get(part)
+        info = fields_of(model).get(part)
         inner = _unwrap_model_type(info.annotation) if info else None
         if inner is None:
             return None

@@ -12,6 +12,8 @@ import re
 from dataclasses import dataclass
 from enum import IntEnum
 
+from rivven.config.units import why_ambiguous
+
 INT_MAX = 2**31 - 1
 LONG_MAX = 2**63 - 1
 
@@ -111,7 +113,7 @@ class Setting:
 
     def _parse_integer(self, text: str) -> int:
         if not _WHOLE_NUMBER.fullmatch(text):
-            raise ValueError(f"{text!r} is not a whole number")
+            raise ValueError(why_ambiguous(self.name, text) or f"{text!r} is not a whole number")
         value = int(text)
         limit = INT_MAX if self.type is SettingKind.INT else LONG_MAX
         if not -limit - 1 <= value <= limit:

@@ -13,7 +13,6 @@ from typing import Annotated, Literal
 from pydantic import Field, field_validator, model_validator
 
 from rivven.config.secrets import SecretReference
-from rivven.config.units import parse_duration
 from rivven.config.value_types import FilePath, Seconds, Strict
 from rivven_keys.settings import GcpKmsSettings, check_secure_url, check_url
 
@@ -392,12 +391,6 @@ class RemoteConfig(Strict):
         if prefix and re.fullmatch(r"(?:[\w=-][\w.=-]*/)+", prefix.removesuffix("/") + "/", re.ASCII) is None:
             raise ValueError("the prefix must be a path such as prod/, of letters, digits and . _ - =")
         return prefix and prefix.removesuffix("/") + "/"
-
-    @field_validator("backup_interval", mode="before")
-    @classmethod
-    def _parse_seconds(cls, value: object) -> object:
-        seconds = parse_duration("s", value.lower()) if isinstance(value, str) else None
-        return value if seconds is None else seconds
 
     @model_validator(mode="after")
     def _check_consistency(self) -> RemoteConfig:

@@ -5,12 +5,21 @@ from __future__ import annotations
 import functools
 import ipaddress
 import re
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Annotated, Literal, NamedTuple, get_args, get_origin
 
-from pydantic import AfterValidator, BaseModel, ConfigDict, Field, model_validator
+from pydantic import (
+    AfterValidator,
+    BaseModel,
+    BeforeValidator,
+    ConfigDict,
+    Field,
+    ValidationError,
+    model_validator,
+)
 
-from rivven.config.units import to_plain_number
+from rivven.config.units import configured_number
 
 BOTH_FAMILIES = ""
 """The host of a `bind` such as ``:9092``, which listens on all addresses of IPv4 and of IPv6."""
@@ -78,9 +87,32 @@ def _is_address(text: str) -> str:
     return text
 
 
+def check_path(given: object) -> object:
+    """Raises ValueError for an empty path, as a template leaves it. It would be the working directory."""
+    if isinstance(given, str) and not given.strip():
+        raise ValueError("the path is empty: name one, or leave the setting out")
+    return given
+
+
+def convert_values(
+    values: Mapping[str, object], convert: Callable[[str, object], object]
+) -> dict[str, object]:
+    """Converts a section's values in a validator. A ValueError of `convert` is reported at its key."""
+    converted = {}
+    for key, value in values.items():
+        try:
+            converted[key] = convert(str(key), value)
+        except ValueError as error:
+            raise ValidationError.from_exception_data(
+                "section",
+                [{"type": "value_error", "loc": (str(key),), "input": None, "ctx": {"error": error}}],
+            ) from None
+    return converted
+
+
 HostPort = Annotated[str, AfterValidator(_is_address)]
 BindAddress = Annotated[str, AfterValidator(_is_bind)]
-FilePath = Annotated[Path, AfterValidator(Path.expanduser)]
+FilePath = Annotated[Path, BeforeValidator(check_path), AfterValidator(Path.expanduser)]
 Seconds = Annotated[float, Field(gt=0, le=86_400)]
 
 
@@ -101,13 +133,13 @@ class Strict(BaseModel):
         if not isinstance(values, dict):
             return values
         words, numbers = _choices_by_field(cls), _numeric_fields(cls)
-        return {
-            # Pydantic would take true for 1.
-            key: str(value)
-            if isinstance(value, bool) and key in numbers
-            else _normalize_value(key, value, words.get(key))
-            for key, value in values.items()
-        }
+
+        def normalize(key: str, value: object) -> object:
+            if isinstance(value, bool) and key in numbers:
+                return str(value)  # Pydantic would take true for 1.
+            return _normalize_value(key, value, words.get(key))
+
+        return convert_values(values, normalize)
 
 
 _OTHER_WORDS = {"warn": "warning", "tlsv1.2": "1.2", "tlsv1.3": "1.3"}
@@ -148,6 +180,6 @@ def _normalize_value(key: str, value: object, words: dict[str, str] | None) -> o
     if not isinstance(value, str):
         return value
     if words is None:
-        return to_plain_number(key, value, any_case=True)
+        return configured_number(key, value)
     word = value.strip().lower()
     return words.get(word) or words.get(_OTHER_WORDS.get(word, word), value)

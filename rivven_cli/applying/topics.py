@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from decimal import Decimal
 from itertools import count
 from pathlib import Path
 from typing import Annotated
@@ -16,8 +14,8 @@ from msgspec import Meta
 
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS, collision_key, name_problem
 from rivven.cluster.metadata.topic_settings import KNOWN, canonical
-from rivven.config.settings import LONG_MAX, Setting, SettingKind
-from rivven.config.units import parse_boolean_word, to_plain_number
+from rivven.config.settings import Setting, SettingKind
+from rivven.config.units import parse_boolean_word, to_digits, to_plain_number
 from rivven.protocol.namespaces import realm_of, strip_namespace_prefix
 from rivven_cli.applying.resources import (
     Amount,
@@ -271,19 +269,8 @@ def setting_text(name: str, given: Amount | bool | list[str], known: Mapping[str
     given = parse_boolean_word(given) if known[name].type is SettingKind.BOOLEAN else given
     text = ",".join(given) if isinstance(given, list) else str(given)
     if known[name].type in (SettingKind.INT, SettingKind.LONG):
-        text = _float_to_digits(text)
+        text = to_digits(text)
     try:
         return canonical(known[name], to_plain_number(name, text))
     except ValueError as error:
         raise ValueError(f"{name}: {error}") from None
-
-
-def _float_to_digits(text: str) -> str:
-    """Rewrites a whole number that Helm or another tool wrote as a float, such as 6.048e+08, in plain
-    digits.
-    """
-    if not re.fullmatch(r"[+-]?[0-9]{1,30}(\.[0-9]{0,30})?([eE][+-]?[0-9]{1,2})?", text):
-        return text
-    if (number := Decimal(text)) == Decimal(repr(float(LONG_MAX))):  # A float rounds Kafka's "for ever" up.
-        return str(LONG_MAX)
-    return str(int(number)) if number == int(number) else text

@@ -13,12 +13,14 @@ Problem = dict[str, Any]
 """One problem in the answer of ``GET /v1/cluster/config-check``."""
 
 
-def config_problems(session: CliSession) -> list[Problem] | None:
+def config_problems(session: CliSession, *, with_warnings: bool = False) -> list[Problem] | None:
     """Returns None if all nodes are too old to tell. Raises ClientFailed."""
     try:
-        return list(rest.config_check(session.admin)["problems"])
+        answer = rest.config_check(session.admin)
     except ClientFailed as failure:
         if failure.kind is not FailureKind.NOT_FOUND:
             raise
-    newer = find_upgraded_node(session.admin)
-    return None if newer is None else list(rest.config_check(newer)["problems"])
+        if (newer := find_upgraded_node(session.admin)) is None:
+            return None
+        answer = rest.config_check(newer)
+    return [*answer["problems"], *(answer.get("warnings", ()) if with_warnings else ())]

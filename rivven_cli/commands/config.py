@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from rivven_cli.data_directory import has_data, load_config, load_config_and_data_dir
+from rivven_cli.data_directory import has_data, load_config, load_config_and_data_dir, with_found_data_dir
 from rivven_cli.exits import CommandFailed, Exit, print_error
 from rivven_cli.output import output_option, show_one, warn
 
@@ -41,9 +42,11 @@ def check(file: Path | None, dev: bool, keys_only: bool, output: str) -> None:
     if file is not None and file.suffix == ".properties":
         _advise_on_properties(file)
     loaded = load_config(file, dev)
+    started = loaded
     if not keys_only:
-        _check_start(loaded if has_data(loaded.data_dir) else load_config_and_data_dir(file, None, dev=dev))
-    for warning in (*loaded.authorization.warnings(), *start_warnings(loaded)):
+        started = loaded if has_data(loaded.data_dir) else load_config_and_data_dir(file, None, dev=dev)
+        _check_start(started)
+    for warning in (*loaded.authorization.warnings(), *start_warnings(loaded), *_unused_values(started)):
         warn(warning)
     facts = {
         "valid": True,
@@ -61,14 +64,17 @@ def check(file: Path | None, dev: bool, keys_only: bool, output: str) -> None:
 def describe(file: Path | None, dev: bool, output: str) -> None:
     """Show the effective configuration: FILE, RIVVEN_* variables and defaults.
 
-    Secrets are shown as references.
+    Secrets are shown as references. It warns of values that dynamic settings override.
     """
-    data: dict[str, Any] = load_config(file, dev).model_dump(mode="json", by_alias=True)
+    loaded = load_config(file, dev)
+    data: dict[str, Any] = loaded.model_dump(mode="json", by_alias=True)
     if output == "table":
         for key, value in _flatten_config(data):
             click.echo(f"{key} = {value}")
     else:
         show_one(output, data)
+    for warning in _unused_values(with_found_data_dir(loaded, file)):
+        warn(warning)
 
 
 @config.command("defaults")
@@ -131,6 +137,13 @@ def _advise_on_properties(file: Path) -> None:
         click.echo(visible(f"rivven: {file}:{line}: {name}: {advice}"), err=True)
     hint = "write a YAML file with the lines above; `rivven config defaults` prints one to begin with"
     raise CommandFailed(f"{file} is in Kafka's format, which the broker does not read", hint, Exit.CONFIG)
+
+
+def _unused_values(loaded: Config) -> list[str]:
+    from rivven.app.dynamic_settings import hidden_values_on_disk
+    from rivven.config.ignored_variables import ignored_variable_warnings
+
+    return [*ignored_variable_warnings(loaded, os.environ), *hidden_values_on_disk(loaded)]
 
 
 def _check_start(loaded: Config) -> None:

@@ -158,6 +158,7 @@ def serve(
     from rivven.app.config_changes import ConfigChanges
     from rivven.app.config_source import may_have_processes, with_process_count
     from rivven.app.serve import run
+    from rivven.config.ignored_variables import ignored_variable_warnings
     from rivven.telemetry import configure_logging, get_logger
 
     if source is not None:
@@ -168,7 +169,7 @@ def serve(
     handler = configure_logging(config.logging.format, config.logging.level)
     if config.insecure_warning:
         get_logger("rivven").warning(config.insecure_warning)
-    for warning in _kafka_variable_warnings():
+    for warning in (*_kafka_variable_warnings(), *ignored_variable_warnings(config, os.environ)):
         get_logger("rivven").warning(warning)
     try:
         if before_start is not None:

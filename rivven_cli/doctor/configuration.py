@@ -13,7 +13,7 @@ from rivven_client.failures import ClientFailed
 def config_findings(session: CliSession) -> Iterator[CheckFinding]:
     """Yields only warnings, because a change that is being rolled out looks the same as a mistake."""
     try:
-        problems = config_problems(session)
+        problems = config_problems(session, with_warnings=True)
     except ClientFailed as failure:
         yield CheckFinding("config", "the nodes", SKIPPED, failure.reason)
         return

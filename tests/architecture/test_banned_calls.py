@@ -210,6 +210,7 @@ RULES = (
             "rivven_shared.journal_priorities": "JOURNAL_STREAM names the stream that systemd reads",
             "rivven_shared.file_modes": "KUBERNETES_SERVICE_HOST says that this is a pod",
             "rivven.app.serve": "RIVVEN_EVENT_LOOP and NOTIFY_SOCKET, which are no keys of the configuration",
+            "rivven.app.config_report": "reports the variables that the configuration has not read",
             "rivven.peers.credentials": "it still overrides the file when that is read again",
             "rivven.app.processes.*": "the environment of the children with their secret, and NOTIFY_SOCKET",
             "rivven.tls.certificate_settings": "the files that OpenTelemetry's exporter takes from it",

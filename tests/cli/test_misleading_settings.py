@@ -9,6 +9,7 @@ from importlib import import_module
 from pathlib import Path
 
 import pytest
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
 
 from rivven_cli.exits import Exit
 from rivven_client import TLS, NotAllowed
@@ -114,6 +115,40 @@ def test_admin_url_with_a_path_that_no_proxy_serves_still_reaches_the_admin_api(
     made = api.post("/v1/tokens", {"name": path})
     assert api.get(f"/v1/tokens/{made['info']['id']}")["name"] == path
     assert caplog.text.count("remove that from admin.url") == (path != "/console")
+
+
+@pytest.mark.slow
+def test_misspelt_variable_and_value_hidden_by_a_dynamic_one_are_reported_everywhere(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    variable, hidden = "RIVVEN_BROKER_LOG_RETENTION_HOURS", "broker.log.retention.hours of the configuration"
+    broker = ShippedBroker(tmp_path, settings={"log.retention.hours": "30d"})
+    broker.patch(f"import os\nos.environ[{variable!r}] = '-1'")
+    monkeypatch.setenv(variable, "-1")
+
+    def warnings_of(command: str) -> str:
+        return run_command(["config", *command.split(), str(broker.config_path)]).err
+
+    def set_retention(value: str | None) -> None:
+        operation = AlterConfigOpType.DELETE if value is None else AlterConfigOpType.SET
+        entry = ConfigEntry("log.retention.ms", value, incremental_operation=operation)
+        resource = ConfigResource("broker", "1", incremental_configs=[entry])
+        admin = AdminClient(broker.connection().librdkafka())
+        admin.incremental_alter_configs([resource])[resource].result(60)
+
+    with broker.unharmed():
+        assert broker.logs(f"the variable {variable}")
+        set_retention("3600000")
+        assert broker.logs(hidden)
+        broker.until(lambda: hidden in warnings_of("describe"))
+        logged_before = broker.logged().count(hidden)
+        broker.restart()
+        broker.until(lambda: broker.logged().count(hidden) > logged_before)
+        for printed in warnings_of("describe"), warnings_of("check"), Terminal(broker)("doctor").out:
+            assert hidden in printed and f"the variable {variable}" in printed
+        assert Terminal(broker).json("cluster status")["config_problems"] == []
+        set_retention(None)
+        broker.until(lambda: hidden not in warnings_of("describe"))
 
 
 def test_token_create_without_an_admin_api_names_the_section(tmp_path: Path) -> None:

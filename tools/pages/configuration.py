@@ -32,8 +32,18 @@ configuration, and `rivven config defaults` prints a commented file with every k
 **Environment.** `RIVVEN_` and the key path in capitals, levels separated by two underscores, overrides the
 file: `RIVVEN_LISTENERS__0__BIND=0.0.0.0:9093`. Below `broker` a single underscore stands for a dot:
 `RIVVEN_BROKER__NUM_PARTITIONS=3`. Lists of names are separated by commas. A variable with two underscores
-that names no key is refused; other `RIVVEN_` variables are left alone, because Kubernetes sets some for a
-service called rivven.
+that names no key is refused. Other `RIVVEN_` variables are left alone, because Kubernetes sets some for a
+service called rivven, but one that nearly names a key gets a warning. An empty path is refused.
+
+**Times and sizes** take the [same units as commands](cli.md#times-and-sizes). `6M` could mean minutes or
+months, so it is refused for a time after which something is deleted. These are the retentions, compaction
+lags and expirations, `delete.topic.grace.ms`, `max_age_days`, `max_age_hours`, `deletion_days` and
+`removal_grace_secs`. For other keys it means minutes.
+
+**Dynamic settings** override the file and the variables, also after a restart. Kafka's tools set them, as
+with `kafka-configs.sh --entity-type brokers --alter`. The log and `rivven doctor` name each value that is
+hidden this way, and each variable that nearly names a key. So do `rivven config check` and `describe`, which
+learn the dynamic settings from the data directory if they may read it.
 
 **Secrets** are never written in the file. Their keys take a reference: `file:PATH` or `env:NAME`.
 

@@ -13,6 +13,7 @@ from rivven.cluster.metadata.topics import BrokerConfigs
 from rivven.errors import RivvenError
 from rivven.http.admin.config_problems import (
     ConfigFinding,
+    ConfigWarning,
     NodeReport,
     differing_listeners,
     differing_settings,
@@ -20,6 +21,7 @@ from rivven.http.admin.config_problems import (
     problems_of_nodes,
     unaccepted_secrets,
     unanswered_nodes_problem,
+    warnings_of_nodes,
 )
 from rivven.http.admin.restart_check import KNOWN_FROM
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
@@ -34,6 +36,7 @@ class ConfigCheck(BaseModel):
     """Where the running nodes do not run what the operator gave them."""
 
     problems: list[ConfigFinding]
+    warnings: list[ConfigWarning]
 
 
 def routes(services: AdminServices) -> list[AnyRoute]:
@@ -64,7 +67,7 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             *unanswered_nodes_problem([node_id for node_id in ids if node_id not in reports]),
             *outdated_nodes_problem(older),
         ]
-        return ConfigCheck(problems=problems)
+        return ConfigCheck(problems=problems, warnings=list(warnings_of_nodes(reports)))
 
     return [
         Route(

@@ -30,6 +30,10 @@ class NodeReport(NamedTuple):
     """The running values of the keys that must be equal on all nodes."""
     secret_ids: Sequence[str] = ()
     """The ids of the cluster secrets that it accepts, the one in use first."""
+    hidden: Sequence[str] = ()
+    """A line for each value of its configuration that a dynamic setting overrides."""
+    ignored: Sequence[str] = ()
+    """A line for each variable that nearly names a setting."""
 
 
 class ConfigFinding(BaseModel):
@@ -43,6 +47,34 @@ class ConfigFinding(BaseModel):
     key: str | None = Field(default=None, description="With differs, the key.")
     problem: str
     next: str
+
+
+class ConfigWarning(BaseModel):
+    """A value that has no effect. That may be intended, so the cluster counts as healthy."""
+
+    kind: Literal["hidden", "ignored"] = Field(
+        description="hidden: a dynamic setting overrides it. ignored: a variable only nearly names a setting."
+    )
+    nodes: list[int]
+    problem: str
+    next: str
+
+
+def warnings_of_nodes(reports: Mapping[int, NodeReport]) -> Iterator[ConfigWarning]:
+    for line, nodes in _nodes_by_text({key: each.hidden for key, each in reports.items()}).items():
+        yield ConfigWarning(
+            kind="hidden",
+            nodes=nodes,
+            problem=f"on {_format_nodes(nodes)}, {line}",
+            next="remove the dynamic setting with kafka-configs.sh --delete-config, or correct the file",
+        )
+    for line, nodes in _nodes_by_text({key: each.ignored for key, each in reports.items()}).items():
+        yield ConfigWarning(
+            kind="ignored",
+            nodes=nodes,
+            problem=f"on {_format_nodes(nodes)}, {line}",
+            next="rename the variable and restart, or remove it",
+        )
 
 
 def problems_of_nodes(reports: Mapping[int, NodeReport]) -> Iterator[ConfigFinding]:

@@ -29,6 +29,7 @@ async def report_of(settings):
         config_source=None,
         accepting=True,
         cluster=SimpleNamespace(links=SimpleNamespace(secret_ids=())),
+        metadata=SimpleNamespace(image=SimpleNamespace(broker_configs={})),
         tasks=Tasks(),
         oidc=SimpleNamespace(key_fetch_problems=list),
     )

@@ -124,7 +124,6 @@ def test_every_setting_for_a_time_or_a_size_takes_a_unit():
     assert to_plain_number("producer_byte_rate", "1MiB") == "1048576"
     assert to_plain_number("queued.max.messages.kbytes", "1MiB") == "1024"
     assert to_plain_number("retention.ms", "6M") == "6M", "it may mean months"
-    assert to_plain_number("retention.ms", "6M", any_case=True) == "360000"
 
 
 def test_version_flag_and_version_command_print_the_same_version(capsys):
