@@ -7,20 +7,17 @@ here, so a new one cannot be forgotten. The line goes to standard error, and not
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from enum import Enum, auto
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 import click
 
 from rivven_cli.exits import print_error
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.profile import ProfileError
+from rivven_client.profile import Profile, ProfileError
 from rivven_shared.realms import data_realm, describe_realm
-
-if TYPE_CHECKING:
-    from rivven_cli.session import CliSession
-    from rivven_client.admin.http import AdminApi
 
 NOTICE = "rivven.notice"
 """The key of the running command's `RealmNotice` in `Context.meta`."""
@@ -66,10 +63,19 @@ def reach_of(command: str) -> Reach:
     return next((REACHES[name] for name in names if name in REACHES), Reach.NAMESPACE)
 
 
+class RealmSource(Protocol):
+    """The part of a `CliSession` that finds where its command acts."""
+
+    @property
+    def profile(self) -> Profile: ...
+    def find_realm(self, *, kafka_first: bool = False) -> str: ...
+    def find_kafka_realm(self, *, new_connection: bool = False) -> str: ...
+
+
 class RealmNotice:
     """Says once where one run of a command acts."""
 
-    def __init__(self, session: CliSession, reach: Reach, *, dry_run: bool) -> None:
+    def __init__(self, session: RealmSource, reach: Reach, *, dry_run: bool) -> None:
         self._session = session
         self._reach = reach
         self._dry_run = dry_run
@@ -108,13 +114,13 @@ class RealmNotice:
             )
         self._name_reach(realm)
 
-    def before_request(self, api: AdminApi, is_read: bool) -> None:
+    def before_request(self, find_realm: Callable[[], str], is_read: bool) -> None:
         """Names the realm of the Admin API before a change, or a dry run's request. Raises ClientFailed."""
         if self._reach is Reach.NONE or self._named or self._is_asking or (is_read and not self._dry_run):
             return
         self._is_asking = True  # The question is a request too.
         try:
-            self._name_reach(api.find_realm())
+            self._name_reach(find_realm())
         finally:
             self._is_asking = False
 

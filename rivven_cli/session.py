@@ -18,7 +18,7 @@ from rivven_cli.pasted_commands import TYPED, add_typed_options
 from rivven_cli.realm_notice import NOTICE, Reach, RealmNotice, reach_of
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.realm_finder import RealmFinder
+from rivven_client.known_realms import KnownRealms
 from rivven_shared.realms import data_realm
 
 if TYPE_CHECKING:
@@ -52,7 +52,7 @@ class CliSession:
         self._admin: AdminApi | None = None
         self._registry: RegistryApi | None = None
         self.notice = RealmNotice(self, reach, dry_run=dry_run)
-        self._realms = RealmFinder()
+        self._realms = KnownRealms()
         self._realms.before_request = self.notice.before_request
         self.unheard: set[int] = set()
         """The ids of the nodes that have not confirmed that they applied this command's revocation of
@@ -120,14 +120,16 @@ class CliSession:
 
         `new_connection` leaves no administration client open, for commands that need none.
         """
+        from rivven_client import kafka_realm
+
         connection = self.connection
         profile = connection.profile
         if new_connection:
             seconds = self.timeout_s / 3 if profile.looks_like_root else self.timeout_s
-            found = self._realms.find_by_new_connection(profile, seconds)
+            found = kafka_realm.find_realm_apart(self._realms, profile, seconds)
         else:
             connection.admin()  # The first client makes the notice ask the same question.
-            found = self._realms.find_by_kafka(connection)
+            found = kafka_realm.find_realm(self._realms, connection)
         if found is not None:
             return found
         with suppress(ClientFailed):  # An older broker says it only here.

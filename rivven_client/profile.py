@@ -132,7 +132,7 @@ class Profile:
     def named_realm(self) -> str:
         """The tenant or namespace that the options, the user name or a JWT's SASL extension name, or "".
 
-        A token, a certificate or a listener may select one too: see `RealmFinder`.
+        A token, a certificate or a listener may select one too: see `KnownRealms`.
         """
         if self.realm:
             return self.realm

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 from urllib.parse import SplitResult
 
 from rivven_client.failures import ClientFailed, FailureKind
+from rivven_client.known_realms import KnownRealms
 from rivven_client.profile import Profile
-from rivven_client.realm_finder import RealmFinder
 from rivven_client.tls_handshake import tls_context
 from rivven_client.watched_files import Watched
 
@@ -27,8 +27,8 @@ class HttpPools:
     """The HTTP connections of one profile. Passwords and tokens are no part of them: each request has its
     own."""
 
-    def __init__(self, profile: Profile, realms: RealmFinder | None = None) -> None:
-        self.realms = realms or RealmFinder()
+    def __init__(self, profile: Profile, realms: KnownRealms | None = None) -> None:
+        self.realms = realms or KnownRealms()
         self._name = profile.name
         self._settings = dict(profile.settings)
         if profile.admin_ca:

@@ -124,7 +124,7 @@ class ApiCall(NamedTuple):
     quorum_required: bool
     has_next_node: bool = False
     kafka_realm: str | None = None
-    """What the request says of the profile's Kafka login (`RealmFinder.claim`)."""
+    """What the request says of the profile's Kafka login (`KnownRealms.claim`)."""
 
     @property
     def left_s(self) -> float:
@@ -197,7 +197,13 @@ class AdminApi:
 
     def find_realm(self) -> str:
         """Returns the tenant or namespace in which requests act, or "" for the root. Raises ClientFailed."""
-        return self._pools.realms.find_by_admin_api(self, self._profile)
+        profile, known = self._profile, self._pools.realms.of_admin
+        if self.realm or not self.sends_login or profile.looks_like_root:
+            return self.realm
+        if profile.admin_token not in known:
+            caller = self.get(path("whoami"))
+            known[profile.admin_token] = "/".join(filter(None, map(caller.get, ("tenant", "namespace"))))
+        return known[profile.admin_token]
 
     @property
     def urls(self) -> list[str]:
@@ -307,7 +313,7 @@ class AdminApi:
         """
         is_read, realms = is_read or method == "GET", self._pools.realms
         if realms.before_request is not None:
-            realms.before_request(self, is_read)
+            realms.before_request(self.find_realm, is_read)
         if self.realm and path.startswith("/v1/") and not path.startswith("/v1/tenants"):
             path = f"/v1/tenants/{quote(self.realm).replace('/', '/namespaces/')}{path.removeprefix('/v1')}"
         if self._dry_run and method != "GET":
@@ -368,7 +374,9 @@ class AdminApi:
             self._drop_path()
             return self._attempt(call)
         if answer.status == 428 and call.kafka_realm in (SAME_LOGIN, UNKNOWN):
-            claim = self._pools.realms.settle_claim(self._profile, call.left_s / 2)
+            from rivven_client.kafka_realm import settle_claim
+
+            claim = settle_claim(self._pools.realms, self._profile, call.left_s / 2)
             return self._attempt(call._replace(kafka_realm=claim))
         if call.raw and answer.status == 200 and len(text) <= ANSWER_BYTES_MAX:
             return text

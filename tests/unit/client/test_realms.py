@@ -4,8 +4,8 @@ import pytest
 
 from rivven_client.admin.http import AdminApi
 from rivven_client.admin.rbac import realm_of_object
+from rivven_client.known_realms import KnownRealms
 from rivven_client.profile import Profile, ProfileError
-from rivven_client.realm_finder import RealmFinder
 
 KAFKA = {"bootstrap.servers": "broker.invalid:9092", "security.protocol": "SASL_SSL"}
 URL = "https://broker.invalid:9094"
@@ -40,7 +40,7 @@ def by_jwt(extensions="", admin_token=""):
 def test_login_and_options_decide_the_paths_and_the_claim_of_requests(profile, named, in_paths, claim):
     assert profile.named_realm == named
     assert AdminApi(profile).realm == in_paths
-    assert RealmFinder().claim(profile, sends_login=True) == claim
+    assert KnownRealms().claim(profile, sends_login=True) == claim
 
 
 def test_jwt_for_a_whole_tenant_logs_in_to_its_default_namespace_and_keeps_other_extensions():
@@ -54,7 +54,7 @@ def test_jwt_cannot_be_moved_out_of_the_tenant_that_its_extension_names():
 
 
 def test_admin_api_without_tls_is_compared_with_the_namespace_of_the_kafka_login():
-    assert RealmFinder().claim(by_password("alice@acme/dev"), sends_login=False) == "acme/dev"
+    assert KnownRealms().claim(by_password("alice@acme/dev"), sends_login=False) == "acme/dev"
 
 
 @pytest.mark.parametrize(
