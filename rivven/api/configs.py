@@ -19,6 +19,7 @@ from rivven.api.admin_api_discovery import (
     describe_user_operations,
 )
 from rivven.api.broker_loggers import alter_loggers, describe_loggers
+from rivven.api.changed_defaults import log_affected_topics
 from rivven.api.encryption_check import EncryptionRule
 from rivven.api.feature_hooks import BridgeAdmission
 from rivven.api.masking import MASKS_RESOURCE, RulesOf, described_masking
@@ -443,7 +444,9 @@ class ConfigHandlers:
             await self._metadata.submit(AlterClientMetrics(name, changes, replace, validate_only))
         elif kind == ConfigResource.BROKER:
             _require_root_caller(context)
-            await self._metadata.submit(AlterBrokerConfigs(name, changes, replace, validate_only))
+            metadata, defaults = self._metadata, self._metadata.topic_defaults
+            await metadata.submit(AlterBrokerConfigs(name, changes, replace, validate_only))
+            await log_affected_topics(metadata.image.topics.values(), defaults, metadata.topic_defaults)
         elif kind == ConfigResource.BROKER_LOGGER:
             self._check_loggers(context, name)
             if replace:

@@ -14,6 +14,7 @@ from rivven_cli.cluster.racks import warn_of_lost_racks
 from rivven_cli.cluster.rebalance import rebalance, throttle_option
 from rivven_cli.cluster.restarts import check_restart
 from rivven_cli.cluster.secrets import advice_for_removal, check_secret, prepare_secret, rotate_shared, secret
+from rivven_cli.cluster.settings import alter
 from rivven_cli.cluster.shrink import shrink
 from rivven_cli.cluster.status import (
     fetch_status,
@@ -45,6 +46,7 @@ _node = click.argument("node", type=click.IntRange(0))
 
 @click.group(
     commands=[
+        alter,
         check_restart,
         check_secret,
         dev,

@@ -8,7 +8,7 @@ from typing import Final
 from rivven_shared.effects.effect import Effect, format_count
 
 NAMES_SHOWN: Final = 10
-"""Further groups or namespaces are only counted."""
+"""Further groups, namespaces or topics are only counted."""
 
 
 def describe_deletion(
@@ -71,3 +71,17 @@ def find_trim_refusal(*, is_internal: bool, is_mirror: bool, policy: str | None)
     if policy == "compact":
         return "records cannot be deleted from a topic that is only compacted"
     return None
+
+
+def describe_further_topics(count: int) -> list[Effect]:
+    """Returns the effect of changed defaults on the topics that are not named."""
+    if not count:
+        return []
+    return [
+        Effect(
+            "",
+            "deletes",
+            None,
+            f"the change may delete records of {format_count(count, 'topic')} not named here",
+        )
+    ]

@@ -129,6 +129,7 @@ CASES = {
     "schema delete": "s",
     "profile delete": "p",
     "apply": "-f apply.yaml --name set",
+    "cluster alter": "--set log.retention.ms=5",
     "cluster rotate-shared": "",
     "rules apply": "-f more.yaml",
     "rules create": "-f more.yaml",

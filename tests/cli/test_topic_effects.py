@@ -137,3 +137,25 @@ def test_topic_delete_warns_of_exports(broker):
     owner("topic export orders --to acme/dev")
     for how in ("--dry-run", "--yes"):
         assert "is exported to acme/dev" in owner(f"topic delete orders {how}").err
+
+
+def test_cluster_alter_warns_of_the_topics_that_inherit_a_shorter_default(tmp_path):
+    with quick_broker(tmp_path, NO_RETENTION_CHECK) as broker, Client(broker.connection()) as kafka:
+        rivven, own = Terminal(broker), aged_topic(kafka)
+        kafka.produced(
+            kafka.create_topic("heir"), b"old", b"new", timestamps=[now_ms() - 5 * DAY_MS, now_ms()]
+        )
+        Terminal(broker, make_tenant(broker, "acme").account())("topic create private")
+
+        def retention():
+            return rivven.json("topic describe heir --all-settings")["settings"]["retention.ms"]
+
+        said = rivven("cluster alter --set log.retention.ms=1d --dry-run").err
+        assert "the topic heir may lose up to 1 record now" in said and "1 topic not named" in said
+        assert own not in said and "private" not in said and retention() == str(7 * DAY_MS)
+        rivven("cluster alter --set log.retention.ms=soon --dry-run", Exit.REFUSED)
+        assert rivven("cluster alter --set log.retention.ms=1d").err == said
+        assert retention() == str(DAY_MS)
+        broker.until(lambda: "the new defaults affect 2 topics" in broker.logged())
+        assert rivven("cluster alter --set log.retention.ms=30d").err == ""
+        assert "from 30 d to 7 d" in rivven("cluster alter --unset log.retention.ms").err

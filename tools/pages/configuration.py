@@ -63,7 +63,7 @@ Broker settings go under `broker:`, by their Kafka names. If the column "set by"
 set that key; the Kafka name only reports the value. With a `cluster` section, the default of
 `min.insync.replicas` is 2.
 
-IncrementalAlterConfigs on the broker changes the defaults of topic settings while it runs, and these:
+`rivven cluster alter` and IncrementalAlterConfigs change the defaults of topics at run time, and these:
 {dynamic}.
 All others need a restart. A dynamic value overrides the file, also after a restart. A dynamic limit on
 connections is at least 5, and closes no open connection.

@@ -43,8 +43,8 @@ def _setting_as_text(value: Any) -> Any:
     return str(value).lower() if isinstance(value, int | float) else value
 
 
-_Name = Annotated[str, Field(min_length=1, max_length=KEY_LENGTH_MAX)]
-_Value = Annotated[str, Field(max_length=2**15 - 1), BeforeValidator(_setting_as_text)]
+SettingName = Annotated[str, Field(min_length=1, max_length=KEY_LENGTH_MAX)]
+SettingText = Annotated[str, Field(max_length=2**15 - 1), BeforeValidator(_setting_as_text)]
 
 
 class TopicListQuery(PageQuery):
@@ -59,17 +59,21 @@ class NoQuery(Input):
 class TopicCreation(Input):
     """A topic to create. Omitted fields get the broker's defaults."""
 
-    name: _Name
+    name: str = Field(min_length=1, max_length=KEY_LENGTH_MAX)
     partitions: int | None = Field(default=None, ge=1, lt=2**31, strict=True)
     replication_factor: int | None = Field(default=None, ge=1, lt=2**15, strict=True)
-    settings: dict[_Name, _Value] = Field(default={}, description="Values may have units: `7d`, `1GiB`.")
+    settings: dict[SettingName, SettingText] = Field(
+        default={}, description="Values may have units: `7d`, `1GiB`."
+    )
 
 
 class TopicAlteration(Input):
     """Changes to a topic's partition count and settings. Whatever is omitted stays as it is."""
 
     partitions: int | None = Field(default=None, ge=1, lt=2**31, strict=True, description="The new total.")
-    settings: dict[_Name, _Value | None] = Field(default={}, description="Null restores a default.")
+    settings: dict[SettingName, SettingText | None] = Field(
+        default={}, description="Null restores a default."
+    )
 
 
 class CreatedTopic(BaseModel):

@@ -10,7 +10,6 @@ from dataclasses import asdict
 
 from rivven.api.configs import ConfigResource
 from rivven.api.name_authorization import Names
-from rivven.api.offsets import EARLIEST, EARLIEST_LOCAL, LATEST
 from rivven.api.permissions import Filter, Permission, Reach, Self_
 from rivven.cluster.metadata.topic_settings import CLEANUP_POLICY
 from rivven.cluster.metadata.topic_state import Topic
@@ -23,17 +22,16 @@ from rivven.http.admin.services import AdminServices
 from rivven.http.admin.topics import find_visible_exports
 from rivven.http.console.consumers import Consumers, topics_of_members
 from rivven.http.console.responses import Name, answer
-from rivven.http.relay.in_process_client import Kafka, partitions_of
+from rivven.http.relay.in_process_client import Kafka
 from rivven.http.relay.topic_changes import TopicChanges
+from rivven.http.relay.topic_contents import measure_contents, read_held_offsets
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven.types import Operation, PartitionByName, ResourceType
+from rivven.types import Operation, ResourceType
 from rivven_shared.effects.effect import Effect
 from rivven_shared.effects.retention import (
     WATCHED_SETTINGS,
-    Contents,
     RetentionChange,
-    count_records_before,
     describe_creation,
     describe_unchecked_change,
     settings_after,
@@ -80,7 +78,7 @@ class TopicPreviews:
         if not (old := await self._read_settings(call, name)):
             return _answer_effects(describe_unchecked_change(name, changes))
         change = RetentionChange(name, old, settings_after(old, changes, self._kafka.metadata.topic_defaults))
-        contents = await self._measure_contents(call, self._kafka.topic(call, name), change)
+        contents = await measure_contents(self._kafka, call, self._kafka.topic(call, name), change)
         return _answer_effects(change.effects(contents))
 
     async def deletion(self, call: AdminRequest) -> Raw:
@@ -88,7 +86,7 @@ class TopicPreviews:
         names = Names(call.access, lambda: kafka.metadata.image, 0, call.translation)
         await self._services.check_topic_deletion(names, call.stored_topic(name), call.now_ms)
         topic = kafka.topic(call, name)
-        held = await self._read_held_offsets(call, topic)
+        held = await read_held_offsets(kafka, call, topic)
         groups, _ = await self._consumers.list_on_all_nodes(call)
         members = await self._consumers.active_members(call, groups)
         readers = [group for group in members if name in await topics_of_members(members[group])]
@@ -107,29 +105,6 @@ class TopicPreviews:
         )
         (result,) = (await self._kafka.send(call, ApiKey.DESCRIBE_CONFIGS, kind(resources=[asked]))).results
         return {entry.name: entry.value for entry in result.configs}
-
-    async def _read_held_offsets(
-        self, call: AdminRequest, topic: Topic
-    ) -> dict[PartitionByName, range] | None:
-        """Returns the offsets that each partition holds, or None unless that is known of all."""
-        if not call.access.sees(Operation.DESCRIBE, _TOPIC, call.stored_topic(topic.name)):
-            return None
-        starts = await self._kafka.offsets(call, partitions_of(topic), EARLIEST)
-        ends = await self._kafka.offsets(call, starts, LATEST)
-        return {at: range(starts[at], ends[at]) for at in ends} if len(ends) == topic.partitions else None
-
-    async def _measure_contents(self, call: AdminRequest, topic: Topic, change: RetentionChange) -> Contents:
-        if not change.loses_records or (held := await self._read_held_offsets(call, topic)) is None:
-            return Contents()
-        expired = only_in_bucket = size = None
-        if (oldest_kept_ms := change.oldest_kept_ms(call.now_ms)) is not None:
-            expired = count_records_before(held, await self._kafka.offsets(call, held, oldest_kept_ms))
-        if change.drops_bucket:
-            only_in_bucket = count_records_before(held, await self._kafka.offsets(call, held, EARLIEST_LOCAL))
-        if change.lowers_size_limit:
-            sizes = await self._kafka.sizes(call, held)
-            size = max(sizes.values()) if len(sizes) == len(held) else None
-        return Contents(sum(map(len, held.values())), expired, only_in_bucket, size)
 
 
 async def preview_trim(

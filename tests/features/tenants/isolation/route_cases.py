@@ -348,6 +348,7 @@ OPERATORS = {
     "POST /v1/cluster/nodes/{node}/replace",
     "POST /v1/cluster/upgrade",
     "POST /v1/cluster/trust-clock",
+    "PATCH /v1/cluster/settings",
     "GET /v1/expiries",
     "GET /v1/cluster/rebalance",
     "POST /v1/cluster/rebalance",
