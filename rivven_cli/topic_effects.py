@@ -10,7 +10,9 @@ import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 
-from rivven_client.admin import groups, topics
+from rivven_cli.effects import warn_of_effects, will_ask
+from rivven_cli.session import CliSession
+from rivven_client.admin import dry_runs, groups, topics
 from rivven_client.admin.delete_records import Trim
 from rivven_client.admin.own_rights import visible_settings
 from rivven_client.admin.security import allowed_on_cluster
@@ -118,6 +120,18 @@ def _read_held_offsets(connection: Connection, name: str) -> dict[int, range] | 
         if all(part.earliest >= 0 and part.latest >= 0 for part in partitions):
             return {part.partition: range(part.earliest, part.latest) for part in partitions}
     return None
+
+
+def preview_deletion(session: CliSession, names: Sequence[str], *, yes: bool) -> None:
+    """Checks topics before their deletion, and warns of its effects.
+
+    A script's only topic is not checked: the broker's own refusal comes as early, and is audited.
+    """
+    if will_ask(yes) or len(names) > 1:
+        for name in names:
+            dry_runs.check_topic_deletion(session.connection, name)
+    with suppress(ProfileError):  # A missing --yes is reported first.
+        warn_of_effects(find_deletion_effects(session.connection, names, counted=will_ask(yes)))
 
 
 def find_deletion_effects(connection: Connection, names: Sequence[str], *, counted: bool) -> list[Effect]:

@@ -9,7 +9,7 @@ from base64 import b64encode
 import click
 
 from rivven.text import visible
-from rivven_cli.effects import warn_of_effects, will_ask
+from rivven_cli.effects import warn_of_effects
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import (
     confirm,
@@ -72,7 +72,7 @@ def list_(session: CliSession, output: str) -> None:
 @pass_session
 def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
     """Delete a cache with all its entries."""
-    from rivven_cli.topic_effects import find_deletion_effects
+    from rivven_cli.topic_effects import find_deletion_effects, preview_deletion
     from rivven_client.admin import dry_runs
     from rivven_client.admin.topics import delete_topic
     from rivven_client.cache import TOPIC_PREFIX
@@ -85,10 +85,7 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
             output, f"delete cache {name} with {records} records", {"cache": name, "records": records}
         )
         return
-    if will_ask(yes):
-        dry_runs.check_topic_deletion(session.connection, topic)
-    if yes or will_ask(yes):  # Otherwise the missing --yes is reported.
-        warn_of_effects(find_deletion_effects(session.connection, [topic], counted=will_ask(yes)))
+    preview_deletion(session, [topic], yes=yes)
     confirm(f"Delete cache {name} with all its entries?", yes)
     delete_topic(session.connection, topic)
     report_done(output, f"cache {name} deleted", {"cache": name, "deleted": True})

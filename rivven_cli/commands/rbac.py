@@ -8,7 +8,16 @@ from typing import TYPE_CHECKING
 import click
 
 from rivven_cli.access_removal import AccessChange, role_sources
-from rivven_cli.output import dry_run_option, output_option, report_done, report_dry_run, show_one, show_rows
+from rivven_cli.effects import change_each
+from rivven_cli.output import (
+    dry_run_option,
+    output_option,
+    report_done,
+    report_dry_run,
+    show_one,
+    show_rows,
+    warn,
+)
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
 
@@ -125,14 +134,17 @@ def grant(session: CliSession, role: str, members: tuple[str, ...], output: str)
 @pass_session
 def revoke(session: CliSession, role: str, members: tuple[str, ...], dry_run: bool, output: str) -> None:
     """Revoke a role from users and groups. This applies from their next request."""
-    api = _api(session, dry_run=dry_run)
-    for member in members:
-        api.unassign(role, member)
+    members = tuple(dict.fromkeys(members))
+    if dry_run or len(members) > 1:
+        for member in members:
+            _api(session, dry_run=True).unassign(role, member)
     if dry_run:
         report_dry_run(
             output, f"take {role} from {', '.join(members)}", {"role": role, "members": list(members)}
         )
         return
+    unassign = partial(_api(session).unassign, role)
+    change_each(members, unassign, lambda done: warn(f"{role} was taken only from {', '.join(done)}"))
     effect = AccessChange(session)
     for member in members:
         named = f"user:{member[2:]}" if member.startswith("p:") else member

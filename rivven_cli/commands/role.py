@@ -193,10 +193,11 @@ def _add_members(session: CliSession, name: str, members: tuple[str, ...]) -> li
 def revoke(session: CliSession, name: str, members: tuple[str, ...], dry_run: bool, output: str) -> None:
     """Revoke a role from users and groups. This applies from their next request; connections stay open."""
     members = tuple(_stored_member(session, name, member) for member in members)
-    if dry_run:
+    if dry_run or len(members) > 1:
         with _translating_conflicts():
             for member in members:
                 rest.remove_member(session.admin.dry_run(), name, member)
+    if dry_run:
         report_dry_run(
             output, f"take {name} from {', '.join(members)}", {"role": name, "members": list(members)}
         )

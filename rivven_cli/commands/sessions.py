@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from rivven_cli.effects import change_each, will_ask
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.live_sessions import LiveSessions
 from rivven_cli.output import confirm, dry_run_option, output_option, report_done, show_rows, warn, yes_option
@@ -54,7 +55,9 @@ def delete(
 
     if bool(ids) == (principal is not None):
         raise click.UsageError("Give session ids or --principal.")
-    chosen, everywhere = list(ids), LiveSessions(session)
+    chosen, everywhere = list(dict.fromkeys(ids)), LiveSessions(session)
+    if dry_run or will_ask(yes) or len(chosen) > 1:
+        _require_open(everywhere, chosen)
     if principal is not None:
         name = _principal(principal)
         found = [live for live in everywhere.fetch() if _matches_filter(live, principal)]
@@ -71,13 +74,16 @@ def delete(
         everywhere.report_missing_nodes()
         return
     confirm(f"End {len(chosen)} session{'s' if len(chosen) != 1 else ''}?", yes)
-    for live in chosen:
+
+    def end(live: str) -> None:
         try:
             everywhere.end(live)
         except ClientFailed as failure:
             # A principal's session may have ended by itself meanwhile, which counts as success.
             if failure.kind is not FailureKind.NOT_FOUND or principal is None:
                 raise
+
+    change_each(chosen, end, lambda done: warn(f"only these sessions were ended: {', '.join(done)}"))
     report_done(output, f"{len(chosen)} sessions ended", {"ended": chosen})
     if output == "table":
         click.echo("rivven: their credentials stay valid, so the clients can connect again", err=True)
@@ -92,6 +98,11 @@ def _show_sessions(output: str, rows: list[dict[str, Any]]) -> None:
 
 def _row(live: dict[str, Any]) -> dict[str, Any]:
     return {**live, "connected": _time(live["connected_at_ms"]), "expires": _time(live["expires_at_ms"])}
+
+
+def _require_open(everywhere: LiveSessions, ids: list[str]) -> None:
+    if missing := set(ids).difference(everywhere.not_ended(ids)):
+        raise CommandFailed(f"there is no session {min(missing)}", "no session was ended", Exit.NOT_FOUND)
 
 
 def _matches_filter(live: dict[str, Any], principal: str) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import asdict
 from typing import Any
 
@@ -324,7 +324,7 @@ def delete(session: CliSession, names: tuple[str, ...], yes: bool, dry_run: bool
     It checks all the topics first, and deletes none if one would be refused.
     """
     from rivven_cli import topic_restore
-    from rivven_cli.topic_effects import find_deletion_effects
+    from rivven_cli.topic_effects import find_deletion_effects, preview_deletion
     from rivven_client.admin import dry_runs
     from rivven_client.admin.topics import delete_topic
 
@@ -337,11 +337,7 @@ def delete(session: CliSession, names: tuple[str, ...], yes: bool, dry_run: bool
         ]
         show_rows(output, rows, ("topic", "partitions", "records"))
         return
-    if will_ask(yes) or len(names) > 1:
-        for name in names:
-            dry_runs.check_topic_deletion(session.connection, name)
-    with suppress(ProfileError):  # A missing --yes is reported first.
-        warn_of_effects(find_deletion_effects(session.connection, names, counted=will_ask(yes)))
+    preview_deletion(session, names, yes=yes)
     confirm(f"Delete {', '.join(names)} with all records?", yes)
     earlier = topic_restore.soft_deleted_topics(session, names)
 

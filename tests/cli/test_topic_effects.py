@@ -159,3 +159,22 @@ def test_cluster_alter_warns_of_the_topics_that_inherit_a_shorter_default(tmp_pa
         broker.until(lambda: "the new defaults affect 2 topics" in broker.logged())
         assert rivven("cluster alter --set log.retention.ms=30d").err == ""
         assert "from 30 d to 7 d" in rivven("cluster alter --unset log.retention.ms").err
+
+
+def test_commands_that_end_access_check_every_target_first(broker, kafka, rivven):
+    user = kafka.create_user()
+    with Client(broker.connection(account=user)):
+        [live] = rivven.column(f"session list --principal {user.user}", "id")
+        for how in ("--dry-run", "--yes"):
+            rivven(f"session delete {live} 999999 {how}", Exit.NOT_FOUND)
+        assert rivven.json(f"session delete {live} {live} --yes") == {"ended": [live]}
+    rivven(f"role grant consumer user:{user.user}")
+    rivven(f"role revoke consumer user:{user.user} user:typo", Exit.NOT_FOUND)
+    assert user.user in rivven("role describe consumer").out
+
+    owner = Terminal(broker, make_tenant(broker, "globex").account())
+    owner("user create bob --generate")
+    owner("rbac create role:r stream.subscribe stream:globex/prod/t")
+    owner("rbac grant role:r user:bob")
+    owner("rbac revoke role:r user:bob user:typo", Exit.NOT_FOUND)
+    assert "bob" in owner("rbac list --groupings").out
