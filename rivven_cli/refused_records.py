@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from rivven_cli.session import CliSession
 from rivven_cli.unit_options import size_text
-from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed
+from rivven_shared.realms import data_realm
 
 _CURE = "delete topics or records, or raise the quota; `rivven tenant usage {realm}` shows what counts"
 _POSSIBLE_CAUSES = (
@@ -33,10 +33,10 @@ def _find_full_quota(session: CliSession) -> tuple[str, int] | None:
     from rivven_client.admin.tenants import usage_of
 
     # Both are asked first, because a refused request for the usage would be audited as a denial.
-    caller = rest.whoami(session.admin)
-    if not caller.get("tenant") or not is_allowed(session.connection, "describe", "cluster"):
+    namespace = data_realm(session.admin.find_realm())
+    if not namespace or not is_allowed(session.connection, "describe", "cluster"):
         return None
-    for realm in f"{caller['tenant']}/{caller.get('namespace') or 'default'}", caller["tenant"]:
+    for realm in namespace, namespace.partition("/")[0]:
         usage = usage_of(session.admin, realm)
         quota = usage["quotas"].get("storage")
         if quota is not None and usage["used"].get("storage", 0) >= quota:

@@ -9,6 +9,7 @@ from rivven_client.admin import rest
 from rivven_client.admin.http import AdminApi
 from rivven_client.admin.security import Rule
 from rivven_shared.names.hosts import ANYWHERE, host_covers, host_key
+from rivven_shared.realms import data_realm
 
 _RIGHTS_CHECKED = 200
 """How many rights are looked up. Each takes one request."""
@@ -58,10 +59,15 @@ def _rights_to_check(api: AdminApi, removed: Sequence[Rule]) -> Iterator[_Remove
             continue
         right = _right_of(rule)
         if right.can_log_in and right.principal not in effects:
-            answer = rest.permissions(api, query=[("principal", right.principal)])
+            answer = rest.permissions(api, query=[("principal", right.principal)], realm=_realm_of_acls(api))
             effects[right.principal] = [each for each in answer["effects"] if each["effect"] == "allow"]
         parts = (_overlap(right, effect) for effect in effects.get(right.principal, ()))
         yield from dict.fromkeys([right, *filter(None, parts)])
+
+
+def _realm_of_acls(api: AdminApi) -> str:
+    """Only namespaces have ACLs, so the answers for a whole tenant would not be about them."""
+    return data_realm(api.find_realm())
 
 
 def _right_of(rule: Rule) -> _RemovedRight:
@@ -90,7 +96,9 @@ def _resource_covers(outer: str, inner: str) -> bool:
 
 
 def _describe_sources(api: AdminApi, right: _RemovedRight) -> Iterator[str]:
-    answer = rest.explain(api, query=[("principal", right.principal), *right.query])
+    answer = rest.explain(
+        api, query=[("principal", right.principal), *right.query], realm=_realm_of_acls(api)
+    )
     for decided in answer["operations"]:
         if decided["allowed"]:
             allowing = [each["reason"] for each in decided["verdicts"] if each["verdict"] == "allow"]
@@ -99,7 +107,7 @@ def _describe_sources(api: AdminApi, right: _RemovedRight) -> Iterator[str]:
 
 
 def _describe_holders(api: AdminApi, right: _RemovedRight) -> Iterator[str]:
-    holders = rest.who_can(api, query=right.query)["holders"]
+    holders = rest.who_can(api, query=right.query, realm=_realm_of_acls(api))["holders"]
     named = [f"{each['principal']} ({each['rule']})" for each in holders]
     if len(named) > _HOLDERS_NAMED:
         named[_HOLDERS_NAMED:] = ["and more; see `rivven authz who-can`"]

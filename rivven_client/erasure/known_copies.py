@@ -20,6 +20,7 @@ from rivven_client.admin.security import allowed_on_cluster
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.jobs.queues import TAKES_LETTERS, dead_letter_prefix
+from rivven_shared.realms import data_realm
 
 _TRANSFORM_GROUP = "transform."
 """With a transform's name, it is the group that has the transform's position."""
@@ -83,7 +84,7 @@ class KnownCopies:
                 return False
             if decision["decided_by"] == "super-users":
                 return True
-            rights = rest.permissions(api)
+            rights = rest.permissions(api, realm=data_realm(api.find_realm()))
             is_whole = rights["complete"] and not rights["not_listed"]
             return bool(is_whole) and not any(map(_may_hide_topics, rights["effects"]))
         return False

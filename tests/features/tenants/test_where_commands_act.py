@@ -115,6 +115,15 @@ def test_tenant_means_the_same_in_a_login_and_in_a_path(acme):
             assert acme.api(None).get(route, question)["realm"] == realm
 
 
+def test_rights_that_remain_after_an_acl_are_sought_where_the_acl_was(acme, tmp_path):
+    tenant = write_profile(acme, tmp_path / "tenant", acme.account(None))
+    acl = "--principal user:uma --resource topic:* --action read --allow"
+    run(tenant, f"acl create {acl}")
+    run(tenant, f"acl create {acl.replace('*', 'books')}")
+    said = run(tenant, f"acl delete {acl} --yes")
+    assert "may still READ on topic:books" in said.out + said.err
+
+
 def test_jwt_acts_in_the_namespace_of_its_extension_on_every_protocol(acme, issuer, tmp_path):
     (jwt := tmp_path / "jwt").write_text(issuer.token("pat", groups=["platform"]))
     jwt.chmod(0o600)
