@@ -72,6 +72,8 @@ class TokenSteps(Administrator):
         agree("the exchange answers", answer.status, 200 if held else 403, answer.text)
         if held:
             token = replace(origin, kind="exchanged-token", scope=held, origin=origin)
+            if origin.local and not origin.early:
+                token.fixed_groups = frozenset(self.model.users[origin.user].groups)
             self.hand_out(token, Secret(("OAUTHBEARER",), bearer=answer.json["access_token"]))
 
     @step(1)

@@ -114,7 +114,7 @@ class Inspector:
             holder.may_be_cut = changed
         holds = cache(partial(self._model.holds, holder.credential))
         verdicts = {
-            (probe, name): _is_met(probe.needs, name, holds)
+            (probe, name): is_met(probe.needs, name, holds)
             for probe in self._probes
             if session.secret.can_send(probe.key)
             for name in NAMES
@@ -166,7 +166,7 @@ class Inspector:
         answer = asker.must("GET", f"/v1/authz/explain?{urlencode(query, doseq=True)}")
         if kind_of(resource) == "topic" and operation in ("create", "delete"):
             condition = on_cluster_or(operation, resource)
-        expected = _is_met(condition, "", holds)
+        expected = is_met(condition, "", holds)
         agree(f"explain allows {query} to {holder.label}", answer["allowed"], expected, answer)
 
 
@@ -177,5 +177,5 @@ def _served_by(site, probes):
     return [probe for probe in probes if " /v1/" not in probe.key or probe.key in served]
 
 
-def _is_met(needs, name, holds):
+def is_met(needs, name, holds):
     return any(all(map(holds, conditions)) for conditions in parse_needs(needs, name))

@@ -6,6 +6,7 @@ The resource `tenant` is the cluster of a whole tenant, where that differs from 
 
 from __future__ import annotations
 
+from copy import copy
 from dataclasses import dataclass, field
 from functools import cache
 from ipaddress import ip_address, ip_network
@@ -94,11 +95,22 @@ class Credential:
     """What it is refused with."""
     early: bool = False
     """It was made before its owner."""
+    fixed_groups: frozenset[str] | None = None
+    """An exchanged token of a local user states these, and is refused while the user has others."""
     ended: bool = False
 
     @property
     def is_token(self):
         return self.kind.endswith("token")
+
+
+@dataclass
+class NamespaceRights:
+    """What is stored in a tenant's second namespace."""
+
+    roles: dict[str, list[Permission]] = field(default_factory=dict)
+    grants: set[tuple[str, str]] = field(default_factory=set)
+    acls: set[Rule] = field(default_factory=set)
 
 
 def kind_of(resource):
@@ -139,8 +151,17 @@ class Model:
         self.denied_lines: dict[str, list[Credential]] = {}
         self.newest_groups: dict[str, frozenset[str]] = {}
         """What the newest JWT of each external user claims."""
+        self.second = NamespaceRights()
         if in_tenant:
             self.roles["managers"] = BUILT_IN["admin"]
+
+    def in_second_namespace(self):
+        """The model of the other namespace. It shares the users, the policies and the tenant's managers."""
+        other = copy(self)
+        other.roles = BUILT_IN | {"managers": self.roles["managers"]} | self.second.roles
+        other.grants = self.second.grants | {grant for grant in self.grants if grant[0] == "managers"}
+        other.acls = self.second.acls
+        return other
 
     def owned_by(self, name):
         return [credential for credential in self.credentials if credential.user == name]
@@ -153,7 +174,8 @@ class Model:
     def delete_user(self, name):
         """ACLs, policies and the roles file still name it."""
         del self.users[name]
-        self.grants = {(role, member) for role, member in self.grants if member != f"user:{name}"}
+        for rights in (self, self.second):
+            rights.grants = {(role, member) for role, member in rights.grants if member != f"user:{name}"}
         for credential in self.owned_by(name):
             credential.ended = True
 
@@ -181,6 +203,8 @@ class Model:
         if credential.origin and not self.opens(credential.origin):
             return False
         user = self.users.get(credential.user)
+        if user is not None and credential.fixed_groups not in (None, user.groups):
+            return False
         return not credential.local or (user is not None and user.enabled)
 
     def group_sets(self, credential):

@@ -7,6 +7,7 @@ from collections import defaultdict
 from tests.generated.access.administrator import RESOURCES, ROLES, Administrator
 from tests.generated.access.inspector import agree
 from tests.generated.access.model import BUILT_IN, Rule, kind_of
+from tests.generated.access.sessions import TENANT
 from tests.generated.driver import step
 
 _ADDRESSES = ("127.0.0.1", "192.0.2.7")
@@ -75,7 +76,9 @@ class RoleSteps(Administrator):
         self._change_members("revoke", *grant)
 
     def _change_members(self, verb, role, member):
-        command = f"rbac {verb} role:{role}" if role == "managers" else f"role {verb} {role}"
+        command = (
+            f"--tenant {TENANT} rbac {verb} role:{role}" if role == "managers" else f"role {verb} {role}"
+        )
         self.run(f"{command} {self.spelled(member)}")
 
     @step(1)

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from contextlib import closing, contextmanager
 
+from tests.generated.access.colleague_steps import FormSteps, SetSteps
 from tests.generated.access.credential_steps import RevocationSteps, TokenSteps
+from tests.generated.access.namespace_steps import NamespaceSteps
 from tests.generated.access.rule_steps import RoleSteps, RuleSteps
 from tests.generated.access.site import running_site
 from tests.generated.access.user_steps import UserSteps
@@ -32,7 +34,12 @@ class AccessScenario(UserSteps, RoleSteps, RuleSteps, TokenSteps, RevocationStep
         assert not [(probe.key, allowed) for probe, allowed in inspector.unseen]
 
 
+class SharedAccessScenario(NamespaceSteps, SetSteps, FormSteps, AccessScenario):
+    """Adds the steps that are not played on 0.6.0: a second namespace, two sets and stale forms."""
+
+
 @contextmanager
 def access_scenario(directory, in_tenant=False, program=None):
-    with running_site(directory, in_tenant, program) as site, closing(AccessScenario(site)) as scenario:
+    kind = SharedAccessScenario if program is None else AccessScenario
+    with running_site(directory, in_tenant, program) as site, closing(kind(site)) as scenario:
         yield scenario

@@ -105,12 +105,12 @@ class Session:
             self._disconnect()
             return False
 
-    def ask(self, method, path, body=None) -> Answer:
+    def ask(self, method, path, body=None, headers=None) -> Answer:
         if path.startswith("/console/"):
             return self._ask_console(method, path, body)
         if self.secret.selects_namespace and "/v1/tenants/" not in path:
             path = path.replace("/v1/", f"/v1/tenants/{TENANT}/namespaces/prod/", 1)
-        return self._request(method, path, body, self.secret.headers)
+        return self._request(method, path, body, self.secret.headers | (headers or {}))
 
     def must(self, method, path, body=None):
         answer = self.ask(method, path, body)

@@ -90,11 +90,14 @@ class Site:
         draft.replace(path)
         return path
 
+    def terminal(self, account=None):
+        return Terminal(self.broker, account or self.admin.secret.account)
+
     def command(self, line):
         """Runs a command as the administrator, and returns its JSON. It must succeed."""
         broker, account = self.broker, self.admin.secret.account
         if self.program is None:
-            return Terminal(broker, account).json(line)
+            return self.terminal().json(line)
         login = broker.connection(account=account).librdkafka_file(broker.directory / "login.properties")
         where = ["--command-config", login, "--admin-url", broker.admin_url(), "--timeout", "60"]
         done = execute([self.program, *where, *shlex.split(line), "-o", "json"], timeout=120)
