@@ -79,6 +79,8 @@ class Inspector(TextHook):
         """The name of the rule that has replaced a number with zero, since the caller last cleared this
         field.
         """
+        self.masked_by = ""
+        """The name of the last rule that has masked a text, since the caller last cleared this field."""
 
     def text(self, text: bytes, field: str) -> bytes | None:
         return self._inspect(text, field, False)
@@ -122,6 +124,7 @@ class Inspector(TextHook):
         return [span for span in spans if span[2].action == "mask"]
 
     def _mask_spans(self, text: bytes, spans: list[tuple[int, int, Watch]], same_size: bool) -> bytes:
+        self.masked_by = spans[0][2].rule
         if self._keys:
             return spans[0][2].mask.tokens.of(text)
         parts: list[bytes] = []

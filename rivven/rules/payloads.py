@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
+from rivven.records.sealed_values import SealedValue, find_sealed
 from rivven.rules.connect_envelopes import EnvelopeWalker, may_be_envelope, token_envelope
 from rivven.rules.field_selection import STEPS_KEPT_MAX, Selection, Selector
 from rivven.rules.formats import checker_of, walker_of
@@ -16,7 +17,7 @@ from rivven.rules.rule import RELATIVES_MAX, DataRule, MaskField, Relatives, Rul
 from rivven.rules.schema_catalog import KnownSchema, MessageIndexes, SchemaCatalog, id_size, read_schema_id
 from rivven.rules.schema_versions import VersionedMask, select_masked_fields
 from rivven.rules.walk_json import JsonTexts, JsonWalker
-from rivven.rules.walker import NotUnderstood, Walker
+from rivven.rules.walker import NotUnderstood, Walker, display_name
 
 if TYPE_CHECKING:
     from mypy_extensions import i64
@@ -31,6 +32,9 @@ invalid.
 
 _NO_INDEXES: Final[tuple[int, ...]] = ()
 _FOREIGN: Final = "it has no schema id of the topic's subjects"
+_SEALED_WHOLE: Final = "its producer has sealed it as a whole, so a mask cannot look inside"
+_SEALED_FIELD: Final = "its producer has sealed this field, so a mask would destroy it or cannot look inside"
+_SEALED_MATCH: Final = "a pattern matches in what its producer has sealed, and masking would destroy that"
 
 
 class _Demand:
@@ -152,6 +156,40 @@ class PayloadRules:
                 return self._finish_payload(data, start, end, walked, inspect)
         self._report(failure, self.masks)
         return self._inspect_raw_bytes(data, start, end) if inspect else None
+
+    def apply_to_sealed(
+        self, sealed: SealedValue, value: bytes, header: bytes | None, inspect: bool
+    ) -> bytes | None:
+        """Like `apply`, for a value that claims to have ciphertext.
+
+        The claim may be forged, so the rules do all their work as on a clear value. Only then is the result
+        compared: if they have touched what may be ciphertext, neither version of the record may pass.
+        """
+        if self.masks and sealed.fields is None:
+            raise RecordRefused(self._masks[0][0].rule, self._part, _SEALED_WHOLE)
+        self.inspector.masked_by = ""
+        masked = self.apply(value, 0, len(value), header, inspect)
+        if self.masks:
+            for path in dict.fromkeys([field[0] for field in sealed.fields or []]):
+                self._refuse_if_selected(path)
+        if masked is not None and (sealed.fields is None or find_sealed(sealed.header, masked) != sealed):
+            rule = self.inspector.masked_by or (self._masks[0][0].rule if self.masks else self._detector)
+            raise RecordRefused(rule, self._part, _SEALED_MATCH)
+        return masked
+
+    def _refuse_if_selected(self, path: tuple[str, ...]) -> None:
+        """Raises RecordRefused if a mask selects a sealed field, or has a path that leads into it."""
+        try:
+            spot = self._field_selection().root
+            for name in [each.encode(errors="replace") for each in path]:
+                spot = spot.item() if name == b"*" else spot.member(name, 0, len(name))
+        except NotUnderstood as error:
+            raise RecordRefused(self._masks[0][0].rule, self._part, error.problem) from None
+        if spot.mask is None and not spot.pointed:
+            return
+        rule = self._masks[0][0].rule if spot.mask is None else spot.mask.rules[0]
+        field = "".join(["/" + display_name(each.encode(errors="replace")) for each in path])
+        raise RecordRefused(rule, field, _SEALED_FIELD)
 
     def identify(self, data: bytes, start: i64, end: i64, header: bytes | None) -> NotUnderstood | None:
         """Find the payload's schema and the start of its data. Returns the error if that fails, or

@@ -1,4 +1,8 @@
-"""Walks the records of one decompressed batch, and splices in their masked keys, values and headers."""
+"""Walks the records of one decompressed batch, and splices in their masked keys, values and headers.
+
+A record that its producer has sealed passes with its ciphertext and its key header unchanged, or not at all.
+That header exempts nothing from any rule, so forging it gains nothing.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +15,8 @@ from rivven.records.dead_letter_signature import SEAL_HEADER, sign_headers
 from rivven.records.decode_errors import InflateLimitExceeded, RecordsUnreadable
 from rivven.records.job_delays import NOT_BEFORE_HEADER, not_before_ms
 from rivven.records.limits import RECORD_ERRORS_MAX
+from rivven.records.sealed_values import KEY_HEADER, SealedValue, find_sealed
+from rivven.rules.key_headers import unusual_field_names
 from rivven.rules.masks import Growth
 from rivven.rules.outcome_collector import RecordRefused, Tally
 from rivven.rules.outcomes import WITHHELD_HEADER, NeedsWorker, RuleCounts
@@ -39,6 +45,12 @@ _KEY_ID: Final = b"__key_schema_id"
 _VALUE_ID: Final = b"__value_schema_id"
 _SEAL: Final = SEAL_HEADER.encode()
 _NOT_BEFORE: Final = NOT_BEFORE_HEADER.encode()
+_KEY_HEADER: Final = KEY_HEADER.encode()
+_UNUSUAL_KEY_HEADER: Final = (
+    "it may hold more than a wrapped key, but the record cannot be opened without it;"
+    " to let it pass, list it under `headers`"
+)
+_MATCH_IN_KEY_HEADER: Final = "a pattern matches in it, and the record could not be opened if it were masked"
 _NULL: Final = b"\x01"
 _INSPECTED_ON_LOOP: Final = 4 << 10
 """The most bytes of records that are searched for patterns on the event loop. A string full of false
@@ -104,9 +116,16 @@ class RecordWalker:
         self._watches = [watches for watches in (self._values.watches, detecting) if watches.all]
         self._listed: set[bytes] | None = None
         """The names of the record headers that every mask lets through. None if there is no mask."""
+        self._guards_key_header = ""
+        """A mask that does not list the key header of sealed records, if there is one."""
+        self._last_key_header = b""
+        self._unusual_names: tuple[bytes, ...] | None = None
+        """What `unusual_field_names` has returned for `_last_key_header`."""
         for rule in rules:
             config = rule.config
             if isinstance(config, MaskField):
+                if KEY_HEADER not in config.headers:
+                    self._guards_key_header = rule.name
                 listed = {name.encode() for name in config.headers}
                 self._listed = listed if self._listed is None else listed & self._listed
         self.kept: i64 = 0
@@ -170,10 +189,8 @@ class RecordWalker:
                 raise _malformed_error()
             # Searching raw bytes is cheap. Only a record that may match is inspected field by field.
             inspect = (matches or escapes) and self._may_contain_match(body[start:end], matches)
-            if inspect and work_max is not None:
-                self.tally.inspected += end - start
-                if self.tally.inspected > _INSPECTED_ON_LOOP:
-                    raise NeedsWorker
+            if inspect:
+                self._charge_search(end - start)
             self.tally.record = index
             try:
                 if inspect or self._values.always:
@@ -192,6 +209,13 @@ class RecordWalker:
             index += 1
         if self._at != size:
             raise _malformed_error()
+
+    def _charge_search(self, size: i64) -> None:
+        """Counts bytes that are about to be searched for patterns. Raises NeedsWorker."""
+        if self.tally.on_loop:
+            self.tally.inspected += size
+            if self.tally.inspected > _INSPECTED_ON_LOOP:
+                raise NeedsWorker
 
     def _withhold(self, body: bytes, start: i64, end: i64) -> None:
         self._drop_span(body, start, end)
@@ -243,20 +267,27 @@ class RecordWalker:
         headers: list[tuple[bytes, bytes | None]] | None = None
         key_id: bytes | None = None
         value_id: bytes | None = None
+        sealed: SealedValue | None = None
         if header_field + 1 != end or body[header_field] != 0:
             headers = self._read_headers(body, end)
             key_id, value_id = _schema_header(headers, _KEY_ID), _schema_header(headers, _VALUE_ID)
+            if value_end >= 0 and (inspect or self._listed is not None):
+                sealed = _sealed_value(headers, body, value_start, value_end)
         self._growth.added = 0
         self._keys.schema = self._values.schema = None
         key: bytes | None = None
         value: bytes | None = None
-        if value_end >= 0:
+        if sealed is not None:
+            value = self._walk_sealed(sealed, body[value_start:value_end], value_id, inspect)
+        elif value_end >= 0:
             value = self._values.apply(body, value_start, value_end, value_id, inspect)
         if key_end >= 0 and (inspect or self._keys.always):
             key = self._keys.apply(body, key_start, key_end, key_id, inspect)
         elif key_end >= 0 and key_id is not None and self._listed is not None:
             self._keys.identify(body, key_start, key_end, key_id)
-        tail = None if headers is None else self._mask_headers(headers, key is not None, inspect)
+        tail: bytes | None = None
+        if headers is not None:
+            tail = self._mask_headers(headers, key is not None, inspect, sealed is not None)
         if key is None and value is None and tail is None:
             return
         # The record's length prefix is known only at the end, so a slot is reserved for it.
@@ -279,6 +310,29 @@ class RecordWalker:
         size += self._append_part(body[header_field:end] if tail is None else tail)
         parts[slot] = _size_prefix(size)
         self._grown += size - (end - head)
+
+    def _walk_sealed(
+        self, sealed: SealedValue, value: bytes, value_id: bytes | None, inspect: bool
+    ) -> bytes | None:
+        """Returns the replacement for a sealed value, if any. Raises RecordRefused unless both its ciphertext
+        and its key header may pass as they are.
+        """
+        masked, header = self._values.apply_to_sealed(sealed, value, value_id, inspect), sealed.header
+        field = self.tally.field("header", KEY_HEADER)
+        if inspect and self._inspect_header(_KEY_HEADER, header) != (_KEY_HEADER, header):
+            raise RecordRefused(self._values.inspector.masked_by, field, _MATCH_IN_KEY_HEADER)
+        if self._guards_key_header and not self._hides_nothing(header, masked or value):
+            raise RecordRefused(self._guards_key_header, field, _UNUSUAL_KEY_HEADER)
+        return masked
+
+    def _hides_nothing(self, key_header: bytes, masked_value: bytes) -> bool:
+        if key_header != self._last_key_header:
+            self._charge_search(len(key_header))
+            self._last_key_header = b""  # A worker's time limit may strike between the next lines.
+            self._unusual_names = unusual_field_names(key_header)
+            self._last_key_header = key_header
+        names = self._unusual_names
+        return names is not None and all(name in masked_value for name in names)
 
     def _append_part(self, part: bytes) -> i64:
         self._parts.append(part)
@@ -307,13 +361,14 @@ class RecordWalker:
         return headers
 
     def _mask_headers(
-        self, headers: list[tuple[bytes, bytes | None]], new_key: bool, inspect: bool
+        self, headers: list[tuple[bytes, bytes | None]], new_key: bool, inspect: bool, is_sealed: bool
     ) -> bytes | None:
-        if (self._listed is None and not inspect) or self._has_valid_hmac(headers):
+        if (self._listed is None and not inspect) or self._is_signed_letter(headers, is_sealed):
             return None
+        key_header_at = _last_index(headers, _KEY_HEADER) if is_sealed else -1
         kept: list[tuple[bytes, bytes | None]] = []
         delay_at = -1
-        for name, value in headers:
+        for at, (name, value) in enumerate(headers):
             # A producer can put any bytes into these headers, so they pass as schema ids only if they have
             # resolved to a schema.
             side = self._values if name == _VALUE_ID else self._keys if name == _KEY_ID else None
@@ -321,6 +376,8 @@ class RecordWalker:
                 kept.append((name, value))
             elif name == _KEY_ID and new_key:
                 continue
+            elif at == key_header_at:  # `_walk_sealed` has checked it.
+                kept.append((name, value))
             elif name == _NOT_BEFORE:
                 if delay_at >= 0 and self._listed is not None:  # Only the last one counts.
                     del kept[delay_at]
@@ -349,11 +406,14 @@ class RecordWalker:
             return b""
         return b"" if inspect and self._inspect_header(_NOT_BEFORE, value)[1] != value else value
 
-    def _has_valid_hmac(self, headers: list[tuple[bytes, bytes | None]]) -> bool:
+    def _is_signed_letter(self, headers: list[tuple[bytes, bytes | None]], is_sealed: bool) -> bool:
         """Whether the last header is a valid HMAC of the others, which proves that the broker wrote these
         headers for a dead letter.
         """
         if not self._seal_key or not headers or headers[-1][0] != _SEAL:
+            return False
+        # The key header is a producer's, and is checked only with a sealed value. The HMAC covers no value.
+        if not is_sealed and _last_index(headers, _KEY_HEADER) >= 0:
             return False
         return hmac.compare_digest(headers[-1][1] or b"", sign_headers(self._seal_key, headers[:-1]))
 
@@ -420,6 +480,24 @@ def _schema_header(headers: list[tuple[bytes, bytes | None]], wanted: bytes) -> 
                 return b""
             found, seen = value, True
     return found
+
+
+def _sealed_value(
+    headers: list[tuple[bytes, bytes | None]], body: bytes, start: i64, end: i64
+) -> SealedValue | None:
+    """Returns what may be ciphertext in the value `body[start:end]`. As for the SDK, the last key header
+    counts.
+    """
+    at = _last_index(headers, _KEY_HEADER)
+    return None if at < 0 else find_sealed(headers[at][1] or b"", body[start:end])
+
+
+def _last_index(headers: list[tuple[bytes, bytes | None]], wanted: bytes) -> i64:
+    """Returns the index of the last header of this name, or -1."""
+    at: i64 = len(headers) - 1
+    while at >= 0 and headers[at][0] != wanted:
+        at -= 1
+    return at
 
 
 def _is_schema_id(value: bytes | None) -> bool:
