@@ -299,7 +299,7 @@ class RecordSearch:
         listed = at < len(part.offsets) and part.offsets[at] == offset
         if listed and (not copied or part.checksums[at] == checksum_of(key, value)):
             return RecordMatch((AS_LETTER,))
-        # A group's letter lacks the headers of its record, and with them a schema id or a wrapped key.
+        # A group's letter lacks its record's headers, such as a schema id. Before 0.7.0 also the wrapped key.
         searched = (
             topic in self._done and part.start <= offset < part.end and not self._results[topic].compacted
         )

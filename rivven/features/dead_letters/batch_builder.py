@@ -11,6 +11,7 @@ from rivven.records.batch import build_batch, iterate_batches, read_records
 from rivven.records.dead_letter_signature import SEAL_HEADER, sign_headers
 from rivven.records.decode_errors import RecordsUnreadable
 from rivven.records.record import Record, write_record
+from rivven.records.sealed_values import KEY_HEADER, find_sealed
 from rivven.records.search import STEP_BYTES
 
 OMITTED = "rivven.dlq.omitted"
@@ -93,6 +94,8 @@ def dead_letters(
         # The cause may quote the record, so it goes only where the record's copy goes.
         if cause and record is not None:
             headers.append((CAUSE, cause.encode()))
+        if record is not None:
+            headers += _key_header_of(record)
         if record is None and (data or omitted):
             headers.append((OMITTED, why.encode()))
         # The seal comes last, because it covers the other headers.
@@ -107,6 +110,14 @@ def dead_letters(
             break
         letters.append(letter)
     return bytes(build_batch(letters)), len(letters)
+
+
+def _key_header_of(record: Record) -> list[tuple[str, bytes]]:
+    """Returns the header without which a sealed record's copy could not be opened, if there is one."""
+    header = dict(record.headers).get(KEY_HEADER)
+    if header is None or record.value is None or find_sealed(header, record.value) is None:
+        return []
+    return [(KEY_HEADER, header)]
 
 
 def _is_record_gone(rejected: bool | None, error: str) -> bool:

@@ -1,11 +1,18 @@
-"""Dead letters that a mask has caused or changed, and what a redrive does with them."""
+"""Dead letters that a mask has caused or changed, and what a redrive does with them. Also sealed jobs."""
+
+import json
+from contextlib import closing
 
 import pytest
+from confluent_kafka import Producer
 
+from rivven.errors import ErrorCode
 from rivven.types import Operation, ResourceType
 from rivven_client.jobs.redrive import Redrive, Stuck
+from rivven_client.payloads import Payloads
+from rivven_keys.keyring_file import keyring_at
 from tests.conformance.client import Client, read_all
-from tests.conformance.sharing import ACCEPT, Sharer, configure, send_dead_letters
+from tests.conformance.sharing import ACCEPT, TAKES_LETTERS, Sharer, configure, send_dead_letters
 from tests.conformance.transactional import Transactional
 from tests.features.dead_letters.queues import letters, queue, reject_all
 from tests.features.tiered_storage.tiered import delete_records
@@ -162,3 +169,65 @@ def test_trimmed_jobs_in_the_batch_of_a_withheld_job_are_not_marked_as_withheld(
         until(lambda: member.progress() == (4, 1))
     found = [(each["offset"], each.get("withheld")) for each in letters(client, name)]
     assert found == [("2", None), ("3", "true")]
+
+
+def produce(broker, topic, value, headers):
+    """Writes a record with librdkafka, and returns the error's code or None."""
+    producer, errors = Producer(broker.connection().librdkafka()), []
+    producer.produce(topic, value, headers=headers, on_delivery=lambda error, _: errors.append(error))
+    assert producer.flush(120) == 0
+    return errors[0] and errors[0].code()
+
+
+def sealing(directory, **fields):
+    keyring = keyring_at(directory / "keyring")
+    keyring.create()
+    return closing(Payloads(keyring, **fields))
+
+
+def test_sealed_job_opens_after_masks_its_dead_letter_and_a_redrive_of_the_copy(
+    broker, client, admin, tmp_path
+):
+    name = client.create_topic()
+    client.create_topic(f"dlq.{name}", **TAKES_LETTERS)
+    assert send_dead_letters(client, name, f"dlq.{name}") == 0
+    mask(admin, name, "write")
+    mask(admin, f"dlq.{name}", "read")
+    with sealing(tmp_path, fields={name: ["/name"]}) as payloads:
+
+        def opened(reader, topic, offset):
+            [record] = read_all(reader.fetch(topic, offset).records)
+            return json.loads(payloads.open(name, record.value, record.headers))
+
+        job, masked_job = b'{"name":"Ann","card":"4111"}', {"name": "Ann", "card": "****"}
+        assert produce(broker, name, *payloads.seal(name, job)) is None
+        assert opened(client, name, 0) == masked_job
+        reject_all(client, name)
+        until(lambda: letters(client, name))
+        with masked_user(broker, client, name) as masked:
+            assert opened(masked, f"dlq.{name}", 0) == masked_job
+            assert letters(masked, name)[0]["topic"] == name
+        assert delete_records(client, name, 1).error_code == 0
+        assert [each.result for each in redrive(admin, name, force=True)] == ["sent"]
+        assert opened(client, name, 1) == masked_job
+
+
+def test_rules_that_would_rewrite_ciphertext_refuse_or_withhold_its_record(broker, client, admin, tmp_path):
+    name, searched = client.create_topic(), client.create_topic()
+    with sealing(tmp_path, fields={name: ["/card"]}) as payloads:
+        order, (whole, headers) = payloads.seal(name, ORDER), payloads.seal(searched, ORDER)
+    assert produce(broker, name, *order) is None
+    client.produced(name, ORDER)
+    mask(admin, name, "read")
+    with masked_user(broker, client, name) as masked:
+        assert values_from(masked, name, 0) == [MASKED]
+    lift(admin, name)
+    mask(admin, name, "write")
+    assert produce(broker, name, *order) == ErrorCode.INVALID_RECORD
+    assert values_from(client, name, 0) == [order[0], ORDER]
+
+    config = {"patterns": [{"name": "email"}], "actions": [{"type": "mask", "severity": "high"}]}
+    admin.add_data_rules([{"name": searched, "topics": [searched], "type": "DetectPii", "config": config}])
+    assert produce(broker, searched, whole + b" zoe@example.com ", headers) == ErrorCode.INVALID_RECORD
+    assert produce(broker, searched, whole, headers) is None
+    assert values_from(client, searched, 0) == [whole]
