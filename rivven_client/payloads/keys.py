@@ -143,7 +143,7 @@ class PayloadKeys:
                 )
         fields = self._rules.fields(topic)
         paths = fields.paths if fields is not None else ()
-        header = KeyHeader(os.urandom(_KEY_ID_BYTES).hex(), wrapped, paths).encode()
+        header = KeyHeader(_new_key_id(), wrapped, paths).encode()
         seal = PayloadSeal(topic, header, data_key, fields)
         with self._lock:
             renew_at = self._clock.monotonic() + self._lifetime_secs
@@ -241,6 +241,15 @@ class PayloadKeys:
 def _context(topic: str) -> dict[str, str]:
     """Returns the context to which the provider binds a data key; in KMS, the encryption context."""
     return {"purpose": "payload", "topic": topic}
+
+
+def _new_key_id() -> str:
+    """Returns random hexadecimal digits with a letter in the middle.
+
+    A long run of decimal digits could pass for a card number, and data rules would refuse the key's records.
+    """
+    digits = os.urandom(_KEY_ID_BYTES).hex()
+    return f"{digits[:7]}f{digits[8:]}"
 
 
 def _owner(kek_id: str) -> str:

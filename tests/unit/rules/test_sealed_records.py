@@ -1,6 +1,7 @@
 """Records that the SDK has sealed, and records that only claim so, under masks and detection."""
 
 import json
+import os
 from base64 import b64encode
 
 import pytest
@@ -9,8 +10,10 @@ from rivven.features.dead_letters.batch_builder import dead_letters
 from rivven.records.batch import Record, build_batch
 from rivven.rules.engine import RuleEngine
 from rivven.rules.rule import DataRule, DetectPii, MaskField, RulePlan, SeverityAction, TextPattern
+from rivven_client.payloads import Payloads
 from rivven_client.payloads.fields import Fields
 from rivven_client.payloads.format import HEADER, KeyHeader, PayloadSeal
+from rivven_keys.keyring_file import keyring_at
 from rivven_keys.provider import WrappedKey
 from tests.unit.rules.harness import TOKEN_KEY, Rules, batch_of, records_of
 
@@ -198,6 +201,16 @@ def test_key_header_of_each_provider_passes_with_any_field_name_that_the_value_s
     document = {"first name": "Ann", "email": MAIL}
     _, record = with_sealed_fields(["/first name", "/straße_2?"], document, provider=provider, kek=kek)
     assert list(Rules(mask(fields=("email",))).seen(record).headers) == record[2]
+
+
+def test_random_id_of_a_data_key_never_passes_for_a_card_number(tmp_path, monkeypatch):
+    keyring, random, card = keyring_at(tmp_path / "keyring"), os.urandom, bytes.fromhex(CARD)
+    keyring.create()
+    monkeypatch.setattr(os, "urandom", lambda size: card if size == len(card) else random(size))
+    with Payloads(keyring, fields={"t": ["/name"]}) as payloads:
+        value, headers = payloads.seal("t", json.dumps(CUSTOMER))
+    assert json.loads(dict(headers)[HEADER])["key_id"].startswith("411111")
+    assert Rules(mask(fields=("email",))).refusal((None, value, headers)) is None
 
 
 def letter_of(record, signing_key=b""):
