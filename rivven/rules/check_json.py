@@ -13,10 +13,11 @@ from rivven.rules.rule import MaskField
 from rivven.rules.schema_versions import VersionedMask, select_masked_fields
 from rivven.rules.walker import NotUnderstood
 from rivven.schemas.json.documents import SchemaDocuments
-from rivven.schemas.json.tags import ANY_NAME, pointer, subschema_paths
+from rivven.schemas.json.tags import subschema_paths
 from rivven.schemas.json.validation import PayloadValidator, violated_keywords
 from rivven.schemas.schema import JSON, SchemaSource
 from rivven.schemas.shape import Shape
+from rivven.schemas.tag_paths import ANY_NAME, pointer
 from rivven.schemas.tagged_shape import shape_with_metadata
 
 

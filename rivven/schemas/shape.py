@@ -13,6 +13,30 @@ class TaggedField(NamedTuple):
     tags: tuple[str, ...]
 
 
+class Mount(NamedTuple):
+    """A place in the values of a JSON Schema that a referenced schema describes."""
+
+    reference: str
+    """The name of the reference."""
+    part: str
+    """The JSON pointer of the referenced document's part, such as a definition. Empty for all of it."""
+    inner: tuple[str, ...]
+    """The path of the field within that part, if the `$ref` leads to a single field."""
+    path: tuple[str, ...]
+    exact: bool
+    """False if `path` is only the last name, at any depth."""
+
+
+class PartTag(NamedTuple):
+    """A tagged field in a part of a JSON Schema that other schemas can refer to."""
+
+    part: str | None
+    """As in `Mount`, or None for every part."""
+    path: tuple[str, ...]
+    exact: bool
+    tags: tuple[str, ...]
+
+
 class Shape(NamedTuple):
     type: str
     """AVRO, PROTOBUF or JSON."""
@@ -34,3 +58,7 @@ class Shape(NamedTuple):
     """The paths of `metadata.tags` with their tags. For JSON Schema, the paths are in the notation of a data
     rule's fields.
     """
+    mounts: tuple[tuple[Any, ...], ...] = ()
+    """For JSON Schema, each `Mount` as a plain tuple."""
+    part_tags: tuple[tuple[Any, ...], ...] = ()
+    """For JSON Schema, each `PartTag` as a plain tuple."""

@@ -8,11 +8,18 @@ from __future__ import annotations
 
 import re
 
+ANY_NAME = "*"
+"""The step of a path that stands for all items of an array, or all members of an object."""
+
 _CHARACTERS_MAX = 1_000
 """Limit (Data rules): a path in `metadata.tags`, in characters. Refusal: only the end of a longer path must
 match."""
 
 _TOKEN = re.compile(r"\*\*+|.", re.DOTALL)
+
+
+def pointer(path: tuple[str, ...]) -> str:
+    return "".join("/" + step.replace("~", "~0").replace("/", "~1") for step in path)
 
 
 class TagPath:

@@ -12,6 +12,7 @@ import msgspec
 
 from rivven.schemas.json.comparison import SchemaComparison
 from rivven.schemas.json.documents import SchemaDocuments
+from rivven.schemas.json.reference_tags import find_mounts, find_part_tags
 from rivven.schemas.json.sample import sample_of
 from rivven.schemas.json.tags import tagged_fields
 from rivven.schemas.json.validation import PayloadValidator, read_payload
@@ -86,6 +87,13 @@ def sample(source: SchemaSource) -> Any:
 
 def shape(source: SchemaSource) -> Shape:
     """Returns the `Shape` that data rules need for a JSON Schema. JSON is masked without its schema, so the
-    shape has only the tagged fields and the schema texts for validation.
+    shape has only the tagged fields, the places of references, and the schema texts for validation.
     """
-    return Shape(source.type, (source.text, source.references), tagged_fields(SchemaDocuments(source)))
+    documents = SchemaDocuments(source)
+    return Shape(
+        source.type,
+        (source.text, source.references),
+        tagged_fields(documents),
+        mounts=find_mounts(documents),
+        part_tags=find_part_tags(documents),
+    )

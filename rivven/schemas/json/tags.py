@@ -8,9 +8,8 @@ from typing import Any, Final
 from rivven.schemas.json.documents import SchemaDocuments, subschemas
 from rivven.schemas.schema import NESTING_MAX
 from rivven.schemas.shape import TaggedField
-from rivven.schemas.tag_paths import TagPath
+from rivven.schemas.tag_paths import ANY_NAME, TagPath, pointer
 
-ANY_NAME: Final = "*"
 _POINTERS_MAX: Final = 10_000
 """Limit (JSON Schema and patterns): exact field paths that tags resolve to in a JSON Schema. Refusal: a tag
 covers its field's name at any depth."""
@@ -30,6 +29,11 @@ def child_schemas(
 ) -> Iterator[tuple[str | None, dict[str, Any]]]:
     """Yield (path step, subschema) for each subschema. The step is None if it applies to the same value."""
     yield from ((None, each) for each in documents.targets(schema) if isinstance(each, dict))
+    yield from inner_schemas(schema)
+
+
+def inner_schemas(schema: dict[str, Any]) -> Iterator[tuple[str | None, dict[str, Any]]]:
+    """Like `child_schemas`, but without the subschemas that a `$ref` leads to."""
     properties = schema.get("properties")
     if isinstance(properties, dict):
         yield from ((name, each) for name, each in properties.items() if isinstance(each, dict))
@@ -43,22 +47,22 @@ def tags_of(schema: dict[str, Any]) -> list[str]:
     return [tag for tag in (tags if isinstance(tags, list) else [tags]) if isinstance(tag, str)]
 
 
-def pointer(path: tuple[str, ...]) -> str:
-    return "".join("/" + step.replace("~", "~0").replace("/", "~1") for step in path)
-
-
-def subschema_paths(documents: SchemaDocuments) -> Iterator[tuple[tuple[str, ...], bool, dict[str, Any]]]:
+def subschema_paths(
+    documents: SchemaDocuments, start: dict[str, Any] | None = None
+) -> Iterator[tuple[tuple[str, ...], bool, dict[str, Any]]]:
     """Yield (path, exact, subschema) for every subschema, with the path of the values that it validates.
 
     Recursion makes paths endless, and references can multiply them. An inexact path has only the last name.
+    The paths begin at the subschema `start`, by default at the root.
     """
-    if not isinstance(documents.root, dict):
+    root = documents.root if start is None else start
+    if not isinstance(root, dict):
         return
     exact_left = _POINTERS_MAX
     seen: set[tuple[tuple[str, ...], int]] = set()
     # Each entry is (path, ids of the enclosing schemas, schema). The ids are None once the path is inexact.
     # From there on a schema is visited once for each last name, so the walk ends.
-    waiting: list[tuple[tuple[str, ...], tuple[int, ...] | None, dict[str, Any]]] = [((), (), documents.root)]
+    waiting: list[tuple[tuple[str, ...], tuple[int, ...] | None, dict[str, Any]]] = [((), (), root)]
     while waiting:
         path, above, schema = waiting.pop()
         exact_left -= 1

@@ -11,8 +11,9 @@ from typing import Any, Final, NamedTuple, NoReturn
 import jsonschema_rs
 
 from rivven.schemas.json.documents import BASE, DRAFTS, SchemaDocuments, is_nested_deeper
-from rivven.schemas.json.tags import ANY_NAME, child_schemas, pointer
+from rivven.schemas.json.tags import child_schemas
 from rivven.schemas.schema import NESTING_MAX, InvalidSchema, InvalidValue, SchemaSource
+from rivven.schemas.tag_paths import ANY_NAME, pointer
 
 PATTERNS_MAX: Final = 1_000
 """Limit (JSON Schema and patterns): patterns of a JSON Schema. Refusal: 42201."""
