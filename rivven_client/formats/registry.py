@@ -96,9 +96,9 @@ class RegistryApi(AdminApi):
         self, subject: str, version: Version = "latest", *, deleted: bool = False, format_: str = ""
     ) -> Item:
         route = registry_path("subjects", subject, "versions", version)
-        return _with_schema_defaults(
-            self.get(route, _flags(deleted=deleted) | ({"format": format_} if format_ else {}))
-        )
+        # The references are wanted as they were registered: `referenced` knows in which context they are.
+        query = _flags(deleted=deleted, relativeReferences=bool(context_of(subject)))
+        return _with_schema_defaults(self.get(route, query | ({"format": format_} if format_ else {})))
 
     def by_id(self, schema_id: int | UUID, subject: str = "", format_: str = "") -> Item:
         """Returns the schema with this numeric id or GUID. `subject` selects the context of a numeric id."""

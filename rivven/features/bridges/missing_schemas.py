@@ -18,12 +18,12 @@ from uuid import UUID
 
 from rivven.cluster.metadata.mirrors.bridges import Bridge
 from rivven.cluster.metadata.mirrors.inherited_rules import CopiedSchemas, Inheritances, stores_copied_schemas
+from rivven.cluster.metadata.registry.id_resolution import IdResolver
 from rivven.cluster.metadata.registry.index import SubjectIndex
-from rivven.cluster.metadata.registry.records import BY_IMPORT, StoredSchema, split_subject
+from rivven.cluster.metadata.registry.records import BY_IMPORT, StoredSchema
 from rivven.cluster.metadata.service import MetadataService
 from rivven.features.bridges.promotion import abbreviate_list
 from rivven.features.bridges.schema_samples import SchemaName, TopicSample, registry_of, source_name
-from rivven.features.bridges.serving.schemas import owning_topic
 
 if TYPE_CHECKING:
     from rivven.features.bridges.node_calls import BridgeNodes
@@ -110,30 +110,12 @@ def _list_unconfirmed_ids(registry: SubjectIndex, topic: str, sample: TopicSampl
         return any(registry.is_confirmed((schema.context, schema.id), each) for each in (BY_IMPORT, source))
 
     ids = (name for name in sample.names if isinstance(name, int))
-    return [str(each) for each in ids if not all(map(is_confirmed, _resolve_id(registry, topic, each)))]
-
-
-def _resolve_id(registry: SubjectIndex, topic: str, schema_id: int) -> list[StoredSchema]:
-    """Returns the schemas that the registry may give a consumer of `topic` for an id.
-
-    A record names no context. Another context than the default one counts only through a subject that is
-    named after the topic and that the default context lacks, as in the registry's own search.
-    """
-
-    def is_topics_own(subject: str) -> bool:
-        name = split_subject(subject)[1]
-        return name not in registry.subjects and owning_topic(name, topic.__eq__) == topic
-
-    others = (registry.by_id(schema_id, context) for context in registry.last_ids if context)
-    found = [each for each in others if each and any(is_topics_own(u.subject) for u in registry.uses(each))]
-    uses_default = not found or any(f"{topic}-{part}" in registry.subjects for part in ("key", "value"))
-    if uses_default and (schema := registry.by_id(schema_id)):
-        found.append(schema)
-    return found
+    resolve = IdResolver(registry, topic).resolve_for_readers
+    return [str(each) for each in ids if not all(map(is_confirmed, resolve(each)))]
 
 
 def has_schema(registry: SubjectIndex, topic: str, name: SchemaName) -> bool:
     """Whether the registry has a schema for this id or GUID in a record of `topic`."""
     if isinstance(name, UUID):
         return registry.by_guid(name.bytes) is not None
-    return bool(_resolve_id(registry, topic, name))
+    return bool(IdResolver(registry, topic).resolve_for_readers(name))

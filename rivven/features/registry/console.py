@@ -12,6 +12,7 @@ from typing import Any
 from pydantic import Field
 
 from rivven.api.permissions import Filter, Reach
+from rivven.cluster.metadata.registry.id_resolution import IdResolver
 from rivven.cluster.metadata.registry.index import SubjectIndex
 from rivven.cluster.metadata.registry.records import RegistryRefusal, StoredSchema, SubjectVersion, in_context
 from rivven.cluster.metadata.service import MetadataService
@@ -19,6 +20,7 @@ from rivven.features.registry import console_forms
 from rivven.features.registry.application import refusal_to_problem
 from rivven.features.registry.backend import RegistryBackend
 from rivven.features.registry.caller_view import RegistryView
+from rivven.features.registry.imported_schemas import PARTS
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Input, Query, Raw, Route
@@ -74,14 +76,12 @@ class MessageSchemas:
     async def _find(self, named: int | bytes) -> tuple[tuple[Any, ...], dict[str, Any]] | None:
         view, index = self._view, self._index()
         is_imported = index is not view.own
-        for schema in (
-            index.with_guid(named) if isinstance(named, bytes) else self._schemas_with_id(index, named)
-        ):
+        for schema in self._resolve(index, named):
             uses = index.uses(schema)
             if self._bytes > SEARCH_SCHEMA_BYTES_MAX or not (is_imported or await view.may_read_any(uses)):
                 continue
             subjects = {subject async for subject in view.visible({use.subject for use in uses})}
-            own = subjects & {f"{self._topic}-key", f"{self._topic}-value"}
+            own = subjects & {in_context(schema.context, f"{self._topic}-{part}") for part in PARTS}
             use = next((use for use in uses if use.subject in (own or subjects)), None)
             subject_version = {"subject": use.subject, "version": use.version} if use else {}
             source = index.source(schema)
@@ -89,17 +89,14 @@ class MessageSchemas:
             return tuple(source), {"type": schema.type, "id": schema.id, **subject_version}
         return None
 
-    def _schemas_with_id(self, index: SubjectIndex, number: int) -> list[StoredSchema]:
-        """Returns the schemas with this id: in the default context, or else in the topic's other contexts."""
-        if found := index.by_id(number):
-            return [found]
-        schemas = [schema for context in index.last_ids if (schema := index.by_id(number, context))]
-        names = f"{self._topic}-key", f"{self._topic}-value"
-        return [
-            schema
-            for schema in schemas
-            if any(number in index.ids_of(in_context(schema.context, name)) for name in names)
-        ]
+    def _resolve(self, index: SubjectIndex, named: int | bytes) -> list[StoredSchema]:
+        """Returns the schema with this id, or each context's copy of the one with this GUID."""
+        resolver = IdResolver(index, self._topic)
+        if isinstance(named, bytes):
+            return resolver.with_guid(named)
+        # A search keeps one schema for an id, so both stay raw if keys and values mean different ones.
+        schemas = resolver.resolve_for_readers(named)
+        return schemas if len(schemas) == 1 else []
 
 
 def _version_summary(index: SubjectIndex, version: SubjectVersion) -> dict[str, Any]:

@@ -7,8 +7,11 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 from uuid import UUID
 
+from msgspec.structs import replace
+
 from rivven import __version__
 from rivven.api.cluster_ids import shown_cluster_id
+from rivven.cluster.metadata.registry.id_resolution import IdResolver
 from rivven.cluster.metadata.registry.index import SubjectIndex
 from rivven.cluster.metadata.registry.records import (
     RegistryRefusal,
@@ -16,6 +19,7 @@ from rivven.cluster.metadata.registry.records import (
     SubjectVersion,
     in_context,
     split_subject,
+    topic_of_subject,
 )
 from rivven.core.time_slices import current_time_slice
 from rivven.features.registry.imported_schemas import IMPORTED
@@ -58,11 +62,40 @@ async def format_schema_text(request: RegistryRequest, index: SubjectIndex, sche
     return str(await request.backend.work("format_schema", tuple(index.source(schema)), name.lower()))
 
 
+def _qualify_references(request: RegistryRequest, schema: StoredSchema, asked: str) -> StoredSchema:
+    """Returns the schema with its context in each reference that a client would look up elsewhere.
+
+    Some clients look in the context of the subject `asked`, and others send the bare name. A client of the
+    first kind that copies schemas asks for `relativeReferences`, since the spelling is part of the identity.
+    """
+    is_elsewhere = schema.context != split_subject(asked)[0]
+    if not is_elsewhere and (schema.context == (request.context or "") or request.flag("relativeReferences")):
+        return schema
+    references = []
+    for reference in schema.references:
+        context, name = split_subject(meant := in_context(schema.context, reference.subject))
+        found = request.find_subject(in_context(request.context or "", reference.subject))
+        is_misread = is_elsewhere or (found != meant and found in request.own.subjects)
+        references.append(
+            replace(reference, subject=f":{context or '.'}:{name}") if is_misread else reference
+        )
+    return replace(schema, references=tuple(references))
+
+
+async def describe_schema(
+    request: RegistryRequest, index: SubjectIndex, schema: StoredSchema, asked: str
+) -> dict[str, Any]:
+    """Returns a schema's JSON members for a client that has asked for it under the subject `asked`."""
+    # The references of an imported topic's schemas always name their contexts.
+    shown = _qualify_references(request, schema, asked) if index is request.own else schema
+    return schema_json(shown) | {"schema": await format_schema_text(request, index, schema)}
+
+
 async def describe_version(
     request: RegistryRequest, index: SubjectIndex, version: SubjectVersion
 ) -> dict[str, Any]:
     schema = index.schema_of(version)
-    return version_json(version, schema) | {"schema": await format_schema_text(request, index, schema)}
+    return version_json(version, schema) | await describe_schema(request, index, schema, request.named)
 
 
 # -- listings ------------------------------------------------------------------------------------------------
@@ -247,28 +280,32 @@ async def _first_readable(
     raise RegistryRefusal(40403, f"Schema {name} not found")
 
 
+def _asked_subject(request: RegistryRequest) -> str:
+    """Returns the parameter `subject`, in the path's context. It may be a bare context, or empty."""
+    return in_context(request.context or "", request.text("subject"))
+
+
 async def _find_by_id(request: RegistryRequest) -> tuple[SubjectIndex, StoredSchema]:
     """Finds the schema with the path's id, in the context or import that the `subject` parameter names."""
     if (number := parse_number(request.call.path["id"])) is None:
         raise RegistryRefusal(404, "HTTP 404 Not Found")
-    named = request.resolve_alias(in_context(request.context or "", request.text("subject")))
-    index, subject = request.locate(named)
+    index, subject = request.locate(request.resolve_alias(_asked_subject(request)))
     context = split_subject(subject)[0]
     schema = index.by_id(number, context)
     if index is not request.own:
         if schema is None:
             raise RegistryRefusal(40403, f"Schema {number} not found")
         return index, schema
-    others = [
-        split_subject(each)[0]
-        for each in request.subjects_in_other_contexts(named)
-        if number in index.ids_of(each)
-    ]
-    schemas = [found for each in others or [context] if (found := index.by_id(number, each))]
-    elsewhere = not context and request.context is None and subject not in index.subjects
-    return await _first_readable(
-        request, schemas, [*request.imports_containing_schema(number)] if elsewhere else [], number
-    )
+    names_context = bool(context) or request.context is not None
+    if subject and not names_context:
+        schema, in_doubt = IdResolver(index, topic_of_subject(subject)).resolve(number, subject)
+        if schema is None and in_doubt:
+            request.require(Operation.DESCRIBE, subject)
+            advice = "name the context in the subject, or end the registry's URL with /contexts/CONTEXT"
+            raise RegistryRefusal(40403, f"Schema {number} differs between the subject's contexts: {advice}")
+    elsewhere = not names_context and subject not in index.subjects
+    imports = [*request.imports_containing_schema(number)] if elsewhere else []
+    return await _first_readable(request, [schema] if schema else [], imports, number)
 
 
 async def _find_by_guid(request: RegistryRequest) -> tuple[SubjectIndex, StoredSchema]:
@@ -277,13 +314,17 @@ async def _find_by_guid(request: RegistryRequest) -> tuple[SubjectIndex, StoredS
     except ValueError:
         raise RegistryRefusal(40403, "Schema not found") from None
     imports = [*request.imports_containing_schema(guid=guid.bytes)]
-    return await _first_readable(request, request.own.with_guid(guid.bytes), imports, guid)
+    context, name = split_subject(request.resolve_alias(_asked_subject(request)))
+    copies = IdResolver(request.own, topic_of_subject(name)).with_guid(guid.bytes)
+    if context or request.context is not None:
+        copies.sort(key=lambda schema: schema.context != context)
+    return await _first_readable(request, copies, imports, guid)
 
 
 async def get_by_id(request: RegistryRequest) -> Any:
     index, schema = await _find_by_id(request)
     highest = {"maxId": index.last_ids[schema.context]} if request.flag("fetchMaxId") else {}
-    return schema_json(schema) | highest | {"schema": await format_schema_text(request, index, schema)}
+    return await describe_schema(request, index, schema, _asked_subject(request)) | highest
 
 
 async def get_text_by_id(request: RegistryRequest) -> Any:
@@ -292,7 +333,7 @@ async def get_text_by_id(request: RegistryRequest) -> Any:
 
 async def get_by_guid(request: RegistryRequest) -> Any:
     index, schema = await _find_by_guid(request)
-    return schema_json(schema) | {"schema": await format_schema_text(request, index, schema)}
+    return await describe_schema(request, index, schema, _asked_subject(request))
 
 
 async def ids_of_guid(request: RegistryRequest) -> Any:

@@ -120,29 +120,25 @@ class RegistryRequest(RegistryView):
             raise missing_right_problem(operation, ResourceType.TOPIC, topic) from None
 
     def resolve_alias(self, subject: str) -> str:
-        context, name = split_subject(subject)
-        alias = self.own.config(subject).get("alias") if name and subject in self.own.settings else None
-        return in_context(context, alias) if alias and self.import_of(subject) is None else subject
+        return subject if self.import_of(subject) is not None else self.own.resolve_alias(subject)
 
-    def subjects_in_other_contexts(self, subject: str) -> list[str]:
-        """Returns the same-named subjects in other contexts, if no context was named and the default lacks
-        it.
+    def find_subject(self, subject: str) -> str:
+        """Returns the subject that a reader gets for this name. If no context is named and the default one
+        lacks the subject, that is a subject of the same name in another context.
 
         All of them need the same permissions, which are those of the topic.
         """
         own, (context, name) = self.own, split_subject(subject)
         if context or self.context is not None or subject in own.subjects or self.import_of(subject):
-            return []
-        return sorted(other for each in own.last_ids if (other := in_context(each, name)) in own.subjects)
+            return subject
+        others = sorted(other for each in own.last_ids if (other := in_context(each, name)) in own.subjects)
+        return next(filter(own.live, others), subject)
 
     def locate_anywhere(self) -> tuple[SubjectIndex, str]:
-        """Returns the registry that holds the subject in the path, and the subject's name there. If the
-        default schema context lacks the subject, a subject of the same name in another context is used
-        (`subjects_in_other_contexts`).
+        """Returns the registry that holds the subject in the path, and the subject's name there, which may be
+        in another context (`find_subject`).
         """
-        return self.locate(
-            next(filter(self.own.live, self.subjects_in_other_contexts(self.subject)), self.subject)
-        )
+        return self.locate(self.find_subject(self.subject))
 
     def check_name(self, subject: str, *, scope: bool = False) -> None:
         """Raises RegistryRefusal for an invalid subject name. With `scope`, a bare context is valid too."""

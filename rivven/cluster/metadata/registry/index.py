@@ -59,7 +59,7 @@ class SubjectIndex:
         self._confirmed: dict[str, set[SchemaKey]] = {}
         """By source: the schemas that have come from there, or were found to have the same id there."""
         self._links: dict[tuple[Any, ...], dict[SchemaKey, None]] = {}
-        """Secondary indexes: schemas by GUID or digest, versions by schema, and referrers by version."""
+        """Secondary indexes: schemas by id, GUID or digest, versions by schema, referrers by version."""
 
     def by_id(self, schema_id: int, context: str = "") -> StoredSchema | None:
         return self._schemas.get((context, schema_id))
@@ -76,6 +76,10 @@ class SubjectIndex:
     def by_guid(self, guid: bytes) -> StoredSchema | None:
         """Returns the schema with this GUID. Among several contexts, the default one is preferred."""
         return next(iter(self.with_guid(guid)), None)
+
+    def with_id(self, schema_id: int) -> list[StoredSchema]:
+        """Returns each context's schema with this id, the default one first. See `IdResolver`."""
+        return self._schemas_by_link("id", schema_id)
 
     def with_guid(self, guid: bytes) -> list[StoredSchema]:
         return self._schemas_by_link("guid", guid)
@@ -165,6 +169,12 @@ class SubjectIndex:
             config.pop("alias", None)
             config |= json.loads(settings.config or "{}")
         return config
+
+    def resolve_alias(self, subject: str) -> str:
+        """Returns the subject that an alias stands for. Any other subject is returned unchanged."""
+        context, name = split_subject(subject)
+        alias = self.config(subject).get("alias") if name and subject in self.settings else None
+        return in_context(context, alias) if alias else subject
 
     def mode(self, scope: str) -> str:
         modes = [settings.mode for settings in self._inherited_settings(scope) if settings.mode]
@@ -256,6 +266,7 @@ def confirm_ids(keys: Iterable[SchemaKey], source: str) -> Iterator[ContextCount
 
 
 def _links_of(schema: StoredSchema) -> Iterator[tuple[Any, ...]]:
+    yield "id", schema.id
     yield "guid", schema.guid.bytes
     yield "digest", schema.context, schema.digest
     for reference in schema.references:

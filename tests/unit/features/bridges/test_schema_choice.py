@@ -162,7 +162,7 @@ def test_id_may_be_another_schema_unless_an_import_or_the_same_source_has_confir
     [
         ([(":.eu:b-value", 1)], True),
         ([(":.eu:shop.Paid", 1)], True),
-        ([(":.eu:a-value", 1), ("a-value", 2)], True),
+        ([(":.eu:a-value", 1), ("a-value", 2)], False),
         ([(":.eu:a-value", 1)], False),
         ([(":.eu:a-shop.Paid", 1)], False),
         ([("b-value", 1)], False),
