@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from rivven.rules.field_selection import Spot
 from rivven.rules.walk_avro import AvroWalker
@@ -12,11 +12,14 @@ from rivven.rules.walker import Walker
 from rivven.schemas.shape import Shape
 
 
-def walker_of(shape: Shape, root: Spot, masking: bool, keys: bool, texts: JsonTexts) -> Walker:
+def walker_of(
+    shape: Shape, root: Spot, masking: bool, keys: bool, texts: JsonTexts, earlier: Sequence[Shape] = ()
+) -> Walker:
+    """Returns the walker of a schema. Only Protobuf needs the `earlier` versions."""
     if shape.type == "AVRO":
         return AvroWalker(shape, root, masking, keys, texts)
     if shape.type == "PROTOBUF":
-        return ProtobufWalker(shape, root, masking, keys, texts)
+        return ProtobufWalker(shape, root, masking, keys, texts, earlier)
     return JsonWalker(root, texts)
 
 

@@ -13,11 +13,20 @@ from rivven.rules.masks import TOKEN_WORK, Growth, Tokenizer
 from rivven.rules.outcome_collector import RecordRefused, Tally
 from rivven.rules.outcomes import NeedsWorker
 from rivven.rules.pattern_search import Inspector, Watches
+from rivven.rules.prefix_readings import PrefixReadings
 from rivven.rules.rule import RELATIVES_MAX, DataRule, MaskField, Relatives, RulePlan, Validate
-from rivven.rules.schema_catalog import KnownSchema, MessageIndexes, SchemaCatalog, id_size, read_schema_id
+from rivven.rules.schema_catalog import (
+    KnownSchema,
+    MessageIndexes,
+    SchemaCatalog,
+    SchemaInDoubt,
+    id_size,
+    read_schema_id,
+)
 from rivven.rules.schema_versions import VersionedMask, select_masked_fields
 from rivven.rules.walk_json import JsonTexts, JsonWalker
 from rivven.rules.walker import NotUnderstood, Walker, display_name
+from rivven.schemas.shape import Shape
 
 if TYPE_CHECKING:
     from mypy_extensions import i64
@@ -38,23 +47,30 @@ _SEALED_MATCH: Final = "a pattern matches in what its producer has sealed, and m
 
 
 class _Demand:
-    """The schemas that one data rule accepts in a record, by id. A rule without any schema ids accepts only
-    JSON that has no schema id.
+    """The schemas that one data rule accepts in a record, by id. While the rule's subjects have none, it
+    accepts JSON that has no schema id.
     """
 
-    def __init__(self, rule: str, ids: frozenset[int], warns: bool) -> None:
+    def __init__(self, plan: RulePlan, rule: str, config: Validate | MaskField, keys: bool) -> None:
+        names = [name for name in config.subjects if name.endswith("-key") == keys]
+        names.append(plan.topic + ("-key" if keys else "-value"))
+        # Stored records keep their schemas, so only `Validate` leaves out the deleted versions.
+        deleted = plan.deleted if isinstance(config, Validate) else {}
+        own = _subject_ids(plan, names, deleted)
         self.rule = rule
-        self.ids = ids
-        self.warns = warns
+        self.ids = own if keys else own | _subject_ids(plan, plan.namesakes, deleted)
+        self.warns = isinstance(config, Validate) and config.action == "warn"
+        self._takes_json = not own
 
     def takes(self, schema: KnownSchema | None) -> bool:
-        return not self.ids if schema is None else schema.id in self.ids
+        return self._takes_json if schema is None else schema.id in self.ids
 
 
-def _subject_ids(plan: RulePlan, subjects: tuple[str, ...], keys: bool) -> frozenset[int]:
-    names = [name for name in subjects if name.endswith("-key") == keys]
-    names.append(plan.topic + ("-key" if keys else "-value"))
-    return frozenset([schema_id for name in names for schema_id in plan.subjects.get(name, ())])
+def _subject_ids(plan: RulePlan, names: Sequence[str], deleted: dict[str, tuple[int, ...]]) -> frozenset[int]:
+    ids: set[int] = set()
+    for name in names:
+        ids |= set(plan.subjects.get(name, ())) - set(deleted.get(name, ()))
+    return frozenset(ids)
 
 
 class PayloadRules:
@@ -86,11 +102,11 @@ class PayloadRules:
         for rule in rules:
             config = rule.config
             if isinstance(config, Validate):
-                ids = _subject_ids(plan, config.subjects, keys)
-                if ids or not keys:
-                    self._validating.append(_Demand(rule.name, ids, config.action == "warn"))
+                demand = _Demand(plan, rule.name, config, keys)
+                if demand.ids or not keys:
+                    self._validating.append(demand)
             elif isinstance(config, MaskField) and not (keys and config.key == "clear"):
-                demand = _Demand(rule.name, _subject_ids(plan, config.subjects, keys), False)
+                demand = _Demand(plan, rule.name, config, keys)
                 self._masks.append((demand, config))
                 masking.append(rule)
         self._bound = [demand for demand, config in self._masks if keys or config.tags]
@@ -116,6 +132,9 @@ class PayloadRules:
         )
         self._checkers: dict[int, Callable[[bytes], None]] = {}
         self._indexes = MessageIndexes()
+        self._prefixes = PrefixReadings(
+            catalog, frozenset([each for demand, _ in self._masks for each in demand.ids])
+        )
         self.schema: KnownSchema | None = None
         """The schema of the last payload. None if the payload has no schema, or was replaced by a token."""
         self._unidentified = False
@@ -137,6 +156,8 @@ class PayloadRules:
         failure = self.identify(data, start, end, header)
         schema = self.schema
         self._unidentified = failure is not None
+        if failure is not None and self.masks and isinstance(failure, SchemaInDoubt):
+            self._report(failure, True)  # Also for a key, whose token would differ from that of its equals.
         for demand in self._validating:
             if not demand.takes(schema) and failure is None:
                 self._refuse_or_warn(demand, NotUnderstood(_FOREIGN))
@@ -199,15 +220,18 @@ class PayloadRules:
         self._path = _NO_INDEXES
         at, stop = start, end
         if header is not None:
+            if self.masks and id_size(data, start, end) == 5 and self._prefixes.fits(data, start, end):
+                return SchemaInDoubt("it has a schema id both in a header and in its first bytes")
             data, at, stop = header, 0, len(header)
         size = id_size(data, at, stop)
         if size == 0:
             return None if header is None else NotUnderstood("its header with the schema id is malformed")
         if self._keys and self._bound and not self._validating and not self._bound[0].ids:
             return None
-        schema = self._catalog.find(read_schema_id(data, at, size))
+        named = read_schema_id(data, at, size)
+        schema = self._catalog.find(named)
         if schema is None:
-            return NotUnderstood("its schema id is not in the registry")
+            return self._catalog.failure_of(named)
         at += size
         if schema.has_indexes:
             try:
@@ -231,7 +255,8 @@ class PayloadRules:
             if schema is None:
                 walker = JsonWalker(root, self._texts)
             else:
-                walker = walker_of(schema.shape, root, self.masks, self._keys, self._texts)
+                earlier = self._earlier_shapes(schema)
+                walker = walker_of(schema.shape, root, self.masks, self._keys, self._texts, earlier)
             self._walkers[number] = walker
         hook: Inspector | None = None
         if inspect:
@@ -245,6 +270,12 @@ class PayloadRules:
             if self._envelopes.is_envelope(whole):
                 return self._envelopes.masked(whole, hook)
         return walker.walk(data, self._start, end, self._path, hook)
+
+    def _earlier_shapes(self, schema: KnownSchema) -> list[Shape]:
+        """Returns the versions in which a Protobuf message may have had another index, if masks care."""
+        if schema.has_indexes and any(config.selects_fields for _, config in self._masks):
+            return self._catalog.earlier_shapes(schema, self._plan.subjects.values())
+        return []
 
     def _validate_json(self, data: bytes, end: i64) -> None:
         """Validate JSON against its JSON Schema. The walk has fully validated Avro and Protobuf, but only the
@@ -397,6 +428,13 @@ class PayloadRules:
                 raise NotUnderstood("one of the versions of the record's schema cannot be read")
             masks = [VersionedMask(mask[0].rule, mask[1], shapes[at]) for at, mask in enumerate(self._masks)]
             selection = self._selections[relatives] = select_masked_fields(
-                masks, shapes[-2], shapes[-1], self._plan.token_key, self._growth, self._keys, self._writing
+                masks,
+                shapes[-2],
+                shapes[-1],
+                self._plan.token_key,
+                self._growth,
+                self._keys,
+                self._writing,
+                relatives.reference_names,
             )
         return selection

@@ -24,6 +24,11 @@ Refusal: `INVALID_RECORD` (87); on read the record is withheld.
 """
 
 
+ID_UNKNOWN = -1
+ID_IN_DOUBT = -2
+"""What the engine is told in place of an id for which it gets no schema."""
+
+
 class TextPattern(Struct, frozen=True, omit_defaults=True):
     """A pattern to search for in strings. A built-in name needs no `regex`, and has its own check, such as a
     checksum.
@@ -64,6 +69,11 @@ class MaskField(Struct, frozen=True, omit_defaults=True, tag=True):
     token_domain: str = ""
     subjects: tuple[str, ...] = ()
 
+    @property
+    def selects_fields(self) -> bool:
+        """Whether the mask goes by the fields' names or tags, and not only by patterns."""
+        return bool(self.fields or self.tags or self.except_)
+
 
 class DetectPii(Struct, frozen=True, omit_defaults=True, tag=True):
     patterns: tuple[TextPattern, ...] = ()
@@ -83,9 +93,12 @@ class Relatives(NamedTuple):
 
     siblings: tuple[int, ...] = ()
     """All versions of the subjects under which the schema is registered, for example by RecordNameStrategy.
+    The oldest comes first.
     """
     referenced: tuple[int, ...] = ()
-    """All versions of the subjects that the schema references."""
+    """All versions of the subjects that any version of the schema references, directly or not."""
+    reference_names: tuple[tuple[str, ...], ...] = ()
+    """For each of `referenced`, the names under which its subject is referenced."""
 
 
 class RulePlan(Struct, frozen=True):
@@ -104,11 +117,17 @@ class RulePlan(Struct, frozen=True):
     withheld.
     """
     subjects: dict[str, tuple[int, ...]] = {}
-    """The schema ids of all versions of TOPIC-value, TOPIC-key and the rules' subjects, where they exist."""
+    """The schema ids of all versions of TOPIC-value, TOPIC-key, the rules' subjects and the `namesakes`,
+    where they exist. The oldest comes first.
+    """
     seal_key: bytes = b""
     """The key with which the broker authenticates the headers of the namespace's dead letters. Without it,
     masks drop those headers.
     """
+    deleted: dict[str, tuple[int, ...]] = {}
+    """The ids in `subjects` whose versions are soft-deleted. Masks read them; `Validate` refuses them."""
+    namesakes: tuple[str, ...] = ()
+    """The subjects in other contexts that stand in for TOPIC-value. They do not rule out plain JSON."""
 
     def __repr__(self) -> str:
         return f"RulePlan({self.topic!r}, {[rule.name for rule in self.rules]})"

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from rivven.rules.rule import Relatives
+from rivven.rules.rule import ID_IN_DOUBT, Relatives
 from rivven.rules.walker import NESTING_MAX, NotUnderstood
 from rivven.schemas.shape import Shape
 
@@ -26,6 +26,10 @@ _WITH_GUID: Final = 1
 _FIRST_MESSAGE: Final = (0,)
 
 
+class SchemaInDoubt(NotUnderstood):
+    """A payload may have been written with either of two schemas, so no mask knows its fields."""
+
+
 class KnownSchema:
     def __init__(self, schema_id: int, shape: Shape, relatives: Relatives) -> None:
         self.id = schema_id
@@ -38,7 +42,8 @@ class SchemaCatalog:
     def __init__(self, listed: frozenset[int]) -> None:
         self._listed = set(listed)
         self._known: dict[int | bytes, KnownSchema] = {}
-        self._unknown: set[int | bytes] = set()
+        self._unknown: dict[int | bytes, bool] = {}
+        """The ids without a schema, each with whether that is because it is in doubt."""
         self._strange: set[int | bytes] = set()
         self.lacking: set[int | bytes] = set()
         """The schema ids that were needed but not yet supplied. While there are any, the engine discards its
@@ -47,7 +52,7 @@ class SchemaCatalog:
 
     def supply(self, named: int | bytes, schema_id: int, shape: Shape | None, relatives: Relatives) -> None:
         if shape is None:
-            self._unknown.add(named)
+            self._unknown[named] = schema_id == ID_IN_DOUBT
         else:
             self._known[named] = self._known.get(schema_id) or KnownSchema(schema_id, shape, relatives)
             self._known[schema_id] = self._known[named]
@@ -69,6 +74,28 @@ class SchemaCatalog:
             if named not in self._unknown:
                 self.lacking.add(named)
         return known
+
+    def failure_of(self, named: int | bytes) -> NotUnderstood:
+        """Returns why `find` has found no schema."""
+        if self._unknown.get(named, False):
+            return SchemaInDoubt(
+                "its schema id means different schemas in several contexts;"
+                " list the context that is meant in the rule's subjects, such as :.: for the default one"
+            )
+        return NotUnderstood("its schema id is not in the registry")
+
+    def earlier_shapes(self, schema: KnownSchema, subjects: Iterable[tuple[int, ...]]) -> list[Shape]:
+        """Returns the shapes of a schema's earlier versions. `subjects` has the ids of each subject in order.
+        Raises NotUnderstood.
+        """
+        ids: set[int] = set()
+        for versions in [*subjects, schema.relatives.siblings]:
+            if schema.id in versions:
+                ids.update(versions[: versions.index(schema.id)])
+        shapes = self.shapes(sorted(ids))
+        if len(shapes) != len(ids):
+            raise NotUnderstood("one of the versions of the record's schema cannot be read")
+        return shapes
 
     def shapes(self, ids: Sequence[int]) -> list[Shape]:
         """Returns the `Shape` (field structure) of each of these schema ids, omitting the schemas that have

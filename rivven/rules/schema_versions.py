@@ -10,8 +10,8 @@ from typing import NamedTuple
 from rivven.rules.field_selection import Selection, Selector, dotted_names
 from rivven.rules.masks import Growth
 from rivven.rules.rule import MaskField
-from rivven.schemas.shape import Shape
-from rivven.schemas.tag_paths import TagPath
+from rivven.schemas.shape import Mount, PartTag, Shape
+from rivven.schemas.tag_paths import ANY_NAME, TagPath, pointer
 
 
 class VersionedMask(NamedTuple):
@@ -29,11 +29,13 @@ def select_masked_fields(
     growth: Growth,
     keys: bool = False,
     writing: bool = False,
+    reference_names: Sequence[Sequence[str]] = (),
 ) -> Selection:
     """Builds the `Selection`, which tells what fields these masks select. `siblings` and `referenced` are the
-    other versions and the references of the record's schema (see `Relatives`).
+    other versions and the references of the record's schema (see `Relatives`). Without `reference_names`, the
+    tags of a referenced JSON Schema apply wherever any reference is used.
     """
-    selectors = [_selector(mask, referenced) for mask in masks]
+    selectors = [_selector(mask, referenced, reference_names) for mask in masks]
     fields = [field for mask in masks for field in mask.config.fields]
     wanted = {name for field in fields for name in (*field.split("/"), *dotted_names(field))}
     own = {id(shape): shape for mask in masks for shape in mask.versions}
@@ -45,7 +47,9 @@ def select_masked_fields(
     return Selection(selectors, token_key, growth, keys, writing, other_names, weak_names)
 
 
-def _selector(mask: VersionedMask, referenced: Sequence[Shape]) -> Selector:
+def _selector(
+    mask: VersionedMask, referenced: Sequence[Shape], reference_names: Sequence[Sequence[str]]
+) -> Selector:
     """Build a mask's `Selector`. Tags accumulate over all schema versions, so that no new version can unmask
     a field.
     """
@@ -65,6 +69,10 @@ def _selector(mask: VersionedMask, referenced: Sequence[Shape]) -> Selector:
                     selector.tagged_fields[name] = tag
     _tag_renamed_fields(selector.tagged_identities, shapes)
     _add_weak_tags(selector, shapes, referenced, mixed)
+    for field, tag in _mounted_tags(shapes, referenced, reference_names, wanted):
+        selector.weak_fields[field] = tag
+        if mixed and (name := _last_path_name(field)):
+            selector.weak_fields[name] = tag
     return selector
 
 
@@ -100,6 +108,47 @@ def _add_weak_tags(selector: Selector, shapes: list[Shape], referenced: Sequence
                     fields[identity.rpartition(".")[2]] = tag
     identities.update(selector.tagged_identities)
     _tag_renamed_fields(identities, every)
+
+
+def _mounted_tags(
+    shapes: list[Shape], referenced: Sequence[Shape], names: Sequence[Sequence[str]], wanted: tuple[str, ...]
+) -> Iterator[tuple[str, str]]:
+    """Yields (field, tag) for the tags in any version of a referenced JSON Schema, at each place where any
+    version of the referring schema uses it.
+    """
+    mounts = {Mount(*each) for shape in shapes for each in shape.mounts}
+    # Only another version of a referenced schema uses these, so their places are known only by name.
+    known = {mount.reference for mount in mounts}
+    distant = {Mount(*each) for shape in referenced for each in shape.mounts}
+    mounts |= {mount._replace(exact=False) for mount in distant if mount.reference not in known}
+    by_reference: dict[str, list[Mount]] = {}
+    for mount in sorted(mounts):
+        by_reference.setdefault(mount.reference, []).append(mount)
+    tagged: dict[tuple[str, PartTag], None] = {}
+    for position, shape in enumerate(referenced):
+        for name in names[position] if names else by_reference:
+            tagged.update(dict.fromkeys((name, PartTag(*each)) for each in shape.part_tags))
+    for name, field in tagged:
+        for tag in [tag for tag in field.tags if tag in wanted][:1]:
+            selected = (_field_at_mount(field, mount) for mount in by_reference.get(name, ()))
+            yield from ((each, tag) for each in selected if each)
+
+
+def _field_at_mount(field: PartTag, mount: Mount) -> str:
+    """Returns the pointer or name of a tagged field in the value, or "" if the mount does not hold it."""
+    if field.part is not None and field.part != mount.part:
+        return ""
+    inside = field.path
+    if field.exact:
+        if inside[: len(mount.inner)] != mount.inner:
+            return ""
+        inside = inside[len(mount.inner) :]
+    path = (*mount.path, *inside)
+    if field.exact and mount.exact:
+        return pointer(path) or "/*"
+    names = [step for step in path if step != ANY_NAME]
+    # Where no name can say which field is meant, the tag covers the whole value.
+    return names[-1] if names and names[-1][:1] not in ("", "/") else "/*"
 
 
 def _last_path_name(field: str) -> str:

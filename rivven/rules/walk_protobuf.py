@@ -3,10 +3,16 @@
 Every occurrence of a field is masked, also one that a later duplicate or another member of its oneof hides
 from a parser. The walk is stricter than the libraries in three ways: a known field must have its wire type,
 a closed enum one of its values, and a string must be UTF-8 in proto2 too.
+
+A record names its message by position. With `use.latest.version`, a serializer sends the newest schema's id
+with the position that its own, older class has. So if an earlier version had another message there, the
+record may be of either. It is understood only if reading it as the newer one shows nothing that the masks
+hide in the older one.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from rivven.rules.field_selection import Spot
@@ -15,6 +21,7 @@ from rivven.rules.text_hook import TextHook
 from rivven.rules.walk_json import JsonTexts
 from rivven.rules.walker import NESTING_MAX, NotUnderstood, Walker, is_utf8
 from rivven.schemas.protobuf.field_table import FieldRow, MessageRow, ProtobufTable
+from rivven.schemas.schema import PROTOBUF
 from rivven.schemas.shape import Shape
 
 if TYPE_CHECKING:
@@ -117,12 +124,22 @@ class _ProtoNode:
 
 class ProtobufWalker(Walker):
     def __init__(
-        self, shape: Shape, root: Spot, masking: bool, keys: bool = False, texts: JsonTexts | None = None
+        self,
+        shape: Shape,
+        root: Spot,
+        masking: bool,
+        keys: bool = False,
+        texts: JsonTexts | None = None,
+        earlier: Sequence[Shape] = (),
     ) -> None:
         self._keys = keys
         self._texts = JsonTexts(Growth()) if texts is None else texts
         table = ProtobufTable(*shape.table)
         self._messages = table.messages
+        self._names = shape.namespaces
+        self._earlier = [each for each in earlier if each.type == PROTOBUF]
+        self._moved: dict[tuple[int, ...], bool] = {}
+        """By message indexes: whether an earlier version's message at them would shed a mask."""
         self._root_rows = {tuple(indexes): row for indexes, row in table.roots}
         self._enums = [frozenset(values) for values in table.enums]
         self._root = root
@@ -139,12 +156,65 @@ class ProtobufWalker(Walker):
     ) -> bytes | None:
         node = self._last_node
         if node is None or (indexes is not self._last_indexes and indexes != self._last_indexes):
-            if indexes not in self._root_rows:
-                raise NotUnderstood("the Protobuf message indexes name no message of the schema")
-            node = self._last_node = self._node(self._root_rows[indexes], self._root, "")
+            node = self._last_node = self._root_node(indexes)
             self._last_indexes = indexes
         self._hook = hook
         return self._walk_message(node, data, start, end, 1, 0, "")
+
+    def _root_node(self, indexes: tuple[int, ...]) -> _ProtoNode:
+        if indexes not in self._root_rows:
+            raise NotUnderstood("the Protobuf message indexes name no message of the schema")
+        node = self._node(self._root_rows[indexes], self._root, "")
+        if indexes not in self._moved:
+            self._moved[indexes] = self._has_moved(indexes, node)
+        if self._moved[indexes]:
+            raise NotUnderstood(
+                "an earlier version of its schema has another message at its Protobuf message indexes,"
+                " whose masked fields would be shown"
+            )
+        return node
+
+    def _has_moved(self, indexes: tuple[int, ...], node: _ProtoNode) -> bool:
+        name = self._names[self._root_rows[indexes]][0]
+        for shape in self._earlier:
+            for at, row in ProtobufTable(*shape.table).roots:
+                if tuple(at) == indexes and shape.namespaces[row][0] != name:
+                    writer = ProtobufWalker(shape, self._root, self._masking, self._keys)
+                    if self._shows_masked_field(node, writer, writer._node(row, self._root, "")):
+                        return True
+        return False
+
+    def _shows_masked_field(self, read: _ProtoNode, writer: ProtobufWalker, written: _ProtoNode) -> bool:
+        """Whether reading the `writer`'s message `written` as `read` would show one of its masked fields."""
+        # Each pair is one message as it is read and as it was written. None reads it as bytes that pass.
+        pairs: list[tuple[_ProtoNode | None, _ProtoNode]] = [(read, written)]
+        seen = set(pairs)
+        while pairs:
+            ours, theirs = pairs.pop()
+            for number, field in theirs.slots.items():
+                slot = None if ours is None else ours.slots.get(number)
+                if ours is not None and _hides(slot, field):
+                    continue
+                alike = slot if slot is not None and slot.kind == field.kind else None
+                if field.kind == _MAP and alike is None:  # Any of its keys may be a selected name.
+                    return True
+                if field.kind in (_MESSAGE, _MAP):
+                    pair = (None if alike is None else self._inner_node(alike), writer._inner_node(field))
+                    if pair not in seen:
+                        seen.add(pair)
+                        pairs.append(pair)
+                elif field.mask is not None:
+                    return True
+        return False
+
+    def _inner_node(self, slot: _ProtoField) -> _ProtoNode:
+        """Returns the node of a field's message, or that of a map's entries, whatever their keys."""
+        if slot.kind != _MAP:
+            return self._child_node(slot)
+        node = slot.node
+        if node is None:
+            node = slot.node = self._entry_node(slot, slot.spot)
+        return node
 
     def _walk_message(
         self, node: _ProtoNode, data: bytes, at: i64, end: i64, depth: i64, closing: i64, name: str
@@ -320,9 +390,7 @@ class ProtobufWalker(Walker):
                 start, stop = value, at
                 if tag & 7 == _SIZED:
                     start = _skip_number(data, value, end, _VARINT, slot.name)
-        key = slot.node
-        if key is None:
-            key = slot.node = self._entry_node(slot, slot.spot)
+        key = self._inner_node(slot)
         if key.slots[1].kind == _STRING:
             spot = slot.spot.member(data, start, stop)
         else:
@@ -367,6 +435,19 @@ class ProtobufWalker(Walker):
                 )
             self._nodes[key] = _ProtoNode(slots)
         return self._nodes[key]
+
+
+def _hides(slot: _ProtoField | None, written: _ProtoField) -> bool:
+    """Whether a field that was `written`, and is read as `slot`, shows no more than its own mask allows."""
+    if slot is None or slot.kind == _OPAQUE:  # It is dropped.
+        return True
+    read_wires = {slot.wire, _SIZED if slot.packable else slot.wire}
+    if written.wire not in read_wires and not (written.packable and _SIZED in read_wires):
+        return True  # The record does not pass.
+    mask, own = slot.mask, written.mask
+    if mask is None or slot.kind in (_MESSAGE, _MAP):
+        return False
+    return not mask.shows_part or (own is not None and own.pattern == mask.pattern)
 
 
 def _with_value(before: bytes, new: bytes, wire: i64) -> bytes:

@@ -52,7 +52,7 @@ from rivven.protocol.namespaces import prefix_of
 from rivven.protocol.primitives import Buffer
 from rivven.records.batch import iterate_batches, parse_header
 from rivven.records.dead_letter_signature import signing_key
-from rivven.rules.rule import DataRule
+from rivven.rules.rule import ID_IN_DOUBT, ID_UNKNOWN, DataRule
 from rivven.workers.pool import WorkerPool
 
 if TYPE_CHECKING:
@@ -277,9 +277,11 @@ class Enforcer:
         size, turn = 0, current_time_slice()
         for asked in lacking:
             registry = topic_schema_registry(self._metadata.image, topic)
-            if (schema := plan.schema(registry, asked)) is None:
-                unknown.append((asked, -1, None, ()))
+            schema, in_doubt = plan.resolve(registry, asked)
+            if schema is None:
+                unknown.append((asked, ID_IN_DOUBT if in_doubt else ID_UNKNOWN, None, ()))
             elif size < SUPPLY_BYTES_MAX:
+                engine_id = plan.engine_id(registry, schema)
                 relatives = tuple(plan.related_schema_ids(registry, schema))
                 key = prefix_of(topic) + schema.digest
                 if (shape := self._shapes.get(key)) is None:
@@ -289,7 +291,7 @@ class Enforcer:
                     shape = await self._workers.run("schema_shape", source, schema.metadata)
                     turn.again()
                 self._cache_schema(key, shape)
-                supplies.append((asked, schema.id, shape, relatives))
+                supplies.append((asked, engine_id, shape, relatives))
                 size += len(shape)
             if turn.over():
                 await turn.next()

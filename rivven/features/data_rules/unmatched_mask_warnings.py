@@ -21,7 +21,8 @@ from typing import Final, NamedTuple
 from msgspec import msgpack
 
 from rivven.cluster.metadata.data_rules import TopicCover
-from rivven.cluster.metadata.registry.records import StoredSchema, in_context
+from rivven.cluster.metadata.registry.records import StoredSchema, in_context, split_subject
+from rivven.cluster.metadata.registry.subjects import Subjects
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import InvalidRequest, RivvenError
@@ -239,25 +240,28 @@ class MaskReview:
         comparison, has_schema = Comparison(), []
         # Each mask is compared with all versions of the topic's own subjects and of those that it lists.
         for config in map(_mask_config, rules):
-            subjects = [f"{topic}-value", f"{topic}-key", *config.subjects]
-            ids = {name: registry.ids_of(in_context("", name)) for name in subjects}
-            if not all(map(self._view.sees, config.subjects)):
+            listed = [name for name in config.subjects if split_subject(name)[1]]
+            subjects = [f"{topic}-value", f"{topic}-key", *listed, *plan.namesakes]
+            ids = {name: plan.subjects.get(name, ()) for name in subjects}
+            if not all(map(self._view.sees, listed)):
                 raise InvalidRequest("you may not describe all subjects of the topic's masks")
             has_schema.append(any(each for name, each in ids.items() if not name.endswith("-key")))
             used = (each for name, each in ids.items() if config.key != "clear" or not name.endswith("-key"))
-            comparison.newest += [each.id for name in subjects for each in registry.live(name)[-1:]]
+            comparison.newest += _newest_engine_ids(plan, registry, subjects)
             comparison.masks.append((config, tuple(sorted(set[int]().union(*used)))))
         # The topic's records may use further schemas: those of TOPIC-RECORD subjects, and those in the
         # sample.
         named = [subject for subject in self._record_subjects.get(topic, ()) if self._view.sees(subject)]
-        others = {each for subject in named for each in registry.ids_of(subject)}
+        versions = (version for subject in named for version in registry.versions(subject))
+        others = {plan.engine_id(registry, registry.schema_of(version)) for version in versions}
         for record in records:
             asked, payload = _split_schema_id(record)
             schema = None if asked is None else plan.schema(registry, asked)
             if payload is not None and (asked is None or schema is not None):
-                comparison.samples.append((-1 if schema is None else schema.id, payload))
+                engine_id = -1 if schema is None else plan.engine_id(registry, schema)
+                comparison.samples.append((engine_id, payload))
                 if schema is not None:
-                    others.add(schema.id)
+                    others.add(engine_id)
         await self._add_schemas(comparison, plan, others)
         return comparison, [own or bool(others) for own in has_schema]
 
@@ -302,8 +306,8 @@ class MaskReview:
                 if (schema := await add(schema_id)) is None:
                     raise InvalidRequest("you may not describe all of the topic's schemas")
                 if schema_id not in own:
-                    uses = registry.uses(schema)
-                    comparison.newest += [each.id for use in uses for each in registry.live(use.subject)[-1:]]
+                    subjects = [use.subject for use in registry.uses(schema)]
+                    comparison.newest += _newest_engine_ids(plan, registry, subjects)
                 relatives = plan.related_schema_ids(registry, schema)
                 siblings.update(relatives.siblings)
                 referenced.update(relatives.referenced)
@@ -315,9 +319,14 @@ class MaskReview:
         comparison.referenced = sorted(referenced & comparison.schemas.keys())
 
 
+def _newest_engine_ids(plan: TopicPlan, registry: Subjects, subjects: Sequence[str]) -> list[int]:
+    newest = (each for subject in subjects for each in registry.live(in_context("", subject))[-1:])
+    return [plan.engine_id(registry, registry.schema_of(version)) for version in newest]
+
+
 def _selects_fields(rule: DataRule) -> bool:
     config = rule.config
-    return isinstance(config, MaskField) and bool(config.fields or config.tags or config.except_)
+    return isinstance(config, MaskField) and config.selects_fields
 
 
 def _mask_config(rule: DataRule) -> MaskField:

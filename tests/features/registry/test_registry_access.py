@@ -162,18 +162,17 @@ def test_validate_rule_checks_a_json_schema_pattern_with_lookahead(broker, http)
     assert errors == [None, KafkaError.INVALID_RECORD]
 
 
-def test_registry_refuses_permanent_deletion_of_schemas_under_a_data_rule(broker, http):
+def test_registry_refuses_permanent_deletion_of_schemas_under_a_mask(broker, http):
     topic, named = fresh("t"), fresh("s")
     subjects = [f"/subjects/{topic}-value", f"/subjects/{named}"]
     for subject in (f"{topic}-value", named):
         http.register(subject, record("id"))
     with admin_of(broker) as admin:
-        admin.apply_data_rules(
-            [{"name": "valid", "topics": [topic], "type": "Validate", "config": {"subjects": [named]}}]
-        )
+        config = {"fields": ["id"], "subjects": [named]}
+        admin.apply_data_rules([{"name": "hidden", "topics": [topic], "type": "MaskField", "config": config}])
         assert [http.ask("DELETE", path) for path in subjects] == [[1], [1]]
         assert [http.ask("DELETE", path, permanent=True) for path in subjects] == ["E42206"] * 2
-        assert "valid" in http.message
+        assert "hidden" in http.message
         admin.apply_data_rules([])
     assert [http.ask("DELETE", path, permanent=True) for path in subjects] == [[1], [1]]
 

@@ -8,6 +8,7 @@ from typing import Any
 
 from rivven.cluster.metadata.data_rules import DataRules
 from rivven.cluster.metadata.mirrors.inherited_rules import Inheritances
+from rivven.cluster.metadata.registry.id_resolution import IdResolver
 from rivven.cluster.metadata.registry.index import SubjectIndex
 from rivven.cluster.metadata.registry.records import (
     RegistryRefusal,
@@ -19,7 +20,7 @@ from rivven.cluster.metadata.registry.records import (
 )
 from rivven.cluster.metadata.topics import Topics
 from rivven.protocol.namespaces import realm_of, strip_namespace_prefix
-from rivven.rules.rule import DataRule, MaskField
+from rivven.rules.rule import DataRule, MaskField, Validate
 
 SEARCHED_CHARACTERS_MAX = 2 << 20
 """The most schema text that is searched per subject. A larger one counts as having every field and tag.
@@ -37,9 +38,14 @@ def check_no_rule_needs(
     registry: SubjectIndex, subject: str, going: Collection[SubjectVersion], image: Any
 ) -> None:
     """Raises RegistryRefusal if a data rule needs the versions in `going`. Masks need every schema that a
-    stored record may have, and collect tags and field names from all versions."""
+    stored record may have, and collect tags and field names from all versions. `Validate` needs none: it
+    accepts no deleted version.
+    """
     topic, own, realms = topic_of_subject(subject), image.of(DataRules), image.realms
-    covering = list(own.covering(topic)) if topic != subject and not split_subject(subject)[0] else []
+    context, name = split_subject(subject)
+    covering = list(own.covering(topic)) if topic != name else []
+    if context:  # Without the subject, a mask would take its ids for those of another context.
+        covering = [rule for rule in covering if _mask_counts(registry, rule, topic, subject)]
     covering += [
         rule
         for rule in own.rules
@@ -50,15 +56,21 @@ def check_no_rule_needs(
         if realms.images.get(entry.realm, realms.root()) is image:
             rules += entry.rules
             covering += entry.rules if subject in entry.subjects else ()
+    covering = [rule for rule in covering if not isinstance(rule.config, Validate)]
     if kept := _soft_deleted_topic_using(subject, image):
         reason = f"A mask of the deleted topic {kept} rests on subject '{subject}' until its purge"
     elif covering:
         reason = f"The rule {covering[0].name} covers subject '{subject}'"
-    elif name := _dependent_mask(registry, subject, set(going), rules):
-        reason = f"The mask {name} may rest on a tag or a former name of a field in subject '{subject}'"
+    elif mask := _dependent_mask(registry, subject, set(going), rules):
+        reason = f"The mask {mask} may rest on a tag or a former name of a field in subject '{subject}'"
     else:
         return
     raise RegistryRefusal(42206, f"{reason}, so it cannot be deleted permanently")
+
+
+def _mask_counts(registry: SubjectIndex, rule: DataRule, topic: str, subject: str) -> bool:
+    config = rule.config
+    return isinstance(config, MaskField) and IdResolver(registry, topic, config.subjects).counts(subject)
 
 
 def _soft_deleted_topic_using(subject: str, image: Any) -> str:

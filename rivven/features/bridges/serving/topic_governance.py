@@ -15,6 +15,7 @@ from uuid import UUID
 from msgspec import Struct, json
 from msgspec.structs import replace
 
+from rivven.cluster.metadata.registry.id_resolution import IdResolver
 from rivven.cluster.metadata.registry.records import StoredSchema, SubjectVersion, in_context
 from rivven.cluster.metadata.registry.subjects import Subjects
 from rivven.errors import ErrorCode
@@ -70,6 +71,10 @@ def topic_policy(
     named = [f"{name}-key", f"{name}-value"]
     named += [subject for rule in rules for subject in getattr(rule.config, "subjects", ())]
     own = [in_context("", subject) for subject in named]
+    if any(isinstance(rule.config, MaskField) for rule in rules):
+        # Without the topic's subjects in other contexts, the target would take their ids for other schemas.
+        namesakes = (in_context(context, subject) for context in registry.last_ids for subject in named[:2])
+        own += sorted(set(filter(IdResolver(registry, name, named[2:]).counts, namesakes)).difference(own))
     versions = versions_with_references(registry, own)
     if has_field_mask(rules):
         # Masks take names and tags from all versions of related subjects, and must do so at the target.

@@ -148,7 +148,7 @@ def test_forged_schema_digest_in_one_namespace_does_not_affect_masking_in_anothe
             for topic, plan in plans.items()
         ]
 
-    assert asyncio.run(shapes()) == [[(7, 7, b"false", ((), ()))], [(7, 7, b"1", ((), ()))]]
+    assert asyncio.run(shapes()) == [[(7, 7, b"false", ((), (), ()))], [(7, 7, b"1", ((), (), ()))]]
 
 
 def test_masks_of_a_transforms_input_include_those_inherited_by_a_mirror(machine):
