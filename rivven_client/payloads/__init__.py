@@ -10,6 +10,7 @@ keys nor text. Format and settings are in docs/secure/payloads.md.
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Collection, Iterable, Mapping
 
@@ -23,6 +24,7 @@ from rivven_client.payloads.format import (
     PayloadRefused,
     SealingRules,
 )
+from rivven_client.payloads.key_checks import CHECK_SECONDS
 from rivven_client.payloads.keys import PayloadKeys
 from rivven_keys.provider import KeyProvider
 from rivven_shared.clock import SystemClock
@@ -33,14 +35,18 @@ Header = tuple[str, str | bytes | None]
 Headers = Iterable[Header] | Mapping[str, str | bytes | None] | None
 """A record's headers in the forms that client libraries use: a list of pairs, a dictionary, or None."""
 
+_log = logging.getLogger("rivven_client.payloads")
+
 
 class Payloads:
     """Encrypts (`seal`) and decrypts (`open`) record values end to end. Threads may share it.
 
     For topics in `fields`, only those fields of the JSON are encrypted. Topics in `plain` are not encrypted,
-    and for all others the whole value is. `key` names a key-encryption key (KEK) of the provider, by default
-    its own. `trusted` lists the owners of further KEKs whose data keys are accepted, such as
-    arn:aws:kms:REGION:ACCOUNT.
+    and for all others the whole value is. Topics in `accept_plain` are encrypted too, but their records are
+    also read if they are not, or have fewer encrypted fields.
+
+    `key` names a key-encryption key (KEK) of the provider, by default its own. `trusted` lists the owners of
+    further KEKs whose data keys are accepted, such as arn:aws:kms:REGION:ACCOUNT.
     """
 
     def __init__(
@@ -49,21 +55,45 @@ class Payloads:
         *,
         fields: Mapping[str, Iterable[str]] | None = None,
         plain: Collection[str] = (),
+        accept_plain: Collection[str] = (),
         key: str = "",
         trusted: Collection[str] = (),
         lifetime_secs: float = 86_400.0,
+        check_secs: float = CHECK_SECONDS,
     ) -> None:
-        """Does not call the provider yet. Data keys rotate after `lifetime_secs`. Raises PayloadRefused."""
-        for name, given in (("plain", plain), ("trusted", trusted)):
+        """Does not call the provider yet. Raises PayloadRefused.
+
+        Data keys rotate after `lifetime_secs`. While they are in use, the provider is asked every
+        `check_secs` whether their KEK still exists.
+        """
+        for name, given in (("plain", plain), ("accept_plain", accept_plain), ("trusted", trusted)):
             if isinstance(given, (str, bytes)):
                 raise PayloadRefused(f"{name} must be a list of names, not one string")
         if not isinstance(fields or {}, Mapping):
             raise PayloadRefused('fields must be a dictionary, such as {"customers": ["/name"]}')
+        if not isinstance(check_secs, (int, float)) or not check_secs > 0:
+            raise PayloadRefused("check_secs must be a number above 0")
         self._provider = provider
-        self._rules = SealingRules(fields or {}, plain)
+        self._rules = SealingRules(fields or {}, plain, accept_plain)
+        for topic in self._rules.overridden_topics():
+            _log.warning(
+                "%s: `plain` overrides `fields`, so records are sent in clear; to encrypt new records and "
+                "still read older ones, name the topic in `accept_plain` instead",
+                topic,
+            )
         self._keys = PayloadKeys(
-            provider, self._rules, SystemClock(), kek=key, trusted=trusted, lifetime_secs=lifetime_secs
+            provider,
+            self._rules,
+            SystemClock(),
+            kek=key,
+            trusted=trusted,
+            lifetime_secs=lifetime_secs,
+            check_secs=check_secs,
         )
+
+    def seals_whole_value(self, topic: str) -> bool:
+        """Whether nothing of the topic's values is sent in clear."""
+        return not self._rules.is_unencrypted(topic) and self._rules.fields(topic) is None
 
     def can_seal(self, topic: str) -> bool:
         """Whether `seal` needs no provider call, because the topic is plain or its data key is cached."""
@@ -106,7 +136,7 @@ class Payloads:
             return seal.seal(os.urandom(NONCE_BYTES), plain), [*given, (HEADER, seal.header)]
         try:
             text = plain.decode()
-            found = fields.find(text)
+            found = fields.find_to_seal(text)
         except FieldsRefused as error:
             reason = str(error)
         except UnicodeDecodeError:
@@ -120,18 +150,18 @@ class Payloads:
     def open(self, topic: str, value: bytes | None, headers: Headers) -> bytes | None:
         """Decrypts a record's value.
 
-        Blocks on the provider at the first record of each data key; see `can_open`. Raises KeyProviderError,
-        and PayloadNotSealed or PayloadDamaged for a record that is not authentic.
+        Blocks on the provider at the first record of each data key, and after a pause; see `can_open`. Raises
+        KeyProviderError, and PayloadNotSealed or PayloadDamaged for a record that is not authentic.
         """
         if value is None:
             return None
         header = _header_in(_pairs(headers))
         if header is not None:
             return self._keys.key_for_opening(topic, header).open(value)
-        if self._rules.is_unencrypted(topic):
+        if self._rules.accepts_plain(topic):
             return value
         raise PayloadNotSealed(
-            f"{topic}: a record is not encrypted; if that is right, name the topic in `plain`"
+            f"{topic}: a record is not encrypted; if that is right, name the topic in `accept_plain`"
         )
 
     def rotate(self) -> None:

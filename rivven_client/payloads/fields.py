@@ -36,6 +36,14 @@ class FoundField(NamedTuple):
     path: str
 
 
+class FieldMissing(FieldsRefused):
+    """A JSON text lacks a required field. `found` has the chosen fields that are there."""
+
+    def __init__(self, path: str, found: list[FoundField]) -> None:
+        super().__init__(f"a payload has no field {path}; if that field is optional, write {path}?")
+        self.found = found
+
+
 class Fields:
     """The JSON fields of a payload that are to be encrypted.
 
@@ -75,6 +83,20 @@ class Fields:
     def find(self, text: str) -> list[FoundField]:
         """Returns the chosen fields in text order. Raises FieldsRefused if a required field is missing, or if
         its path runs through a value of the wrong type."""
+        return self._walk(text).found
+
+    def find_to_seal(self, text: str) -> list[FoundField]:
+        """Like `find`, but also refuses an object where a path expects an array.
+
+        Its members would stay in clear. Stored records may have such objects, and must still open.
+        """
+        walk = self._walk(text)
+        if walk.object_for_array is not None:
+            place = walk.object_for_array or "the top"
+            raise FieldsRefused(f"a payload must have an array at {place}, but has an object")
+        return walk.found
+
+    def _walk(self, text: str) -> _Walk:
         walk = _Walk(text)
         try:
             end = walk.skip_space(walk.value(walk.skip_space(0), self._chosen, "", ""))
@@ -86,10 +108,8 @@ class Fields:
             raise FieldsRefused(reason)
         missing = [path for path in self.needed for lacking in walk.missing if _is_under_path(path, lacking)]
         if missing:
-            raise FieldsRefused(
-                f"a payload has no field {min(missing)}; if that field is optional, write {min(missing)}?"
-            )
-        return walk.found
+            raise FieldMissing(min(missing), walk.found)
+        return walk
 
 
 def replace_fields(text: str, found: Iterable[FoundField], other: Callable[[str, str], str]) -> str:
@@ -117,6 +137,8 @@ class _Walk:
         self.found: list[FoundField] = []
         self.missing: list[str] = []
         """The chosen paths, or their parents, that the text lacks."""
+        self.object_for_array: str | None = None
+        """A place where the paths go on with `*`, but the text has an object whose members none names."""
 
     def skip_space(self, at: int) -> int:
         """Returns the position after the white space that begins at this position of the JSON text."""
@@ -142,7 +164,7 @@ class _Walk:
         return end
 
     def _object(self, at: int, chosen: Chosen, pattern: str, path: str) -> int:
-        unseen = set(chosen)
+        unseen, has_others = set(chosen), False
         at, mark = self.skip_space(at + 1), ","
         if self._text[at : at + 1] == "}":
             at, mark = at + 1, "}"
@@ -156,8 +178,11 @@ class _Walk:
                 unseen.discard(escaped)
                 at = self.value(at, chosen[escaped], f"{pattern}/{escaped}", f"{path}/{escaped}")
             else:
-                at = _decoder.raw_decode(self._text, at)[1]
+                at, has_others = _decoder.raw_decode(self._text, at)[1], True
             mark, at = self._read_delimiter(at, ",}")
+        # Other paths may name the members of an object at this place, which is then an expected shape.
+        if "*" in chosen and has_others and unseen >= chosen.keys() - {"*"}:
+            self.object_for_array = pattern
         self.missing += (f"{pattern}/{name}" for name in unseen)
         return at
 

@@ -16,7 +16,14 @@ from typing import Final
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from rivven_client.payloads.fields import NOT_JSON, Fields, FieldsRefused, FoundField, replace_fields
+from rivven_client.payloads.fields import (
+    NOT_JSON,
+    FieldMissing,
+    Fields,
+    FieldsRefused,
+    FoundField,
+    replace_fields,
+)
 from rivven_keys.provider import BLOB_BYTES_MAX, KEY_ID_CHARACTERS_MAX, WrappedKey
 
 HEADER: Final = "rivven-payload"
@@ -42,7 +49,7 @@ class PayloadRefused(PayloadError):
 
 
 class PayloadNotSealed(PayloadError):
-    """A record is unencrypted, but its topic accepts only encrypted records."""
+    """A record is unencrypted, or has fewer encrypted fields than its topic requires."""
 
 
 class PayloadDamaged(PayloadError):
@@ -98,13 +105,27 @@ class KeyHeader:
 class SealingRules:
     """Which topics and fields are encrypted. Producers and consumers must use the same rules."""
 
-    def __init__(self, fields: Mapping[str, Iterable[str]], plain: Collection[str]) -> None:
-        """Takes the fields to encrypt by topic, and the topics that stay unencrypted.
+    def __init__(
+        self, fields: Mapping[str, Iterable[str]], plain: Collection[str], accept_plain: Collection[str] = ()
+    ) -> None:
+        """Takes the fields to encrypt by topic, the topics that stay unencrypted, and the encrypted topics
+        whose records are accepted with less encryption.
 
-        Raises PayloadRefused for an invalid field path.
+        Raises PayloadRefused for an invalid field path, and for a topic in both lists.
         """
         self._fields = {topic: _parse_field_paths(topic, paths) for topic, paths in fields.items()}
         self._plain = frozenset(plain)
+        accepted = frozenset(accept_plain)
+        if both := self._plain & accepted:
+            raise PayloadRefused(
+                f"{min(both)} is in `plain`, which sends its records in clear, and in `accept_plain`, which "
+                "encrypts them: choose one"
+            )
+        self._accept_plain = self._plain | accepted
+
+    def overridden_topics(self) -> list[str]:
+        """Returns the topics that have fields to encrypt, but stay unencrypted."""
+        return sorted(self._plain.intersection(self._fields))
 
     def fields(self, topic: str) -> Fields | None:
         """Returns the topic's JSON fields to encrypt, or None if the whole value is encrypted."""
@@ -114,6 +135,10 @@ class SealingRules:
         """Whether the topic's records are produced and consumed without encryption."""
         return topic in self._plain
 
+    def accepts_plain(self, topic: str) -> bool:
+        """Whether the topic's records may be unencrypted, or have fewer encrypted fields."""
+        return topic in self._accept_plain
+
     def fields_to_decrypt(self, topic: str, sealed: tuple[str, ...]) -> Fields | None:
         """Returns the fields to decrypt for a header that lists `sealed`; None means the whole value.
 
@@ -121,15 +146,19 @@ class SealingRules:
         """
         if not sealed:
             return None
-        wanted = self._fields.get(topic)
-        lacking = {"the whole value"} if wanted is None else set(wanted.paths).difference(sealed)
-        if lacking and topic not in self._plain:
-            raise PayloadNotSealed(f"{topic}: a record's producer has not encrypted {min(lacking)}")
-        needed = wanted.needed if wanted is not None else frozenset[str]()
+        needed = frozenset[str]() if self.accepts_plain(topic) else self._required_fields(topic, sealed)
         try:
             return Fields(path if path in needed else f"{path}?" for path in sealed)
         except FieldsRefused as error:
             raise PayloadDamaged(f"{topic}: the header {HEADER}: {error}") from None
+
+    def _required_fields(self, topic: str, sealed: tuple[str, ...]) -> frozenset[str]:
+        wanted = self._fields.get(topic)
+        if wanted is None:
+            raise PayloadNotSealed(f"{topic}: a record's producer has not encrypted the whole value")
+        if lacking := set(wanted.paths).difference(sealed):
+            raise PayloadNotSealed(f"{topic}: a record's producer has not encrypted {min(lacking)}")
+        return wanted.needed
 
 
 def _parse_field_paths(topic: str, paths: Iterable[str]) -> Fields:
@@ -163,17 +192,33 @@ class PayloadSeal:
         return replace_fields(text, found, sealed).encode()
 
     def open(self, value: bytes) -> bytes:
-        """Decrypts a value, and checks that it belongs to this topic and header. Raises PayloadDamaged."""
+        """Decrypts a value, and checks that it belongs to this topic and header.
+
+        Raises PayloadDamaged, or PayloadNotSealed if it only lacks a required field.
+        """
         if self._fields is None:
             return self._open(value, "")
         try:
             text = value.decode()
             return replace_fields(text, self._fields.find(text), self._open_field).encode()
+        except FieldMissing as error:
+            # The header does not say which fields were optional for the record's producer.
+            reason = f"{error}; if only older records lack it, name the topic in `accept_plain`"
+            if self._are_authentic(text, error.found):
+                raise PayloadNotSealed(f"{self._topic}: {reason}") from None
         except FieldsRefused as error:
             reason = str(error)
         except UnicodeDecodeError:
             reason = NOT_JSON
         raise PayloadDamaged(f"{self._topic}: {reason}")
+
+    def _are_authentic(self, text: str, found: Sequence[FoundField]) -> bool:
+        """Whether these fields prove that the record was encrypted with this key. No fields prove nothing."""
+        try:
+            replace_fields(text, found, self._open_field)
+        except PayloadDamaged:
+            return False
+        return bool(found)
 
     def _open_field(self, path: str, sealed: str) -> str:
         try:

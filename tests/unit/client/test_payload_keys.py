@@ -8,16 +8,19 @@ from typing import Any
 
 import pytest
 
-from rivven_client.payloads import Payloads
+from rivven_client.payloads import Payloads, key_checks
 from rivven_client.payloads.format import NONCE_BYTES, KeyHeader, PayloadDamaged, PayloadSeal, SealingRules
 from rivven_client.payloads.keys import PayloadKeys
-from rivven_keys.provider import KeyGone, KeyRefused, ProviderUnavailable
+from rivven_keys.keyring_file import KeyringAway
+from rivven_keys.provider import KeyGone, KeyMismatch, KeyRefused, ProviderUnavailable
 from tests.shipped.threads import NewThreads
 from tests.shipped.waiting import until
 from tests.unit.keys.clock import HandClock
 from tests.unit.keys.scripted_provider import ScriptedProvider
 
 DAY = 86_400
+CHECK = key_checks.CHECK_SECONDS
+PAUSE = 2 * CHECK
 
 
 class World:
@@ -35,7 +38,8 @@ class World:
 
 
 @pytest.fixture
-def world() -> Iterator[World]:
+def world(monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
+    monkeypatch.setattr(key_checks, "WAIT_SECONDS", 120)
     made, renewals = World(), NewThreads("payload-key")
     yield made
     for keys in made.made:
@@ -197,3 +201,124 @@ def test_payload_encryption_never_repeats_a_nonce(world: World) -> None:
     fields = sealed.decode().strip('[]"').split('", "')
     assert len({field[:16] for field in fields}) == 5_000, "16 characters are 12 bytes"
     payloads.close()
+
+
+def kek_of(seal: PayloadSeal) -> str:
+    return KeyHeader.decode("t", seal.header).wrapped.key_id
+
+
+def test_first_record_after_a_pause_uses_no_data_key_of_a_destroyed_kek(world: World) -> None:
+    writer, reader = world.process(), world.process()
+    old = writer.key_for_sealing("t", 1)
+    reader.key_for_opening("t", old.header)
+    kek = world.provider.rotate("")
+    world.provider.destroy(kek_of(old))
+    world.clock.seconds += PAUSE
+    new = writer.key_for_sealing("t", 1)
+    assert kek_of(new) == kek
+    for keys in (writer, reader):
+        with pytest.raises(KeyGone, match="destroyed"):
+            keys.key_for_opening("t", old.header)
+        assert keys.key_for_opening("t", new.header).open(new.seal(bytes(12), b"x")) == b"x"
+
+
+def test_busy_program_notices_a_destroyed_kek_without_waiting(world: World) -> None:
+    keys, answer = world.process(), threading.Event()
+    seal = keys.key_for_sealing("t", 1)
+    world.provider.failure = lambda _call, _use: KeyGone("gone") if answer.wait(120) else None
+    world.clock.seconds += CHECK
+    try:
+        assert keys.key_for_sealing("t", 1) is keys.key_for_opening("t", seal.header) is seal
+        world.clock.seconds += DAY
+        assert keys.can_seal("t") and keys.can_open("t", seal.header)
+    finally:
+        answer.set()
+    until(lambda: not keys.can_seal("t") and not keys.can_open("t", seal.header))
+    with pytest.raises(KeyGone):
+        keys.key_for_sealing("t", 1)
+
+
+def test_one_check_covers_all_data_keys_of_a_kek_and_replaces_none(world: World) -> None:
+    writer, reader = world.process(), world.process()
+    seals = {topic: writer.key_for_sealing(topic, 1) for topic in ("t", "u")}
+    opening = {topic: reader.key_for_opening(topic, seal.header) for topic, seal in seals.items()}
+    world.clock.seconds += PAUSE
+    world.provider.calls.clear()
+    assert {topic: reader.key_for_opening(topic, seal.header) for topic, seal in seals.items()} == opening
+    assert world.provider.calls == {"unwrap": 1}
+    assert writer.key_for_sealing("t", 1) is seals["t"]
+
+
+@pytest.mark.parametrize(
+    ("error", "state", "seals", "opens"),
+    [
+        (ProviderUnavailable("away"), "enabled", True, True),
+        (KeyringAway("no file"), "enabled", True, True),
+        (KeyRefused("no right", access_denied=True), "enabled", True, True),
+        (KeyRefused("the login has expired"), "enabled", False, True),
+        (KeyRefused("not usable"), "pending-destruction", False, False),
+        (KeyMismatch("another key has its name"), "enabled", False, False),
+    ],
+    ids=str,
+)
+def test_cached_data_key_outlasts_only_errors_that_say_nothing_of_its_kek(
+    world: World, error: Any, state: Any, seals: bool, opens: bool
+) -> None:
+    keys = world.process()
+    seal = keys.key_for_sealing("t", 1)
+    world.provider.states[kek_of(seal)] = state
+    world.provider.failure = lambda call, _use: error if call == "unwrap" else None
+    world.clock.seconds += PAUSE
+    for is_kept, use in (
+        (seals, lambda: keys.key_for_sealing("t", 1)),
+        (opens, lambda: keys.key_for_opening("t", seal.header)),
+    ):
+        if is_kept:
+            assert use() is seal
+        else:
+            with pytest.raises((KeyRefused, PayloadDamaged)):
+                use()
+
+
+def test_producer_that_may_only_encrypt_notices_a_destroyed_kek(world: World) -> None:
+    keys = world.process()
+    world.provider.failure = lambda call, _use: None if call == "wrap" else KeyRefused(access_denied=True)
+    old = keys.key_for_sealing("t", 1)
+    world.clock.seconds += PAUSE
+    assert keys.key_for_sealing("t", 1) is old
+    assert world.provider.calls["unwrap"] == 1, "a denied call is not repeated"
+    kek = world.provider.keyring.rotate("")
+    world.provider.keyring.destroy(kek_of(old))
+    world.clock.seconds += PAUSE
+    assert kek_of(keys.key_for_sealing("t", 1)) == kek
+
+
+def test_silent_key_provider_is_awaited_once_and_stops_nobody(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(key_checks, "WAIT_SECONDS", 0.01)
+    keys, answer = world.process(), threading.Event()
+    seal, _ = keys.key_for_sealing("t", 1), keys.key_for_sealing("u", 1)
+    world.provider.failure = lambda _call, _use: ProviderUnavailable() if answer.wait(120) else None
+    world.clock.seconds += PAUSE
+    try:
+        assert not keys.can_seal("t") and not keys.can_open("t", seal.header)
+        assert keys.key_for_sealing("t", 1) is seal
+        assert keys.can_seal("t") and keys.can_seal("u") and keys.can_open("t", seal.header)
+    finally:
+        answer.set()
+
+
+def test_key_is_checked_in_an_exit_handler_which_can_start_no_thread(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(_thread: threading.Thread) -> None:
+        raise RuntimeError("can't create new thread at interpreter shutdown")
+
+    keys = world.process()
+    keys.key_for_sealing("t", 1)
+    kek = world.provider.rotate("")
+    world.clock.seconds += PAUSE
+    with monkeypatch.context() as patch:
+        patch.setattr(threading.Thread, "start", refuse)
+        assert kek_of(keys.key_for_sealing("t", 1)) == kek

@@ -9,6 +9,7 @@ import pytest
 
 from rivven.testing.canary import leaks
 from rivven_client.payloads import PayloadDamaged, PayloadNotSealed, PayloadRefused, Payloads
+from rivven_client.payloads.fields import Fields
 from rivven_keys.keyring_file import keyring_at
 from rivven_keys.provider import KeyProviderError, KeyRefused
 
@@ -162,3 +163,77 @@ def test_payload_key_rotation_leaves_old_records_readable(payloads: Payloads) ->
     new = payloads.seal("t", b"new")
     assert old[1] != new[1]
     assert [payloads.open("t", *item) for item in (old, new)] == [b"old", b"new"]
+
+
+@pytest.mark.parametrize(
+    ("paths", "record"),
+    [
+        (["/cards/*/number?"], '{"cards": {"number": "4111"}}'),
+        (["/cards/*/number?"], '{"cards": {"*": {}, "visa": {"number": "4111"}}}'),
+        (["/cards/*/number?", "/cards/number?"], '{"cards": {"visa": {"number": "4111"}}}'),
+        (["/*/phones/*?"], '[{"phones": []}, {"phones": {"home": "4111"}}]'),
+        (["/*/number?"], '{"number": "4111"}'),
+    ],
+)
+def test_array_that_became_an_object_is_refused_although_its_field_is_optional(
+    keyring: Path, paths: list[str], record: str
+) -> None:
+    with pytest.raises(PayloadRefused, match="must have an array at") as caught:
+        Payloads(keyring_at(keyring), fields={"t": paths}).seal("t", record)
+    assert "4111" not in str(caught.value)
+
+
+def test_paths_may_name_both_shapes_of_a_field(keyring: Path) -> None:
+    payloads = Payloads(keyring_at(keyring), fields={"t": ["/cards/*/number?", "/cards/number?"]})
+    for cards in ('{"number": "my card", "limit": 1}', '[{"number": "my card"}]', "{}", "null"):
+        record = f'{{"cards": {cards}}}'.encode()
+        value, headers = payloads.seal("t", record)
+        assert value is not None and b"my card" not in value
+        assert payloads.open("t", value, headers) == record
+
+
+def test_stored_record_with_an_object_for_an_array_still_opens(
+    keyring: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fields, record = {"t": ["/name", "/cards/*/number?"]}, b'{"name": "Ann", "cards": {"number": 1}}'
+    with monkeypatch.context() as patch:
+        patch.setattr(Fields, "find_to_seal", Fields.find)  # as up to 0.6.0
+        stored = Payloads(keyring_at(keyring), fields=fields).seal("t", record)
+    assert Payloads(keyring_at(keyring), fields=fields).open("t", *stored) == record
+
+
+def test_accept_plain_reads_older_records_and_encrypts_new_ones(keyring: Path) -> None:
+    fields = {"t": ["/name", "/phone"]}
+    strict = Payloads(keyring_at(keyring), fields=fields)
+    service = Payloads(keyring_at(keyring), fields=fields, accept_plain=["t", "whole"])
+    for older in ({"plain": ["t"]}, {"fields": {"t": ["/name"]}}, {"fields": {"t": ["/name", "/phone?"]}}):
+        stored = Payloads(keyring_at(keyring), **older).seal("t", RECORD)  # type: ignore[arg-type]
+        with pytest.raises(PayloadNotSealed):
+            strict.open("t", *stored)
+        assert service.open("t", *stored) == RECORD.encode()
+    with pytest.raises(PayloadRefused, match="/phone"):
+        service.seal("t", RECORD)
+    record = f'{{"name": "{SECRET}", "phone": "{SECRET}"}}'.encode()
+    for topic in ("t", "whole"):
+        value, headers = service.seal(topic, record)
+        assert value is not None and SECRET.encode() not in value
+        assert strict.open(topic, value, headers) == record
+        with pytest.raises(PayloadDamaged):
+            service.open(topic, record, headers)
+    with pytest.raises(PayloadNotSealed, match="accept_plain"):
+        service.open("other", record, None)
+
+
+def test_plain_overrides_fields_with_a_warning(keyring: Path, caplog: pytest.LogCaptureFixture) -> None:
+    payloads = Payloads(keyring_at(keyring), fields={"both": ["/name"], "t": ["/name"]}, plain=["both", "u"])
+    [warning] = caplog.messages
+    assert warning.startswith("both: ") and "accept_plain" in warning
+    assert payloads.seal("both", RECORD) == (RECORD.encode(), [])
+
+
+@pytest.mark.parametrize(
+    "wrong", [{"accept_plain": "t"}, {"accept_plain": ["t"], "plain": ["t"]}, {"check_secs": 0}], ids=str
+)
+def test_payload_settings_that_cannot_be_meant_are_refused(keyring: Path, wrong: dict[str, object]) -> None:
+    with pytest.raises(PayloadRefused, match=next(iter(wrong))):
+        Payloads(keyring_at(keyring), **wrong)  # type: ignore[arg-type]
