@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
 
 from rivven_client.failures import WrongArgument
 from rivven_client.formats import JSON
+from rivven_client.formats.model_checks import check_field_names, check_reads_back
 from rivven_client.formats.schemas import (
     Document,
     RegistryFormat,
@@ -68,6 +69,7 @@ class JsonSchema(RegistryFormat[Value]):
         self._validator: Any = None
         if isinstance(schema, type):
             self._model, schema = schema, _schema_of_model(schema)
+            check_field_names(self._model)
             self._dump_model = import_module("pydantic").TypeAdapter(self._model).dump_json
         own, title = None, ""
         if schema is not None:
@@ -82,7 +84,9 @@ class JsonSchema(RegistryFormat[Value]):
                 raise schema_mismatch_error(
                     f"the value must be {self._model.__name__}, not this {type(value).__name__}"
                 )
-            return bytes(self._dump_model(value, by_alias=True))  # It leaves out the fields of a subclass.
+            written = bytes(self._dump_model(value, by_alias=True))  # It leaves out a subclass's fields.
+            check_reads_back(self._model, value, written)
+            return written
         payload = JSON.dump(value)
         try:
             self._load(payload)

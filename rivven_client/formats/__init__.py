@@ -9,6 +9,7 @@ import json
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
 from rivven_client.failures import FailureKind, WrongArgument
+from rivven_client.formats.model_checks import check_field_names, check_reads_back
 
 if TYPE_CHECKING:
     import typing_extensions
@@ -71,13 +72,16 @@ class Model(Generic[Model_]):
     def __init__(self, kind: type[Model_]) -> None:
         if not isinstance(kind, type) or not hasattr(kind, "model_validate_json"):
             raise WrongArgument("Model takes a pydantic model class, as in Model(Order)")
+        check_field_names(kind)
         self._kind = kind
 
     def dump(self, value: Model_) -> bytes:
-        """Serializes the model to JSON, with its field aliases as keys."""
+        """Serializes the model to JSON, with its aliases as keys. Refuses what it would not read back."""
         if not isinstance(value, self._kind):
             raise _wrong_type_error(value, f"the value must be {self._kind.__name__}")
-        return value.model_dump_json(by_alias=True).encode()
+        payload = value.model_dump_json(by_alias=True).encode()
+        check_reads_back(self._kind, value, payload)
+        return payload
 
     def load(self, content: bytes) -> Model_:
         """Parses JSON into the model. Raises pydantic's ValidationError, which is a ValueError."""
