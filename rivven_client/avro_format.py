@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from io import BytesIO
 from typing import Any, Unpack
 
 from rivven_client.failures import WrongArgument
+from rivven_client.formats.avro_resolution import NAMED, parse_for_resolution
 from rivven_client.formats.schemas import (
     Document,
     RegistryFormat,
@@ -17,7 +18,6 @@ from rivven_client.formats.schemas import (
     schema_mismatch_error,
 )
 
-_NAMED = ("record", "error", "enum", "fixed")
 _BYTES = ("bytes", {"type": "bytes"})
 """The Avro schema `bytes`.
 
@@ -47,12 +47,14 @@ class Avro(RegistryFormat[Any]):
     ) -> None:
         self._avro = import_optional("fastavro", "avro")
         own, name = None, ""
+        self._whole: Any = None
         self._parsed: Any = None
         self._is_bytes = False
         if schema is not None:
             own, root, others = parse_schema_document(schema, references or {}, reference_subjects or {})
             try:
-                self._parsed = self._avro.parse_schema(whole_schema(root, others.values()))
+                self._whole = whole_schema(root, others.values())
+                self._parsed = self._avro.parse_schema(self._whole)
             except Exception as error:  # noqa: BLE001 - fastavro has no common class for them
                 raise WrongArgument(
                     f"the schema is not a valid Avro schema: {type(error).__name__}: {error}"
@@ -84,15 +86,19 @@ class Avro(RegistryFormat[Any]):
         root = json.loads(text)
         if root in _BYTES and (self._parsed is None or self._is_bytes):
             return bytes
-        writer = self._avro.parse_schema(whole_schema(root, [json.loads(other) for _, other in references()]))
-        read, wanted = self._avro.schemaless_reader, None if writer == self._parsed else self._parsed
+        whole = whole_schema(root, [json.loads(other) for _, other in references()])
+        if self._whole is None or whole == self._whole:
+            writer, wanted = self._avro.parse_schema(whole), None
+        else:
+            writer, wanted = parse_for_resolution(self._avro, whole, self._whole)
+        read = self._avro.schemaless_reader
 
         def load(payload: bytes) -> Any:
             stream = BytesIO(payload)
             value = read(stream, writer, wanted)
             if stream.tell() != len(payload):
                 raise ValueError("extra bytes follow the end of the Avro value")
-            return value
+            return value if wanted is None else value["value"]
 
         return load
 
@@ -111,7 +117,7 @@ def whole_schema(root: Any, others: Iterable[Any]) -> Any:
         if isinstance(node, str):
             name = _full_name(node, space)
             return walk(known[name], space) if name in known else node
-        if node["type"] not in _NAMED:
+        if node["type"] not in NAMED:
             return node | {key: walk(node[key], space) for key in ("type", "items", "values") if key in node}
         name = _full_name(node["name"], node.get("namespace", space))
         if name in defined:
@@ -127,17 +133,6 @@ def whole_schema(root: Any, others: Iterable[Any]) -> Any:
         walk(other, "")
     defined.clear()
     return walk(root, "")
-
-
-def named_types(node: Any) -> Iterator[dict[str, Any]]:
-    if isinstance(node, dict):
-        if "name" in node and node["type"] in _NAMED:
-            yield node
-        fields = [field["type"] for field in node.get("fields", ())]
-        yield from named_types([node["type"], node.get("items"), node.get("values"), *fields])
-    elif isinstance(node, list):
-        for branch in node:
-            yield from named_types(branch)
 
 
 def _full_name(name: str, space: str | None) -> str:

@@ -8,10 +8,11 @@ from contextlib import suppress
 from functools import cached_property
 from typing import Any
 
-from rivven_client.avro_format import Avro, named_types, whole_schema
+from rivven_client.avro_format import Avro, whole_schema
 from rivven_client.connection import Connection
 from rivven_client.erasure.people import json_in
 from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
+from rivven_client.formats.avro_resolution import named_types
 from rivven_client.formats.registry import RegistryApi, context_of
 from rivven_client.formats.schema_ids import SchemaId, split_indexes
 from rivven_client.formats.schemas import import_optional

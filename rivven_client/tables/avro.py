@@ -10,8 +10,9 @@ from typing import Any
 
 import pyarrow as pa
 
-from rivven_client.avro_format import Avro, named_types, whole_schema
+from rivven_client.avro_format import Avro, whole_schema
 from rivven_client.failures import WrongArgument
+from rivven_client.formats.avro_resolution import named_types
 from rivven_client.tables.columns import (
     DEPTH_MAX,
     JSON,
