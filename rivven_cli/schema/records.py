@@ -158,6 +158,7 @@ class RecordEncoders:
 
         subject = in_context(self._context, subject or f"{self._topic}-{part}")
         found = self._session.registry.version(subject, version or "latest")
+        self._refuse_encryption_rules(subject, found, is_latest=not version)
         self._chosen[part] = _encoder(
             _fetch_references(self._session, subject, found), encode_schema_id(found["id"]), part
         )
@@ -179,11 +180,19 @@ class RecordEncoders:
     def _fetch(self, part: str, schema_id: SchemaId) -> Encode:
         subject = _subject(self._context, self._topic, part)
         found = self._session.registry.by_id(schema_id, subject)
+        self._refuse_encryption_rules(subject, found, is_latest=False)
         return _encoder(
             _fetch_references(self._session, subject, found),
             encode_schema_id(found.get("id", schema_id)),
             part,
         )
+
+    def _refuse_encryption_rules(self, subject: str, found: dict[str, Any], *, is_latest: bool) -> None:
+        from rivven_client.formats import encryption_rules
+
+        encryption_rules.check_schema(self._session.registry, subject, found)
+        if not is_latest:
+            encryption_rules.check_latest_version(self._session.registry, subject)
 
 
 def _parse_schema_id(given: Any, where: str) -> SchemaId:

@@ -19,7 +19,7 @@ from rivven_client.arguments import check_options
 from rivven_client.connection import DEFAULT_TIMEOUT_S
 from rivven_client.credentials import Login, profile_for
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused, Unavailable, WrongArgument
-from rivven_client.formats import Format
+from rivven_client.formats import Format, encryption_rules
 from rivven_client.formats.registry import RegistryApi, context_of, in_context, schema_body
 from rivven_client.formats.schema_ids import SchemaId, encode_schema_id, id_header, split_id
 from rivven_client.profile import Profile
@@ -149,6 +149,8 @@ class SchemaCodec(Generic[Value]):
         self._format, self._part = of, part
         self._template = of.options.get("subject", "{topic}-" + part)
         self._in_header = of.options.get("id_in") == "header"
+        self.is_sealed_whole: Callable[[str], bool] = lambda _topic: False
+        """Whether a topic's values are encrypted whole afterwards, so that no schema can demand more."""
         self._marks: dict[str, bytes] = {}
         self._keeping = threading.Lock()
         self._reader = lru_cache(SCHEMAS_KEPT)(partial(_fetch_reader, of, self._registry))
@@ -172,7 +174,7 @@ class SchemaCodec(Generic[Value]):
         assert self._format.own is not None
         subject = self._template.replace("{topic}", topic).replace("{record}", self._format.record_name)
         with _registry_errors(f"subject {subject}"):
-            version = self._version(subject, self._format.own, {}, "guid" if self._in_header else "id")
+            version = self._version_to_write(subject, self._format.own, self.is_sealed_whole(topic))
             found = (
                 encode_schema_id(UUID(version["guid"]) if self._in_header else version["id"])
                 + self._format.indexes
@@ -222,7 +224,19 @@ class SchemaCodec(Generic[Value]):
         except Exception as error:  # The libraries raise many kinds for bytes that do not fit.
             raise ValueError(f"the record does not fit its schema ({type(error).__name__})") from error
 
-    def _version(self, subject: str, own: OwnSchema, done: dict[str, int], needed: str) -> dict[str, Any]:
+    def _version_to_write(self, subject: str, own: OwnSchema, is_sealed: bool) -> dict[str, Any]:
+        """Returns the version that records name. Raises Refused if they would lack demanded encryption."""
+        registry = self._registry()
+        if not is_sealed:  # This comes first, so that a refused writer registers nothing.
+            encryption_rules.check_latest_version(registry, subject)
+        version = self._version(registry, subject, own, {}, "guid" if self._in_header else "id")
+        if not is_sealed:
+            encryption_rules.check_schema(registry, subject, version)
+        return version
+
+    def _version(
+        self, registry: RegistryApi, subject: str, own: OwnSchema, done: dict[str, int], needed: str
+    ) -> dict[str, Any]:
         """Looks up or registers a schema under a subject, after the schemas that it refers to.
 
         Returns the registry's answer, which includes the member that `needed` names.
@@ -230,11 +244,11 @@ class SchemaCodec(Generic[Value]):
         for each in own.references:
             if each.subject not in done:
                 other = in_context(context_of(subject), each.subject)
-                done[each.subject] = self._version(other, each, done, "version")["version"]
+                done[each.subject] = self._version(registry, other, each, done, "version")["version"]
         references = [
             {"name": r.name, "subject": r.subject, "version": done[r.subject]} for r in own.references
         ]
-        body, registry = schema_body(own.text, self._format.TYPE, references), self._registry()
+        body = schema_body(own.text, self._format.TYPE, references)
         normalize = self._format.options.get("normalize", False)
         try:  # Looking up needs fewer rights, and works in a registry that is read-only.
             return registry.look_up(subject, body, normalize=normalize)
@@ -245,7 +259,9 @@ class SchemaCodec(Generic[Value]):
                 reason = f"{subject} does not have this schema, and register=False: {failure.reason}"
                 raise Refused(reason, failure.kind) from None
         found = registry.register(subject, body, normalize=normalize)
-        return found if needed in found else registry.look_up(subject, body, normalize=normalize)
+        # The answer echoes a Protobuf descriptor, in which the tags of rules cannot be searched.
+        is_enough = needed in found and "ruleSet" not in found
+        return found if is_enough else registry.look_up(subject, body, normalize=normalize)
 
 
 def _fetch_reader(

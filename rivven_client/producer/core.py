@@ -203,6 +203,8 @@ class Sender:
         self._codec = codec_of(values, self._profile)
         self._dump = None if values is BYTES else self._codec.encode if self._codec else values.dump
         self._payloads = options.get("payloads")
+        if self._codec is not None and self._payloads is not None:
+            self._codec.is_sealed_whole = self._payloads.seals_whole_value
         self.reports_plain_values = False
         """Whether the report of a failed record has its value from before `payloads` encrypted it."""
         self._waiting: deque[_HeldRecord] = deque()

@@ -23,6 +23,11 @@ ORDER_JSON = {
 ORDER_PROTO = 'syntax = "proto3";\npackage shop;\nmessage Order {\n  int32 id = 1;\n  string item = 2;\n}\n'
 TEXTS = {"avsc": json.dumps(ORDER), "json": json.dumps(ORDER_JSON), "proto": ORDER_PROTO}
 TEA = {"id": 7, "item": "tea"}
+ENCRYPT_PII = {
+    "domainRules": [
+        {"name": "pii", "kind": "TRANSFORM", "type": "ENCRYPT", "mode": "WRITEREAD", "tags": ["PII"]}
+    ]
+}
 
 _FILES = (
     """name: "shop/address.proto" package: "shop" syntax: "proto3"

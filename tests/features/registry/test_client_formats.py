@@ -6,14 +6,16 @@ import socket
 import sys
 import threading
 from contextlib import contextmanager, suppress
-from datetime import timedelta
+from datetime import date, timedelta
 
 import pytest
 from confluent_kafka.schema_registry import SchemaRegistryClient, header_schema_id_serializer
 from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerializer
+from confluent_kafka.schema_registry.confluent import meta_pb2
 from confluent_kafka.schema_registry.json_schema import JSONDeserializer, JSONSerializer
 from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer, ProtobufSerializer
 from confluent_kafka.serialization import MessageField, SerializationContext
+from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from pydantic import BaseModel, Field
 
 import rivven_client
@@ -22,8 +24,10 @@ from rivven_client import Avro, BadValue, JsonSchema, NotAllowed, Payloads, Prot
 from rivven_client.formats.registry import RegistryApi
 from rivven_client.sync import Admin, Cache, Consumer, Producer
 from rivven_keys.keyring_file import keyring_at
+from rivven_keys.provider import KeyGone
 from tests.features.data_rules import samples
 from tests.features.data_rules.samples import ID, ORDER, ORDER_JSON, TEA, generated, record
+from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -259,6 +263,89 @@ def test_sdk_transaction_aborts_if_the_schema_of_one_of_its_records_was_refused(
     assert broker.records(f"{topic}-2") == []
 
 
+@pytest.fixture
+def keyring(tmp_path):
+    made = keyring_at(tmp_path / "keys" / "keyring")
+    made.create()
+    return made
+
+
+def tagged_message():
+    file = descriptor_pb2.FileDescriptorProto(name="person.proto", package="tagged", syntax="proto3")
+    file.dependency.append(meta_pb2.DESCRIPTOR.name)
+    field = file.message_type.add(name="Person").field.add(name="name", number=1, type="TYPE_STRING")
+    field.options.Extensions[meta_pb2.field_meta].tags.append("PII")
+    described = descriptor_pool.Default().AddSerializedFile(file.SerializeToString())
+    return message_factory.GetMessageClass(described.message_types_by_name["Person"])
+
+
+def test_sdk_writes_nothing_in_clear_under_a_rule_that_encrypts(broker, login, theirs, topic, keyring):
+    registry, subject = Admin(**login).registry, f"{topic}-value"
+    tagged = record("Order", ID, samples.ITEM | {"confluent:tags": ["PII"]})
+    send(login, topic, Avro(tagged), TEA)
+    registry.register(subject, {"ruleSet": samples.ENCRYPT_PII})
+    for schema in (tagged, samples.ORDER_WITH_NOTE):
+        with pytest.raises(Refused, match="ENCRYPT"):
+            send(login, topic, Avro(schema), TEA)
+    with pytest.raises(Refused, match="ENCRYPT"):
+        Avro(tagged).for_topic(topic, **login).dump(TEA)
+    assert (theirs.get_versions(subject), len(broker.records(topic))) == ([1, 2], 1)
+    with Payloads(keyring, plain=[topic]) as clear, pytest.raises(Refused, match="ENCRYPT"):
+        send(login | {"payloads": clear}, topic, Avro(tagged), TEA)
+    with Payloads(keyring) as whole:
+        send(login | {"payloads": whole}, topic, Avro(tagged), TEA | {"item": SECRET})
+    assert SECRET.encode() not in broker.records(topic)[1].value
+
+    # A default rule reaches a schema only as it is registered, and concerns only those with its tags.
+    for name in ("tagged", "untagged", "proto"):
+        registry.change_setting("config", f"{topic}-{name}-value", {"defaultRuleSet": samples.ENCRYPT_PII})
+    send(login, f"{topic}-untagged", Avro(ORDER), TEA)
+    with pytest.raises(Refused, match="ENCRYPT"):
+        send(login, f"{topic}-tagged", Avro(tagged), TEA)
+    person = tagged_message()
+    with pytest.raises(Refused, match="ENCRYPT"):
+        send(login, f"{topic}-proto", Protobuf(person), person(name=SECRET))
+
+
+def test_service_reads_clear_records_seals_new_ones_and_outlives_a_kek(broker, login, topic, keyring):
+    fields, customer = {topic: ["/cards/*/number?"]}, {"cards": [{"number": SECRET}]}
+    send(login, topic, rivven_client.JSON, customer)
+    with Payloads(keyring, fields=fields, accept_plain=[topic], check_secs=0.05) as payloads:
+        service = login | {"payloads": payloads}
+        send(service, topic, rivven_client.JSON, customer)
+        with pytest.raises(Refused, match="/cards"):
+            send(service, topic, rivven_client.JSON, {"cards": {"number": SECRET}})
+        assert read(service, topic, rivven_client.JSON, 2) == [customer, customer]
+        _, sealed = broker.records(topic)
+        assert SECRET.encode() not in sealed.value
+
+        def is_erased():
+            with suppress(KeyGone):
+                return not payloads.open(topic, sealed.value, sealed.headers)
+            return True
+
+        old, new = keyring.current_id(""), keyring.rotate("")
+        keyring.destroy(old)
+        until(is_erased)
+        until(lambda: new.encode() in payloads.seal(topic, "{}")[1][0][1])
+        send(service, topic, rivven_client.JSON, customer)
+    last = broker.records(topic)[2]
+    with Payloads(keyring, fields=fields) as later:
+        assert json.loads(later.open(topic, last.value, last.headers)) == customer
+
+
+def test_sdk_resolves_namesakes_and_defaults_in_records_of_other_writers(login, theirs, topic):
+    by_card = record("Paid", {"name": "card", "type": "string"}) | {"namespace": "cards"}
+    payment = {"name": "payment", "type": [record("Paid"), by_card]}
+    due = {"name": "due", "type": {"type": "int", "logicalType": "date"}, "default": 0}
+    value, serialize = (
+        {"payment": {"card": "visa"}},
+        AvroSerializer(theirs, json.dumps(record("Bill", payment))),
+    )
+    send(login, topic, None, serialize(value, SerializationContext(topic, MessageField.VALUE)))
+    assert read(login, topic, Avro(record("Bill", payment, due))) == [value | {"due": date(1970, 1, 1)}]
+
+
 class RegistryGate:
     """A port before the registry that holds connections, and then lets them through or drops them."""
 
@@ -295,12 +382,8 @@ def gated(login):
 
 
 @pytest.fixture(params=["plain", "sealed"])
-def sealing(request, tmp_path):
-    if request.param == "plain":
-        return {}
-    keyring = keyring_at(tmp_path / "keys" / "keyring")
-    keyring.create()
-    return {"payloads": Payloads(keyring)}
+def sealing(request, keyring):
+    return {} if request.param == "plain" else {"payloads": Payloads(keyring)}
 
 
 async def test_producer_waits_for_the_schema_registry_without_blocking_the_event_loop(login, topic):

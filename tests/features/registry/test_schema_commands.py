@@ -98,6 +98,24 @@ def test_schema_commands_manage_a_subject_from_registration_to_deletion(rivven):
     rivven("schema get a/b-value", code=13)
 
 
+def test_produce_encodes_nothing_under_a_rule_that_encrypts(rivven, broker):
+    tagged = 'message Order { string item = 1 [(confluent.field_meta).tags = "PII"]; }'
+    registry, order = Admin(**broker.settings_for("rivven")).registry, text({"item": "tea"})
+    body = {"schema": f'syntax = "proto3"; import "confluent/meta.proto"; {tagged}', "schemaType": "PROTOBUF"}
+    first = registry.register("orders-value", body)["id"]
+    rivven("produce orders --encode", order)
+    second = registry.register("orders-value", {"ruleSet": samples.ENCRYPT_PII})["id"]
+    for options, line in (
+        ("--encode", order),
+        ("--schema-version 1", order),
+        ("--key {} --key-subject orders-value", order),
+        ("--json", text({"value": {"item": "tea"}, "value_schema_id": first})),
+        ("--json", text({"value": {"item": "tea"}, "value_schema_id": second})),
+    ):
+        assert "ENCRYPT" in rivven(f"produce orders {options}", line, code=16).err
+    assert len(broker.records("orders")) == 1
+
+
 def test_schema_commands_resolve_references_within_a_context(rivven, tmp_path):
     (tmp_path / "box.proto").write_text(
         'syntax = "proto3"; import "o.proto"; message Box { shop.Order in = 1; }'
