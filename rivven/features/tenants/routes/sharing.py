@@ -74,7 +74,7 @@ class ImportInfo(BaseModel):
 
 
 def _require_namespace(call: AdminRequest) -> Realm:
-    if call.realm is None or "/" not in call.realm.name:
+    if call.realm is None:
         raise InvalidRequest(
             "only namespaces share topics, and this request is not for a namespace;"
             " log in as user@tenant/namespace"
@@ -159,6 +159,7 @@ def _export_routes() -> list[AnyRoute]:
             Listing[ExportInfo],
             query=PageQuery,
             in_realms=True,
+            for_tenant="default",
         ),
         Route(
             "POST",
@@ -178,6 +179,7 @@ def _export_routes() -> list[AnyRoute]:
             ),
             revokes=True,
             in_realms=True,
+            for_tenant="default",
         ),
         Route(
             "DELETE",
@@ -192,6 +194,7 @@ def _export_routes() -> list[AnyRoute]:
             facts=lambda call: {"to": _importer_in_path(call)},
             revokes=True,
             in_realms=True,
+            for_tenant="default",
             has_dry_run=True,
         ),
     ]
@@ -209,6 +212,7 @@ def _import_routes() -> list[AnyRoute]:
             Listing[ImportInfo],
             query=PageQuery,
             in_realms=True,
+            for_tenant="default",
         ),
         Route(
             "POST",
@@ -224,6 +228,7 @@ def _import_routes() -> list[AnyRoute]:
             names=lambda call: f"import:{call.body.local_name}",
             facts=lambda call: {"source": call.body.source},
             in_realms=True,
+            for_tenant="default",
         ),
         Route(
             "DELETE",
@@ -237,6 +242,7 @@ def _import_routes() -> list[AnyRoute]:
             target="import:{alias}",
             revokes=True,
             in_realms=True,
+            for_tenant="default",
             has_dry_run=True,
         ),
     ]
