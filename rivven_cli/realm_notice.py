@@ -7,7 +7,7 @@ here, so a new one cannot be forgotten. The line goes to standard error, and not
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from enum import Enum, auto
 from typing import Protocol
@@ -54,8 +54,10 @@ REACHES = {
 """The commands, and groups of commands, whose reach is not `NAMESPACE`. The longest name counts."""
 
 
-def reach_of(command: str) -> Reach:
-    """Returns the reach of a command such as "topic delete"."""
+def reach_of(command: str, *, has_group: bool = False) -> Reach:
+    """Returns the reach of a command such as "topic delete". `has_group` is whether it is given --group."""
+    if command == "consume" and has_group:  # It commits offsets.
+        return Reach.NAMESPACE
     words = command.split()
     if words[-1] in ("list", "describe"):
         return Reach.NONE
@@ -89,6 +91,13 @@ class RealmNotice:
         if realm and not self._named:
             self._named = realm
             print_error(visible(f"rivven: acting in {describe_realm(realm)}"), "INFO")
+
+    def name_also(self, realms: Iterable[str]) -> None:
+        """Prints the further places in which a command acts that has named its own."""
+        from rivven.text import visible
+
+        for realm in sorted(set(realms) - {self._named}) if self._named else ():
+            print_error(visible(f"rivven: also acting in {describe_realm(realm)}"), "INFO")
 
     def before_kafka_client(self, is_admin: bool) -> None:
         """Names the realm of the Kafka login. Raises ClientFailed."""

@@ -350,7 +350,7 @@ def pass_session(function: Callable[Concatenate[CliSession, P], Result]) -> Call
     @wraps(function)
     def command(*arguments: P.args, **options: P.kwargs) -> Result:
         ctx = click.get_current_context()
-        reach = reach_of(_name_command(ctx))
+        reach = reach_of(_name_command(ctx), has_group=ctx.params.get("group") is not None)
         session = CliSession(ctx.meta.get(TYPED, {}), reach, dry_run=bool(ctx.params.get("dry_run")))
         ctx.meta[NOTICE] = session.notice
         ctx.call_on_close(session.warn_of_unconfirmed_nodes)

@@ -68,6 +68,7 @@ def apply_entries(
     plan = ApplyPlan(ApplySite(session), entries, name, prune=prune, take_over=take_over)
     runner, counts = ApplyRunner(plan), Counter(change.action for change in plan.changes)
     unchanged = len(plan.wanted) - counts["create"] - counts["change"]
+    _name_places(session, plan)
     if output == "table":
         _show(plan)
     warn_of_missing_topics(plan.site, plan.wanted)
@@ -103,6 +104,13 @@ def apply_entries(
         taken = [f"{len(plan.taken)} {'to take' if dry_run else 'taken'} over"] if plan.taken else []
         click.echo(", ".join([*(told if plan.changes else ["no changes"]), f"{unchanged} unchanged", *taken]))
     _warn_of_what_stays(plan)
+
+
+def _name_places(session: CliSession, plan: ApplyPlan) -> None:
+    """Says where the plan acts. Users and namespaces are the tenant's, and a topic may name its namespace."""
+    keys = [change.key for change in plan.changes]
+    session.notice.name(plan.site.realm)
+    session.notice.name_also(plan.site.tenant if key.kind == "namespace" else key.realm for key in keys)
 
 
 def _warn_of_what_stays(plan: ApplyPlan) -> None:
