@@ -32,6 +32,7 @@ ALWAYS = (
     "tests/architecture",
     "tests/dev/test_formats.py::test_formats_page_names_magics_and_versions_match_the_code",
     "tests/dev/test_soak_jobs.py",
+    "tests/features/tenants/test_changes.py",
     "tests/features/tenants/test_classified.py",
     "tests/generated/test_access.py",
     "tests/unit/app/test_limits_page.py",

@@ -35,14 +35,19 @@ class Printed:
 
 def run_command(words: list[str], code: int = Exit.OK) -> Printed:
     """Runs a command, and asserts that it ends with `code`."""
+    ended, printed = run_for_any_result(words)
+    assert ended == code, f"{shlex.join(words)} ended with {ended}: {printed}"
+    return printed
+
+
+def run_for_any_result(words: list[str]) -> tuple[int, Printed]:
+    """Runs a command, and returns its exit code and what it has printed."""
     with TextIOWrapper(BytesIO(), "utf-8") as out, TextIOWrapper(BytesIO(), "utf-8") as err:
         with redirect_stdout(out), redirect_stderr(err), _clients_freed():
             ended = run(words)
         out.seek(0)
         err.seek(0)
-        printed = Printed(out.read(), err.read())
-    assert ended == code, f"{shlex.join(words)} ended with {ended}: {printed}"
-    return printed
+        return ended, Printed(out.read(), err.read())
 
 
 @contextmanager
