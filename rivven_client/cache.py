@@ -14,8 +14,9 @@ from rivven_client.credentials import Login, profile_for
 from rivven_client.failures import WrongArgument
 from rivven_client.formats import BYTES, Format, Sendable
 from rivven_client.formats.registry_detection import as_registry_format
+from rivven_shared.names import CACHE_PREFIX
 
-TOPIC_PREFIX = "cache."
+TOPIC_PREFIX = CACHE_PREFIX
 
 
 def cache_settings(ttl_ms: int) -> dict[str, str]:

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any, cast
 
 import click
 
-from rivven.core.permission_actions import CACHE_PREFIX
 from rivven_cli.exits import CommandFailed, from_client_failure
 from rivven_cli.output import output_option, report_done, warn
 from rivven_cli.produce.documents import csv_rows, json_values, with_format_warning
@@ -27,6 +26,7 @@ from rivven_cli.session import CliSession, pass_session
 from rivven_cli.shell_completion import topics
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
+from rivven_shared.names import CACHE_PREFIX
 
 if TYPE_CHECKING:
     from rivven_cli.schema.records import RecordEncoders

@@ -17,6 +17,7 @@ UNCONDITIONAL = {
     "PUT /v1/groups/{id}/start-offsets": NOT_READ_FIRST,
     "PUT /v1/users/{name}/password": NOT_READ_FIRST,
     "PATCH /v1/users/{name}": "it adds and removes only the groups that it names",
+    "PATCH /v1/cluster/settings": ONLY_WHAT_IT_NAMES,
     "PATCH /v1/topics/{topic}": ONLY_WHAT_IT_NAMES,
     "PATCH /v1/debug/nodes/{node}/log-levels": ONLY_WHAT_IT_NAMES,
     # The console's own routes
