@@ -18,7 +18,7 @@ from typing import Any
 from urllib.parse import unquote
 
 from rivven_shared.file_owners import why_failed
-from rivven_shared.realms import data_realm
+from rivven_shared.realms import REALM, data_realm, split_login
 from rivven_shared.secret_text import password_in
 from rivven_shared.token_text import PREFIX, token_of_scram_login
 
@@ -48,7 +48,6 @@ passed to it.
 
 ADMIN_FILE = "admin.properties"
 """The file beside a properties file that holds its Admin API settings. The development server writes one."""
-_REALM = re.compile("[a-z0-9-]{1,30}(/[a-z0-9-]{1,30})?")
 _EXTENSIONS = "sasl.oauthbearer.extensions"
 _MECHANISMS = ("sasl.mechanism", "sasl.mechanisms")
 
@@ -109,9 +108,7 @@ class Profile:
 
         The second part is empty for a name without one.
         """
-        name = self.settings.get("sasl.username", "")
-        user, _, realm = name.rpartition("@")
-        return (user, realm) if user and _REALM.fullmatch(realm) else (name, "")
+        return split_login(self.settings.get("sasl.username", ""))
 
     @property
     def mechanism(self) -> str:
@@ -173,7 +170,7 @@ class Profile:
             several = f"a login stays in one tenant, and these are named: {', '.join(sorted(tenants))}"
             raise ProfileError(several if tenants else "the login names no tenant: write TENANT/NAMESPACE")
         realm = tenants.pop() + ("" if namespace is None else f"/{short}")
-        if not _REALM.fullmatch(realm) or "/" in (tenant or ""):
+        if not REALM.fullmatch(realm) or "/" in (tenant or ""):
             raise ProfileError(f"{realm!r} is not the name of a tenant or namespace")
         settings = dict(self.settings)
         if self.mechanism == "OAUTHBEARER":

@@ -6,10 +6,23 @@ is named: the tenant itself, and its namespace `default` for all that only names
 
 from __future__ import annotations
 
+import re
+
 KAFKA_REALM_HEADER = "Rivven-Kafka-Realm"
 """The HTTP header in which a client says where its Kafka login acts: a namespace, or one of these words."""
 
 ROOT_WORD, SAME_LOGIN, UNKNOWN = "root", "same-login", "unknown"
+
+REALM = re.compile(r"[a-z0-9-]{1,30}(/[a-z0-9-]{1,30})?")
+"""The form of a tenant's or a namespace's name."""
+
+
+def split_login(name: str) -> tuple[str, str]:
+    """Splits a login name like `alice@acme/prod` into the user and the tenant or namespace. For any other
+    form of name, the second part is "".
+    """
+    user, _, realm = name.rpartition("@")
+    return (user, realm) if user and REALM.fullmatch(realm) else (name, "")
 
 
 def data_realm(realm: str) -> str:

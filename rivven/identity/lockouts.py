@@ -18,7 +18,8 @@ from rivven.identity.issuers import TrustedIssuer
 from rivven.identity.sessions import LiveSession
 from rivven.identity.users import Users
 from rivven.protocol.namespaces import tenant_of
-from rivven_shared.names.principals import GROUP, USER, split_login
+from rivven_shared.names.principals import GROUP, USER
+from rivven_shared.realms import split_login
 
 _EXTERNAL = ("jwt", "certificate")
 

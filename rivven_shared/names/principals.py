@@ -16,17 +16,6 @@ ROLE_NAME = re.compile(r"[A-Za-z0-9._-]{1,100}")
 _SECOND_PRINCIPAL = re.compile(r"[,;]\s*(user|group|role):", re.IGNORECASE)
 _TYPE_OF_WORD = {kind.lower(): kind for kind in PRINCIPAL_TYPES}
 
-REALM = re.compile(r"[a-z0-9-]{1,30}(/[a-z0-9-]{1,30})?")
-"""The form of a tenant's or a namespace's name."""
-
-
-def split_login(name: str) -> tuple[str, str]:
-    """Splits a login name like `alice@acme/prod` into the user and the tenant or namespace. For any other
-    form of name, the second part is "".
-    """
-    user, _, realm = name.rpartition("@")
-    return (user, realm) if user and REALM.fullmatch(realm) else (name, "")
-
 
 def split_principal(text: str) -> tuple[str, str]:
     """Returns a principal's type and name. Text that begins with no type is all name, with the type ""."""

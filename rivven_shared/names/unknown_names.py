@@ -23,16 +23,9 @@ from typing import NamedTuple
 
 from rivven_shared.names import without_type
 from rivven_shared.names.certificates import likely_name, name_key, user_key
-from rivven_shared.names.principals import (
-    GROUP,
-    PRINCIPAL_TYPES,
-    ROLE,
-    USER,
-    denial_key,
-    split_login,
-    split_principal,
-)
+from rivven_shared.names.principals import GROUP, PRINCIPAL_TYPES, ROLE, USER, denial_key, split_principal
 from rivven_shared.names.resources import why_name_never_matches
+from rivven_shared.realms import split_login
 
 _SEARCHED_NAMES, _SEARCHED_CHARACTERS = 1_000, 64
 """Among more or longer names, no similar one is sought: that would hold up the event loop."""

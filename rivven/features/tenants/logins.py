@@ -38,7 +38,7 @@ from rivven.identity.users import Users
 from rivven.protocol.namespaces import tenant_of
 from rivven.protocol.scram import ScramMechanism, ScramVerifier
 from rivven.types import Principal
-from rivven_shared.names.principals import REALM, split_login
+from rivven_shared.realms import REALM, split_login
 from rivven_shared.token_text import is_token_id
 
 TOKENS_REMEMBERED = 10_000
