@@ -153,7 +153,7 @@ def find_deletion_effects(connection: Connection, names: Sequence[str], *, count
 
 
 def find_trim_effects(connection: Connection, name: str, plan: Sequence[Trim]) -> list[Effect]:
-    """Returns what the consumer groups that the user may describe would miss."""
+    """Returns what the groups that the user may describe would miss."""
     deleted = {each.partition: range(each.before, each.after) for each in plan if each.after > each.before}
     if not deleted:
         return []
@@ -166,6 +166,15 @@ def find_trim_effects(connection: Connection, name: str, plan: Sequence[Trim]) -
                     each.partition: each.offset
                     for each in committed
                     if each.topic == name and each.offset >= 0
+                }
+    with _tolerating_failure(connection):
+        for other in groups.share_and_streams_groups(connection):
+            with _skipping_denied_group():
+                found = groups.group_from_api(connection, other.group)
+                positions[other.group] = {
+                    each.partition: each.committed
+                    for each in (found.offsets if found else ())
+                    if each.topic == name and each.committed >= 0
                 }
     return describe_trim(name, deleted, positions)
 

@@ -100,9 +100,11 @@ def test_topic_alter_counts_what_it_would_delete_and_asks_only_a_person(broker, 
 def test_topic_trim_names_the_groups_that_would_skip_records(kafka, rivven):
     topic = aged_topic(kafka)
     assert kafka.commit("slow", topic, 1) == kafka.commit("fast", topic, 5) == 0
+    rivven(f"group reset-offsets workers --share --topic {topic} --to-offset 2 --yes")
     for how in ("--dry-run", "--yes"):
         said = rivven(f"topic trim {topic} --offset 4 {how}").err
         assert "the group slow skips up to 3 unread records" in said and "fast" not in said
+        assert "the group workers skips up to 2 unread records" in said
         rivven(f"topic trim __consumer_offsets --all -p 0 {how}", Exit.REFUSED)
 
 
