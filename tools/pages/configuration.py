@@ -40,8 +40,8 @@ months, so it is refused for a time after which something is deleted. These are 
 lags and expirations, `delete.topic.grace.ms`, `max_age_days`, `max_age_hours`, `deletion_days` and
 `removal_grace_secs`. For other keys it means minutes.
 
-**Dynamic settings** override the file and the variables, also after a restart. Kafka's tools set them, as
-with `kafka-configs.sh --entity-type brokers --alter`. The log and `rivven doctor` name each value that is
+**Dynamic settings** override the file and the variables, also after a restart. They are set with
+`rivven cluster alter` or Kafka's `kafka-configs.sh`. The log and `rivven doctor` name each value that is
 hidden this way, and each variable that nearly names a key. So do `rivven config check` and `describe`, which
 learn the dynamic settings from the data directory if they may read it.
 

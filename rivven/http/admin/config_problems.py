@@ -66,7 +66,8 @@ def warnings_of_nodes(reports: Mapping[int, NodeReport]) -> Iterator[ConfigWarni
             kind="hidden",
             nodes=nodes,
             problem=f"on {_format_nodes(nodes)}, {line}",
-            next="remove the dynamic setting with kafka-configs.sh --delete-config, or correct the file",
+            next="correct the file, or remove the dynamic setting: `rivven cluster alter --unset NAME`, or"
+            " for one broker kafka-configs.sh --delete-config",
         )
     for line, nodes in _nodes_by_text({key: each.ignored for key, each in reports.items()}).items():
         yield ConfigWarning(
