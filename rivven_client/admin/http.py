@@ -33,7 +33,7 @@ from rivven_client.error_texts import (
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, NoQuorum, OutcomeUnknown, Unavailable
 from rivven_client.profile import Profile
-from rivven_shared.realms import KAFKA_REALM_HEADER, SAME_LOGIN, UNKNOWN
+from rivven_shared.realms import KAFKA_REALM_HEADER, SAME_LOGIN, UNKNOWN, data_realm, describe_realm
 from rivven_shared.token_text import token_of_scram_login
 
 if TYPE_CHECKING:
@@ -205,6 +205,24 @@ class AdminApi:
             known[profile.admin_token] = "/".join(filter(None, map(caller.get, ("tenant", "namespace"))))
         return known[profile.admin_token]
 
+    def refuse_wider_token(self) -> None:
+        """Raises ClientFailed if `admin.token` is for a whole tenant, but the Kafka login for one namespace.
+
+        A node lets that pass, since both lead to the same users. But a grant would hold in all namespaces.
+        """
+        profile = self._profile
+        if self.realm or profile.has_one_login or not (realm := self.find_realm()):
+            return
+        kafka = self._pools.realms.claim(profile, sends_login=self.sends_login) or ""
+        if kafka.startswith(f"{realm}/") and kafka != data_realm(realm):
+            raise ClientFailed(
+                f"this login acts in {describe_realm(kafka)} over Kafka's protocol, but admin.token would"
+                f" change {describe_realm(realm)}",
+                FailureKind.INVALID,
+                code=FailureCode.REALMS_DIFFER,
+                hint="say which you mean, with --namespace or --tenant",
+            )
+
     @property
     def urls(self) -> list[str]:
         return [url.geturl() for url in self._urls]
@@ -312,6 +330,8 @@ class AdminApi:
         Nodes with a quorum go first, because the others may not know a new login yet.
         """
         is_read, realms = is_read or method == "GET", self._pools.realms
+        if not is_read and path.startswith("/v1/roles"):
+            self.refuse_wider_token()
         if realms.before_request is not None:
             realms.before_request(self.find_realm, is_read)
         if self.realm and path.startswith("/v1/") and not path.startswith("/v1/tenants"):

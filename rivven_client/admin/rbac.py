@@ -51,6 +51,7 @@ class RbacApi:
         rest.remove_grouping(self.api, self._tenant_of(), body=self._grouping(role, member))
 
     def _grouping(self, role: str, member: str) -> Item:
+        self.api.refuse_wider_token()
         if self.api.realm and not self._namespace:
             # This refuses a namespace's token, which the route would narrow to its namespace without a word.
             rest.whoami(self.api)

@@ -164,6 +164,20 @@ def test_broker_names_the_namespace_of_a_token_and_refuses_an_admin_token_of_ano
     assert not any("user:eve" in members(acme.api(name), "producer") for name in ("dev", "prod"))
 
 
+def test_token_of_the_whole_tenant_does_not_widen_the_grant_of_a_login_in_a_namespace(acme, tmp_path):
+    whole = acme.api(None).post("/v1/tokens", {"name": "whole"})["token"]
+    of_dev = Account("token", acme.api("dev").post("/v1/tokens", {"name": "narrow"})["token"])
+    for account in (of_dev, acme.account("dev")):
+        mixed = write_profile(acme, tmp_path / "mixed", account, more={"admin.token": whole})
+        for line in ("rbac grant role:consumer user:wim", "role grant consumer user:wim"):
+            said = run(mixed, line, Exit.REFUSED).err
+            assert "acme/dev" in said and "the whole tenant acme" in said and "acting in" not in said
+    assert run(mixed, "--namespace dev rbac grant role:consumer user:wim").err == acting_in("acme/dev")
+    assert "user:wim" not in members(acme.api("prod"), "consumer")
+    assert run(mixed, "--tenant acme role grant consumer user:wim").err == acting_in("acme")
+    assert "user:wim" in members(acme.api("prod"), "consumer")
+
+
 def test_listener_that_selects_a_namespace_is_named_and_http_does_not_act_elsewhere(acme, tmp_path):
     plain = write_profile(acme, tmp_path / "plain", Account("alice", acme.password), "bound")
     for line in ("topic create orders", "produce orders one"):
