@@ -243,9 +243,9 @@ class AuthzRoutes:
 
         Also returns the request, rebound to the tenant or namespace whose rules decide them.
         """
-        name, typed = call.chosen, (action, resource)
+        name, names_realm = call.chosen, call.realm is not None and _uses_policy_syntax(action, resource)
         try:
-            if call.realm is not None and _uses_policy_syntax(action, resource):
+            if names_realm:
                 name, (resource, (action,)) = parse_policy(action, resource)
                 if resource == EVERY_NAMESPACE:
                     raise WordError(
@@ -257,8 +257,8 @@ class AuthzRoutes:
             raise Problem(422, str(error)) from None
         if actions[0].resource_type in (ResourceType.USER, ResourceType.DELEGATION_TOKEN):
             name = tenant_of(name)
-        elif actions[0].resource_type in ENTITIES and not _uses_policy_syntax(*typed):
-            name = data_realm(name)  # A tenant itself has no topics, groups or transactional ids.
+        elif not names_realm:
+            name = _find_deciding_realm(call, actions[0].resource_type)
         if name == call.chosen:
             return call, actions
         bound = call.identity.credential.kind in BOUND_KINDS and "/" in call.identity.principal.realm
@@ -394,8 +394,11 @@ class AuthzRoutes:
             answer.complete &= complete
             if roles or effects:
                 answer.namespaces.append(NamespaceRights(realm=name, roles=roles, effects=effects))
-        if hidden:  # Whoever may ask about others in the tenant may also list its namespaces.
-            answer.left_out = [f"this leaves out {', '.join(hidden)}, where you lack Describe on the cluster"]
+        lacking = "where you lack Describe on the cluster"
+        if not is_about_caller and not may_describe(call, tenant):  # It may not learn which there are.
+            answer.left_out = [f"this leaves out the tenant's other namespaces, {lacking}"]
+        elif hidden:
+            answer.left_out = [f"this leaves out {', '.join(hidden)}, {lacking}"]
 
     def _subject_of_token(self, call: AdminRequest, query: ExplainQuery) -> Subject:
         """Returns the subject of a login with an API token. Raises a problem if it could not log in."""
@@ -464,7 +467,7 @@ def _explainer_of(realm: Realm) -> Explainer:
 
 def routes(explainer: Explainer, realms: LiveRealms) -> list[AnyRoute]:
     on = AuthzRoutes(explainer, realms)
-    row = partial(Route, in_realms=True)
+    row = partial(Route, in_realms=True, for_tenant="default unless named")
     others = Filter("any user about himself, describe on the cluster about others")
     return [
         row(
@@ -498,6 +501,18 @@ def routes(explainer: Explainer, realms: LiveRealms) -> list[AnyRoute]:
             query=ShowQuery,
         ),
     ]
+
+
+def _find_deciding_realm(call: AdminRequest, kind: ResourceType) -> str:
+    """Returns where a question about the cluster, or about something that only namespaces have, is answered.
+
+    For a whole tenant, the cluster is that tenant. A caller who may not look into it stays in `default`.
+    """
+    if kind is not ResourceType.CLUSTER:
+        return data_realm(call.chosen)
+    if call.realm is not None and is_for_whole_tenant(call) and may_describe(call, call.realm.tenant):
+        return tenant_of(call.chosen)
+    return call.chosen
 
 
 def _list_effects(effects: Iterable[Effect], most: int) -> tuple[list[EffectInfo], bool]:

@@ -117,7 +117,7 @@ class RealmResolver:
             if not row.admits_bound_tokens or "/" in chosen:
                 raise self._refusal(row, subject, f"the token was made for {own} and is valid only there")
             chosen = own
-        if _is_only_in_namespaces(row):
+        if _is_only_in_namespaces(row) or (row.for_tenant == "default unless named" and not named):
             chosen = data_realm(chosen)
         realm = self._realms.of(chosen) if self._realms else None
         acting = realm.tenant if realm and row.reach is Reach.TENANT else realm

@@ -244,9 +244,10 @@ class AnyRoute:
     """The permission, outside of tenants, with which an operator may use the route in a tenant. With None, no
     operator may.
     """
-    for_tenant: Literal["itself", "default"] = "itself"
+    for_tenant: Literal["itself", "default", "default unless named"] = "itself"
     """`default` marks a route with `Reach.NAMESPACE` about something that only namespaces have. A request
-    that names only a tenant then acts in its namespace `default`.
+    that names only a tenant then acts in its namespace `default`. `default unless named` is for questions
+    about rights: without a tenant in the path, they begin where the login's Kafka requests are decided.
     """
     admits_bound_tokens: bool = False
     """Whether a token of one namespace may use the tenant's path. The request then acts in that namespace."""

@@ -96,6 +96,22 @@ def test_administrator_of_default_is_not_told_the_names_of_other_namespaces(site
     assert "acme/default" in said and "acme/prod" not in said
 
 
+def test_administrator_of_default_asks_about_others_there_and_learns_of_no_other_namespace(site):
+    dee = Terminal(site.broker, Account("dee@acme", new_user(site.acme, "dee")))
+    site.acme.api("default").post(path("roles", "admin", "members"), {"members": ["user:dee"]})
+    give(site.acme.api("default"), "clerks", "user:carl", ("topic:forms", "consume"))
+    give(site.acme.api(), "spies", "user:carl", ("topic:plans", "consume"))
+    for terminal in (dee, Terminal(site.broker, site.acme.account(None))):
+        listed = terminal.json("authz describe user:carl")
+        assert (listed["realm"], listed["roles"]) == ("acme/default", ["clerks"])
+        assert "topic:forms" in [each["resource"] for each in listed["effects"]]
+        assert ("acme/prod" in json.dumps(listed)) == (terminal is not dee)
+    assert "other namespaces" in dee("authz describe user:carl").err
+    assert "user:carl" in dee("authz who-can consume topic:forms").out
+    assert "user:dee" in dee("authz who-can alter cluster").out
+    dee("--tenant acme authz describe user:carl", Exit.DENIED)
+
+
 def test_listing_of_rights_names_the_namespaces_that_the_caller_may_not_look_into(site):
     ida = Account("ida@acme", new_user(site.acme, "ida"))
     site.acme.api(None).post(path("roles", "readonly", "members"), {"members": ["user:ida"]})

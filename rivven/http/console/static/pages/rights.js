@@ -14,7 +14,8 @@ export default function rights(page) {
       answer.not_listed.length > 0 && notice("warn", `These also apply, but cannot be listed: ${answer.not_listed.join(", ")}.`),
       !answer.complete && notice("warn", "There are more permissions than can be listed."),
     ];
-    const further = (answer.namespaces ?? []).flatMap(({ realm, effects }) => effects.map((row) => ({ ...row, via: `${row.via}, in ${realm}` })));
+    const others = (answer.namespaces ?? []).filter(({ realm }) => realm !== answer.realm);
+    const further = others.flatMap(({ realm, effects }) => effects.map((row) => ({ ...row, via: `${row.via}, in ${realm}` })));
     return { ...slice([...answer.effects, ...further], part), above };
   }
   const rows = list(load, [
