@@ -47,8 +47,8 @@ MAY_IMPORT_THE_BROKER = {
     "main.py",
     "output.py",
     "passwords.py",
-    "produce/commands.py",
     "query/output.py",
+    "realm_notice.py",
     "rules/commands.py",
     "schema/commands.py",
     "schema/records.py",
@@ -59,6 +59,7 @@ MAY_IMPORT_THE_BROKER = {
     "tls/commands.py",
     "tls/files.py",
     "tls/key_files.py",
+    "topic_effects.py",
     "transform/testing.py",
     "unit_options.py",
 }
