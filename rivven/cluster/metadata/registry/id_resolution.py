@@ -62,7 +62,8 @@ class IdResolver:
         context, name = split_subject(subject)
         if self._contexts and context not in self._contexts:
             return False
-        return name.rpartition("-")[0] == self._topic or subject in self._alias_targets
+        topic, dash, _ = name.rpartition("-")
+        return (bool(dash) and topic == self._topic) or subject in self._alias_targets
 
     def namesakes(self) -> list[str]:
         """Returns the subjects in other contexts that stand in for the default context's `TOPIC-value`."""
