@@ -6,6 +6,7 @@ from pydantic import Field, field_validator
 
 from rivven.config.mtls import MtlsConfig, MtlsMapping
 from rivven.config.oidc import OidcConfig
+from rivven.config.password_provider import PasswordProviderConfig
 from rivven.config.value_types import FilePath, Strict
 
 DECOY_SHAPES_MAX = 16  # each costs a hash at every login
@@ -77,6 +78,9 @@ class AuthConfig(Strict):
     )
     scram: ScramConfig = Field(default=ScramConfig(), description="SCRAM-SHA-256 and SCRAM-SHA-512.")
     oidc: OidcConfig = Field(default=OidcConfig(), description="Tokens of identity providers.")
+    password_provider: PasswordProviderConfig | None = Field(
+        default=None, description="The plug-in that checks the passwords of users who are not local."
+    )
     mtls_mapping: MtlsMapping = Field(
         default=MtlsMapping(), description="The principal that a client certificate names."
     )

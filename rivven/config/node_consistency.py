@@ -41,6 +41,7 @@ EQUAL: Final = {
     "auth": "mechanism removal_grace_secs scram mtls_mapping mtls.denied",
     "auth.oidc.issuers": "issuer audiences algorithms token_types clock_skew_secs principal_claim"
     " groups_claim prefix group_prefix group_roles",
+    "auth.password_provider": "name prefix group_prefix recheck_secs",
     "auth.oidc.kubernetes": "audiences former_issuer_secs",
     "authorization": "authorizers super_users allow_everyone_if_no_acl_found",
     "tenants": "issuer_networks topic_limits",
@@ -80,6 +81,7 @@ OWN: Final = {
     # The login between nodes compares the secrets and the authorities.
     "cluster": "former_region listener secret accepted_secret tls join found lost_disk",
     "auth.oidc.issuers": "discovery_url jwks_url ca_path token_path jwks_refresh_secs",
+    "auth.password_provider": "settings timeout_secs threads cache_secs",
     "auth.oidc.kubernetes": "api_server token_path ca_path",
     "authorization": "shadow",
     "audit": "log_path queue_events fsync_interval_ms rotation retention.max_files retention.max_bytes",

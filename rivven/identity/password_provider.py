@@ -1,0 +1,93 @@
+"""The interface of password providers, which check the passwords of users that the broker does not store.
+
+A provider only asks its directory. The broker adds time-outs, threads, a cache, the limits on failed logins,
+the rules for names, audit and metrics. Authors import these names from `rivven.plugins`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import Protocol
+
+
+@dataclass(frozen=True, slots=True)
+class Identity:
+    """A user who may log in.
+
+    `name` must be the directory's own spelling, whatever was typed. Otherwise `ANN` escapes a rule for `ann`.
+    """
+
+    name: str
+    groups: Collection[str] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Refused:
+    """The directory has said no: the password is wrong, or the user is unknown or disabled.
+
+    `reason` is for the log and the audit trail. No client sees it.
+    """
+
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class Unavailable:
+    """The directory has given no answer. This counts as no failed login, and revokes nothing.
+
+    An exception or a time-out has the same effect. `reason` is for the log and the audit trail.
+    """
+
+    reason: str
+
+
+ProviderAnswer = Identity | Refused | Unavailable
+
+
+class PasswordProvider(Protocol):
+    """Checks passwords. Each method may block, or be a coroutine function. Several calls run at once.
+
+    The entry point, in the group ``rivven.password_providers``, names the class. If that has an attribute
+    `Settings`, the constructor gets the validated settings. It must not need the network, because
+    ``rivven config check`` calls it too. An optional method `close` is called when the broker stops.
+    """
+
+    def check_password(self, name: str, password: str, /) -> ProviderAnswer | Awaitable[ProviderAnswer]:
+        """Checks a name and a password as a client has sent them. Neither is empty, or contains NUL."""
+        ...
+
+
+class UserLookup(Protocol):
+    """The optional method by which the broker notices that a user was disabled, deleted or moved.
+
+    If some settings make it impossible, the provider gives the reason in an attribute `lookup_problem`.
+    """
+
+    def look_up(self, name: str, /) -> ProviderAnswer | Awaitable[ProviderAnswer]:
+        """Returns what a login would give now. `name` is that of an earlier `Identity`.
+
+        `Refused` revokes the user's tokens for good, so return `Unavailable` when in doubt.
+        """
+        ...
+
+
+StepObserver = Callable[[str], object]
+
+STEP_OBSERVER: ContextVar[StepObserver | None] = ContextVar("step_observer", default=None)
+"""Receives the steps of the current call, if somebody is trying a login."""
+
+
+def report_step(text: str) -> None:
+    """Shows one step to an operator who tries a login. It does nothing in ordinary logins."""
+    observer = STEP_OBSERVER.get()
+    if observer is not None:
+        observer(text)
+
+
+def why_no_lookup(provider: PasswordProvider) -> str:
+    """Returns why a provider cannot look users up, or "" if it can."""
+    if not callable(getattr(provider, "look_up", None)):
+        return "it has no method look_up"
+    return str(getattr(provider, "lookup_problem", "") or "")

@@ -1,0 +1,99 @@
+"""Everything that the author of a plug-in imports. These names are stable; the modules behind them are not.
+
+| kind              | entry point group           | interface          |
+|-------------------|-----------------------------|--------------------|
+| password provider | `rivven.password_providers` | `PasswordProvider` |
+| SASL mechanism    | `rivven.authenticators`     | `Authenticator`    |
+| authorizer        | `rivven.authorizers`        | `Authorizer`       |
+| key provider      | `rivven.key_providers`      | `KeyProvider`      |
+| audit output      | `rivven.audit_sinks`        | `AuditSink`        |
+"""
+
+from rivven.audit.sinks import AuditSink, Opened, SinkBroken, SinkFailed
+from rivven.config.plugin_settings import PluginSettings, Secret
+from rivven.identity.authenticator import (
+    AuthContext,
+    Authenticated,
+    Authenticator,
+    AuthenticatorFactory,
+    Challenge,
+    Credentials,
+    Deferred,
+    Entropy,
+    Rejected,
+    Step,
+)
+from rivven.identity.password_provider import (
+    Identity,
+    PasswordProvider,
+    ProviderAnswer,
+    Refused,
+    Unavailable,
+    UserLookup,
+    report_step,
+)
+from rivven.rights.acl import AclSource
+from rivven.rights.authorizer import Action, Authorizer, Decision, Subject, Verdict
+from rivven.rights.authorizer_loader import AuthorizerFactory, AuthorizerSettings
+from rivven.types import Operation, Principal, ResourceType
+from rivven_keys.provider import (
+    Destruction,
+    KekInfo,
+    KeyGone,
+    KeyLifecycle,
+    KeyMismatch,
+    KeyProvider,
+    KeyProviderError,
+    KeyRefused,
+    ProviderUnavailable,
+    WrappedKey,
+    associated_data,
+)
+
+__all__ = [
+    "AclSource",
+    "Action",
+    "AuditSink",
+    "AuthContext",
+    "Authenticated",
+    "Authenticator",
+    "AuthenticatorFactory",
+    "Authorizer",
+    "AuthorizerFactory",
+    "AuthorizerSettings",
+    "Challenge",
+    "Credentials",
+    "Decision",
+    "Deferred",
+    "Destruction",
+    "Entropy",
+    "Identity",
+    "KekInfo",
+    "KeyGone",
+    "KeyLifecycle",
+    "KeyMismatch",
+    "KeyProvider",
+    "KeyProviderError",
+    "KeyRefused",
+    "Opened",
+    "Operation",
+    "PasswordProvider",
+    "PluginSettings",
+    "Principal",
+    "ProviderAnswer",
+    "ProviderUnavailable",
+    "Refused",
+    "Rejected",
+    "ResourceType",
+    "Secret",
+    "SinkBroken",
+    "SinkFailed",
+    "Step",
+    "Subject",
+    "Unavailable",
+    "UserLookup",
+    "Verdict",
+    "WrappedKey",
+    "associated_data",
+    "report_step",
+]
