@@ -205,13 +205,24 @@ class MaskReview:
         ]
 
     def _may_withhold(self, topic: str, rules: Sequence[DataRule]) -> bool:
-        """Whether a mask could withhold records: `tags` accepts only schemas of the rule's subjects, and not
-        every type in a key schema can be replaced by a token.
+        """Whether a mask could withhold records: `tags` accepts only schemas of the rule's subjects, not
+        every type in a key schema can be replaced by a token, and a schema may be in doubt.
         """
         masks = [_mask_config(rule) for rule in rules]
         subjects = [f"{topic}-key", *(each for mask in masks for each in mask.subjects)]
         typed = any(each.endswith("-key") and self._view.own.ids_of(each) for each in subjects)
-        return self._rules_for is not None and (typed or any(mask.tags for mask in masks))
+        tagged = any(mask.tags for mask in masks)
+        return self._rules_for is not None and (typed or tagged or self._may_be_in_doubt(subjects, topic))
+
+    def _may_be_in_doubt(self, subjects: Sequence[str], topic: str) -> bool:
+        """Whether ids can collide between contexts, or a Protobuf message can have moved."""
+        registry = self._view.own
+        later = (
+            registry.schema_of(version)
+            for subject in (f"{topic}-value", *subjects)
+            for version in registry.versions(in_context("", subject))[1:]
+        )
+        return any(registry.last_ids) or any(schema.type == "PROTOBUF" for schema in later)
 
     async def _failure_warnings(
         self, topic: str, rules: Sequence[DataRule], records: list[Record]

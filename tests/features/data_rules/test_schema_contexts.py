@@ -60,7 +60,8 @@ def masked_values(broker, analyst, topic):
 
 def put_rule(broker, topic, kind="MaskField", **config):
     with admin_of(broker) as admin:
-        admin.apply_data_rules([{"name": "r", "topics": [topic], "type": kind, "config": config}])
+        rule = {"name": "r", "topics": [topic], "type": kind, "config": config}
+        return " ".join(admin.apply_data_rules([rule])["warnings"])
 
 
 def in_context(broker, context):
@@ -103,7 +104,7 @@ def test_mask_reads_the_topics_context_and_passes_no_id_that_two_contexts_claim(
     assert masked_values(broker, analyst, topic) == []
     http.ask("DELETE", f"/subjects/{other}")
     assert http.ask("DELETE", f"/subjects/{other}", permanent=True) == "E42206"
-    put_rule(broker, topic, when="write", fields=["email"])
+    assert "several contexts" in put_rule(broker, topic, when="write", fields=["email"])
     assert kafka.produce(topic, batch_of(clear)).error_code == ErrorCode.INVALID_RECORD
     put_rule(broker, topic, when="write", fields=["email"], subjects=[":.crm:"])
     kafka.produced(topic, clear)
@@ -161,7 +162,7 @@ def test_older_class_with_the_latest_id_does_not_show_a_moved_message(broker, ka
         with confluent_client(broker) as client:
             serialize = ProtobufSerializer(customer, client, LATEST)
             kafka.produced(topic, serialize(customer(id="7", email=EMAIL), value_of(topic)))
-    put_rule(broker, topic, fields=["email"])
+    assert "message indexes" in put_rule(broker, topic, fields=["email"])
     [seen] = masked_values(broker, analyst, topic)
     assert customer.FromString(seen[6:]) == customer(id="7", email="****")
 
