@@ -205,14 +205,21 @@ def bridge_principal(bridge: str) -> str:
 
 
 def should_copy_offset(
-    offset: int, metadata: str, here: CommittedOffset | None, copier: str, *, renew: bool
+    offset: int,
+    metadata: str,
+    here: CommittedOffset | None,
+    copier: str,
+    *,
+    renew: bool,
+    renew_before_ms: int = 0,
 ) -> bool:
     """Whether the source's group offset replaces the local offset `here`. A local commit is never rewound.
 
-    With `renew`, an unchanged offset is committed again, which restarts its retention time.
+    With `renew`, an unchanged offset is committed again, which restarts its retention time. So is one that
+    was copied before `renew_before_ms`: nothing could copy it again if it expired while the source is down.
     """
     if here is None:
         return True
     if here.principal != copier:
         return offset > here.offset
-    return renew or (offset, metadata) != (here.offset, here.metadata)
+    return renew or here.commit_ms < renew_before_ms or (offset, metadata) != (here.offset, here.metadata)

@@ -16,6 +16,7 @@ from uuid import UUID
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
+from rivven.clock import Clock
 from rivven.cluster.metadata.mirrors.bridges import QUEUES_LEVEL, Bridge, Bridges, StoredLosses
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
@@ -41,6 +42,8 @@ NO_COORDINATOR: Final = "its coordinator here does not answer"
 _ASK_SECONDS: Final = 3.0
 _GROUPS_AT_ONCE: Final = 100
 _PARTITIONS_AT_ONCE: Final = 32
+_RENEWALS_PER_RETENTION: Final = 7
+"""How often an unchanged offset is copied again within the retention of offsets: by default once a day."""
 _RETRIABLE_ERRORS: Final = (
     *(ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS),
     *(ErrorCode.REQUEST_TIMED_OUT, ErrorCode.NOT_ENOUGH_REPLICAS),
@@ -124,8 +127,9 @@ class BridgeNodes:
         links: Links | None,
         reports: Callable[[], list[MirrorReport]],
         sample: Callable[[str], Awaitable[list[NodeSample]]],
+        clock: Clock,
     ) -> None:
-        self._sample = sample
+        self._sample, self._clock = sample, clock
         self._metadata, self._groups, self._links, self._reports = metadata, groups, links, reports
         self.findings: dict[str, BridgeFindings] = {}
         self.known: dict[str, SourceKnowledge] = {}
@@ -341,6 +345,7 @@ class BridgeNodes:
     async def _commit_offsets(self, question: BridgeQuestion, group: str, offsets: _Offsets) -> str:
         """Commits one group's offsets, with no await after the comparison, so no client commit intervenes."""
         image, copier = self._metadata.image, bridge_principal(question.bridge)
+        before_ms = self._clock.now_ms() - self._groups.settings.retention_ms // _RENEWALS_PER_RETENTION
         try:
             group = self.stored_group(image.of(Bridges).bridge(question.bridge), group)
             self._groups.committed_offsets(group)  # Raises unless this node coordinates the group.
@@ -350,8 +355,9 @@ class BridgeNodes:
                 # After a promotion, a late offset must not be committed for a topic that is now independent.
                 if (mirror := image.mirrors.get(topic_id)) and mirror.bridge == question.bridge:
                     topic = image.topics_by_id[topic_id].name
+                    local = here.get(topic, {}).get(index)
                     if should_copy_offset(
-                        offset, text, here.get(topic, {}).get(index), copier, renew=question.renew
+                        offset, text, local, copier, renew=question.renew, renew_before_ms=before_ms
                     ):
                         due.append(OffsetToCommit(topic, index, offset, -1, text))
             codes = (

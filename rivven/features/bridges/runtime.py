@@ -59,7 +59,7 @@ class LiveBridges:
             audit.record_gap,
         )
         sampler = SchemaSampler(s.metadata, s.replicas, s.client_workers)
-        self.nodes = BridgeNodes(s.metadata, s.groups, s.links, mirroring.reports, sampler.sample)
+        self.nodes = BridgeNodes(s.metadata, s.groups, s.links, mirroring.reports, sampler.sample, s.clock)
         self._parts = BridgeParts(
             s.metadata,
             s.clock,

@@ -312,6 +312,16 @@ def test_bridge_moves_a_group_offset_back_only_if_it_had_copied_that_offset():
     assert should_copy_offset(5, "", copy, "bridge", renew=True)
 
 
+def test_bridge_copies_an_unchanged_offset_again_before_it_expires():
+    def is_copied(principal, commit_ms):
+        here = CommittedOffset(5, -1, "", commit_ms, principal=principal)
+        return should_copy_offset(5, "", here, "bridge", renew=False, renew_before_ms=100)
+
+    assert is_copied("bridge", 99)
+    assert not is_copied("bridge", 100)
+    assert not is_copied("User:alice", 99)
+
+
 def test_bridge_promotion_completes_only_when_the_source_is_idle_and_fully_copied():
     ends = {("orders", 0): 5, ("orders", 1): 0}
 
