@@ -368,6 +368,8 @@ def redrive(
             f"group {name} has no {DEAD_LETTER_TOPIC}", "name one with --from", Exit.NOT_FOUND
         )
     letters = Redrive(session.connection, name, topic, source, force=force, skip=skip)
+    for note in letters.deletion_notes:
+        warn(note)
     if letters.waiting and not dry_run:
         confirm(f"Send up to {letters.waiting} letters of {source} to {topic}, for all its readers?", yes)
     stops = _deferred_stops()

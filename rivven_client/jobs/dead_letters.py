@@ -208,6 +208,17 @@ class LetterRun:
         """How many letters are held. `run` looks at them besides those that `begin` has returned."""
         return sum(len(position.held) for position in self._positions.values())
 
+    @property
+    def deletion_notes(self) -> list[str]:
+        """A sentence for each partition whose letters were deleted before a redrive had dealt with them."""
+        notes = []
+        for partition, position in sorted(self._positions.items()):
+            start = self._letter_ranges.get(partition, range(0)).start
+            if count := max(0, start - position.offset) + sum(held < start for held in position.held):
+                where = f"{self._source}-{partition} below offset {start}"
+                notes.append(f"up to {count} letters of {where} were deleted before they were sent back")
+        return notes
+
     async def run(self, todo: Mapping[int, range], *, dry_run: bool) -> AsyncGenerator[LetterOutcome]:
         """Sends back each held letter and each dead letter in `todo`, and yields its outcome.
 

@@ -69,6 +69,8 @@ class Redrive:
         self._todo = _run_without_loop(self._letters.begin())
         self.waiting = self._letters.held_letters + sum(map(len, self._todo.values()))
         """An upper bound of the number of dead letters that are still to be sent back."""
+        self.deletion_notes = self._letters.deletion_notes
+        """Sentences about the dead letters that were deleted before any redrive had sent them back."""
 
     def run(self, *, dry_run: bool = False) -> Generator[LetterOutcome]:
         """Sends back each dead letter, and yields its outcome.

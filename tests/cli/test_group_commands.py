@@ -12,6 +12,7 @@ from rivven.types import Operation, ResourceType
 from rivven_client.failures import ClientFailed, NotAllowed, Unavailable
 from rivven_client.jobs.redrive import Redrive, Stuck
 from tests.conformance.client import Client, fresh, now_ms, read_all
+from tests.conformance.fetch_promises import delete_records
 from tests.conformance.sharing import ACCEPT, REJECT, Sharer, configure, send_dead_letters
 from tests.conformance.streaming import Thread, part
 from tests.conformance.transactional import Transactional
@@ -206,6 +207,17 @@ def test_redrive_does_not_trust_the_origin_claimed_by_a_forged_dead_letter(queue
     assert queue.redrive("--force", "--dry-run") == {"sent": 2, "duplicate": 1}
     assert queue.redrive("--skip") == {"skipped": 3}
     assert (queue.values(4), queue.kafka.values(other)) == ([b"a", b"c"], [b"secret"])
+
+
+def test_redrive_warns_of_dead_letters_that_were_deleted_before_it_sent_them_back(queue):
+    queue.kafka.produced(queue.name, b"a", b"b", b"c", b"d")
+    queue.letters(0)
+    assert queue.redrive() == {"sent": 1}
+    queue.letters(1, 2, 3)
+    delete_records(queue.kafka, queue.dead, 3)
+    assert queue.redrive() == {"sent": 1}
+    assert f"2 letters of {queue.dead}-0" in queue.said
+    assert queue.begin().deletion_notes == []
 
 
 @pytest.mark.nightly

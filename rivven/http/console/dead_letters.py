@@ -310,6 +310,7 @@ class LetterRoutes:
                 todo = await run.begin()
             except ClientFailed as failure:
                 raise Problem(403 if failure.kind is FailureKind.DENIED else 422, failure.reason) from None
+            notes += run.deletion_notes
             if body.ends is not None:
                 todo = {at: range(own.start, min(own.stop, body.ends.get(at, 0))) for at, own in todo.items()}
             waiting = run.held_letters + sum(map(len, todo.values()))
