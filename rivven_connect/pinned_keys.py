@@ -25,6 +25,7 @@ from rivven.config.validation_messages import from_msgspec
 from rivven_connect.config import TransformTrust
 from rivven_keys.files import KeyFileRefused, PrivateFiles, check_directory_of
 from rivven_shared.symlinks import file_to_replace
+from rivven_shared.transform_positions import KnownPosition
 from rivven_shared.wasm_signatures import (
     SignatureRefused,
     public_key,
@@ -68,6 +69,8 @@ class SignedDeployment(GuestClaims, frozen=True):
     input_id: str = ""
     start_offsets: list[int] = []
     """The end offsets of the input topic (`input_id`) when it was deployed with `--start latest`."""
+    position: KnownPosition | None = None
+    """Set if the transform has had offsets in its input, so that missing ones are no first start."""
     previous: GuestClaims | None = None
     """The transform's last working deployment, to compare a failing record with.
 

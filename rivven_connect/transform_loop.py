@@ -14,10 +14,13 @@ There are three kinds of failure:
 
 A record that a mask has *withheld* always stops the deployment. The broker delivers only a marker in its
 place, so a dead letter would lose the record.
+
+`transform_position` decides where the loop begins, and reports the input that was deleted before it was read.
 """
 
 from __future__ import annotations
 
+import hashlib
 import os
 import signal
 import threading
@@ -29,10 +32,9 @@ from typing import Any, Final
 from uuid import UUID
 
 import msgspec
-from confluent_kafka import KafkaException, TopicCollection, TopicPartition
+from confluent_kafka import TopicCollection, TopicPartition
 
 from rivven.rules.outcomes import MARKED_READER, WITHHELD_HEADER
-from rivven_client.admin.groups import target_offsets
 from rivven_client.connection import Connection
 from rivven_client.consumer.core import BATCH, BatchReading
 from rivven_client.consumer.librdkafka_calls import topic_partitions_at
@@ -43,7 +45,6 @@ from rivven_client.failures import (
     NotAllowed,
     Refused,
     Unavailable,
-    from_kafka_error,
 )
 from rivven_client.producer.bulk import PARTITIONERS
 from rivven_client.producer.core import Sender
@@ -51,8 +52,10 @@ from rivven_client.producer.transactions import ProducerTransactions
 from rivven_client.profile import Profile
 from rivven_client.records import Record
 from rivven_client.transaction_inputs import BlockOutcome
+from rivven_client.types import PartitionByName
 from rivven_connect.child_handle import Message, RestartPauses
 from rivven_connect.pinned_keys import GuestClaims, SignedDeployment
+from rivven_connect.transform_position import OffsetsLost, TransformPosition
 from rivven_connect.wasm_guest import RUNS_MAX, Budgets, Guest, GuestError, GuestFailed, Input, Output
 
 WATCHDOG_MARGIN_S: Final = 10
@@ -162,7 +165,7 @@ class TransformLoop:
         self._worked = False
         """Whether any record was transformed and committed. A dead letter does not count."""
         self._previous: Guest | None = None
-        self._first_input_id = job.input_id
+        self._position = TransformPosition(job, order, stop, say)
         self._size = RECORDS_MAX
         """The most records in one transaction.
 
@@ -191,6 +194,9 @@ class TransformLoop:
                 self._serve(self._order["profile"])
             except _ReadAgain:
                 continue
+            except OffsetsLost as lost:
+                self._report_state("waiting", word="offsets", text=str(lost))
+                self._stop.wait(min(pauses.next(), RETRY_S_MAX))
             except ClientFailed as failure:
                 if failure.kind is FailureKind.AUTHENTICATION:
                     self._say({"login_refused": True})
@@ -220,11 +226,9 @@ class TransformLoop:
             clients.callback(self._steps.finish)
             self._commit([], [])  # An empty transaction fences an earlier process and ends its open one.
             self._input_id = self._ask_input_id()
-            self._first_input_id = self._first_input_id or self._input_id
-            if job.start.startswith("latest") and self._input_id == self._first_input_id:
-                _commit_start(job, self._connection)
+            self._position.begin(self._connection, self._input_id)
             # Static membership: a process with an expired token cannot leave, but is replaced at once.
-            member = {"client.id": MARKED_READER + self._mark, "group.instance.id": self._order["runner"]}
+            member = {"client.id": MARKED_READER + self._mark, "group.instance.id": self._instance_id()}
             settings = _READING | member
             reading = BatchReading(
                 [job.input],
@@ -234,24 +238,42 @@ class TransformLoop:
                 None,
             )
             clients.callback(reading.end, clean=False, quietly=True)
+            reading.watch_deletions(self._position.note_gap)
             self._ledger = reading.ledger
             if not self._state:
                 self._report_state("started")
             while not self._stop.is_set() and self._order["profile"] is login:
                 reading.fetch(0.1)
-                if records := reading.buffer.take_batch(self._size):
-                    # No poll happens before the commit, so after a rebalance the broker refuses the offsets.
-                    self._group = reading.client.consumer_group_metadata()
-                    if not reading.client.memberid():  # Brokers do not fence commits that lack a member id.
-                        raise Unavailable(
-                            "the runner is no longer a member of the transform's consumer group",
-                            FailureKind.BUSY,
-                        )
-                    self._transform_and_commit(records)
-                elif time.monotonic() - self._asked_at > INPUT_CHECK_S:
-                    self._check_input()
-                elif self._joined_at and time.monotonic() - self._joined_at > SETTLED_S:
-                    self._report_running()
+                if self._position.report_gaps():
+                    self._work(reading)
+
+    def _instance_id(self) -> str:
+        """Returns the id of this static member. It differs by input, because a member that returns gets its
+        former partitions, whatever it subscribes to."""
+        return f"{self._order['runner']}-{hashlib.sha256(self._job.input.encode()).hexdigest()[:8]}"
+
+    def _work(self, reading: BatchReading) -> None:
+        """Transforms and commits the records of the last fetch, or does an idle transform's checks."""
+        if records := reading.buffer.take_batch(self._size):
+            self._note_membership(reading)
+            self._transform_and_commit(records)
+        elif time.monotonic() - self._asked_at > INPUT_CHECK_S:
+            self._check_input()
+            # Gaps and transaction markers that no record follows would be found again after a restart.
+            if self._ledger.offsets_to_commit():
+                self._note_membership(reading)
+                self._commit([], [], self._ledger.offsets_to_commit())
+        elif self._joined_at and time.monotonic() - self._joined_at > SETTLED_S:
+            self._report_running()
+        self._position.follow(self._partitions)
+
+    def _note_membership(self, reading: BatchReading) -> None:
+        # No poll happens before the commit, so after a rebalance the broker refuses the offsets.
+        self._group = reading.client.consumer_group_metadata()
+        if not reading.client.memberid():  # Brokers do not fence commits that lack a member id.
+            raise Unavailable(
+                "the runner is no longer a member of the transform's consumer group", FailureKind.BUSY
+            )
 
     def _report_running(self) -> None:
         self._report_state("committed" if self._worked else "started")
@@ -265,6 +287,7 @@ class TransformLoop:
             if failure.kind is FailureKind.NOT_FOUND:
                 raise Unavailable(f"the transform's input {name} does not exist", FailureKind.BUSY) from None
             raise
+        self._partitions = len(topic.partitions)
         high, low = topic.topic_id.get_most_significant_bits(), topic.topic_id.get_least_significant_bits()
         return UUID(int=(high % 2**64) << 64 | low % 2**64).hex
 
@@ -274,8 +297,9 @@ class TransformLoop:
             text = f"its input {self._job.input} was created anew, and will be read from its beginning"
             raise Unavailable(text, FailureKind.BUSY)
 
-    def _on_assign(self, _: object) -> None:
+    def _on_assign(self, partitions: list[PartitionByName]) -> None:
         self._joined_at = time.monotonic()
+        self._position.note_assigned(partitions, self._ledger)
 
     def _transform_and_commit(self, records: Records) -> None:
         """Transforms and commits records. A failing batch is split, in order, to isolate the bad record."""
@@ -387,11 +411,12 @@ class TransformLoop:
             return not is_same and outputs != fault.outputs
         return True
 
-    def _commit(self, records: Records, outputs: list[Output]) -> None:
+    def _commit(self, records: Records, outputs: list[Output], passed: Offsets | None = None) -> None:
+        """Commits the outputs with the offsets of `records`, or without records the offsets in `passed`."""
         sender, steps = self._sender, self._steps
         ends = {(self._job.input, record.partition): record.offset + 1 for record in records}
         # A split batch succeeds part by part, so the rest of it stays in hand.
-        self._offsets = self._ledger.offsets_to_commit() | ends if records else {}
+        self._offsets = self._ledger.offsets_to_commit() | ends if records else passed or {}
         self._refusal = None
         transaction, began = steps.enter(), time.monotonic()
         try:
@@ -408,7 +433,7 @@ class TransformLoop:
                 sender.poll_and_advance(0.1)
             steps.seal(transaction)
             steps.prepare(transaction)
-            if records:  # Check after staging the offsets, which ties them to this topic id.
+            if self._offsets:  # Check after staging the offsets, which ties them to this topic id.
                 self._check_input()
             steps.commit()
             self._ledger.commit(self._offsets)
@@ -448,20 +473,3 @@ def _headers(record: Record[bytes]) -> list[tuple[str, bytes | None]] | None:
         return record.headers
     except (UnicodeDecodeError, SystemError):
         return None
-
-
-def _commit_start(job: SignedDeployment, connection: Connection) -> None:
-    """Commits a new group's start offsets. Deployments from before cluster level 7 lack `start_offsets`."""
-    consumer = connection.consumer({"group.id": job.group, "enable.auto.commit": False})
-    try:
-        ends = {(job.input, index): offset for index, offset in enumerate(job.start_offsets)}
-        ends = ends or target_offsets(connection, [job.input], to="latest", value=None)
-        parts = [TopicPartition(*partition, offset) for partition, offset in ends.items()]
-        if all(
-            part.offset < 0 and not part.error for part in consumer.committed(parts, connection.timeout_s)
-        ):
-            consumer.commit(offsets=parts, asynchronous=False)  # Refused if the group has a member.
-    except KafkaException as error:
-        raise from_kafka_error(error.args[0], job.group) from None
-    finally:
-        consumer.close()

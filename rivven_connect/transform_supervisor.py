@@ -35,6 +35,7 @@ _OF_THE_NETWORK: Final = (
     "ssl.endpoint.",
 )
 """The connection settings that a transform inherits from its runner. None of them is a credential."""
+_REPORTED: Final = ("partition", "offset", "regression", "input_id", "partitions", "end_offset")
 _FROM_OUTSIDE: Final = (0, -signal.SIGKILL, -signal.SIGTERM)
 
 _log = get_logger("rivven.connect")
@@ -163,12 +164,14 @@ class TransformSupervisor(threading.Thread):
         }
         order |= {"deployment": deployment, "profile": runner.login(deployment)}
         compiled, heard, send_at = False, True, 0.0
+        to_confirm = None
         with ConnectChild(order | {"compile_s": runner.trust.compile_timeout_secs}) as child:
             _log.info("a transform starts", transform=self.name, serial=self.serial, pid=child.pid)
             while not child.ended and not self.withdrawn.is_set():
                 for message in child.receive(0.1):
                     compiled = True
                     self._handle_message(message)
+                    to_confirm = message.get("confirm", to_confirm)
                     if message.get("login_refused"):
                         with suppress(ClientFailed):  # The child asks again.
                             child.send({"profile": runner.login(deployment)})
@@ -176,6 +179,11 @@ class TransformSupervisor(threading.Thread):
                 if (self._reports and heard) or time.monotonic() > send_at:
                     heard = self._send()
                     send_at = time.monotonic() + POLL_S / 2
+                if (
+                    to_confirm is not None and not self._reports
+                ):  # The child waits until its reports are sent.
+                    child.send({"confirmed": to_confirm})
+                    to_confirm = None
             if not child.ended:
                 for message in child.stop(STOP_S if runner.stop.is_set() else WITHDRAWN_S):
                     self._handle_message(message)
@@ -223,7 +231,7 @@ class TransformSupervisor(threading.Thread):
             while self._reports:
                 told = self._reports[0]
                 with suppress(Refused):  # Drop a refused report, as after a deletion: a retry would fail too.
-                    more = {key: told[key] for key in ("partition", "offset", "regression") if key in told}
+                    more = {key: told[key] for key in _REPORTED if key in told}
                     admin.report_transform(*about, told["event"], told.get("word", ""), **more)
                 self._reports.popleft()
         except ClientFailed:
@@ -237,4 +245,6 @@ _SAID: Final = {
     "waiting": "waits",
     "failed": "has failed",
     "dead_letter": "has written a dead letter",
+    "positioned": "has offsets in its input",
+    "skipped": "has skipped input",
 }

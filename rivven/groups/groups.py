@@ -86,6 +86,7 @@ from rivven.groups.offset_memory import Allowance, OffsetTables
 from rivven.groups.pending_offsets import PendingOffsets
 from rivven.groups.settings import GroupSettings
 from rivven.groups.state_transition import Transition
+from rivven.groups.transform_offsets import transform_retention
 from rivven.machine.state_machine import JournalRecord, Moment, Outcome, Wake
 from rivven.machine.timers import Timers
 from rivven.shards.memory_pools import room_on_node
@@ -532,6 +533,11 @@ class GroupMachine:
                 keep, since = offsets.retained_topics(group, self._image())
             else:
                 continue
+            has_transform, deleted_ms = transform_retention(self._image(), group_id)
+            if has_transform:
+                continue
+            if deleted_ms:
+                since = max(since or 0, deleted_ms)
             noted = self._future_stamps.get(group_id, {})
             expired, future = offsets.expired_offsets(
                 table, keep, since, self._settings.retention_ms, noted, now

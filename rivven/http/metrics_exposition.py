@@ -57,8 +57,13 @@ class Exposition:
         def families() -> list[AnyFamily]:
             if not (metrics.tenants_public if tenants is None else tenants):
                 return metrics.families()
-            parts = filter(None, (metrics.tenant_topics, metrics.tenant_lag, metrics.tenant_sources))
-            named = [family for part in parts for family in part.families()]
+            parts = (
+                metrics.tenant_topics,
+                metrics.tenant_lag,
+                metrics.tenant_sources,
+                metrics.tenant_transforms,
+            )
+            named = [family for part in filter(None, parts) for family in part.families()]
             return metrics.families() + metrics.of_tenants() + named
 
         self._registry = CollectorRegistry(auto_describe=False)

@@ -26,6 +26,7 @@ from rivven.telemetry.source_metrics import SourceMetrics
 from rivven.telemetry.storage_metrics import StorageMetrics
 from rivven.telemetry.topic_metrics import TopicMetrics
 from rivven.telemetry.transaction_metrics import TransactionMetrics
+from rivven.telemetry.transform_metrics import TransformMetrics
 
 RULE_SERIES_MAX: Final = LABEL_VALUES_MAX - 1
 """Limit (Data rules): pairs of topic and rule in one metric. Refusal: the series that was idle longest is
@@ -62,6 +63,8 @@ class Metrics(
         self.tenant_lag: LagMetrics | None = None
         self.sources = SourceMetrics()
         self.tenant_sources: SourceMetrics | None = None
+        self.transforms = TransformMetrics()
+        self.tenant_transforms: TransformMetrics | None = None
         self.topics = TopicMetrics()
         self.tenant_topics: TopicMetrics | None = None
         self._define_network()
@@ -75,7 +78,7 @@ class Metrics(
         self._define_control()
         self._define_clock()
         self._define_restart()
-        for part in (self.topics, self.lag, self.bridges, self.sources):
+        for part in (self.topics, self.lag, self.bridges, self.sources, self.transforms):
             self._families.update((family.name, family) for family in part.families())
 
     async def refresh(self) -> None:

@@ -25,6 +25,7 @@ from rivven_cli.doctor.restarts import restart_findings
 from rivven_cli.doctor.revocations import check_revocations
 from rivven_cli.doctor.rules import check_rules
 from rivven_cli.doctor.tokens import token_findings
+from rivven_cli.doctor.transforms import transform_findings
 from rivven_cli.error_hints import login_hint
 from rivven_cli.exits import Exit, from_client_failure
 from rivven_cli.output import output_option
@@ -88,6 +89,7 @@ def doctor(session: CliSession, topic: str | None, output: str) -> int:
         nodes = cache(partial(_find_nodes, session))
         for finding in chain(
             token_findings(session),
+            transform_findings(session),
             expiry_findings(session),
             disk_findings(session, nodes),
             space_findings(session, nodes),

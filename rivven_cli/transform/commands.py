@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from rivven_cli.aliases import TransformCommand
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import (
     FORMATS,
     confirm,
@@ -15,6 +16,7 @@ from rivven_cli.output import (
     output_option,
     report_done,
     report_dry_run,
+    show_one,
     show_rows,
     warn,
     yes_option,
@@ -24,7 +26,19 @@ from rivven_cli.transform.testing import try_module
 from rivven_cli.unit_options import DURATION_MS, Size
 from rivven_client.admin import rest
 
-_COLUMNS = ("name", "state", "lag", "module", "version", "serial", "input", "outputs", "deployer", "reason")
+_COLUMNS = (
+    "name",
+    "state",
+    "lag",
+    "skipped",
+    "module",
+    "version",
+    "serial",
+    "input",
+    "outputs",
+    "deployer",
+    "reason",
+)
 
 
 @click.group()
@@ -88,6 +102,18 @@ def create(session: CliSession, /, name: str, form: str, **options: Any) -> None
 def list_transforms(session: CliSession, output: str) -> None:
     """List transforms with their state and lag, and why they have stopped or were rolled back."""
     show_rows(output, list(rest.list_transforms(session.admin)), _COLUMNS)
+
+
+@transform.command("describe")
+@click.argument("name")
+@output_option
+@pass_session
+def describe(session: CliSession, name: str, output: str) -> None:
+    """Show the transform NAME: its state, its deployment, and the input that was deleted unread."""
+    found = next((each for each in rest.list_transforms(session.admin) if each["name"] == name), None)
+    if found is None:
+        raise CommandFailed(f"there is no transform {name}", "see `rivven transform list`", Exit.NOT_FOUND)
+    show_one(output, found)
 
 
 @transform.command("logs")

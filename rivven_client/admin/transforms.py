@@ -50,7 +50,7 @@ class TransformCalls(Calls):
 
     @reads
     def transforms(self) -> list[Item]:
-        """The transforms that you may see, each with its `state`, `reason` and `lag`."""
+        """The transforms that you may see, each with its `state`, `reason`, `lag` and `skipped`."""
         return list(rest.list_transforms(self.api))
 
     @reads
@@ -91,14 +91,21 @@ class TransformCalls(Calls):
         partition: int | None = None,
         offset: int | None = None,
         regression: bool = False,
+        *,
+        input_id: str | None = None,
+        partitions: int | None = None,
+        end_offset: int | None = None,
     ) -> None:
         """Reports a transform's state from a `rivven connect` runner to the broker.
 
-        `event` is started, committed, waiting, failed or dead_letter.
+        `event` is started, committed, waiting, failed, dead_letter, positioned or skipped. The last two are
+        about the input topic with the id `input_id`.
         """
         body = {"serial": serial, "runner": runner, "event": event, "reason": reason}
         if regression:  # Older nodes refuse the key.
             body["regression"] = True
+        of_input = {"input_id": input_id, "partitions": partitions, "end_offset": end_offset}
+        body |= {key: value for key, value in of_input.items() if value is not None}
         rest.report_transform(self.api, name, body={**body, "partition": partition, "offset": offset})
 
     @changes

@@ -156,6 +156,10 @@ class BatchReading:
     def _setting(self, name: str, default: Any) -> Any:
         return {**self._connection.profile.settings, **self._settings}.get(name, default)
 
+    def watch_deletions(self, hook: Callable[[PartitionByName, int, int], None]) -> None:
+        """Lets `fetch` call `hook` with the first offset and end of each range that was deleted unread."""
+        self._partitions.on_deleted = hook
+
     def after_fork(self) -> None:
         """Runs in the child after a fork. Only the parent may use a consumer that has already polled."""
         self.forked |= self._client is not None

@@ -54,6 +54,8 @@ class AssignedPartitions:
         self.restarted: Offsets = {}
         """The new starts of partitions whose offsets have gone back, until the consumer has noted them."""
         self.survey_is_due = False
+        self.on_deleted: Callable[[PartitionByName, int, int], None] | None = None
+        """Hears the first offset and the end of each range that was deleted before it was read."""
         self._starts = StartFinder(start)
         self._warn = warn
         self._astray: set[PartitionByName] = set()
@@ -256,6 +258,8 @@ class AssignedPartitions:
                 self._report_deleted(partition, before + 1, kept_from)
 
     def _report_deleted(self, partition: PartitionByName, wanted: int, kept_from: int) -> None:
+        if self.on_deleted is not None:
+            self.on_deleted(partition, wanted, kept_from)
         self._warn(
             f"{partition[0]}-{partition[1]}: {kept_from - wanted} records were deleted before they were read "
             f"(offsets {wanted} to {kept_from - 1}); reading goes on at the oldest kept record"

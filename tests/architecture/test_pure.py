@@ -24,6 +24,7 @@ PURE = (
     "rivven_shared.realms",
     "rivven_shared.lag",
     "rivven_shared.lag_causes",
+    "rivven_shared.transform_positions",
     "rivven_keys.keyring",
     "rivven_keys.provider",
     "rivven.errors",

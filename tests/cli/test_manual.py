@@ -153,6 +153,7 @@ LINES = [
     ("transform create clean --input dirty --output cleaned --fuel 1000000 --memory 64MiB", "version 3"),
     ("source list", "LAG BYTES"),
     ("transform list", "pending"),
+    ("transform describe clean", "skipped"),
     ("transform logs clean", ""),
     ("transform delete clean --yes", "deleted"),
     ("wasm revoke clean", "revoked clean/3"),

@@ -229,6 +229,12 @@ FEATURES: Final = (
         "the receiving node compares, and misses a change that is made at the same moment",
     ),
     Feature(
+        "POSITIONS_LEVEL",
+        "a transform [counts the input that was deleted unread](transforms.md#the-position), "
+        "and tells a recreated input from lost offsets",
+        "only its logs name that input, and it may wait after its input was recreated",
+    ),
+    Feature(
         "SAVED_KEKS_LEVEL",
         "every controller records that a [saved keyring](bucket.md#saved-keyrings) is retired",
         "a controller of 0.6.0 or earlier does not",

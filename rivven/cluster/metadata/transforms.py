@@ -19,6 +19,7 @@ from rivven.core.permission_actions import Grant, Pattern
 from rivven.errors import ErrorCode, RivvenError
 from rivven.machine.command import Command
 from rivven.types import Operation, PatternType, ResourceType
+from rivven_shared.transform_positions import KnownPosition
 
 TRANSFORMS_MAX = 200
 """The limit on transforms of the root, or of all namespaces of one tenant together.
@@ -29,6 +30,16 @@ to it.
 
 PLACEMENT_LEVEL = 7
 """The cluster level that a deployment's `partitioner`, `input_id` and `start_offsets` need."""
+
+POSITIONS_LEVEL = 11
+"""The cluster level that a transform's `inputs` and `skipped`, and the time of its deletion, need."""
+
+INPUTS_KEPT = 4
+"""Of how many inputs a transform remembers that it had offsets in them."""
+
+GROUP_PREFIX = "transform."
+
+_COUNT_CAP = 2**63 - 1
 
 
 class Deployment(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -67,7 +78,7 @@ class Deployment(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 def group_of(name: str) -> str:
     """Returns a transform's group id. Names have no dot, so the prefix `GROUP.` is unique to it."""
-    return f"transform.{name}"
+    return GROUP_PREFIX + name
 
 
 def required_permissions(deployment: Deployment) -> Iterator[Grant]:
@@ -97,6 +108,17 @@ class Deployed(Struct, frozen=True, omit_defaults=True):
     """After a rollback, the serial number of the deployment that was restored."""
 
 
+class ReadInput(Struct, frozen=True, omit_defaults=True):
+    """A topic that a transform reads or has read."""
+
+    name: str
+    topic_id: str
+    partitions: int = 0
+    """The transform's group has had offsets in the partitions below this number."""
+    counted_to: tuple[tuple[int, int], ...] = ()
+    """By partition, the end of the last deleted range that `Transform.skipped` includes."""
+
+
 class Transform(Struct, frozen=True, omit_defaults=True):
     """A deployed transform. `state` is pending, running, waiting or stopped.
 
@@ -112,6 +134,27 @@ class Transform(Struct, frozen=True, omit_defaults=True):
     fallback: Deployed | None = None
     rollback: str = ""
     """Why a rollback restored the current deployment, or empty."""
+    inputs: tuple[ReadInput, ...] = ()
+    skipped: int = 0
+    """How many offsets of its inputs were deleted before it read them."""
+    skipped_earlier: int = 0
+    """The value of `skipped` when the transform was last deployed."""
+
+    @property
+    def known_position(self) -> KnownPosition | None:
+        """The evidence that the transform has had offsets in its current input, if there is any."""
+        name = self.current.deployment.input
+        for each in self.inputs:
+            if each.name == name:
+                return KnownPosition(each.topic_id, each.partitions)
+        # Older runners and lower cluster levels note no input, but a deployment that has committed had one.
+        for deployed in filter(None, (self.current, self.fallback)):
+            if deployed.committed and deployed.deployment.input == name:
+                return KnownPosition(deployed.deployment.input_id, None)
+        return None
+
+    def input_with_id(self, topic_id: str) -> ReadInput | None:
+        return next((each for each in self.inputs if each.topic_id == topic_id), None)
 
 
 class TransformDropped(Struct, frozen=True, omit_defaults=True):
@@ -123,6 +166,8 @@ class TransformDropped(Struct, frozen=True, omit_defaults=True):
     """Whether a later transform of this name keeps the crc32 partitioner, just as it inherits the consumer
     group's offsets.
     """
+    deleted_ms: int = 0
+    """The time from which the retention of the group's offsets counts, or 0."""
 
 
 class DeployTransform(Command[tuple[Transform | None, Transform]], frozen=True):
@@ -151,6 +196,19 @@ class ReportTransform(Command[Transform | None], frozen=True):
     """Whether the deployer of the fallback deployment is still authorised, so that it may be restored."""
 
 
+class NoteInput(Command[None], frozen=True):
+    """Command: record that a transform has offsets in its input's first `partitions`, and count `gap`, unless
+    it is counted already. Reply: None.
+    """
+
+    name: str
+    input: str
+    topic_id: str
+    partitions: int = 0
+    gap: tuple[int, int, int] | None = None
+    """The partition, first offset and end of a range that was deleted before the transform read it."""
+
+
 class NarrowMasked(Command[None], frozen=True):
     """Command: reduce `Deployed.masked` to these masks, because the deployer may now read the topic without
     the others. Reply: None.
@@ -166,7 +224,13 @@ class Transforms:
         struct_codec(Transform, "transform", "name"),
         struct_codec(TransformDropped, "transform-dropped", "name"),
     )
-    commands: ClassVar[tuple[type, ...]] = (DeployTransform, DeleteTransform, ReportTransform, NarrowMasked)
+    commands: ClassVar[tuple[type, ...]] = (
+        DeployTransform,
+        DeleteTransform,
+        ReportTransform,
+        NoteInput,
+        NarrowMasked,
+    )
 
     def __init__(self) -> None:
         self.version = 0
@@ -174,6 +238,8 @@ class Transforms:
         self._last_serial = 0
         self._dropped_crc32: dict[str, None] = {}
         """The names of the last TRANSFORMS_MAX deleted transforms that used the crc32 partitioner."""
+        self.deleted_ms: dict[str, int] = {}
+        """When each of the last TRANSFORMS_MAX deleted transforms was deleted, by name."""
 
     def partitioner_of(self, name: str) -> str | None:
         """Returns the partitioner of the transform with this name, even a deleted crc32 one, or None."""
@@ -197,7 +263,12 @@ class Transforms:
         before = after = self.get(command.name)
         if isinstance(command, DeleteTransform):
             crc32 = before.current.deployment.partitioner == "crc32" and has_placement(image.of(Nodes))
-            return (TransformDropped(command.name, self._last_serial, crc32),), before
+            deleted_ms = now_ms if keeps_positions(image.of(Nodes)) else 0
+            return (TransformDropped(command.name, self._last_serial, crc32, deleted_ms),), before
+        if isinstance(command, NoteInput):
+            image.of(Nodes).require_level(POSITIONS_LEVEL, "the positions of transforms")
+            after = _with_input_noted(before, command)
+            return (() if after == before else (after,)), None
         if command.serial == before.current.deployment.serial:
             if isinstance(command, NarrowMasked):
                 masked = tuple(each for each in before.current.masked if each in command.masked)
@@ -219,6 +290,7 @@ class Transforms:
         made = Transform(name, deployed.deployment.serial, deployed, now_ms)
         if (before := self.by_name.get(name)) is not None:
             made = replace(made, first_serial=before.first_serial, fallback=_last_that_worked(before, image))
+            made = replace(made, inputs=before.inputs, skipped=before.skipped, skipped_earlier=before.skipped)
         elif len(self.by_name) >= TRANSFORMS_MAX:
             raise RivvenError(f"there can be at most {TRANSFORMS_MAX} transforms", ErrorCode.POLICY_VIOLATION)
         return (made,), (before, made)
@@ -242,22 +314,49 @@ class Transforms:
 
     def apply(self, event: Transform | TransformDropped, version: int) -> None:
         self.version = version
-        self._dropped_crc32.pop(event.name, None)
         if isinstance(event, Transform):
+            self._dropped_crc32.pop(event.name, None)
+            self.deleted_ms.pop(event.name, None)
             self.by_name[event.name] = event
             self._last_serial = max(self._last_serial, event.current.deployment.serial)
         else:
             self.by_name.pop(event.name, None)
             self._last_serial = event.last_serial
             if event.crc32:
-                self._dropped_crc32[event.name] = None
-                if len(self._dropped_crc32) > TRANSFORMS_MAX:
-                    del self._dropped_crc32[next(iter(self._dropped_crc32))]
+                _remember(self._dropped_crc32, event.name, None)
+            if event.deleted_ms:
+                _remember(self.deleted_ms, event.name, event.deleted_ms)
 
     def events(self) -> Iterator[Transform | TransformDropped]:
         counted = [TransformDropped("", self._last_serial)] if self._last_serial else []
         dropped = [TransformDropped(name, self._last_serial, True) for name in self._dropped_crc32]
-        return iter([*counted, *dropped, *self.by_name.values()])
+        dated = [TransformDropped(name, self._last_serial, False, ms) for name, ms in self.deleted_ms.items()]
+        return iter([*counted, *dropped, *dated, *self.by_name.values()])
+
+
+def _remember(deleted: dict[str, Any], name: str, value: Any) -> None:
+    """Adds a deleted transform to a table that keeps the last TRANSFORMS_MAX."""
+    deleted[name] = value
+    if len(deleted) > TRANSFORMS_MAX:
+        del deleted[next(iter(deleted))]
+
+
+def _with_input_noted(transform: Transform, note: NoteInput) -> Transform:
+    known = transform.input_with_id(note.topic_id) or ReadInput(note.input, note.topic_id)
+    counted_to, skipped = dict(known.counted_to), transform.skipped
+    if note.gap is not None:
+        partition, first, end = note.gap
+        if (new := end - max(first, counted_to.get(partition, 0))) > 0:
+            counted_to[partition] = end
+            skipped = min(skipped + new, _COUNT_CAP)
+    partitions = max(known.partitions, note.partitions)
+    noted = ReadInput(note.input, note.topic_id, partitions, tuple(sorted(counted_to.items())))
+    others = [each for each in transform.inputs if each.name != note.input and each is not known]
+    return replace(transform, inputs=(*others, noted)[-INPUTS_KEPT:], skipped=skipped)
+
+
+def keeps_positions(nodes: Nodes) -> bool:
+    return not nodes.by_id or nodes.level >= POSITIONS_LEVEL
 
 
 def has_placement(nodes: Nodes) -> bool:

@@ -28,10 +28,12 @@ from rivven.cluster.metadata.transforms import (
     Deployment,
     DeployTransform,
     NarrowMasked,
+    NoteInput,
     ReportTransform,
     Transform,
     group_of,
     has_placement,
+    keeps_positions,
     module_refusal,
     required_permissions,
 )
@@ -39,6 +41,7 @@ from rivven.cluster.metadata.wasm import WASM_LEVEL, WasmModules
 from rivven.core.permission_actions import pattern_text
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import ErrorCode, RivvenError
+from rivven.features.transforms.progress import Progress, measure_progress
 from rivven.features.transforms.rights import TransformRights
 from rivven.features.transforms.routes.models import (
     LOG_LINES_MAX,
@@ -103,7 +106,10 @@ _REASONS = {
     "rights": "the deployer lacks a right",
     "transaction": "a transaction failed",
     "crash": "the transform's process crashed",
+    "offsets": "its group has lost its offsets; set them with `rivven group reset-offsets`",
 }
+
+_UNMEASURED = Progress()
 
 
 class TransformService:
@@ -131,30 +137,15 @@ class TransformService:
             if call.access.sees_with(cluster_right_shortcuts.LIST_GROUPS, call.stored(group_of(each.name)))
         ]
         found = page(seen, lambda each: each.name, lambda each: _transform_info(each, rights), call.query)
+        listed = {row.name for row in found.items}
+        wanted = {each.name: each for each in seen if each.name in listed and _may_describe(call, each.name)}
         with suppress(RivvenError):
-            await self._add_lags(call, [each for each in found.items if _may_describe(call, each.name)])
+            image = self._services.metadata.image
+            measured = await measure_progress(call, self._consumers, image, list(wanted.values()))
+            for index, row in enumerate(found.items):
+                if row.name in measured:
+                    found.items[index] = _transform_info(wanted[row.name], rights, measured[row.name])
         return found
-
-    async def _add_lags(self, call: AdminRequest, rows: list[TransformInfo]) -> None:
-        topics, transforms = self._services.metadata.image.topics, self._rights(call).transforms
-        groups = {group_of(row.name): row for row in rows}
-        wanted = {}
-        for group, offsets in (await self._consumers.committed(call, groups)).items():
-            row = groups[group]
-            topic = topics.get(_stored_topic_name(call, row.input))
-            partitions = [(row.input, index) for index in range(topic.partitions if topic else 0)]
-            transform = transforms.by_name.get(row.name)
-            if topic is None or transform is None:
-                continue
-            deployment = transform.current.deployment
-            # Before its first commit, a transform stands at the offsets noted at its deployment.
-            if deployment.input_id == topic.topic_id.hex and offsets.keys().isdisjoint(partitions):
-                offsets = dict(zip(partitions, deployment.start_offsets, strict=False))
-            # Otherwise it starts at the latest offsets, which are unknown, so no lag is shown.
-            if row.start == "earliest" or deployment.input_id or all(at in offsets for at in partitions):
-                wanted[group] = {at: offsets.get(at, 0) for at in partitions}
-        for group, lags in (await self._consumers.lags(call, wanted))[0].items():
-            groups[group].lag = sum(lags.values()) if len(lags) == len(wanted[group]) else None
 
     async def deploy(self, call: AdminRequest[DeploymentRequest]) -> TransformInfo:
         rights, name, asked = self._rights(call), _require_manageable(call), call.body.model_dump()
@@ -371,6 +362,9 @@ class TransformService:
     async def report(self, call: AdminRequest[RunnerReport]) -> None:
         rights, body = self._rights(call), call.body
         transform, event = rights.transforms.get(call.path["name"]), body.event
+        if event in ("positioned", "skipped"):
+            await self._note_input(call, rights, transform)
+            return
         # A runner that reports a regression does not know that a record has succeeded on another runner.
         of_one_runner = body.regression or body.reason in _OF_ONE_RUNNER
         if event == "failed" and transform.current.committed and of_one_runner:
@@ -383,6 +377,31 @@ class TransformService:
             await self._submit_report(
                 call, rights, transform, ReportTransform(transform.name, body.serial, event, reason)
             )
+
+    async def _note_input(
+        self, call: AdminRequest[RunnerReport], rights: TransformRights, transform: Transform
+    ) -> None:
+        """Records a runner's report on the input, also if its deployment has just been replaced."""
+        body, gap = call.body, None
+        if body.event == "skipped":
+            if body.partition is None or body.offset is None or body.end_offset is None:
+                raise Problem(422, "a report of skipped input needs partition, offset and end_offset")
+            gap = body.partition, body.offset, body.end_offset
+        if body.input_id is None:
+            raise Problem(422, "a report on the input needs input_id")
+        if not keeps_positions(self._services.metadata.image.nodes) or body.serial < transform.first_serial:
+            return
+        await self._feature.modules.catch_up()  # The input may be newer than this node's metadata.
+        for deployed in filter(None, (transform.current, transform.fallback)):
+            name = deployed.deployment.input
+            topic = self._services.metadata.image.topics.get(_stored_topic_name(call, name))
+            if topic is None or topic.topic_id.hex != body.input_id:
+                continue
+            partitions = body.partitions or 0
+            if partitions > topic.partitions or (body.partition or 0) >= topic.partitions:
+                raise Problem(422, "the transform's input has no such partition")
+            await rights.metadata.submit(NoteInput(transform.name, name, body.input_id, partitions, gap))
+            return
 
     async def _submit_report(
         self, call: AdminRequest, rights: TransformRights, before: Transform, report: ReportTransform
@@ -417,8 +436,10 @@ def _deployment_statement_fields(transform: Transform, rights: TransformRights) 
     current, back, group = transform.current, transform.fallback, group_of(transform.name)
     deployment = current.deployment
     claims = structs.asdict(deployment) | {"group": group, "transactional_id_prefix": f"{group}."}
+    if (position := transform.known_position) is not None:
+        claims["position"] = list(position)
     if current.committed and not deployment.input_id:
-        claims["start"] = "earliest"  # After a commit, missing offsets mean a recreated input.
+        claims["start"] = "earliest"  # For older runners, which ignore `position`, so that they skip nothing.
     if deployment.needs_placement_level:
         claims["start"] += "-v2"  # Older runners ignore claims that they do not know, but refuse this value.
     unproven = deployment.dead_letter and not current.committed and not current.restores
@@ -509,15 +530,24 @@ async def _revoke_unused(rights: TransformRights, before: Transform | None, afte
             await rights.tokens.revoke(token_id)
 
 
-def _transform_info(transform: Transform, rights: TransformRights) -> TransformInfo:
+def _transform_info(
+    transform: Transform, rights: TransformRights, progress: Progress = _UNMEASURED
+) -> TransformInfo:
     current, state, reason = transform.current, transform.state, transform.reason
     if state != "stopped" and (problem := rights.problem(current)):
         state, reason = "stopped" if module_refusal(current, rights.metadata.image) else "waiting", problem
+    reasons = [reason, transform.rollback]
+    skipped = transform.skipped + progress.deleted_ahead
+    if newly_skipped := skipped - transform.skipped_earlier:
+        reasons.append(f"{newly_skipped} input records were deleted before it read them")
     return TransformInfo(
         **structs.asdict(current.deployment),
         state=state,
-        reason="; ".join(filter(None, (reason, transform.rollback))),
+        reason="; ".join(filter(None, reasons)),
         changed_at_ms=transform.changed_ms,
         restores=current.restores or None,
-        lag=None,
+        lag=progress.lag,
+        skipped=skipped,
+        newly_skipped=newly_skipped,
+        offsets_lost=progress.offsets_lost,
     )

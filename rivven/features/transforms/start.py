@@ -8,10 +8,12 @@ from typing import TYPE_CHECKING, Any
 
 from rivven.api.realm_security import Realm
 from rivven.app.services import Services
+from rivven.cluster.metadata.transforms import Transforms
 from rivven.cluster.metadata.wasm import ChangeWasm, WasmSuccession
 from rivven.identity.authenticator import Credential
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.secrets import WASM_SIGNING
+from rivven.telemetry.transform_metrics import TransformMetrics
 
 if TYPE_CHECKING:
     from rivven.features.transforms.wasm_modules import WasmService
@@ -23,6 +25,22 @@ class TransformsFeature:
         self.logs: dict[str, deque[tuple[Any, ...]]] = {}
         """Log lines that runners have sent to this node. `service.TransformService` fills and bounds them."""
         s.relay_handlers["printed"] = lambda asked: list(self.logs.get(asked.key, ()))
+        s.metrics.refreshers.append(self._refresh_metrics)
+
+    async def _refresh_metrics(self) -> None:
+        image, metrics = self._s.metadata.image, self._s.metrics
+        metrics.transforms.show(
+            {(name,): each.skipped for name, each in image.of(Transforms).by_name.items()}
+        )
+        of_tenants: dict[tuple[str, ...], int] = {
+            (*realm.split("/"), name): each.skipped
+            for realm in image.realms.namespaces
+            for name, each in image.realms.images[realm].of(Transforms).by_name.items()
+        }
+        metrics.tenant_transforms = None
+        if of_tenants:
+            metrics.tenant_transforms = TransformMetrics(of_tenants=True)
+            metrics.tenant_transforms.show(of_tenants)
 
     @cached_property
     def secret(self) -> AgreedSecret:

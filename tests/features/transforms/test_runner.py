@@ -1,5 +1,6 @@
 """`rivven connect` with transforms: what a foreign client reads, and what operators are told."""
 
+import json
 import os
 import signal
 import sys
@@ -11,10 +12,13 @@ import pytest
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewPartitions
 
+from rivven.protocol import messages as m
+from rivven.protocol.api import ApiKey
 from rivven.rules.outcomes import MARKED_READER, WITHHELD_HEADER
 from rivven.types import Operation, ResourceType
 from rivven_shared.wasm_signatures import MODULE_BYTES_MAX, public_key_of, public_pem, sign_module
 from tests.conformance.client import Client, fresh
+from tests.conformance.fetch_promises import delete_records
 from tests.features.transforms import guests
 from tests.features.transforms.modules import import_module, signed
 from tests.features.transforms.runners import CommittedReader, is_running, transform_runner
@@ -31,7 +35,8 @@ BUDGETS = {"fuel": 20_000_000, "timeout_ms": 2000, "output_bytes": 1 << 20}
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
-    with ShippedBroker(tmp_path_factory.mktemp("runner")) as started:
+    settings = {"offsets.retention.check.interval.ms": 500}
+    with ShippedBroker(tmp_path_factory.mktemp("runner"), settings=settings) as started:
         yield started
 
 
@@ -350,6 +355,84 @@ def test_transform_start_latest_means_deploy_time_and_new_inputs_start_at_the_be
     create_input_anew(pipe, b"e", b"f")
     runner.start()
     pipe.delivers(b"a", b"b", b"c", b"d", b"e", b"f")
+
+
+def commit_for_a_moment(kafka, group, topic):
+    """Commits the offset 0 with a retention of one millisecond, as version 2 of OffsetCommit can."""
+    kind = m.OffsetCommitRequest
+    assert kafka.commit(group, topic, 0) == 0  # It waits for the coordinator.
+    partition = kind.OffsetCommitRequestPartition(partition_index=0, committed_offset=0)
+    topics = [kind.OffsetCommitRequestTopic(name=topic, partitions=[partition])]
+    answer = kafka.call(ApiKey.OFFSET_COMMIT, 2, kind(group_id=group, retention_time_ms=1, topics=topics))
+    assert answer.topics[0].partitions[0].error_code == 0
+
+
+def test_transform_offsets_never_expire_and_it_waits_if_they_are_deleted(broker, tenant_pipe):
+    pipe = tenant_pipe()
+    pipe.send(b"done", b"next")
+    pipe.deploy(guests.copy())
+    group = f"transform.{pipe.name}"
+    with Client(pipe.connection) as kafka:
+        commit_for_a_moment(kafka, group, pipe.input)
+        for _ in range(3):  # By then a whole sweep has passed.
+            commit_for_a_moment(kafka, "transform.none", pipe.input)
+            broker.until(lambda: kafka.committed("transform.none", pipe.input).committed_offset == -1)
+        assert kafka.committed(group, pipe.input).committed_offset == 0
+    pipe.admin.report_transform(pipe.name, pipe.listed()["serial"], "r1", "committed")  # All that 0.6.0 says.
+    assert not pipe.listed()["offsets_lost"]
+
+    pipe.admin.delete_group(group)
+    pipe.deploy(guests.copy(), start="latest")
+    assert pipe.listed()["offsets_lost"]
+    pipe.runner.start()
+    pipe.becomes("waiting", "reset-offsets")
+    pipe.admin.reset_group(group, pipe.input, 1)
+    pipe.delivers(b"next")
+    assert not pipe.listed()["offsets_lost"]
+    assert broker.metric("rivven_tenant_transform_skipped_records_total") == 0
+
+
+def test_transform_counts_input_that_was_deleted_unread_and_follows_a_changed_input(broker, runner, pipe):
+    def printed(*words):
+        return json.loads(rivven_as(broker, None, *words, "-o", "json", check=True).stdout)
+
+    def counted():
+        return broker.metric(f'rivven_transform_skipped_records_total{{transform="{pipe.name}"')
+
+    pipe.send(b"one", b"bad", b"two", b"three", b"four")
+    pipe.deploy(guests.trap_on(b"bad"))
+    pipe.becomes("stopped", "trap")
+    with Client(pipe.connection) as kafka:
+        delete_records(kafka, pipe.input, 4)
+        other = kafka.create_topic()
+    assert (pipe.listed()["skipped"], counted()) == (3, 0)
+
+    pipe.deploy(guests.copy())
+    pipe.delivers(b"one", b"four")
+    assert counted() == 3
+    shown = printed("transform", "describe", pipe.name)
+    assert (shown["skipped"], shown["newly_skipped"]) == (3, 3) and "3 input records" in shown["reason"]
+    assert [each["result"] for each in printed("doctor") if each["tried"] == pipe.name] == ["warning"]
+    runner.says(f"{pipe.input}-0: offsets 1 to 3 were deleted")
+
+    pipe.input = other
+    pipe.send(b"five")
+    pipe.deploy(guests.copy())
+    pipe.delivers(b"one", b"four", b"five")
+    assert (pipe.listed()["skipped"], pipe.listed()["newly_skipped"]) == (3, 0)
+
+    [child] = runner.children(pipe.name)[-1:]
+    os.kill(child, signal.SIGSTOP)
+    try:
+        with Client(pipe.connection) as kafka:
+            kafka.produced(other, b"fetched")  # An open fetch may still get it.
+            kafka.produced(other, b"six")
+            delete_records(kafka, other, 3)
+    finally:
+        os.kill(child, signal.SIGCONT)
+    with Client(pipe.connection) as kafka:  # No record follows this gap.
+        runner.until(lambda: kafka.committed(f"transform.{pipe.name}", other).committed_offset == 3)
+    runner.until(lambda: len(pipe.reader.values()) + counted() == 8)
 
 
 @pytest.mark.parametrize(

@@ -293,6 +293,9 @@ def test_values_reported_by_components_appear_under_their_metric_names() -> None
     metrics.sources.show(("shop",), "snapshot", *range(1, 7))
     expected |= {f"rivven_source_{name}": {("shop",): value} for value, name in enumerate(source, 1)}
     expected["rivven_source_state"] = {("shop", "snapshot"): 1}
+    metrics.transforms.show({("deleted",): 1})
+    metrics.transforms.show({("clean",): 3})
+    expected["rivven_transform_skipped_records_total"] = {("clean",): 3}
     metrics.dead_letters.inc(2)
     metrics.dead_letters_blocked.set(1)
     expected |= {"rivven_dead_letters_total": {(): 2}, "rivven_dead_letters_blocked": {(): 1}}

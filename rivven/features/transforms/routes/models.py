@@ -49,10 +49,13 @@ class TransformInfo(BaseModel):
     name: str
     serial: int
     state: str = Field(description="pending, running, waiting or stopped.")
-    reason: str = Field(description="Why it waits or has stopped, or why it was rolled back.")
+    reason: str = Field(description="Why it waits, has stopped or was rolled back, and what it skipped.")
     changed_at_ms: int
     restores: int | None = Field(description="After a rollback, the serial number that was copied.")
     lag: int | None = Field(description="Input that is left; null if that is unknown or not yours to see.")
+    skipped: int = Field(description="Input records that were deleted before it read them.")
+    newly_skipped: int = Field(description="The part of `skipped` that is new since the last deployment.")
+    offsets_lost: bool = Field(description="Whether its group lacks offsets that it had. Then it waits.")
     module: str
     version: int
     sha256: str
@@ -95,14 +98,24 @@ class AboutDeployment(FromRunner):
 class RunnerReport(AboutDeployment):
     """A runner's report on a deployment. It has no free text, so no record reaches listings or audits."""
 
-    event: Literal["started", "committed", "waiting", "failed", "dead_letter"]
+    event: Literal["started", "committed", "waiting", "failed", "dead_letter", "positioned", "skipped"]
     reason: Literal[
         "", "signature", "module", "start", "trap", "fuel", "memory", "output", "time", "exit", "record",
-        "withheld", "rights", "transaction", "crash",
+        "withheld", "rights", "transaction", "crash", "offsets",
     ] = ""  # fmt: skip
     partition: int | None = Field(default=None, ge=0, lt=2**31)
     offset: int | None = Field(default=None, ge=0, lt=2**63)
     regression: bool = Field(default=False, description="The previous deployment handles this record.")
+    input_id: str | None = Field(default=None, pattern=r"^[0-9a-f]{32}$", description="The input's topic id.")
+    partitions: int | None = Field(
+        default=None,
+        ge=1,
+        lt=2**31,
+        description="With positioned: the first so many partitions have offsets.",
+    )
+    end_offset: int | None = Field(
+        default=None, ge=1, lt=2**63, description="With skipped: from `offset` up to here, input was deleted."
+    )
 
 
 class RunnerLogs(AboutDeployment):
