@@ -403,7 +403,10 @@ class AdminApi:
         if call.raw and answer.status == 404 and _NO_VALUE in text:
             return None
         if self._dry_run and answer.status == 404 and _lacks_route(_problem_in(text)):
-            raise ClientFailed(f"the node at {self.url} is too old for this dry run", FailureKind.INVALID)
+            reason = f"the node at {self.url} is too old for this dry run"
+            if self.realm:  # The operator's routes have no path under a tenant.
+                reason = f"this cannot be done in {self.realm}, or {reason}"
+            raise ClientFailed(reason, FailureKind.INVALID)
         try:
             return self._parse_response(answer.status, text)
         except ClientFailed as failure:

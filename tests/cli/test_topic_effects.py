@@ -159,6 +159,10 @@ def test_cluster_alter_warns_of_the_topics_that_inherit_a_shorter_default(tmp_pa
         assert rivven("cluster alter --set log.retention.ms=1d").err == said
         assert retention() == str(DAY_MS)
         broker.until(lambda: "the new defaults affect 2 topics" in broker.logged())
+        for mistaken in ("retention.ms", "log.retention.hours"):
+            refusal = rivven(f"cluster alter --unset {mistaken}", Exit.REFUSED).err
+            assert "did you mean log.retention." in refusal
+        assert "acme" in rivven("--tenant acme cluster alter --unset log.retention.ms", Exit.REFUSED).err
         assert rivven("cluster alter --set log.retention.ms=30d").err == ""
         assert "from 30 d to 7 d" in rivven("cluster alter --unset log.retention.ms").err
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import asdict
+from difflib import get_close_matches
 
 from pydantic import BaseModel, Field
 
@@ -14,8 +15,9 @@ from rivven.api.changed_defaults import find_affected_topics
 from rivven.api.configs import ConfigResource
 from rivven.api.permissions import Permission, Reach
 from rivven.cluster.metadata.commands import ConfigOperation
-from rivven.cluster.metadata.effective_broker_configs import CLUSTER_SCOPE, BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import CLUSTER_SCOPE, DYNAMIC_SETTINGS, BrokerValues
 from rivven.config.units import to_plain_number
+from rivven.errors import InvalidConfig
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.http.admin.services import AdminServices
 from rivven.http.admin.topics import NoQuery, SettingName, SettingText
@@ -59,6 +61,8 @@ class _BrokerSettingsRoute:
     async def alter(self, call: AdminRequest[BrokerSettingsChange]) -> ChangedBrokerSettings:
         changes = {name: text and to_plain_number(name, text) for name, text in call.body.settings.items()}
         await self._send(call, changes, validate_only=True)  # The rest takes the values to be valid.
+        for name in changes:
+            _require_dynamic_setting(name)
         effects = await self._find_effects(call, changes)
         if not call.dry_run:
             await self._send(call, changes, validate_only=False)
@@ -110,6 +114,14 @@ class _BrokerSettingsRoute:
         for change in named[:NAMES_SHOWN]:
             effects += change.effects(await measure_contents(kafka, call, visible[change.topic], change))
         return effects + describe_further_topics(len(affected) - len(named[:NAMES_SHOWN]))
+
+
+def _require_dynamic_setting(name: str) -> None:
+    """Kafka's request resets any name without an error, so a mistyped undo would seem to have worked."""
+    known = [each for each, setting in DYNAMIC_SETTINGS.items() if setting.mutable]
+    if name not in known:
+        hint = "".join(f"; did you mean {each}?" for each in get_close_matches(name, known, 1))
+        raise InvalidConfig(f"{name} is not a broker setting that can change at run time{hint}")
 
 
 def routes(services: AdminServices) -> list[AnyRoute]:
