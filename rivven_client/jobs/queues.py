@@ -32,6 +32,7 @@ from rivven_client.connection import Connection
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, Refused
 from rivven_client.jobs.group import JOBS, MASKED
+from rivven_shared.effects.retention import describe_creation
 
 DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"
 _COPY = "errors.deadletterqueue.copy.record.enable"
@@ -207,6 +208,7 @@ def _plan_topic(
             connection, name, 1 if takes_letters else partitions, copies, defaults, fixed
         )
         report.new_topics[name] = found
+        report.warnings += [effect.text for effect in describe_creation(name, given)]
     else:
         found = topic_settings(connection, name)[1]
         if takes_letters and found.get(TAKES_LETTERS) != "true":

@@ -97,6 +97,12 @@ def test_topic_alter_counts_what_it_would_delete_and_asks_only_a_person(broker, 
     assert "only 30 ms" in rivven(f"topic create {topic}-new --set retention.ms=30").err
 
 
+def test_new_queue_is_warned_of_a_retention_that_lost_its_unit(rivven, tmp_path):
+    (file := tmp_path / "jobs.yaml").write_text("queues: [{name: brief, config: {retention.ms: 30}}]")
+    for line in (f"apply -f {file} --dry-run", "queue create brief --set retention.ms=30"):
+        assert "the topic brief keeps records for only 30 ms" in rivven(line).err
+
+
 def test_topic_trim_names_the_groups_that_would_skip_records(kafka, rivven):
     topic = aged_topic(kafka)
     assert kafka.commit("slow", topic, 1) == kafka.commit("fast", topic, 5) == 0
