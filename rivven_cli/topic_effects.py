@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 
 from rivven_cli.effects import warn_of_effects, will_ask
 from rivven_cli.session import CliSession
@@ -29,7 +30,7 @@ from rivven_shared.effects.retention import (
     describe_unchecked_change,
     settings_after,
 )
-from rivven_shared.effects.topics import describe_deletion, describe_trim
+from rivven_shared.effects.topics import describe_added_partitions, describe_deletion, describe_trim
 
 
 def find_alteration_effects(
@@ -120,6 +121,22 @@ def _read_held_offsets(connection: Connection, name: str) -> dict[int, range] | 
         if all(part.earliest >= 0 and part.latest >= 0 for part in partitions):
             return {part.partition: range(part.earliest, part.latest) for part in partitions}
     return None
+
+
+def find_growth_effects(connection: Connection, name: str, shown: str = "") -> list[Effect]:
+    """Returns the effects of adding partitions. `shown` is the topic's name for the reader."""
+    from rivven_client.cache import TOPIC_PREFIX
+
+    policy = None
+    with _tolerating_failure(connection):
+        policy = _read_settings(connection, name).get("cleanup.policy")
+    describe = partial(
+        describe_added_partitions, shown or name, is_cache=name.startswith(TOPIC_PREFIX), policy=policy
+    )
+    if not describe(None):
+        return []
+    held = _read_held_offsets(connection, name)
+    return describe(None if held is None else sum(map(len, held.values())))
 
 
 def preview_deletion(session: CliSession, names: Sequence[str], *, yes: bool) -> None:

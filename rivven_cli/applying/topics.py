@@ -29,7 +29,7 @@ from rivven_cli.applying.resources import (
     unknown_name_message,
 )
 from rivven_cli.effects import warn_of_effects
-from rivven_cli.topic_effects import find_alteration_effects, find_deletion_effects
+from rivven_cli.topic_effects import find_alteration_effects, find_deletion_effects, find_growth_effects
 from rivven_client.admin import dry_runs, rest, topics
 from rivven_client.admin.own_rights import is_allowed
 from rivven_client.admin.quorum import current_admin
@@ -249,6 +249,8 @@ class TopicHandler(Handler):
                 )
         if "partitions" in new:
             (dry_runs if dry_run else topics).add_partitions(connection, name, new["partitions"])
+            if dry_run:
+                warn_of_effects(find_growth_effects(connection, name, self.shown(change.key)))
 
     def shown(self, key: ResourceKey) -> str:
         return key.name if key.realm == self.site.namespace else f"{key.realm}/{key.name}"

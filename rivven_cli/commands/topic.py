@@ -466,20 +466,29 @@ def _require_delete_on_the_topic(session: CliSession, name: str) -> None:
 @topic.command("add-partitions")
 @click.argument("name", shell_complete=topics)
 @click.argument("total", type=click.IntRange(1))
+@yes_option
 @dry_run_option
 @output_option
 @pass_session
-def add_partitions(session: CliSession, name: str, total: int, dry_run: bool, output: str) -> None:
-    """Raise the number of partitions to TOTAL. Keys may then go to other partitions than before."""
+def add_partitions(session: CliSession, name: str, total: int, yes: bool, dry_run: bool, output: str) -> None:
+    """Raise the number of partitions to TOTAL. Keys may then go to other partitions than before.
+
+    It warns if a cache or a compacted topic has records. On a terminal, it then asks.
+    """
+    from rivven_cli.topic_effects import find_growth_effects
+    from rivven_client.admin import dry_runs
     from rivven_client.admin.topics import add_partitions as add
 
+    effects = find_growth_effects(session.connection, name)
     if dry_run:
-        from rivven_client.admin import dry_runs
-
         now = dry_runs.add_partitions(session.connection, name, total)
+        warn_of_effects(effects)
         facts = {"topic": name, "before": now, "after": total}
         report_done(output, f"topic {name} would have {total} partitions instead of {now}", facts)
         return
+    if effects:  # Nobody is warned of a change that is then refused.
+        dry_runs.add_partitions(session.connection, name, total)
+    confirm_effects(effects, f"Add partitions to {name}?", yes)
     add(session.connection, name, total)
     report_done(output, f"topic {name} has {total} partitions", {"topic": name, "partitions": total})
 

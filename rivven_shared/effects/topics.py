@@ -62,6 +62,26 @@ def describe_trim(
     return found
 
 
+def describe_added_partitions(
+    topic: str, records: int | None, *, is_cache: bool, policy: str | None
+) -> list[Effect]:
+    """Returns the effects of adding partitions, which moves keys away from their stored records."""
+    if records == 0:
+        return []
+    if is_cache:
+        text = (
+            f"the topic {topic} is a cache, which loses the value of each key that moves to another partition"
+        )
+        return [Effect(topic, "deletes", records, text)]
+    if "compact" in (policy or ""):
+        text = (
+            f"the topic {topic} is compacted, and a key that moves to another partition keeps its old value,"
+            " which later values and tombstones do not replace"
+        )
+        return [Effect(topic, "strands", records, text)]
+    return []
+
+
 def find_trim_refusal(*, is_internal: bool, is_mirror: bool, policy: str | None) -> str | None:
     """Returns why a broker would not delete a topic's oldest records. Kafka's request has no dry run."""
     if is_internal:

@@ -103,6 +103,21 @@ def test_new_queue_is_warned_of_a_retention_that_lost_its_unit(rivven, tmp_path)
         assert "the topic brief keeps records for only 30 ms" in rivven(line).err
 
 
+def test_adding_partitions_warns_where_keys_leave_their_values_behind(kafka, rivven, tmp_path):
+    compacted = kafka.create_topic(cleanup_policy="compact")
+    assert rivven(f"topic add-partitions {compacted} 2").err == ""
+    assert rivven(f"topic add-partitions {aged_topic(kafka)} 2").err == ""
+    kafka.produced(compacted, b"v")
+    assert "keeps its old value" in rivven(f"topic add-partitions {compacted} 3").err
+    assert "warning" not in rivven(f"topic add-partitions {compacted} 3", Exit.REFUSED).err
+
+    rivven("cache create carts --ttl 1h")
+    rivven("cache put carts ana tea")
+    (file := tmp_path / "carts.yaml").write_text("topics: [{name: cache.carts, partitions: 2}]")
+    for line in ("topic add-partitions cache.carts 2 --dry-run", f"apply -f {file}"):
+        assert "loses the value of each key that moves" in rivven(line).err
+
+
 def test_topic_trim_names_the_groups_that_would_skip_records(kafka, rivven):
     topic = aged_topic(kafka)
     assert kafka.commit("slow", topic, 1) == kafka.commit("fast", topic, 5) == 0
