@@ -36,11 +36,12 @@ from rivven_cli.applying.resources import (
     unknown_name_message,
     without_empty_values,
 )
-from rivven_cli.output import warn
+from rivven_cli.effects import warn_of_effects
 from rivven_cli.unit_options import size_text
 from rivven_client.admin import rest
 from rivven_client.admin.tenants import END_SECONDS
 from rivven_client.failures import ClientFailed
+from rivven_shared.effects.audit_trails import TRAIL_LIMITS, describe_trail_limits
 
 
 class RealmEntry(FileEntry, frozen=True, kw_only=True):
@@ -69,7 +70,7 @@ class TenantEntry(RealmEntry, frozen=True, kw_only=True):
     admin: LoginEntry | None = None
 
 
-_TRAIL_DEFAULTS = {name: getattr(Tenant(""), name) for name in ("audit_days", "audit_bytes")}
+_TRAIL_DEFAULTS = {name: getattr(Tenant(""), name) for name in TRAIL_LIMITS}
 
 
 def _request_body(change: PlannedChange) -> Members:
@@ -145,9 +146,8 @@ class TenantHandler(Handler):
                 raise ValueError(
                     f"a tenant's key needs storage.encryption: {failure.reason}; {how}"
                 ) from None
-        for limit in _TRAIL_DEFAULTS:
-            if change.before and limit in new and new[limit] < change.before[limit]:
-                warn(f"warning: the audit trail of {name} may lose lines because of {limit}")
+        if change.before:
+            warn_of_effects(describe_trail_limits(name, change.before, new))
         if change.wanted is None:
             change.needs, change.note = "tenants", "with all that it has"
         elif change.before is None:

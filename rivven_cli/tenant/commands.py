@@ -17,6 +17,7 @@ from rivven_cli.commands.namespace import (
     quota_option,
     remove_quota_option,
 )
+from rivven_cli.effects import warn_of_effects
 from rivven_cli.exits import CommandFailed, Exit, timeout_hint
 from rivven_cli.output import (
     confirm,
@@ -37,6 +38,7 @@ from rivven_cli.tenant.issuer import issuer
 from rivven_cli.unit_options import Size, Time
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
+from rivven_shared.effects.audit_trails import describe_trail_limits
 from rivven_shared.secret_text import new_password_in
 
 _network_option = click.option(
@@ -244,9 +246,10 @@ def alter(
     }
     if not (body := {field: value for field, value in body.items() if value is not None}):
         raise click.UsageError("Name something to change, such as --quota topics=100.")
-    before = rest.get_tenant(session.admin, name) if networks or regions else {}
+    before = rest.get_tenant(session.admin, name) if networks or regions or audit_days or audit_bytes else {}
     changed = rest.change_tenant(session.admin, name, body=body)
     report_done(output, f"tenant {name} changed", changed)
+    warn_of_effects(describe_trail_limits(name, before, body))
     if networks and (dropped := _find_dropped_networks(before["networks"], changed["networks"])):
         warn(
             f"warning: --network replaces the list, so clients from {', '.join(dropped)} are now refused"

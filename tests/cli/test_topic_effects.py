@@ -118,6 +118,14 @@ def test_adding_partitions_warns_where_keys_leave_their_values_behind(kafka, riv
         assert "loses the value of each key that moves" in rivven(line).err
 
 
+def test_lower_limit_of_an_audit_trail_is_warned_of(broker, rivven, tmp_path):
+    make_tenant(broker, "audited")
+    (file := tmp_path / "tenant.yaml").write_text("tenants: [{name: audited, audit_days: 3}]")
+    assert rivven("tenant alter audited --audit-days 90").err == ""
+    for line in (f"apply -f {file} --dry-run", "tenant alter audited --audit-days 3"):
+        assert "the audit trail of audited may lose lines" in rivven(line).err
+
+
 def test_topic_trim_names_the_groups_that_would_skip_records(kafka, rivven):
     topic = aged_topic(kafka)
     assert kafka.commit("slow", topic, 1) == kafka.commit("fast", topic, 5) == 0
