@@ -35,7 +35,7 @@ from rivven_cli.applying.shared_resources import (
 )
 from rivven_cli.applying.unknown_names import warn_of_unknown_names
 from rivven_cli.exits import CommandFailed, Exit, from_client_failure
-from rivven_cli.output import warn
+from rivven_cli.output import did_you_mean, warn
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
 
@@ -77,6 +77,7 @@ class ApplyPlan:
         """The resources that the files no longer need. They stay unless --prune is given."""
         matters = take_over or any(change.before is not None for change in planned.values())
         others = self._read_other_sets() if matters else []
+        _warn_of_unknown_sets(take_over, others)
         self.spared = find_spared(planned, others)
         """The resources that --prune leaves, each with the other sets that need it."""
         for key in self.spared:
@@ -289,6 +290,14 @@ class ApplyPlan:
             return *last, key in self._regranted, deleting, sign * kind_rank, sign * within, change.action
 
         return sorted(planned.values(), key=rank)
+
+
+def _warn_of_unknown_sets(take_over: Collection[str], others: Sequence[NamedSet]) -> None:
+    """It is no error, because a set that has handed everything over may be gone at the next run."""
+    known = {each.name for each in others}
+    for name in sorted(set(take_over) - known):
+        suggestion = did_you_mean(name, known)
+        warn(f"warning: --take-over {name} takes nothing: there is no other such set{suggestion}")
 
 
 @contextmanager

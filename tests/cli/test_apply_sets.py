@@ -67,6 +67,7 @@ def test_topic_is_handed_over_with_its_acl_and_keeps_its_mask_meanwhile(rivven):
     assert needed == {kind: ["billing"] for kind in ("topic", "acl", "rule")}
     assert "the set billing" in printed.err
 
+    assert "did you mean platform?" in apply(rivven, "billing", shared, "--take-over plattform").err
     assert "2 to take over" in apply(rivven, "billing", shared, "--take-over platform --dry-run").out
     assert rivven.json("apply --list-sets --name billing") == []
     assert "2 taken over" in apply(rivven, "billing", shared, "--take-over platform").out
