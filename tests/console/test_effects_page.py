@@ -8,6 +8,7 @@ from tests.console.pages import Console
 from tests.console.visitor import Visitor
 from tests.shipped.broker import NO_RETENTION_CHECK, ShippedBroker
 from tests.shipped.browser import CHROMIUM
+from tests.shipped.tenants import api_of
 
 pytestmark = [
     pytest.mark.slow,
@@ -32,7 +33,7 @@ def test_console_shows_the_effects_of_a_change_before_it_asks(tmp_path):
         console.open(console.url)
         console.sees("Log in")
         console.log_in(broker.admin)
-        change_retention(console, Visitor(web_of(broker)))
+        change_retention(console, Visitor(web_of(broker)), api_of(broker))
 
         console.click("Delete messages")
         console.submit("Preview")
@@ -53,7 +54,7 @@ def test_console_shows_the_effects_of_a_change_before_it_asks(tmp_path):
         assert not console.errors
 
 
-def change_retention(console, visitor):
+def change_retention(console, visitor, operator):
     def retention():
         return next(
             each["value"]
@@ -78,3 +79,11 @@ def change_retention(console, visitor):
     console.submit("Change")
     console.sees("8 days")
     assert retention() == str(8 * DAY_MS)
+
+    # Somebody else's value stays, although the form has the earlier one.
+    console.click("Change", row=str(8 * DAY_MS))
+    console.sees("Milliseconds, or with a unit")
+    operator.patch("/v1/topics/sales", {"settings": {"retention.ms": "3d"}})
+    console.submit("Save")
+    console.sees("3 days")
+    assert retention() == str(3 * DAY_MS)

@@ -42,12 +42,19 @@ export function shown(setting) {
 }
 
 export default function settings(page, topic, route) {
-  function change(setting) {
+  const read = async (name) => (await get(route)).settings?.find((each) => each.name === name);
+
+  // The page may have been open for long, so the form begins with the setting as it is now.
+  async function change(listed) {
+    const setting = (await read(listed.name)) ?? listed;
     const { name, value, meaning, choices } = setting;
+    const first = choices.length ? value : written(setting);
     const input = choices.length
       ? choice("Value", "value", [...new Set([...choices, value])], value)
-      : field("Value", "value", { value: written(setting), hint: UNITS[suffix(setting)]?.hint });
+      : field("Value", "value", { value: first, hint: UNITS[suffix(setting)]?.hint });
     return ask(name, [h("p", {}, meaning), input], "Save", async (values) => {
+      // Saving an untouched value only pins a default. It must not undo what somebody has set meanwhile.
+      if (values.value === first && (setting.own || (await read(name))?.own)) return true;
       const { effects } = await get(`${route}/settings/plan`, { name, ...values });
       return askIfEffects(effects, `Change ${name}?`, "Change", () => send("PATCH", route, { name, ...values }));
     });
