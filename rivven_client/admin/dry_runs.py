@@ -11,7 +11,7 @@ from rivven_client.admin.own_rights import visible_settings
 from rivven_client.admin.quorum import current_admin, send_admin_write, timeout_options
 from rivven_client.admin.security import allowed_on_cluster
 from rivven_client.admin.topic_facts import check_deletion_on_broker, fetch_topic_facts
-from rivven_client.admin.topics import describe_partitions, topic_settings
+from rivven_client.admin.topics import describe_partitions, select_topic, topic_settings
 from rivven_client.arguments import checked
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
@@ -84,11 +84,9 @@ def check_topic_deletion(connection: Connection, name: str) -> None:
 
 
 def _describe_topic_with_rights(connection: Connection, name: str) -> Any:
-    from confluent_kafka import TopicCollection
-
     current_admin(connection)
     asked = connection.read_each(
-        lambda admin: admin.describe_topics(TopicCollection([name]), include_authorized_operations=True)
+        lambda admin: admin.describe_topics(select_topic(name), include_authorized_operations=True)
     )
     return connection.result(asked[name], name)
 

@@ -218,6 +218,8 @@ def committed_offsets(connection: Connection, group: str) -> list[TopicPartition
     """Every committed offset of a group."""
     from confluent_kafka import ConsumerGroupTopicPartitions
 
+    if not group:
+        raise WrongArgument("the name of a group must not be empty", FailureKind.INVALID)
     wanted = [ConsumerGroupTopicPartitions(group)]
     asked = read_groups(connection, lambda admin: admin.list_consumer_group_offsets(wanted))
     found = connection.result(asked[group], group)

@@ -10,7 +10,7 @@ from typing import Any
 
 from rivven_client.admin import rest
 from rivven_client.admin.coordinators import describe_groups
-from rivven_client.admin.topics import topic_settings
+from rivven_client.admin.topics import select_topic, topic_settings
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed
 
@@ -25,10 +25,8 @@ def may_on_topic(connection: Connection, name: str, operation: str) -> bool:
 
     Raises ClientFailed if it may not describe the topic.
     """
-    from confluent_kafka import TopicCollection
-
     asked = connection.read_each(
-        lambda admin: admin.describe_topics(TopicCollection([name]), include_authorized_operations=True)
+        lambda admin: admin.describe_topics(select_topic(name), include_authorized_operations=True)
     )
     return _has_operation(connection.result(asked[name], name), operation)
 

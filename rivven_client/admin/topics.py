@@ -12,7 +12,7 @@ from typing import Any
 from rivven_client.admin.quorum import current_admin, quorum_view_of, send_admin_write, timeout_options
 from rivven_client.arguments import checked
 from rivven_client.connection import Connection
-from rivven_client.failures import ClientFailed, FailureKind
+from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
 
 
 @dataclass(frozen=True, slots=True)
@@ -200,12 +200,21 @@ def count_and_led_partitions(connection: Connection, name: str) -> tuple[int, li
     return len(description.partitions), _partitions_with_leader(description)
 
 
-def _fetch_description(connection: Connection, name: str) -> Any:
-    """Describes a topic. NOT_FOUND is checked again, because a cut-off node lacks new topics."""
+def select_topic(name: str) -> Any:
+    """Returns librdkafka's collection of one topic. Raises WrongArgument for an empty name."""
     from confluent_kafka import TopicCollection
 
+    if not name:
+        raise WrongArgument("the name of a topic must not be empty", FailureKind.INVALID)
+    return TopicCollection([name])
+
+
+def _fetch_description(connection: Connection, name: str) -> Any:
+    """Describes a topic. NOT_FOUND is checked again, because a cut-off node lacks new topics."""
+    wanted = select_topic(name)
+
     def read() -> Any:
-        return connection.read(lambda admin: admin.describe_topics(TopicCollection([name]))[name], name)
+        return connection.read(lambda admin: admin.describe_topics(wanted)[name], name)
 
     try:
         return read()

@@ -126,6 +126,20 @@ def test_lower_limit_of_an_audit_trail_is_warned_of(broker, rivven, tmp_path):
         assert "the audit trail of audited may lose lines" in rivven(line).err
 
 
+def test_empty_name_from_an_unset_variable_is_refused(kafka, rivven):
+    topic = aged_topic(kafka)
+    for line in (
+        "topic describe ''",
+        "topic alter '' --set retention.ms=1",
+        "topic trim '' --all --yes",
+        f"topic delete {topic} '' --yes",
+        "group reset-offsets idle --topic '' --to-latest --yes",
+        f"group reset-offsets '' --topic {topic} --to-latest --yes",
+    ):
+        assert "must not be empty" in rivven(line, Exit.REFUSED).err
+    assert not kafka.describe_topic(topic).error_code
+
+
 def test_topic_trim_names_the_groups_that_would_skip_records(kafka, rivven):
     topic = aged_topic(kafka)
     assert kafka.commit("slow", topic, 1) == kafka.commit("fast", topic, 5) == 0
