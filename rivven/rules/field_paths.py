@@ -9,13 +9,16 @@ from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from rivven.rules.field_selection import Spot
-from rivven.rules.walker import NESTING_MAX, display_name
+from rivven.rules.walker import NESTING_MAX, NotUnderstood, display_name
 from rivven.schemas.protobuf.field_table import FieldRow, MessageRow, ProtobufTable
 from rivven.schemas.schema import AVRO, JSON, PROTOBUF, SchemaSource
 from rivven.schemas.shape import Shape
 
 Path = tuple[str, ...]
 """The names that lead to a field. `*` stands for the items of an array and the entries of a map."""
+
+Leaf = tuple[int, Path, Spot]
+"""A field without fields: the position of its root in the schema, its path, and its `Spot`."""
 
 PATHS_MAX: Final = 2_000
 """The most field paths of one schema or value that are searched for the most similar name."""
@@ -70,30 +73,45 @@ class SchemaGraph:
         return paths
 
     def masked(self, root: Spot) -> list[Path]:
-        """Returns the paths of the masked fields that have no fields of their own. Raises NotUnderstood.
+        """Returns the paths of masked fields that have no fields of their own. Raises NotUnderstood."""
+        leaves, _ = self._find_leaves(root)
+        return [path for _, path, spot in leaves if path and spot.mask is not None][:PATHS_MAX]
 
-        Unlike `visit`, this follows a type on each path to it. It follows a recursive type once.
-        """
-        waiting = deque[tuple[Any, Spot, Path, tuple[Any, ...]]]((each, root, (), ()) for each in self._roots)
-        paths: list[Path] = []
-        steps, containers = 0, set[Path]()
-        while waiting and len(paths) < PATHS_MAX and steps < _STEPS_MAX:
-            node, spot, path, within = waiting.popleft()
+    def all_leaves(self, root: Spot) -> list[Leaf]:
+        """Returns every field that has no fields of its own. Raises NotUnderstood, also for too many."""
+        leaves, is_complete = self._find_leaves(root)
+        if not is_complete:
+            raise NotUnderstood(f"a schema has more than {_STEPS_MAX} paths to its fields")
+        return leaves
+
+    def _find_leaves(self, root: Spot) -> tuple[list[Leaf], bool]:
+        """Unlike `visit`, this follows a type on each path to it. It follows a recursive type once."""
+        waiting = deque[tuple[int, Any, Spot, Path, tuple[Any, ...]]](
+            (start, node, root, (), ()) for start, node in enumerate(self._roots)
+        )
+        leaves: list[Leaf] = []
+        steps, containers = 0, set[tuple[int, Path]]()
+        while waiting and steps < _STEPS_MAX:
+            start, node, spot, path, within = waiting.popleft()
             edges = [] if (node, spot) in within or len(path) > NESTING_MAX else list(self._edges(node))
-            paths += [path] if path and not edges and spot.mask is not None else []
-            containers.add(path[:-1])
+            if not edges:
+                leaves.append((start, path, spot))
+            if path:
+                containers.add((start, path[:-1]))
             steps, within = steps + len(edges), (*within, (node, spot))
             for kind, inner, names, identities in edges:
                 if kind == "field":
-                    waiting.append((inner, spot.field(names, identities), (*path, names[0]), within))
+                    waiting.append((start, inner, spot.field(names, identities), (*path, names[0]), within))
                 elif kind == "entry":
                     for key in sorted({b"*", *spot.pointed}):
-                        waiting.append((inner, spot.member(key, 0, len(key)), (*path, key.decode()), within))
+                        member = spot.member(key, 0, len(key))
+                        waiting.append((start, inner, member, (*path, key.decode()), within))
                 elif kind == "item":
-                    waiting.append((inner, spot.item(), (*path, "*"), within))
+                    waiting.append((start, inner, spot.item(), (*path, "*"), within))
                 else:
-                    waiting.append((inner, spot, path, within))
-        return [path for path in paths if path not in containers]  # Such as the null beside a record.
+                    waiting.append((start, inner, spot, path, within))
+        # The null beside a record is no leaf.
+        return [leaf for leaf in leaves if leaf[:2] not in containers], not waiting
 
 
 _Graph = tuple[list[Any], Callable[[Any], Iterator[_Edge]]]

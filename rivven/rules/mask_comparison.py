@@ -1,8 +1,8 @@
-"""The request and result types of the worker job `unmatched_in_topic`, which the review of masks runs."""
+"""The request and result types of the worker jobs that compare masks with schemas."""
 
 from __future__ import annotations
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from rivven.rules.rule import MaskField
 
@@ -46,3 +46,43 @@ class MaskVerdict(Struct):
     """The masked fields that exist only in older schema versions, each with a similar name from the newest
     version.
     """
+
+
+class MaskSchemas(Struct):
+    """The schemas from which a mask takes its tags and former names, as positions in a `SchemaChange`."""
+
+    versions: list[int] = []
+    siblings: list[int] = []
+    referenced: list[int] = []
+    reference_names: list[tuple[str, ...]] = []
+
+
+class Lineage(Struct):
+    """The versions of one subject, oldest first: those from before a change, and those that it adds."""
+
+    subject: str
+    known: list[int]
+    added: list[int]
+
+
+class MaskedPart(Struct):
+    """What one mask reads for a topic's keys, or for its values."""
+
+    before: MaskSchemas = field(default_factory=MaskSchemas)
+    after: MaskSchemas = field(default_factory=MaskSchemas)
+    lineages: list[Lineage] = []
+
+    @property
+    def compared(self) -> set[int]:
+        return {each for lineage in self.lineages for each in (*lineage.known, *lineage.added)}
+
+
+class SchemaChange(Struct):
+    """A change of one topic's schemas, in which `uncovered_by_schemas` looks for lifted masks."""
+
+    schemas: list[tuple[tuple[str, str, tuple[tuple[str, str], ...]], str]] = []
+    """The source and the metadata of each schema."""
+    masks: list[tuple[MaskField, MaskedPart, MaskedPart]] = []
+    """Each mask, with what it reads for values and for keys."""
+    is_made: bool = False
+    """Whether these are the schemas in force, all listed as added. A key schema alone is then no finding."""

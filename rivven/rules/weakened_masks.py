@@ -8,19 +8,22 @@ it.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import accumulate
 from typing import Final, NamedTuple
 
-from msgspec import structs
+from msgspec import Struct, structs
 
 from rivven.rules.rule import DataRule, DetectPii, MaskField, TextPattern, Validate
+from rivven.types import WILDCARD
 
 NAMES_SHOWN_MAX: Final = 8
 """The most names that a message lists; further names are only counted."""
 
+_LIFTINGS_EXPLAINED: Final = 5
 _STRENGTH: Final = {"warn": 0, "mask": 1, "reject": 2}
 _PLACEHOLDER: Final = re.compile(r"\{[^{}]*\}")
+_CONTEXT: Final = re.compile(r":\.[^:]*:?")
 _COMPARED: Final = frozenset(
     ("when", "fields", "tags", "except_", "patterns", "mask_patterns", "key", "headers", "subjects")
 )
@@ -33,6 +36,42 @@ class LiftedMask(NamedTuple):
     rule: str
     shows: str
     """A sentence that says which consumers can now see which data, and why."""
+
+
+class SchemaVerdict(Struct):
+    """What a change of schemas would do to the masks."""
+
+    is_protected: bool = False
+    """Whether a lifted mask must be named."""
+    lifted: list[LiftedMask] = []
+    warnings: list[str] = []
+    """Which stored records masked readers would no longer get."""
+    refusal: str = ""
+    logged: list[str] = []
+    """The findings for the broker's log. Unlike the others, they name topics that the caller may not know."""
+
+
+def protect_masks_refusal(lifted: Iterable[LiftedMask], meant: Collection[str]) -> str:
+    """Returns why the setting `protect_masks` refuses a change, or "" if the caller has explicitly named each
+    mask that the change removes or weakens.
+    """
+    names = dict.fromkeys(each.rule for each in lifted if each.rule not in meant)
+    if WILDCARD in meant or not names:
+        return ""
+    return (
+        "under data_governance.protect_masks, a change must name each mask that it lifts "
+        f"(--lift NAME, or `lift` in the request), and this one lifts {', '.join(names)}"
+    )
+
+
+def describe_lifting(lifted: Sequence[LiftedMask]) -> dict[str, list[str]]:
+    """Returns the audit details on the masks that a change lifts. Only a few masks are explained, because
+    overlong details are dropped.
+    """
+    if not lifted:
+        return {}
+    explained = [f"{each.rule}: {each.shows}" for each in lifted[:_LIFTINGS_EXPLAINED]]
+    return {"lifted": list(dict.fromkeys(each.rule for each in lifted)), "shows": explained}
 
 
 def lifted_masks(before: Sequence[DataRule], after: Sequence[DataRule]) -> Iterator[LiftedMask]:
@@ -71,14 +110,14 @@ def _hidden_data(config: Validate | MaskField | DetectPii) -> str:
     if isinstance(config, Validate):
         return ""
     if isinstance(config, DetectPii):
-        return _format_list(
+        return format_list(
             "matches of", [each.name for each, strength in _action_strengths(config) if strength]
         )
     parts = (
         "" if config.except_ is None else "all fields",
-        _format_list("the fields", config.fields),
-        _format_list("the fields tagged", config.tags),
-        _format_list("matches of", [each.name for each in config.patterns]),
+        format_list("the fields", config.fields),
+        format_list("the fields tagged", config.tags),
+        format_list("matches of", [each.name for each in config.patterns]),
     )
     return " and ".join(filter(None, parts))
 
@@ -100,19 +139,19 @@ def _deselected_fields(old: MaskField, new: MaskField) -> Iterator[str]:
     if old.except_ is not None and new.except_ is None:
         yield "the fields that only `except` selected"
     elif old.except_ is not None and (excepted := _missing_names(new.except_ or (), old.except_)):
-        yield _format_list("the excepted fields", excepted)
+        yield format_list("the excepted fields", excepted)
     if new.except_ == ():  # Everything is selected.
         return
     fields = set(new.fields)
     lost = (
-        _format_list(
+        format_list(
             "the fields", [each for each in old.fields if fields.isdisjoint(_enclosing_fields(each))]
         ),
-        _format_list("the fields tagged", _missing_names(old.tags, new.tags)),
-        _format_list(
+        format_list("the fields tagged", _missing_names(old.tags, new.tags)),
+        format_list(
             "matches of", [each.name for each in old.patterns if not _covers_pattern(new.patterns, each)]
         ),
-        _format_list("the fields selected by the schemas of", _missing_names(old.subjects, new.subjects)),
+        format_list("the fields selected by the schemas of", _missing_names(old.subjects, new.subjects)),
     )
     yield from filter(None, lost)
 
@@ -136,9 +175,12 @@ def _weakened_masking(old: MaskField, new: MaskField) -> Iterator[str]:
         # A key without a known schema becomes a token as a whole.
         typed = [each for each in _missing_names(new.subjects, old.subjects) if each.endswith("-key")]
         if typed:
-            yield _format_list("the unselected fields of keys with a schema of", typed)
+            yield format_list("the unselected fields of keys with a schema of", typed)
+    # A bare context ends the doubt about ids, under which records were withheld.
+    if contexts := [each for each in _missing_names(new.subjects, old.subjects) if _CONTEXT.fullmatch(each)]:
+        yield format_list("the records whose ids are now read in the contexts", contexts)
     if headers := _missing_names(new.headers, old.headers):
-        yield _format_list("the headers", headers)
+        yield format_list("the headers", headers)
     for setting in structs.fields(MaskField):
         if setting.name not in _COMPARED and getattr(old, setting.name) != getattr(new, setting.name):
             yield f"what the new `{setting.encode_name}` shows"
@@ -162,7 +204,7 @@ def _wider_patterns(old: MaskField, new: MaskField) -> Iterator[str]:
     for placeholder in sorted(by_any):
         keys = [key for key in after if placeholder in after[key] and placeholder not in before.get(key, ())]
         if keys:
-            yield _format_list(f"{placeholder} of", sorted(keys))
+            yield format_list(f"{placeholder} of", sorted(keys))
 
 
 def _weakened_detection(old: DetectPii, new: DetectPii) -> Iterator[str]:
@@ -173,7 +215,7 @@ def _weakened_detection(old: DetectPii, new: DetectPii) -> Iterator[str]:
         if strength and not _covers_pattern([each for each, other in now if other >= strength], pattern)
     ]
     if weakened:
-        yield _format_list("new records with matches of", weakened)
+        yield format_list("new records with matches of", weakened)
 
 
 def _action_strengths(config: DetectPii) -> list[tuple[TextPattern, int]]:
@@ -196,7 +238,7 @@ def _missing_names(names: Sequence[str], among: Sequence[str]) -> list[str]:
     return [name for name in names if name not in there]
 
 
-def _format_list(what: str, names: Sequence[str]) -> str:
+def format_list(what: str, names: Sequence[str]) -> str:
     return f"{what if names[1:] else what.removesuffix('s')} {_join_names(names)}" if names else ""
 
 
