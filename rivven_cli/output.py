@@ -35,6 +35,12 @@ output_option = click.option(
     help="Output format.",
 )
 yes_option = click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
+lift_option = click.option(
+    "--lift",
+    multiple=True,
+    metavar="RULE",
+    help="Confirm that this mask is to be removed, or * for all; repeatable.",
+)
 dry_run_option = click.option("--dry-run", is_flag=True, help="Only show what would change.")
 
 

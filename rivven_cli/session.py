@@ -197,9 +197,11 @@ class CliSession:
     def registry(self) -> RegistryApi:
         """The schema registry of the chosen profile; raises ProfileError or ClientFailed."""
         if self._registry is None:
+            from rivven_cli.output import warn
             from rivven_client.formats.registry import RegistryApi
 
             self._registry = RegistryApi(self._find_profile(), self.timeout_s, self._http_pools)
+            self._registry.on_warning = lambda text: warn(f"warning: {text}")
         return self._registry
 
     @property

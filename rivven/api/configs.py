@@ -5,6 +5,7 @@ One request may name topics, groups and brokers, so every resource is authorised
 
 from __future__ import annotations
 
+import logging
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from enum import IntEnum
@@ -21,7 +22,7 @@ from rivven.api.admin_api_discovery import (
 from rivven.api.broker_loggers import alter_loggers, describe_loggers
 from rivven.api.changed_defaults import log_affected_topics
 from rivven.api.encryption_check import EncryptionRule
-from rivven.api.feature_hooks import BridgeAdmission
+from rivven.api.feature_hooks import BridgeAdmission, SettingsReview
 from rivven.api.masking import MASKS_RESOURCE, RulesOf, described_masking
 from rivven.api.name_filters import matching_names
 from rivven.api.permissions import DENIED, Each, Require
@@ -166,6 +167,7 @@ class ConfigHandlers:
 
     bridges: Callable[[], BridgeAdmission]
     rules_of: RulesOf
+    review_settings: SettingsReview | None = None
     with_writer: Callable[[RequestContext, AlterGroupConfigs], AlterGroupConfigs]
     """Records the caller as the login with whose permissions a group's dead letters are written.
 
@@ -431,7 +433,7 @@ class ConfigHandlers:
             await self._encryption.check(
                 (change.name, change.value) for change in changes if change.operation == ConfigOperation.SET
             )
-            await self._metadata.submit(AlterTopicConfigs(name, changes, replace, validate_only))
+            await self._submit_reviewed(context, AlterTopicConfigs(name, changes, replace, validate_only))
             topic = self._metadata.image.topics.get(name)
             if topic is not None and not validate_only and self._replicas.partitions_of(name):
                 # The logs use the change before the client is answered.
@@ -445,7 +447,7 @@ class ConfigHandlers:
         elif kind == ConfigResource.BROKER:
             _require_root_caller(context)
             metadata, defaults = self._metadata, self._metadata.topic_defaults
-            await metadata.submit(AlterBrokerConfigs(name, changes, replace, validate_only))
+            await self._submit_reviewed(context, AlterBrokerConfigs(name, changes, replace, validate_only))
             await log_affected_topics(metadata.image.topics.values(), defaults, metadata.topic_defaults)
         elif kind == ConfigResource.BROKER_LOGGER:
             self._check_loggers(context, name)
@@ -454,6 +456,15 @@ class ConfigHandlers:
             alter_loggers(changes, validate_only)
         else:
             raise InvalidRequest("this broker has no settings for the resource type in the request")
+
+    async def _submit_reviewed(
+        self, context: RequestContext, command: AlterTopicConfigs | AlterBrokerConfigs
+    ) -> None:
+        """Commits a change of topics' settings or defaults, unless the review of data rules refuses it."""
+        warnings = await self.review_settings(context, command) if self.review_settings else []
+        await self._metadata.submit(command)
+        for warning in [] if command.validate_only else warnings:
+            logging.getLogger("rivven.rules").warning("%s", warning)
 
     def _check_for_tenant(self, name: str, changes: Sequence[ConfigChange]) -> None:
         topic = self._metadata.image.topics.get(name)

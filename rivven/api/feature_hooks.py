@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Protocol
 
 from rivven.api.request_context import RequestContext
+from rivven.cluster.metadata.commands import AlterBrokerConfigs, AlterTopicConfigs
 from rivven.cluster.metadata.tenants.topic_sharing import TopicExport
 from rivven.cluster.partition import Partition
 from rivven.protocol.primitives import Buffer
@@ -14,6 +15,9 @@ from rivven.rights.request_access import Access
 from rivven.rules.rule import DataRule
 
 Rules = tuple[DataRule, ...]
+
+SettingsReview = Callable[[RequestContext, AlterTopicConfigs | AlterBrokerConfigs], Awaitable[list[str]]]
+"""Reviews a change of settings against the data rules. Returns warnings, or raises RivvenError."""
 
 
 class TopicDataRules(Protocol):

@@ -114,7 +114,7 @@ class Broker:
         f.tenants.start()
         start_logins(s)
         NameLog(s).start()
-        serve_kafka(s, f.data_rules.of, lambda: f.bridges.readers)
+        serve_kafka(s, f.data_rules.of, lambda: f.bridges.readers, f.data_rules.review_settings)
         f.tenants.start_metering()
         f.bridges.start()
         f.dead_letters.start()

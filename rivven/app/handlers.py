@@ -20,7 +20,7 @@ from rivven.api.consumer_groups import ConsumerGroupHandlers
 from rivven.api.delegation_tokens import DelegationTokenHandlers
 from rivven.api.dispatch import Dispatch
 from rivven.api.encryption_check import EncryptionRule
-from rivven.api.feature_hooks import BridgeAdmission, TopicDataRules
+from rivven.api.feature_hooks import BridgeAdmission, SettingsReview, TopicDataRules
 from rivven.api.fetch import FetchHandler
 from rivven.api.fetch_sessions import FetchSessions
 from rivven.api.group_offsets import GroupOffsetHandlers
@@ -66,7 +66,10 @@ if TYPE_CHECKING:
 
 
 def serve_kafka(
-    s: Services, rules_of: Callable[[str], TopicDataRules | None], bridges: Callable[[], BridgeAdmission]
+    s: Services,
+    rules_of: Callable[[str], TopicDataRules | None],
+    bridges: Callable[[], BridgeAdmission],
+    review_settings: SettingsReview,
 ) -> None:
     """Build the table of APIs, and accept connections. Raises StartFailed."""
     requests = MemoryBudget(s.config.limits.request_memory_bytes)
@@ -89,6 +92,7 @@ def serve_kafka(
     s.metadata.on_commit(lambda _events: handles.invalidate_all())
     handlers = s.handlers = build_handlers(s, handles, responses)
     handlers.fetch.bridges = handlers.configs.bridges = bridges
+    handlers.configs.review_settings = review_settings
     handlers.producers.allows_id = s.outgoing.allows_transactional_id
     s.kafka = Dispatch(
         s.tracing.traced(build_table(handlers), s.metadata),

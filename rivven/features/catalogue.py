@@ -19,8 +19,8 @@ class Features:
 
     def __init__(self, s: Services) -> None:
         self.tenants = TenantsFeature(s)
-        self.registry = RegistryFeature(s)
         self.data_rules = DataRulesFeature(s)
+        self.registry = RegistryFeature(s, self.data_rules.review_schemas)
         self.tiered_storage = TieredStorageFeature(s)
         self.transforms = TransformsFeature(s)
         self.bridges = BridgesFeature(s, self.data_rules)

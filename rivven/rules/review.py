@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from itertools import islice
 from typing import Any
 
 from msgspec import msgpack
@@ -47,17 +48,20 @@ def masks_against_schemas(source: tuple[Any, ...], metadata: str, rules: bytes) 
     ]
 
 
-def newest_records(
-    data: bytes, aborted: list[tuple[int, int]], count: int, bytes_max: int
+def sample_records(
+    data: bytes, aborted: list[tuple[int, int]], count: int, bytes_max: int, oldest: bool
 ) -> tuple[list[Any], int, int]:
     """Returns the last `count` committed records of a fetch response that fit into `bytes_max`, newest first.
 
-    Also returns the unused bytes, and the number of records that did not fit.
+    With `oldest` it returns the first ones, oldest first. Also returns the unused bytes,
+    and the number of records that did not fit.
     """
     found: list[Any] = []
     inflated = skipped = 0
-    for position, header in reversed(list(committed_batches(list(iterate_batches(data)), aborted))):
-        for record in reversed(deque(read_records(data, position, header), count - len(found))):
+    batches = list(committed_batches(list(iterate_batches(data)), aborted))
+    for position, header in batches if oldest else reversed(batches):
+        records, wanted = read_records(data, position, header), count - len(found)
+        for record in islice(records, wanted) if oldest else reversed(deque(records, wanted)):
             size = sum(len(name) + len(value or b"") for name, value in record.headers)
             size += len(record.key or b"") + len(record.value or b"")
             inflated += size

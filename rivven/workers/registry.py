@@ -38,7 +38,8 @@ register_jobs("rivven.records.cache_entries", "cache_keys", "cache_value")
 register_jobs("rivven.records.key_placement", "sample_keys")
 register_jobs("rivven.records.job_delays", "delays_in")
 register_jobs("rivven.records.missing_offsets", "find_missing_offsets")
-register_jobs("rivven.rules.review", "first_unusable", "masks_against_schemas", "newest_records")
+register_jobs("rivven.rules.review", "first_unusable", "masks_against_schemas", "sample_records")
+register_jobs("rivven.rules.uncovered_fields", "uncovered_by_schemas")
 register_jobs("rivven.rules.unmatched_fields", "unmatched_in_topic", "masked_in_topic")
 register_jobs(
     "rivven.schemas.jobs",

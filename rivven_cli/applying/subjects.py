@@ -106,6 +106,8 @@ class SubjectHandler(Handler):
         They are registered before it, and deleted after it.
         """
         self._ranks: dict[str, int] = {}
+        self._lift: dict[str, list[str]] = {}
+        """By subject: the protected masks that the plan has shown as lifted."""
 
     @property
     def _registry(self) -> RegistryApi:
@@ -236,13 +238,13 @@ class SubjectHandler(Handler):
             return
         self._needs[subject] = set().union(*(each.waits_for for each in coming)) - {subject}
         for index, version in enumerate(coming):
+            found = [] if version.waits_for else self._ask_registry(change, version)
             try:
                 # The registry can judge only against what it has now. If this apply first changes the
                 # subject's versions, references or settings, the check is made here.
                 if index or version.waits_for or rights["ALTER_CONFIGS"]:
                     reasons = self._compatibility_problems(version, coming[:index], self._settings(change))
                 else:
-                    found = self._registry.incompatibilities(subject, version.body())
                     reasons = [each for each in found if not each.startswith("{oldSchema:")]
             except MissingExtra:
                 change.note = "checked only when it is registered: this command lacks the extra `registry`"
@@ -250,6 +252,15 @@ class SubjectHandler(Handler):
             if reasons:
                 shown = "; ".join(map(plain_reason, reasons[:5]))
                 raise ValueError(f"the subject would refuse {version.entry.file or 'the schema'}: {shown}")
+
+    def _ask_registry(self, change: PlannedChange, version: DeclaredVersion) -> list[str]:
+        """Returns why the subject would refuse a version now. The plan notes what it does to masks."""
+        reasons, warnings, protected = self._registry.lifting(["*"]).check(version.subject, version.body())
+        change.add_notes(warnings)
+        if protected:
+            change.needs = "masks"
+            self._lift.setdefault(version.subject, []).extend(protected)
+        return reasons
 
     def _compatibility_problems(
         self, version: DeclaredVersion, before: list[DeclaredVersion], settings: Members
@@ -308,8 +319,9 @@ class SubjectHandler(Handler):
         return self._ranks.get(key.name, 0)
 
     def make(self, changes: Sequence[PlannedChange]) -> None:
-        [change], registry = changes, self._registry
+        [change] = changes
         subject = change.key.name
+        registry = self._registry.lifting(self._lift.get(subject, ()))
         if change.wanted is None:
             registry.remove(subject)
             return

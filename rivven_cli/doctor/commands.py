@@ -16,6 +16,7 @@ import click
 
 from rivven_cli.doctor.audit_trail import space_findings, trail_findings
 from rivven_cli.doctor.backup import backup_findings
+from rivven_cli.doctor.data_rules import check_data_rules
 from rivven_cli.doctor.disk import disk_findings
 from rivven_cli.doctor.expiries import expiry_findings
 from rivven_cli.doctor.findings import FAILED, SKIPPED, WARNING, CheckFinding, CheckReport
@@ -86,6 +87,7 @@ def doctor(session: CliSession, topic: str | None, output: str) -> int:
                 report.add(finding)
         check_rules(session, report)
         check_revocations(session, report)
+        check_data_rules(session, report)
         nodes = cache(partial(_find_nodes, session))
         for finding in chain(
             token_findings(session),

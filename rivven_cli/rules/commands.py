@@ -17,6 +17,7 @@ from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import (
     confirm,
     dry_run_option,
+    lift_option,
     output_option,
     report_done,
     show_one,
@@ -105,12 +106,6 @@ _file_option = click.option(
 _revision_option = click.option(
     "--revision", type=click.IntRange(0), metavar="N", help="Only if this revision is the current one."
 )
-_lift_option = click.option(
-    "--lift",
-    multiple=True,
-    metavar="RULE",
-    help="Confirm that this mask is to be removed, or * for all; repeatable.",
-)
 
 _Send = Callable[[int | None, Sequence[str], bool], dict[str, Any]]
 """A function that sends a change of the data rules to the broker.
@@ -177,7 +172,7 @@ def _confirm_mask_removal(
 @rules.command("apply")
 @_file_option
 @_revision_option
-@_lift_option
+@lift_option
 @dry_run_option
 @yes_option
 @output_option
@@ -193,7 +188,7 @@ def apply(session: CliSession, /, file: BinaryIO, output: str, **options: Any) -
 @rules.command("create")
 @_file_option
 @_revision_option
-@_lift_option
+@lift_option
 @dry_run_option
 @yes_option
 @output_option
@@ -248,7 +243,7 @@ def history(session: CliSession, output: str) -> None:
 
 @rules.command("rollback")
 @click.argument("revision", type=click.IntRange(1))
-@_lift_option
+@lift_option
 @dry_run_option
 @yes_option
 @output_option

@@ -19,6 +19,7 @@ from rivven_cli.output import (
     Command,
     confirm,
     dry_run_option,
+    lift_option,
     output_option,
     report_done,
     report_dry_run,
@@ -159,6 +160,7 @@ def describe(
 
 @schema.command()
 @_file_options
+@lift_option
 @context_option
 @output_option
 @pass_session
@@ -169,13 +171,14 @@ def create(
     type_: str | None,
     references: tuple[str, ...],
     normalize: bool,
+    lift: tuple[str, ...],
     context: str,
     output: str,
 ) -> None:
     """Add FILE to SUBJECT as its next version, unless the subject has that schema already."""
     subject = _qualified_subject(context, subject)
     body = _request_body(session, subject, file, type_, references)
-    found = session.registry.register(subject, body, normalize=normalize)
+    found = session.registry.lifting(lift).register(subject, body, normalize=normalize)
     if "version" not in found:
         found = session.registry.look_up(subject, body, normalize=normalize)
     facts = _summary(body | found | {"subject": subject})
@@ -188,6 +191,7 @@ def create(
 @_file_options
 @click.option("--version", type=click.IntRange(1), help="Compare with this version only.")
 @click.option("--must-exist", is_flag=True, help="Exit with 13 if SUBJECT has no version yet.")
+@lift_option
 @context_option
 @output_option
 @pass_session
@@ -200,13 +204,18 @@ def check(
     normalize: bool,
     version: int | None,
     must_exist: bool,
+    lift: tuple[str, ...],
     context: str,
     output: str,
 ) -> None:
     """Check whether FILE could be added to SUBJECT, without changing anything. Exits with code 16 if not."""
     subject = _qualified_subject(context, subject)
     body = _request_body(session, subject, file, type_, references)
-    reasons = session.registry.incompatibilities(subject, body, version, normalize=normalize)
+    reasons, warnings, protected = session.registry.lifting(lift).check(
+        subject, body, version, normalize=normalize
+    )
+    for warning in warnings:
+        warn(f"warning: {warning}")
     if missing := _missing_subject(session, subject):
         if must_exist:
             raise CommandFailed(missing, code=Exit.NOT_FOUND)
@@ -221,6 +230,8 @@ def check(
         _print_lines(lines or [f"{file} is compatible with {subject}"])
     if reasons:
         hint = f"`rivven schema compatibility {subject}` shows the level that it has to meet"
+        if protected and len(reasons) == 1:
+            raise CommandFailed(f"{file} would lift a protected mask", code=Exit.REFUSED)
         if reasons[0].startswith("Invalid schema"):
             raise CommandFailed(f"{file} is not a valid schema", code=Exit.REFUSED)
         raise CommandFailed(f"{file} is not compatible with {subject}", hint, Exit.REFUSED)

@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 import click
 
 from rivven_cli.exits import CommandFailed, Exit, from_client_failure
-from rivven_cli.output import output_option, report_done, warn
+from rivven_cli.output import lift_option, output_option, report_done, warn
 from rivven_cli.passwords import read_password
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.failures import ClientFailed
@@ -32,6 +32,7 @@ _FILE = click.Path(exists=True, dir_okay=False)
 @click.option("--from-certificate", type=_FILE, help="A client certificate with its key, as PEM.")
 @click.option("--keep-settings", is_flag=True, help="Where settings differ, keep those of this registry.")
 @click.option("--dry-run", is_flag=True, help="Compare the registries, and change nothing.")
+@lift_option
 @output_option
 @pass_session
 def import_(
@@ -44,6 +45,7 @@ def import_(
     from_certificate: str | None,
     keep_settings: bool,
     dry_run: bool,
+    lift: tuple[str, ...],
     output: str,
 ) -> None:
     """Copy another registry, and keep its ids, versions and GUIDs. Run it again to resume."""
@@ -61,7 +63,7 @@ def import_(
             "this registry conflicts with the source registry; nothing was changed", hint, Exit.EXISTS
         )
     try:
-        refused = [] if dry_run else run_import(plan, session.registry)
+        refused = [] if dry_run else run_import(plan, session.registry.lifting(lift))
     except ClientFailed as failure:
         hint = "Run the command again. It resumes, and ends the mode IMPORT if that has stayed."
         raise CommandFailed(failure.reason, hint, from_client_failure(failure).code) from None

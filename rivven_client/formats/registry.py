@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+import logging
 import ssl
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from copy import copy
+from typing import Any, NamedTuple, Self
 from urllib.parse import quote
 from uuid import UUID
 
@@ -21,6 +23,8 @@ Version = int | str
 
 SCHEMAS_PER_PAGE = 30
 """The page size of schema listings, at which even the largest schemas fit into one response."""
+
+_log = logging.getLogger("rivven_client")
 
 _NO_QUORUM = 50003
 _KINDS = {
@@ -59,15 +63,39 @@ def schema_body(schema: str, type_: str, references: Sequence[Mapping[str, Any]]
     return {"schema": schema, "schemaType": type_.upper(), "references": [dict(each) for each in references]}
 
 
+class SchemaCheck(NamedTuple):
+    reasons: list[str]
+    """Why the subject would refuse the schema."""
+    warnings: list[str]
+    protected_masks: list[str]
+    """The masks that the schema lifts, if the broker wants them named."""
+
+
 class RegistryApi(AdminApi):
     """Calls the registry of the broker that a profile names. Every call raises ClientFailed."""
 
     def __init__(self, profile: Profile, timeout_s: float = 15.0, pools: HttpPools | None = None) -> None:
         super().__init__(profile, timeout_s, pools)
+        self.on_warning: Callable[[str], None] = _log.warning
+        """Is told when a change lifts a mask, or makes one withhold stored records."""
+        self._lift: list[tuple[str, str]] = []
         if profile.realm and (profile.admin_token or profile.login[1] != profile.realm):
             raise WrongArgument(
                 f"the registry serves only the login's own namespace: use a token or user of {profile.realm}"
             )
+
+    def lifting(self, masks: Sequence[str]) -> Self:
+        """Returns a client whose changes may lift these masks, by their rules' names; * is all of them."""
+        other = copy(self)
+        other._lift = [("lift", name) for name in masks]
+        return other
+
+    def _change(self, method: str, route: str, body: Item, **flags: bool) -> Any:
+        """Makes a change, and passes on what the broker says of its effect on masks."""
+        answer = self._call(method, route, body, [*_flags(**flags).items(), *self._lift])
+        for warning in answer.get("warnings", ()) if isinstance(answer, dict) else ():
+            self.on_warning(warning)
+        return answer
 
     def subjects(self, prefix: str | None = None, *, deleted: bool = False) -> list[str]:
         query = _flags(deleted=deleted) | ({} if prefix is None else {"subjectPrefix": prefix})
@@ -132,7 +160,7 @@ class RegistryApi(AdminApi):
     def register(self, subject: str, body: Item, *, normalize: bool = False) -> Item:
         """Add a version, unless the subject has this schema. The answer has at least its `id`."""
         route = registry_path("subjects", subject, "versions")
-        return dict(self._call("POST", route, body, _flags(normalize=normalize)))
+        return dict(self._change("POST", route, body, normalize=normalize))
 
     def look_up(self, subject: str, body: Item, *, normalize: bool = False) -> Item:
         """The version of the subject that has this schema."""
@@ -144,16 +172,25 @@ class RegistryApi(AdminApi):
         self, subject: str, body: Item, version: Version | None = None, *, normalize: bool = False
     ) -> list[str]:
         """Returns why the schema is incompatible with the subject or one version; empty if compatible."""
+        return self.check(subject, body, version, normalize=normalize).reasons
+
+    def check(
+        self, subject: str, body: Item, version: Version | None = None, *, normalize: bool = False
+    ) -> SchemaCheck:
+        """Asks whether the subject would take the schema, and what that would do to masks."""
         one = () if version is None else (version,)
         route = registry_path("compatibility", "subjects", subject, "versions", *one)
-        answer = self._read_by_post(route, body, verbose=True, normalize=normalize)
-        return [] if answer["is_compatible"] else list(answer.get("messages") or ["it is incompatible"])
+        query = [*_flags(verbose=True, normalize=normalize).items(), *self._lift]
+        answer = self._call("POST", route, body, query, is_read=True)
+        reasons = [] if answer["is_compatible"] else list(answer.get("messages") or ["it is incompatible"])
+        protected = answer.get("lifted", ()) if answer.get("protected") else ()
+        return SchemaCheck(reasons, answer.get("warnings", []), [each["rule"] for each in protected])
 
     def remove(self, subject: str, version: Version | None = None, *, permanent: bool = False) -> list[int]:
         """Deletes a subject or a version, and returns the versions. `permanent` soft-deletes first."""
         route = registry_path("subjects", subject, *(() if version is None else ("versions", version)))
         try:
-            removed = self.delete(route)
+            removed = self._delete_versions(route)
         except ClientFailed as failure:
             if not permanent or failure.kind is not FailureKind.NOT_FOUND:
                 raise
@@ -161,8 +198,12 @@ class RegistryApi(AdminApi):
             if version is not None:  # By now "latest" would be another version.
                 route = registry_path("subjects", subject, "versions", removed)
         if permanent:
-            removed = self.delete(route, _flags(permanent=True))
+            removed = self._delete_versions(route, permanent=True)
         return removed if isinstance(removed, list) else [removed]
+
+    def _delete_versions(self, route: str, *, permanent: bool = False) -> Any:
+        answer = self._change("DELETE", route, {}, permanent=permanent, warnings=True)
+        return answer["deleted"] if isinstance(answer, dict) else answer  # Older nodes give the bare numbers.
 
     def setting(self, kind: str, subject: str | None = None) -> Item:
         """Returns the effective `config` or `mode` setting of a schema subject, or of the whole registry."""
@@ -173,10 +214,10 @@ class RegistryApi(AdminApi):
     ) -> None:
         """Set a `config` or `mode`. Without a body, the setting is removed."""
         if body is not None:
-            self._call("PUT", _setting_path(kind, subject), body, _flags(force=force))
+            self._change("PUT", _setting_path(kind, subject), body, force=force)
             return
         try:
-            self.delete(_setting_path(kind, subject))
+            self._change("DELETE", _setting_path(kind, subject), {})
         except ClientFailed as failure:
             if failure.kind is not FailureKind.NOT_FOUND:  # NOT_FOUND: the setting was not set.
                 raise
@@ -259,10 +300,14 @@ class SchemaCalls(Calls):
         *,
         references: Sequence[Mapping[str, Any]] = (),
         normalize: bool = False,
+        lift: Sequence[str] = (),
     ) -> int:
-        """Add a version, unless the subject has this schema, and return its id."""
+        """Add a version, unless the subject has this schema, and return its id.
+
+        `lift` names the masks that the schema is meant to lift.
+        """
         body = schema_body(schema, schema_type, references)
-        return int(self.registry.register(subject, body, normalize=normalize)["id"])
+        return int(self.registry.lifting(lift).register(subject, body, normalize=normalize)["id"])
 
     @reads
     def check_schema(

@@ -78,6 +78,7 @@ from rivven.features.bridges.node_calls import (
 )
 from rivven.features.bridges.policy_sync import UnwelcomeSource
 from rivven.features.bridges.promotion import abbreviate_list, closing_step, group_by_problem, promotion_step
+from rivven.features.bridges.schema_review import CopyReview
 from rivven.features.bridges.schema_sync import SchemaSync
 from rivven.features.bridges.share_group_sync import QueueMover
 from rivven.features.bridges.source import SourceCluster
@@ -127,6 +128,7 @@ class BridgeParts:
     source. It returns why each blocked mirror topic waits.
     """
     denies_mirror: Callable[[Bridge, str], bool]
+    copy_review: Callable[[Bridge], CopyReview]
 
 
 @dataclass
@@ -159,7 +161,7 @@ class BridgeFollower:
         before = parts.nodes.findings.get(bridge.name, BridgeFindings())
         self._found = parts.nodes.findings[bridge.name] = replace(before, waiting="")
         self._source: SourceCluster | None = None
-        self._schemas = SchemaSync(bridge, parts.metadata, parts.nodes)
+        self._schemas = SchemaSync(bridge, parts.metadata, parts.nodes, parts.copy_review(bridge))
         self._missing: set[str] = set()
         """The mirrored topics that the source lacked in the last round."""
         self._held_up: dict[str, str] = {}

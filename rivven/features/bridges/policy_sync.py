@@ -27,6 +27,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants.realm_view import RealmMetadata
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import ErrorCode, RivvenError
+from rivven.features.bridges.schema_review import CopyReview
 from rivven.features.bridges.schema_samples import confirming_source
 from rivven.features.bridges.serving.topic_governance import (
     ASK_AGAIN,
@@ -76,6 +77,8 @@ class SourceLifts(NamedTuple):
 
     protect_masks: bool
     report: Callable[[str], None]
+    schemas: CopyReview
+    """The source can also lift a mask by a schema."""
 
 
 def client_id(region: str | None) -> str:
@@ -215,9 +218,14 @@ async def _apply_policy(
     subjects = tuple(sorted({version.subject for version, _ in terms.versions})) if terms.rules else ()
     both = merge_rules(before.rules, terms.rules), tuple(sorted({*before.subjects, *subjects}))
     try:
-        # The empty stamp says that the new policy is not yet in force.
-        if both != (before.rules, before.subjects):
-            await metadata.submit(Inherited(topic.topic_id, realm, "", *both, before.regions))
+        try:
+            # A mask that comes together with these schemas has never hidden more here, so it is not asked.
+            verdict = await lifts.schemas.admit_schemas(CopySchemas(versions=terms.versions))
+        finally:
+            # New masks apply even if the schemas are refused. The empty stamp says that the new policy is not
+            # yet in force.
+            if both != (before.rules, before.subjects):
+                await metadata.submit(Inherited(topic.topic_id, realm, "", *both, before.regions))
         owner = RealmMetadata(metadata, realm) if realm else metadata
         ids = terms.other_ids
         commands = [CopySchemas(versions=(each,), source=source) for each in terms.versions]
@@ -226,6 +234,7 @@ async def _apply_policy(
         registry = topic_schema_registry(metadata.image, topic.name)
         for command in [each for each in commands if registry.copied(each)]:
             await owner.submit(command)
+        lifts.schemas.report_copied(verdict)
         lifted = [(rule, each) for rule in before.rules for each in lifted_masks([rule], terms.rules)]
         # A protected mask becomes this cluster's own rule before the inherited one goes.
         if lifted and lifts.protect_masks:

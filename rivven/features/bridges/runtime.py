@@ -27,6 +27,7 @@ from rivven.features.bridges.mirroring import Mirroring
 from rivven.features.bridges.mirroring_audit import CopyAudit
 from rivven.features.bridges.node_calls import BridgeNodes
 from rivven.features.bridges.policy_sync import SourceLifts, client_id, sync_policies
+from rivven.features.bridges.schema_review import CopyReview
 from rivven.features.bridges.schema_samples import SchemaSampler
 from rivven.features.bridges.service import BridgeService
 from rivven.features.bridges.share_group_sync import QueueMover
@@ -72,6 +73,7 @@ class LiveBridges:
             self._source_of,
             self._sync_policies,
             partial(denies_mirror, s),
+            partial(CopyReview, data_rules.review_copied_schemas, audit),
         )
         ports = [listener.info.advertised_port for listener in s.network.listeners]
         self.service = BridgeService(
@@ -126,7 +128,9 @@ class LiveBridges:
             bridge.source_region or None,
             topics,
             SourceLifts(
-                s.config.data_governance.protect_masks, partial(self._parts.audit.record_lifted_mask, bridge)
+                s.config.data_governance.protect_masks,
+                partial(self._parts.audit.record_lifted_mask, bridge),
+                self._parts.copy_review(bridge),
             ),
         )
 

@@ -41,6 +41,7 @@ from rivven.features.bridges.connection import SourceFailed, error_name
 from rivven.features.bridges.mirror_plan import mirrored_topics
 from rivven.features.bridges.missing_schemas import has_schema
 from rivven.features.bridges.node_calls import BridgeNodes
+from rivven.features.bridges.schema_review import CopyReview
 from rivven.features.bridges.schema_samples import SchemaName, TopicSample, confirming_source, registry_of
 from rivven.features.bridges.serving.schemas import (
     DIGEST_SHOWN,
@@ -112,7 +113,10 @@ def _has_subject(registry: SubjectIndex, subject: ListedSubject) -> bool:
 class SchemaSync:
     """Copies one bridge's schemas, on the controller. It remembers only what saves requests."""
 
-    def __init__(self, bridge: Bridge, metadata: MetadataService, nodes: BridgeNodes) -> None:
+    def __init__(
+        self, bridge: Bridge, metadata: MetadataService, nodes: BridgeNodes, review: CopyReview
+    ) -> None:
+        self._review = review
         self._bridge = bridge
         self._metadata = metadata
         self._nodes = nodes
@@ -229,7 +233,9 @@ class SchemaSync:
             except RivvenError as error:
                 self._conflicts[name] = subject, self._registry.version, error.message
                 raise
+            verdict = await self._review.admit_schemas(command)
             await self._submit_if_new(command)
+            self._review.report_copied(verdict)
         except RivvenError as error:
             if error.code not in _REFUSALS:
                 raise

@@ -73,11 +73,18 @@ class TopicPlan:
     """
 
     def __init__(
-        self, number: int, image: MetadataImage, topic: str, rules: tuple[DataRule, ...], secret: bytes
+        self,
+        number: int,
+        image: MetadataImage,
+        topic: str,
+        rules: tuple[DataRule, ...],
+        secret: bytes,
+        registry: Subjects | None = None,
     ) -> None:
+        """`registry` stands in for that of the image, so that a change of it can be reviewed."""
         self.number = number
         self.rules = rules
-        registry, owner = topic_schema_registry(image, topic), owning_namespace(image, topic)
+        registry, owner = registry or topic_schema_registry(image, topic), owning_namespace(image, topic)
         self.stamp = registry.version, secret
         name = self._name = strip_namespace_prefix(topic) if owner else topic
         configs = [rule.config for rule in rules if isinstance(rule.config, Validate | MaskField)]

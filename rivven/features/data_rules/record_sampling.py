@@ -1,4 +1,4 @@
-"""Reads the newest records of a topic, for the review and the dry run of data rules.
+"""Reads the newest or oldest records of a topic, for the review and the dry run of data rules.
 
 Records are fetched as the caller, under the data rules in force, so they show only what the caller may read.
 """
@@ -26,7 +26,7 @@ FETCHES_MAX = 32
 
 
 class RecordSample:
-    """Samples a topic's newest records as the caller. `notes` collects what had to be left out."""
+    """Samples a topic's records as the caller. `notes` collects what had to be left out."""
 
     def __init__(self, kafka: Kafka, workers: WorkerPool, call: AdminRequest, topic: str) -> None:
         self._kafka, self._workers, self._call, self._topic = kafka, workers, call, topic
@@ -34,6 +34,13 @@ class RecordSample:
 
     async def newest(self, limit: int, *, spread: bool = False) -> list[tuple[int, Record]]:
         """Returns the newest records of the first non-empty partitions, or with `spread` some of each."""
+        return await self._sample(limit, spread=spread, oldest=False)
+
+    async def oldest(self, limit: int) -> list[tuple[int, Record]]:
+        """Returns some of the oldest records of each partition."""
+        return await self._sample(limit, spread=True, oldest=True)
+
+    async def _sample(self, limit: int, *, spread: bool, oldest: bool) -> list[tuple[int, Record]]:
         kafka, call = self._kafka, self._call
         partitions = partitions_of(kafka.topic(call, self._topic))
         ends = await kafka.offsets(call, partitions, LATEST, READ_COMMITTED)
@@ -49,13 +56,13 @@ class RecordSample:
             if not (wanted := (limit - len(found)) // (len(filled) - done if spread else 1)):
                 break
             # Go back twice as far, because transaction markers take offsets too.
-            data, aborted = await self._fetch(
-                partition[1], max(starts[partition], ends[partition] - 2 * wanted)
-            )
-            records, room, skipped = await self._workers.run("newest_records", data, aborted, wanted, room)
+            offset = starts[partition] if oldest else max(starts[partition], ends[partition] - 2 * wanted)
+            data, aborted = await self._fetch(partition[1], offset)
+            job = data, aborted, wanted, room, oldest
+            records, room, skipped = await self._workers.run("sample_records", *job)
             if skipped:
                 self.notes.append(f"{skipped} records of partition {partition[1]} are too large for a trial")
-            found += [(partition[1], Record(*each)) for each in reversed(records)]
+            found += [(partition[1], Record(*each)) for each in (records if oldest else reversed(records))]
         return found
 
     async def _fetch(self, partition: int, offset: int) -> tuple[bytes, list[tuple[int, int]]]:

@@ -17,6 +17,7 @@ from rivven.cluster.metadata.tenants.realm_view import RealmMetadata
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import RivvenError
+from rivven.features.data_rules.change_review import describe_plain_bucket, is_plain_in_bucket
 from rivven.features.data_rules.masked_queue_warnings import masked_queue_warnings
 from rivven.features.data_rules.unmatched_mask_warnings import MaskReview, RulesFor
 from rivven.http.admin.problem_details import FieldProblem, Problem
@@ -186,10 +187,8 @@ async def _unencrypted_tiering_warnings(
             topic = topics.get(stored := stored_topic(call, name))
             if topic is None or is_imported(call, stored) or not _may_describe(call, stored):
                 continue
-            config = metadata.topic_config(topic)
-            if config.remote_storage_enable and not config.encryption_enabled:
-                text = f"{name} goes to the bucket unencrypted, and no mask on read holds there"
-                found += [f"rule {rule.name}: {text}" for rule in cover.of(name)[:1]]
+            if is_plain_in_bucket(metadata.topic_config(topic)):
+                found += [f"rule {rule.name}: {describe_plain_bucket(name)}" for rule in cover.of(name)[:1]]
     return found[: WARNINGS_MAX // 4]
 
 

@@ -2,25 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from functools import cached_property
+from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from rivven.app.services import Services, Stage
+from rivven.cluster.metadata.commands import AlterBrokerConfigs, AlterTopicConfigs
+from rivven.cluster.metadata.data_rules import DataRules
 from rivven.config.data_governance import PiiDetectionConfig
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.secrets import MASK_TOKEN
-from rivven.rules.rule import DataRule, DetectPii, SeverityAction, TextPattern
+from rivven.protocol.namespaces import realm_of
+from rivven.rules.rule import DataRule, DetectPii, MaskField, SeverityAction, TextPattern
 
 if TYPE_CHECKING:
+    from rivven.api.request_context import RequestContext
+    from rivven.cluster.metadata.registry.records import RegistryCommand
+    from rivven.features.data_rules.change_review import ChangeReview
     from rivven.features.data_rules.dry_run import RuleDryRun
     from rivven.features.data_rules.enforcer import Enforcer
     from rivven.features.data_rules.pii_search import PiiSearch
     from rivven.features.data_rules.routes.models import TrialRequest
     from rivven.features.data_rules.rule_validation import RuleReview
+    from rivven.features.data_rules.standing_warnings import StandingReview
     from rivven.features.data_rules.topic_rules import TopicRules
     from rivven.http.admin.routes import AdminRequest
     from rivven.rights.explain import Explainer
+    from rivven.rules.weakened_masks import SchemaVerdict
 
 CONFIGURED_RULE = "config:pii_detection"
 """The name of the rule for the PII detection in this node's configuration. It has a colon, which no name of
@@ -79,6 +88,66 @@ class DataRulesFeature:
         from rivven.features.data_rules.rule_validation import RuleReview
 
         return RuleReview(self._s.kafka_relay, self._s.node_relay.workers, self.candidate_rules)
+
+    def change_review(self, call: AdminRequest | RequestContext) -> ChangeReview:
+        from rivven.features.data_rules.change_review import ChangeReview
+        from rivven.features.data_rules.record_ages import Caller
+
+        realm = "" if call.translation is None else realm_of(call.translation.prefix)
+        caller = Caller(call.access, call.request_id, realm)
+        return ChangeReview(self._s.kafka_relay, self._s.client_workers, realm, caller)
+
+    def standing_review(self, call: AdminRequest) -> StandingReview:
+        from rivven.features.data_rules.standing_warnings import StandingReview
+
+        kafka, workers = self._s.kafka_relay, self._s.node_relay.workers
+        return StandingReview(kafka, workers, call, self.change_review(call), self.candidate_rules)
+
+    async def review_schemas(
+        self, call: AdminRequest, command: RegistryCommand[Any], lift: Collection[str]
+    ) -> SchemaVerdict:
+        """Judges a request's change of the registry. Raises RegistryRefusal, RivvenError."""
+        from rivven.rules.weakened_masks import SchemaVerdict
+
+        if not self._has_masks(realm_of(call.prefix)):
+            return SchemaVerdict()
+        meant = lift if self.protect_masks else None
+        return await self.change_review(call).review_schemas(command, call.now_ms, meant)
+
+    async def review_copied_schemas(self, realm: str, command: RegistryCommand[Any]) -> SchemaVerdict:
+        """Judges the schemas that a bridge is about to copy. Raises RivvenError."""
+        from rivven.rules.weakened_masks import SchemaVerdict
+
+        if not self._has_masks(realm):
+            return SchemaVerdict()
+        from rivven.features.data_rules.change_review import ChangeReview
+
+        review = ChangeReview(self._s.kafka_relay, self._s.client_workers, realm, None)
+        return await review.review_schemas(
+            command, self._s.clock.now_ms(), () if self.protect_masks else None
+        )
+
+    def _has_masks(self, realm: str) -> bool:
+        image = self._s.metadata.image
+        own = image.realms.images.get(realm, image).of(DataRules).rules
+        inherited = (
+            rule for entry in image.inherited.values() if entry.realm == realm for rule in entry.rules
+        )
+        return any(isinstance(rule.config, MaskField) for rule in chain(own, inherited))
+
+    async def review_settings(
+        self, context: RequestContext, command: AlterTopicConfigs | AlterBrokerConfigs
+    ) -> list[str]:
+        """Returns what the log should say after a change of settings. Raises RivvenError to refuse it."""
+        image = self._s.metadata.image
+        if isinstance(command, AlterTopicConfigs):
+            images = [image.realms.images.get(realm_of(command.name), image)]
+        else:
+            images = [image, *image.realms.images.values()]
+        # A mask that is gone may have left its tokens behind, so any revision counts.
+        if not image.inherited and not any(each.of(DataRules).revision for each in images):
+            return []
+        return await self.change_review(context).review_settings(command)
 
     def dry_run(self, call: AdminRequest[TrialRequest], explainer: Explainer) -> RuleDryRun:
         from rivven.features.data_rules.dry_run import RuleDryRun

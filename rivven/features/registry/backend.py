@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Collection
 from typing import TYPE_CHECKING, Any
 
 from rivven.cluster.metadata.read_barrier import CatchUp
-from rivven.cluster.metadata.registry.records import RegistryRefusal
+from rivven.cluster.metadata.registry.records import RegistryCommand, RegistryRefusal
 from rivven.cluster.metadata.service import MetadataService
 from rivven.errors import RivvenError
+from rivven.http.admin.routes import AdminRequest
+from rivven.rules.weakened_masks import SchemaVerdict
 from rivven.workers.jobs import JobTooLong, WorkerFailed, WorkersBusy
 from rivven.workers.pool import WorkerPool
 
 if TYPE_CHECKING:
     from rivven.cluster.peer_interfaces import Membership
+
+SchemaReview = Callable[[AdminRequest, RegistryCommand[Any], Collection[str]], Awaitable[SchemaVerdict]]
+"""Judges a change against the data rules, given the masks that it is meant to lift."""
 
 SCHEMA_PROCESSES_MAX = 2
 """The worker processes that parse and compare schemas. One principal can occupy only one of them.
@@ -41,9 +46,14 @@ class RegistryBackend:
     """
 
     def __init__(
-        self, metadata: MetadataService, membership: Membership | None, start_failed: Callable[[], None]
+        self,
+        metadata: MetadataService,
+        membership: Membership | None,
+        start_failed: Callable[[], None],
+        review: SchemaReview,
     ) -> None:
         self.metadata = metadata
+        self.review = review
         self._membership = membership
         # The registry has its own processes, because they run under a cap on memory.
         self._workers = WorkerPool(

@@ -52,7 +52,7 @@ async def _check_compatibility(request: RegistryRequest) -> Raw:
 async def _register(request: RegistryRequest) -> Raw:
     before = {each.version for each in request.own.live(request.subject)}
     version = (await register(request))["version"]
-    return answer(name=request.subject, version=version, known=version in before)
+    return answer(name=request.subject, version=version, known=version in before, **request.with_warnings({}))
 
 
 def routes(backend: Callable[[], RegistryBackend]) -> list[AnyRoute]:

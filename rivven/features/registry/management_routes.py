@@ -97,8 +97,10 @@ async def delete_subject_or_version(request: RegistryRequest) -> Any:
         chosen = [each for each in every if number is None or each.version in numbers]
         request.own.check_unused(request.subject, chosen, request.metadata.image, permanent=True)
         numbers = [each.version for each in chosen]
-    request.call.outcome = {"permanent": permanent, "versions": [str(each) for each in numbers[-20:]]}
-    return numbers if number is None else numbers[0]
+    request.call.outcome = {**request.call.outcome, "versions": [str(each) for each in numbers[-20:]]}
+    deleted = numbers if number is None else numbers[0]
+    # Confluent's clients expect the bare numbers.
+    return request.with_warnings({"deleted": deleted}) if request.flag("warnings") else deleted
 
 
 async def delete_context(request: RegistryRequest) -> Any:
@@ -163,7 +165,8 @@ async def put_config(request: RegistryRequest) -> Any:
     }
     await request.submit(ConfigureSubject(request.named, json.dumps(changes)))
     kept = {name: value for name, value in changes.items() if value is not None}
-    return {"compatibility" if name == "compatibilityLevel" else name: v for name, v in kept.items()}
+    shown = {"compatibility" if name == "compatibilityLevel" else name: v for name, v in kept.items()}
+    return request.with_warnings(shown)
 
 
 async def delete_config(request: RegistryRequest) -> Any:
@@ -172,7 +175,7 @@ async def delete_config(request: RegistryRequest) -> Any:
     before = await request.submit(ConfigureSubject(request.named, None))
     if request.named and not before:
         raise RegistryRefusal(40401, f"Subject '{request.named}' not found.")
-    return {"compatibilityLevel": level} | json.loads(before or "{}")
+    return request.with_warnings({"compatibilityLevel": level} | json.loads(before or "{}"))
 
 
 async def get_mode(request: RegistryRequest) -> Any:

@@ -24,6 +24,7 @@ from rivven.cluster.metadata.registry.records import (
     split_subject,
 )
 from rivven.cluster.metadata.registry.subjects import REVISION_MOVED
+from rivven.errors import ErrorCode, RivvenError
 from rivven.features.registry.data_contracts import (
     VERSION_PROPERTY,
     Metadata,
@@ -35,6 +36,7 @@ from rivven.features.registry.data_contracts import (
 )
 from rivven.features.registry.read_routes import describe_version, schema_json
 from rivven.features.registry.request import SUBJECT_BYTES_MAX, RegistryRequest
+from rivven.rules.weakened_masks import SchemaVerdict
 from rivven.schemas.schema import AVRO, PROTOBUF, REFERENCES_MAX, SCHEMA_BYTES_MAX, SCHEMA_TYPES, SchemaSource
 from rivven.text import hide_secrets, truncate_text
 from rivven.types import Operation, ResourceType
@@ -339,12 +341,12 @@ async def register(request: RegistryRequest) -> Any:
                 raise
             await request.backend.catch_up()
         else:
-            request.call.outcome = {"id": version.id, "version": version.version}
+            request.call.outcome = {"id": version.id, "version": version.version, **request.call.outcome}
             answer = {"id": version.id, "version": version.version} | schema_json(schema)
             # Echo Protobuf as sent: clients cache it by id, and those that send a descriptor cannot parse
             # text.
             sent = candidate.offered.schema if schema.type == PROTOBUF else None
-            return answer | ({"schema": sent} if sent else {})
+            return request.with_warnings(answer | ({"schema": sent} if sent else {}))
     raise RegistryRefusal(50002, f"Subject {subject} is being changed by others; try again")
 
 
@@ -415,4 +417,31 @@ async def check_compatibility(request: RegistryRequest) -> Any:
     if number is not None and versions:
         versions = [index.find(subject, number)]
     reasons = await candidate.incompatibilities(index, subject, schema, versions)
-    return {"is_compatible": not reasons} | ({"messages": reasons} if verbose else {})
+    verdict = await _review_candidate(request, index, subject, schema)
+    reasons += [verdict.refusal] if verdict.refusal else []
+    if not verbose:
+        return {"is_compatible": not reasons}
+    answer: dict[str, Any] = {"is_compatible": not reasons, "messages": reasons}
+    if verdict.lifted:
+        answer |= {"lifted": [each._asdict() for each in verdict.lifted], "protected": verdict.is_protected}
+    warnings = [f"the mask {each.rule} would be lifted: {each.shows}" for each in verdict.lifted]
+    warnings += [f"once it is registered, {warning}" for warning in verdict.warnings]
+    return answer | ({"warnings": warnings} if warnings else {})
+
+
+async def _review_candidate(
+    request: RegistryRequest, index: SubjectIndex, subject: str, schema: StoredSchema
+) -> SchemaVerdict:
+    """Judges the registration of a schema against the data rules, without making it."""
+    if index is not request.own:
+        return SchemaVerdict()
+    try:
+        return await request.review(
+            RegisterSchema(subject, index.revision(subject, schema.references), schema)
+        )
+    except RegistryRefusal:  # A subject that takes no version now, as in a read-only mode, can still compare.
+        return SchemaVerdict()
+    except RivvenError as error:
+        if error.code is not ErrorCode.POLICY_VIOLATION:  # So can one in a full registry.
+            raise
+        return SchemaVerdict()

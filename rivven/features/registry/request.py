@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Mapping, Sequence
-from typing import TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from msgspec import MsgspecError, ValidationError, json
 
@@ -25,13 +26,19 @@ from rivven.features.registry.imported_schemas import IMPORTED
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, missing_right_problem
 from rivven.machine.command import Reply
-from rivven.types import Operation, ResourceType
+from rivven.rules.weakened_masks import SchemaVerdict, describe_lifting
+from rivven.text import visible
+from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
 SUBJECT_BYTES_MAX = 512
 """The size limit of a subject's name, including its context.
 
 Limit (Schema registry): name of a subject, in bytes. Refusal: 42208.
 """
+
+NOT_PERMITTED = 42205
+
+_log = logging.getLogger("rivven.rules")
 
 _NUMBER = re.compile(r"-?[0-9]{1,10}")
 
@@ -52,14 +59,39 @@ class RegistryRequest(RegistryView):
         self.backend, self.query, self.context = backend, query, context
         self.named = call.path.get("subject", in_context(context or "", ""))
         self.body = b""
+        self.warnings: list[str] = []
+        """What the changes that this request has made do to masks."""
         self.authorized_for: str | None = None
         """The subject for which the audit trail already has this request's permission."""
 
     async def submit(self, command: RegistryCommand[Reply]) -> Reply:
+        """Makes a change, unless the review of data rules or the registry refuses it."""
+        verdict = await self.review(command)
+        if verdict.lifted:
+            self.call.outcome = {**self.call.outcome, **describe_lifting(verdict.lifted)}
+        if verdict.refusal:
+            raise RegistryRefusal(NOT_PERMITTED, f"Nothing was changed: {verdict.refusal}")
         code, value = await self.call.submit(self.metadata, command)
         if code:
             raise RegistryRefusal(code, str(value))
+        self.warnings += [f"the mask {each.rule} is lifted: {each.shows}" for each in verdict.lifted]
+        self.warnings += verdict.warnings
+        for line in [] if self.call.dry_run else verdict.logged:
+            _log.warning("after a change of the subject %s, %s", visible(self.named), visible(line))
         return cast(Reply, value)
+
+    async def review(self, command: RegistryCommand[Any]) -> SchemaVerdict:
+        """Judges a change against the data rules. Only who may change those may lift a protected mask."""
+        verdict = await self.backend.review(self.call, command, self.query.get("lift", ()))
+        if verdict.is_protected and verdict.lifted:
+            if verdict.refusal:
+                verdict.refusal += f": {verdict.lifted[0].shows}"
+            elif not self.call.access.sees(Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME):
+                verdict.refusal = "lifting a protected mask needs Alter on the cluster"
+        return verdict
+
+    def with_warnings(self, answer: dict[str, Any]) -> dict[str, Any]:
+        return answer | ({"warnings": self.warnings} if self.warnings else {})
 
     # -- parameters ------------------------------------------------------------------------------------------
 

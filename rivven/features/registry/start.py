@@ -8,14 +8,15 @@ from typing import TYPE_CHECKING
 from rivven.app.services import Services
 
 if TYPE_CHECKING:
-    from rivven.features.registry.backend import RegistryBackend
+    from rivven.features.registry.backend import RegistryBackend, SchemaReview
     from rivven.http.admin.dispatch import AdminDispatch
     from rivven.http.admin.request_checks import AsgiApplication
 
 
 class RegistryFeature:
-    def __init__(self, s: Services) -> None:
+    def __init__(self, s: Services, review: SchemaReview) -> None:
         self._s = s
+        self._review = review
         self._backends: list[RegistryBackend] = []
 
     def application(self, dispatch: AdminDispatch, host_names: Collection[str]) -> AsgiApplication:
@@ -30,7 +31,9 @@ class RegistryFeature:
 
         s = self._s
         if not self._backends:
-            self._backends.append(RegistryBackend(s.metadata, s.membership, s.metrics.worker_start_failed))
+            self._backends.append(
+                RegistryBackend(s.metadata, s.membership, s.metrics.worker_start_failed, self._review)
+            )
         return self._backends[0]
 
     async def close(self) -> None:

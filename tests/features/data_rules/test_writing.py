@@ -190,6 +190,7 @@ def test_write_masks_apply_to_cache_puts(broker, kafka):
     assert (
         refused.status == 422 and "the-rule" in refused.json["detail"] and CANARY.encode() not in refused.text
     )
+    assert kafka.delete_topic(f"cache.{name}") == 0  # It would keep later masks from changing keys.
 
 
 @pytest.mark.parametrize("codec", CODECS)

@@ -14,9 +14,10 @@ import pytest
 from rivven_cli.exits import Exit
 from rivven_client import People, Refused, Unavailable
 from rivven_client.admin import rest
+from rivven_client.admin.topics import alter_topic
 from rivven_client.erasure import tombstones
 from rivven_client.erasure.tombstones import TombstoneRun
-from tests.conformance.client import fresh
+from tests.conformance.client import fresh, now_ms
 from tests.features.bridges.sites import Site
 from tests.features.data_rules.masks import mask
 from tests.features.erasure.desk import desk_in
@@ -166,8 +167,11 @@ def test_repeated_erase_command_recognises_tombstones_whose_records_were_compact
 
 @pytest.mark.nightly
 def test_erase_command_writes_no_tombstone_through_a_mask_that_changes_keys(desk):
-    topic = desk.topic(("ann", {"card": "1"}), settings=COMPACTED)
+    # The broker refuses this state, unless the record seems younger than the mask.
+    topic = desk.topic(settings=ERASABLE)
+    desk.send(topic, ("ann", {"card": "1"}), timestamp=now_ms() + 1_800_000)
     desk.admin.add_data_rules([mask(topic, fresh("m"), when="write")])
+    alter_topic(desk.admin.connection, topic, COMPACTED, ())
     plan = desk.find(topic, keys=["ann"])
     assert any("its producer must write the tombstones" in each for each in plan.warnings)
     [order] = desk.admin.erase(plan)

@@ -36,7 +36,7 @@ def test_schema_parser_gets_no_more_memory_than_its_limit():
 @pytest.mark.slow
 async def test_schema_job_is_ended_at_its_time_limit(monkeypatch):
     monkeypatch.setattr(backend, "SCHEMA_SECONDS_MAX", 0.0)
-    workers = backend.RegistryBackend(None, None, lambda: None)
+    workers = backend.RegistryBackend(None, None, lambda: None, None)
     try:
         with pytest.raises(RegistryRefusal) as refused:
             await workers.work("parse_schema", ("AVRO", '"int"', ()), False)

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator
+from copy import copy
 from hashlib import sha256
 from itertools import groupby
-from typing import Any
+from typing import Any, Self
 
 from rivven.cluster.metadata.registry.records import (
     READONLY_OVERRIDE,
@@ -236,6 +237,18 @@ class SubjectIndex:
                 self.settings[scope] = event
             case SubjectSettings(scope):
                 self.settings.pop(scope, None)
+
+    def with_events(self, events: Iterable[Any]) -> Self:
+        """Returns a copy to which these events are applied, so that a change can be judged beforehand."""
+        other = copy(self)
+        other.subjects = {subject: versions.copy() for subject, versions in self.subjects.items()}
+        other.settings, other.last_ids = self.settings.copy(), self.last_ids.copy()
+        other.retired, other._schemas = self.retired.copy(), self._schemas.copy()
+        other._confirmed = {source: keys.copy() for source, keys in self._confirmed.items()}
+        other._links = {link: keys.copy() for link, keys in self._links.items()}
+        for event in events:
+            other.apply(event, self.version + 1)
+        return other
 
     def _update_links(self, links: Iterable[tuple[Any, ...]], key: SchemaKey, present: bool) -> None:
         for link in set(links):

@@ -33,10 +33,9 @@ from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route, tenant_only_list
 from rivven.rules.rule import DataRule, MaskField
-from rivven.types import WILDCARD, Operation, ResourceType
+from rivven.types import Operation, ResourceType
 
 NAMES_AUDITED = 50
-LIFTINGS_EXPLAINED = 5
 COPIES_WARNED = 20
 CATCH_UP_SECONDS = 5.0
 
@@ -120,6 +119,19 @@ class RevisionInfo(RulesDifference):
     restores: int | None = Field(description="After a rollback, the revision that was copied.")
 
 
+class RuleWarning(BaseModel):
+    topic: str
+    warning: str
+    cure: str
+
+
+class RuleWarnings(BaseModel):
+    """Where the rules in force hide records, leave fields clear, or keep tombstones from deleting."""
+
+    warnings: list[RuleWarning]
+    unchecked: list[str] = Field(description="The topics for which time or the caller's rights fell short.")
+
+
 def _diff_rules(before: Sequence[DataRule], after: Sequence[DataRule]) -> dict[str, list[str]]:
     old, new = ({rule.name: rule for rule in rules} for rules in (before, after))
     return {
@@ -150,7 +162,7 @@ def rules_audit_details(call: AdminRequest) -> dict[str, Fact]:
 class _Handlers:
     def __init__(self, root: MetadataService, feature: DataRulesFeature) -> None:
         self._root, self._review = root, feature.review
-        self._protect_masks = feature.protect_masks
+        self._feature = feature
 
     def _metadata(self, call: AdminRequest) -> MetadataService:
         return self._root if call.realm is None else call.realm.metadata
@@ -236,20 +248,23 @@ class _Handlers:
         expected: int | None,
         removed: Collection[str] = (),
     ) -> RulesChanged:
-        from rivven.rules.weakened_masks import lifted_masks
+        from rivven.rules.weakened_masks import describe_lifting, lifted_masks, protect_masks_refusal
 
         # A controller of an older version could not say why it refuses.
         self._root.image.nodes.require_level(DATA_RULES_LEVEL, "rules on data")
         if expected is not None and expected != command.after and command.rules != before:
             raise self._data_rules(call).conflict(expected)
         found = current_time_slice().slices(lifted_masks(before, command.rules), 10)
-        lifted = [LiftedInfo(**each._asdict()) async for some in found for each in some]
-        call.outcome = _lifted_masks_audit_details(lifted)
-        refusal = _protect_masks_refusal(lifted, {*call.body.lift, *removed}) if self._protect_masks else ""
+        lifted = [each async for some in found for each in some]
+        call.outcome = describe_lifting(lifted)
+        refusal, key_warnings = await self._review_stored_keys(call, before, command.rules)
+        if self._feature.protect_masks:
+            refusal = refusal or protect_masks_refusal(lifted, {*call.body.lift, *removed})
         if refusal and not call.body.dry_run:
             raise RivvenError(f"nothing was changed: {refusal}", ErrorCode.POLICY_VIOLATION)
         verb = "would be" if call.body.dry_run else "is"
         warnings = [f"the mask {each.rule} {verb} lifted: {each.shows}" for each in lifted]
+        warnings += key_warnings
         warnings += await self._review().warnings(call, self._metadata(call), command.rules)
         difference = _diff_rules(before, command.rules)
         new = {*difference["added"], *difference["changed"]}
@@ -261,18 +276,46 @@ class _Handlers:
             warnings += [f"this would be refused: {refusal}"] if refusal else []
         else:
             revision = await self._metadata(call).submit(command)
-            call.outcome = {"revision": revision, **call.outcome} | {
-                word: names[:NAMES_AUDITED] for word, names in difference.items() if names
-            }
+            audited = {word: names[:NAMES_AUDITED] for word, names in difference.items() if names}
+            call.outcome = {"revision": revision, **call.outcome, **audited}
         has_new_mask = any(isinstance(rule.config, MaskField) for rule in new_rules)
         return RulesChanged(
             revision=revision,
             dry_run=call.body.dry_run,
-            lifted=lifted,
+            lifted=[LiftedInfo(**each._asdict()) for each in lifted],
             warnings=warnings,
             left_out=find_left_out(call, "mask", self._root.image.realms.tenants) if has_new_mask else [],
             **difference,
         )
+
+    async def _review_stored_keys(
+        self, call: AdminRequest, before: Sequence[DataRule], after: Sequence[DataRule]
+    ) -> tuple[str, list[str]]:
+        """Returns why the change is refused for the sake of tombstones, or "", and the warnings about them.
+
+        Detection changes only the keys that match. So it is refused only where a sampled key does.
+        """
+        review, cover, warnings = self._feature.change_review(call), TopicCover(after), []
+        if refusal := await review.review_key_masks(before, after):
+            return refusal, []
+        for stored in await review.find_changed_detections(before, after):
+            name = call.local(stored)
+            with suppress(RivvenError):  # The warning stands.
+                if await self._feature.standing_review(call).has_detected_keys(stored, cover.of(name)):
+                    return (
+                        f"{name} is compacted, and holds keys that detection would turn into tokens, so a"
+                        " tombstone would not delete their records; copy the records to a new topic"
+                    ), []
+            warnings.append(
+                f"{name} is compacted: if detection masks one of its keys only before or only after this"
+                " change, a tombstone does not delete that key's earlier records"
+            )
+        return "", warnings[:COPIES_WARNED]
+
+    async def list_warnings(self, call: AdminRequest) -> RuleWarnings:
+        review = self._feature.standing_review(call)
+        warnings = [RuleWarning(**each._asdict()) for each in await review.find_warnings()]
+        return RuleWarnings(warnings=warnings, unchecked=sorted(review.unchecked))
 
     async def _unmasked_copy_warnings(self, call: AdminRequest, rules: Sequence[DataRule]) -> list[str]:
         """Warn of dead-letter topics that may hold unmasked copies of what these rules' masks hide."""
@@ -291,28 +334,6 @@ class _Handlers:
                         f" not mask: {', '.join(names[:COPIES_WARNED])}{more}"
                     )
         return found
-
-
-def _protect_masks_refusal(lifted: Sequence[LiftedInfo], meant: Collection[str]) -> str:
-    """Returns why the setting `protect_masks` refuses a change of data rules, or "" if the caller has
-    explicitly named each mask that the change removes or weakens.
-    """
-    if WILDCARD in meant or not (names := [each.rule for each in lifted if each.rule not in meant]):
-        return ""
-    return (
-        "under data_governance.protect_masks, a change must name each mask that it lifts "
-        f"(--lift NAME, or `lift` in the request), and this one lifts {', '.join(names)}"
-    )
-
-
-def _lifted_masks_audit_details(lifted: Sequence[LiftedInfo]) -> dict[str, Fact]:
-    """Returns the audit details on the masks that a change lifts. Only a few masks are explained, because
-    overlong details are dropped.
-    """
-    if not lifted:
-        return {}
-    explained = [f"{each.rule}: {each.shows}" for each in lifted[:LIFTINGS_EXPLAINED]]
-    return {"lifted": [each.rule for each in lifted], "shows": explained}
 
 
 def _caller_principal_text(call: AdminRequest) -> str:
@@ -359,6 +380,12 @@ def routes(root: MetadataService, feature: DataRulesFeature) -> list[AnyRoute]:
             summary="Who has changed the data rules, and when",
             response=Listing[RevisionInfo],
             query=PageQuery,
+        ),
+        read(
+            "/v1/rules/warnings",
+            handler=handlers.list_warnings,
+            summary="Where the data rules in force conflict with schemas, settings or stored records",
+            response=RuleWarnings,
         ),
         change(
             "POST",

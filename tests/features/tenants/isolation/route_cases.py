@@ -211,6 +211,7 @@ CASES = {
     "PATCH /v1/rules": {"rules": [_MASK], "remove": ["{name}"], "revision": None, "lift": ["{name}"]},
     "POST /v1/rules/test": {"rules": [_MASK], "as": "user:{name}", "records": [{"value": "{name}"}]},
     "GET /v1/rules/revisions": {},
+    "GET /v1/rules/warnings": {},
     "GET /v1/rules/findings": {},
     "GET /v1/rules/scan/{topic}": {},
     "GET /v1/topics/{topic}/tiers": {},

@@ -61,6 +61,7 @@ class ControllerNode:
             metadata=metadata,
             nodes=nodes,
             losses=assessor,
+            copy_review=lambda bridge: None,
             queues=SimpleNamespace(writer_losses=lambda bridge: self.without_writer),
             audit=SimpleNamespace(record_change=self._audit),
         )

@@ -16,8 +16,11 @@ function readable(message) {
     .replace(/^\{compatibility: '(\w+)'\}$/, "The subject's compatibility is $1.");
 }
 
-function verdictOf(name, { is_compatible: fits, messages, versions, unchecked }) {
+const sentence = (text) => h("p", {}, `${text[0].toUpperCase()}${text.slice(1)}.`);
+
+function verdictOf(name, { is_compatible: fits, messages, versions, unchecked, warnings }) {
   if (!fits) return notice("bad", h("strong", {}, "This schema cannot be registered."), messages.map(readable).map((text) => text && h("p", {}, text)));
+  if (warnings) return notice("warn", h("strong", {}, "This schema changes what masked readers get."), warnings.map(sentence));
   if (!versions) return notice("warn", `The schema is valid. ${name} has no version to compare it with, so it would be the first.`);
   return unchecked ? notice("warn", `The schema is valid. It was not compared, because the compatibility of ${name} is NONE.`)
     : notice("good", `The schema is compatible with ${name}.`);
@@ -50,12 +53,22 @@ export default function schemaForm({ name, type, text = "", references = [] }, m
   const draftOf = ({ name, type, text }) => ({ name: name.trim(), type, text, references: needed.read() });
   const tell = (content) => fill(verdict, content).scrollIntoView({ block: "nearest" });
 
+  let warned = null;
+
   async function check(values) {
     tell(await send("POST", "/subject/check", draftOf(values)).then((answer) => verdictOf(values.name, answer), (error) => notice("bad", error.message)));
     return false;
   }
 
   async function register(values) {
+    // The first click shows what the schema does to masks, and the second one registers it.
+    const draft = JSON.stringify(draftOf(values));
+    const preview = draft === warned ? {} : await send("POST", "/subject/check", draftOf(values)).catch(() => ({}));
+    if (preview.warnings) {
+      warned = draft;
+      tell([verdictOf(values.name, preview), preview.is_compatible && h("p", {}, "Choose Register again to go on.")]);
+      return false;
+    }
     fill(verdict);
     const made = await send("POST", "/subject/versions", draftOf(values)).catch((error) => (error.status === 409 ? check(values) : Promise.reject(error)));
     if (made) toast(made.known ? `This is version ${made.version} of ${made.name} already.` : `Registered version ${made.version} of ${made.name}.`);

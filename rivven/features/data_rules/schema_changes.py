@@ -1,0 +1,207 @@
+"""Works out which topics a change of the registry concerns, and what their masks read before and after it.
+
+No I/O. Ids are resolved by `TopicPlan`, as for the engine.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterator, Sequence
+from typing import Any
+
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.registry.records import (
+    StoredSchema,
+    SubjectSettings,
+    SubjectVersion,
+    VersionRemoved,
+    in_context,
+    split_subject,
+)
+from rivven.cluster.metadata.registry.subjects import Subjects
+from rivven.errors import InvalidRequest
+from rivven.features.data_rules.plan_builder import TopicPlan
+from rivven.features.data_rules.unmatched_mask_warnings import SCHEMAS_BYTES_MAX
+from rivven.rules.mask_comparison import Lineage, MaskedPart, MaskSchemas, SchemaChange
+from rivven.rules.rule import DataRule, MaskField
+
+
+class RegistryChange:
+    """A registry before and after some events. Without events it stands for the changes made so far."""
+
+    def __init__(self, registry: Subjects, events: Sequence[Any] = ()) -> None:
+        self.is_made = not events
+        # Both are copies, because the registry may change while the review waits.
+        self.before = registry.with_events(())
+        self.after = registry.with_events(events) if events else self.before
+        self.ids: set[int] = set()
+        """The ids whose meaning may change."""
+        for event in events:
+            if isinstance(event, SubjectVersion):
+                self.ids.add(event.id)
+            elif isinstance(event, VersionRemoved):
+                self.ids.add(registry.subjects[event.subject][event.version].id)
+            elif isinstance(event, SubjectSettings):
+                for each in (self.before, self.after):
+                    self.ids |= each.ids_of(each.resolve_alias(event.scope))
+
+
+def find_changed_subjects(registry: Subjects, events: Sequence[Any]) -> set[str]:
+    """Returns the subjects that gain or lose a version, or whose alias changes."""
+    found = {event.subject for event in events if isinstance(event, SubjectVersion | VersionRemoved)}
+    settings = (event for event in events if isinstance(event, SubjectSettings))
+    return found | {each.scope for each in settings if _alias_in(each) != _alias_in(registry.own(each.scope))}
+
+
+def _alias_in(settings: SubjectSettings) -> str | None:
+    alias: str | None = json.loads(settings.config or "{}").get("alias")
+    return alias
+
+
+def add_dependent_subjects(registry: Subjects, changed: Collection[str]) -> set[str]:
+    """Returns these subjects, those that refer to any of their versions, and the aliases of both."""
+    found, waiting = set(changed), list(changed)
+    while waiting:
+        schemas = (
+            each for version in registry.versions(waiting.pop()) for each in registry.referrers(version)
+        )
+        new = {use.subject for schema in schemas for use in registry.uses(schema)} - found
+        found |= new
+        waiting += new
+    aliases = (scope for scope, settings in registry.settings.items() if '"alias"' in settings.config)
+    return found | {scope for scope in aliases if registry.resolve_alias(scope) in found}
+
+
+def named_topic(subject: str) -> str:
+    """Returns the topic that a subject is named after, as TOPIC-key, TOPIC-value or TOPIC-RECORD, or ""."""
+    return split_subject(subject)[1].rpartition("-")[0]
+
+
+def lists_subject(rule: DataRule, subjects: Collection[str]) -> bool:
+    config = rule.config
+    return isinstance(config, MaskField) and any(in_context("", each) in subjects for each in config.subjects)
+
+
+class TopicChange:
+    """One masked topic under a change of the registry. `name` is `stored` without its namespace's prefix."""
+
+    def __init__(self, change: RegistryChange, image: MetadataImage, stored: str, name: str) -> None:
+        self.stored = stored
+        self.name = name
+        self.rules = image.rules_covering(stored)
+        self.masks = [(rule.name, rule.config) for rule in self.rules if isinstance(rule.config, MaskField)]
+        self._change = change
+        self._old = TopicPlan(0, image, stored, self.rules, b"", change.before)
+        self._new = TopicPlan(0, image, stored, self.rules, b"", change.after)
+        self._positions: dict[str, int] = {}
+        self._comparison = SchemaChange(is_made=change.is_made)
+        self._bytes = 0
+
+    def find_dropped_records(self) -> Iterator[tuple[str, str]]:
+        """Yields each mask on read that takes fewer records than before, with a description of the others.
+
+        A mask with tags takes only the schemas of its subjects, or JSON without an id while they have none.
+        """
+        for name, config in self.masks:
+            if not config.tags or config.when != "read":
+                continue
+            own = set(self._subjects(config, keys=False))
+            if own.isdisjoint(self._old.subjects) and not own.isdisjoint(self._new.subjects):
+                yield name, "have no schema id"
+            for subject in sorted(set(self._old.namesakes) - set(self._new.namesakes) - own):
+                yield name, f"have a schema of {subject}"
+
+    def find_changed_ids(self, *, takes_copies: bool) -> tuple[list[int], list[int]]:
+        """Returns the ids in stored records that would mean no schema, and those that would mean another.
+
+        A topic with schemas of its own is taken to hold no others, unless it takes copies of records.
+        """
+        before, after = self._change.before, self._change.after
+        lost, misread = list[int](), list[int]()
+        for schema_id in sorted(self._change.ids):
+            old, new = self._old.schema(before, schema_id), self._new.schema(after, schema_id)
+            if old is None or (new is not None and new.digest == old.digest):
+                continue
+            users = {use.subject for use in before.uses(old)}
+            is_own = any(named_topic(each) == self.name or each in self._old.subjects for each in users)
+            if is_own or takes_copies or not self._old.subjects:
+                (lost if new is None else misread).append(schema_id)
+        return lost, misread
+
+    def build_comparison(self, subjects: Collection[str]) -> SchemaChange | None:
+        """Returns the input of the worker job, or None if no mask reads anything new. Raises InvalidRequest.
+
+        Those of `subjects` that are named TOPIC-RECORD are compared too.
+        """
+        of_records = sorted(
+            each
+            for each in subjects
+            if named_topic(each) == self.name and not each.endswith(("-key", "-value"))
+        )
+        for _, config in self.masks:
+            values = self._build_part(config, [] if config.tags else of_records, keys=False)
+            keys = self._build_part(config, [], keys=True) if config.key == "token" else MaskedPart()
+            self._comparison.masks.append((config, values, keys))
+        parts = [part for _, *both in self._comparison.masks for part in both]
+        is_new = any(part.before != part.after or any(each.added for each in part.lineages) for part in parts)
+        return self._comparison if is_new else None
+
+    def _subjects(self, config: MaskField, *, keys: bool) -> list[str]:
+        listed = [each for each in config.subjects if each.endswith("-key") == keys]
+        return [f"{self.name}-{'key' if keys else 'value'}", *listed]
+
+    def _build_part(self, config: MaskField, of_records: Sequence[str], *, keys: bool) -> MaskedPart:
+        own = self._subjects(config, keys=keys)
+        before, after = (
+            self._collect_schemas(plan, registry, own if keys else [*own, *plan.namesakes], of_records)
+            for plan, registry in ((self._old, self._change.before), (self._new, self._change.after))
+        )
+        named = (in_context("", each) for each in (*own, *(() if keys else self._new.namesakes), *of_records))
+        return MaskedPart(before, after, [self._build_lineage(each) for each in dict.fromkeys(named)])
+
+    def _collect_schemas(
+        self, plan: TopicPlan, registry: Subjects, own: Sequence[str], of_records: Sequence[str]
+    ) -> MaskSchemas:
+        """Returns all that a mask reads for the newest schema of each of these subjects."""
+
+        def positions(engine_ids: Collection[int]) -> list[int]:
+            schemas = (plan.schema(registry, each) for each in engine_ids)
+            return [self._position(registry, schema) for schema in schemas if schema is not None]
+
+        siblings, referenced = set[int](), dict[int, tuple[str, ...]]()
+        for subject in (*own, *of_records):
+            for version in registry.versions(in_context("", subject))[-1:]:
+                relatives = plan.related_schema_ids(registry, registry.schema_of(version))
+                siblings.update(relatives.siblings)
+                referenced.update(zip(relatives.referenced, relatives.reference_names, strict=True))
+        versions = {each: None for subject in own for each in plan.subjects.get(subject, ())}
+        return MaskSchemas(
+            positions(versions), positions(sorted(siblings)), positions(referenced), list(referenced.values())
+        )
+
+    def _build_lineage(self, subject: str) -> Lineage:
+        before, after = self._change.before, self._change.after
+        if self._change.is_made:  # Deleting a version says that no producer uses it any more.
+            return Lineage(subject, [], list(self._positions_of(after, after.live(subject))))
+        known = before.ids_of(subject)
+        versions = after.versions(subject)
+        return Lineage(
+            subject,
+            list(self._positions_of(after, [each for each in versions if each.id in known])),
+            list(self._positions_of(after, [each for each in versions if each.id not in known])),
+        )
+
+    def _positions_of(self, registry: Subjects, versions: Sequence[SubjectVersion]) -> Iterator[int]:
+        return (self._position(registry, registry.schema_of(version)) for version in versions)
+
+    def _position(self, registry: Subjects, schema: StoredSchema) -> int:
+        """Returns a schema's position in the comparison, to which it is added if necessary."""
+        if schema.digest not in self._positions:
+            source = registry.source(schema)
+            self._bytes += len(source.text) + len(schema.metadata)
+            self._bytes += sum(len(text) for _, text in source.references)
+            if self._bytes > SCHEMAS_BYTES_MAX:
+                raise InvalidRequest(f"the topic's schemas have more than {SCHEMAS_BYTES_MAX >> 20} MiB")
+            self._positions[schema.digest] = len(self._comparison.schemas)
+            self._comparison.schemas.append(((source.type, source.text, source.references), schema.metadata))
+        return self._positions[schema.digest]

@@ -1,0 +1,270 @@
+"""A change of schemas, settings or rules neither uncovers nor hides nor strands records without a word."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from confluent_kafka import KafkaError, KafkaException, Producer
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
+from confluent_kafka.schema_registry import Schema
+from confluent_kafka.schema_registry.avro import AvroSerializer
+from confluent_kafka.schema_registry.error import SchemaRegistryError
+from confluent_kafka.serialization import SerializationContext
+
+from rivven_cli.exits import Exit
+from rivven_client.failures import ClientFailed
+from tests.cli.in_process import QUICK_LOGINS, Terminal
+from tests.conformance.client import Client, fresh, now_ms, read_all
+from tests.features.bridges.sites import PATIENT, Site
+from tests.shipped import trail
+from tests.shipped.broker import ShippedBroker
+from tests.shipped.registry import RegistryHttp, confluent_client, record, user_with
+from tests.shipped.tenants import admin_of, make_tenant
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+
+EMAIL = "ada@example.com"
+PERSON = json.dumps({"email": EMAIL})
+TAGGED = {"name": "email", "type": "string", "confluent:tags": ["PII"]}
+COMPACT = {"cleanup.policy": "compact"}
+AN_HOUR_AGO_MS = now_ms() - 3_600_000
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory):
+    extra = {"data_governance": {"protect_masks": True}, **QUICK_LOGINS}
+    settings = {"num.partitions": 1, "delete.topic.grace.ms": 3_600_000}
+    directory = tmp_path_factory.mktemp("change-review")
+    with ShippedBroker(directory, settings=settings, extra=extra).patch(PATIENT).unharmed() as started:
+        yield started
+
+
+@pytest.fixture(scope="module")
+def admin(broker):
+    with admin_of(broker) as opened:
+        yield opened
+
+
+@pytest.fixture
+def registry(broker):
+    with RegistryHttp(broker) as http:
+        yield http
+
+
+def mask(topic, **config):
+    return {"name": topic, "topics": [topic], "type": "MaskField", "config": config}
+
+
+def produce(broker, topic, key, value, account=None, **options):
+    producer, errors = Producer(broker.connection(account=account).librdkafka()), []
+    producer.produce(topic, value, key, on_delivery=lambda error, _: errors.append(error), **options)
+    assert (producer.flush(120), errors) == (0, [None])
+
+
+def topic_with_a_record(broker, admin, **settings):
+    admin.create_topic(topic := fresh(), settings=settings)
+    produce(broker, topic, EMAIL, PERSON, timestamp=AN_HOUR_AGO_MS)
+    return topic
+
+
+def read_keys(broker, topic, account=None):
+    with Client(broker.connection(account=account)) as client:
+        return [each.key for each in read_all(client.fetch(topic, 0).records)]
+
+
+def standing_warnings(admin, topic):
+    found = admin.api.unhurried().get("/v1/rules/warnings")
+    return [each["warning"] for each in found["warnings"] if each["topic"] == topic]
+
+
+def set_cleanup_policy(broker, kind, name, setting):
+    entry = ConfigEntry(setting, "compact", incremental_operation=AlterConfigOpType.SET)
+    client = AdminClient(broker.connection().librdkafka())
+    [future] = client.incremental_alter_configs(
+        [ConfigResource(kind, name, incremental_configs=[entry])]
+    ).values()
+    future.result(120)
+
+
+def test_key_schema_lifts_a_protected_mask_only_if_an_administrator_names_it(
+    broker, admin, registry, tmp_path
+):
+    topic, rivven = topic_with_a_record(broker, admin), Terminal(broker)
+    app = user_with(broker, {f"topic:{topic}": ["produce", "consume"]})
+    registry.register(f"{topic}-value", record(TAGGED, name="Value"))
+    admin.add_data_rules([mask(topic, tags=["PII"])])
+    key_schema, subject = record("email", name="Key"), f"{topic}-key"
+    with confluent_client(broker, app) as theirs, pytest.raises(SchemaRegistryError) as refused:
+        AvroSerializer(theirs, key_schema)({"email": EMAIL}, SerializationContext(topic, "key"))
+    assert refused.value.error_code == 42205 and "key field email" in refused.value.error_message
+    with RegistryHttp(broker, app) as theirs:
+        assert (
+            theirs.ask("POST", f"/subjects/{subject}/versions", {"schema": key_schema}, lift="*") == "E42205"
+        )
+        assert "Alter on the cluster" in theirs.message
+
+    (file := tmp_path / "key.avsc").write_text(key_schema)
+    assert "would be lifted" in rivven(f"schema check {subject} {file}", Exit.REFUSED).err
+    rivven(f"schema create {subject} {file} --lift other", Exit.REFUSED)
+    (plan := tmp_path / "apply.yaml").write_text(
+        json.dumps({"schemas": [{"subject": subject, "file": file.name}]})
+    )
+    assert "--allow-delete masks" in rivven(f"apply -f {plan}", Exit.REFUSED).err
+    assert subject not in registry.read("/subjects")
+    assert f"the mask {topic} is lifted" in rivven(f"apply -f {plan} --allow-delete masks").err
+    trail.wait_for(
+        broker, lambda each: each.get("details", {}).get("lifted") == [topic] and "id" in each["details"]
+    )
+    assert any("key field email" in each for each in standing_warnings(admin, topic))
+
+
+def test_key_schema_that_is_masked_throughout_needs_no_confirmation(broker, admin):
+    admin.create_topic(topic := fresh())
+    admin.add_data_rules([mask(topic, fields=["email"])])
+    app = user_with(broker, {f"topic:{topic}": ["produce", "consume"]})
+    with confluent_client(broker, app) as theirs:
+        serializer = AvroSerializer(theirs, record("email", name="Key"))
+        key = serializer({"email": EMAIL}, SerializationContext(topic, "key"))
+    produce(broker, topic, key, PERSON, app)
+    [seen] = read_keys(broker, topic, app)
+    assert seen[:5] == key[:5] and EMAIL.encode() not in seen
+
+
+def test_version_that_moves_a_masked_message_is_refused(broker, admin, registry):
+    topic = fresh()
+    admin.add_data_rules([mask(topic, fields=["email"])])
+    customer = "message Customer { string id = 1; string email = 2; }"
+    address = "message Address { string street = 1; string city = 2; }"
+
+    def register(*messages):
+        return registry.register(
+            f"{topic}-value", f'syntax = "proto3"; {" ".join(messages)}', schemaType="PROTOBUF"
+        )
+
+    first = register(customer)
+    assert register(address, customer) == "E42205" and "Customer" in registry.message
+    assert register(customer, address) == first + 1
+
+
+def test_new_tag_does_not_widen_a_mask_pattern(admin, registry):
+    topic = fresh()
+    admin.add_data_rules([mask(topic, fields=["card"], tags=["PCI"], mask_patterns={"PCI": "{last4}"})])
+    registry.register(f"{topic}-value", record("card"))
+    tagged = {"name": "card", "type": "string", "confluent:tags": ["PCI"]}
+    assert registry.register(f"{topic}-value", record(tagged)) == "E42205" and "card" in registry.message
+
+
+def test_first_schema_says_that_it_hides_the_old_records(broker, admin, tmp_path):
+    ours, theirs, empty = topic_with_a_record(broker, admin), topic_with_a_record(broker, admin), fresh()
+    admin.create_topic(empty)
+    admin.add_data_rules([mask(topic, fields=["email"], tags=["PII"]) for topic in (ours, theirs, empty)])
+    assert not standing_warnings(admin, theirs)
+    rivven, said = Terminal(broker), "withholds the records of {} that have no schema id"
+    (file := tmp_path / "value.avsc").write_text(record(TAGGED))
+    assert said.format(ours) in rivven(f"schema check {ours}-value {file}").err
+    assert said.format(ours) in rivven(f"schema create {ours}-value {file}").err
+    assert "withholds" not in rivven(f"schema create {empty}-value {file}").err
+
+    with confluent_client(broker) as client:
+        schema_id = client.register_schema(f"{theirs}-value", Schema(record(TAGGED), "AVRO"))
+    assert broker.logs(said.format(theirs))
+    # The old record is still found behind more new ones than a sample takes.
+    with Client(broker.connection()) as client:
+        client.produced(theirs, *[b"\0" + schema_id.to_bytes(4) + b"\2a"] * 300)
+    assert any("withholds stored records" in each for each in standing_warnings(admin, theirs))
+
+
+def test_permanent_deletion_of_a_record_type_says_that_it_hides_records(broker, admin, registry):
+    admin.add_data_rules([mask(fresh(), fields=["email"])])
+    schema_id = registry.register("shop.Gone", record("note", name="Gone"))
+    printed = Terminal(broker)("schema delete shop.Gone --permanent --yes")
+    assert f"withhold any stored record that has the schema id {schema_id}" in printed.err
+
+
+def test_mask_on_write_may_not_change_the_keys_of_a_compacted_topic_with_records(broker, admin, registry):
+    topic = topic_with_a_record(broker, admin, **COMPACT)
+    detection = {"patterns": ["email"], "actions": [{"type": "mask", "severity": "high"}]}
+    for rule in (
+        mask(topic, when="write", fields=["email"]),
+        mask(topic, **detection) | {"type": "DetectPii"},
+    ):
+        with pytest.raises(ClientFailed, match="tombstone"):
+            admin.add_data_rules([rule])
+    admin.add_data_rules([mask(topic, when="write", fields=["email"], key="clear")])
+    produce(broker, topic, EMAIL, None)
+    assert read_keys(broker, topic) == [EMAIL.encode()] * 2
+
+    admin.create_topic(topic := fresh(), settings=COMPACT)
+    admin.add_data_rules([mask(topic, when="write", fields=["email"])])
+    produce(broker, topic, EMAIL, PERSON)
+    for change in ({"token_domain": "other"}, {"key": "clear"}, {"when": "read"}):
+        with pytest.raises(ClientFailed, match="tombstone"):
+            admin.add_data_rules(
+                [mask(topic, **{"when": "write", "fields": ["email"], **change})], lift=["*"]
+            )
+    with pytest.raises(ClientFailed, match="tombstone"):
+        admin.remove_data_rules([topic])
+    assert registry.register(f"{topic}-key", record("email")) == "E42205" and "tombstone" in registry.message
+    admin.add_data_rules([mask(topic, when="write", fields=["email", "phone"])])
+    produce(broker, topic, EMAIL, None)
+    [stored, tombstone] = read_keys(broker, topic)
+    assert stored == tombstone != EMAIL.encode()
+    assert not standing_warnings(admin, topic)
+
+
+def test_topic_with_keys_from_before_a_mask_does_not_become_compacted(broker, admin):
+    mixed = topic_with_a_record(broker, admin)
+    admin.create_topic(later := fresh())
+    admin.add_data_rules([mask(topic, when="write", fields=["email"]) for topic in (mixed, later)])
+    produce(broker, later, EMAIL, PERSON)
+    for asked in (("TOPIC", mixed, "cleanup.policy"), ("BROKER", "1", "log.cleanup.policy")):
+        with pytest.raises(KafkaException) as refused:
+            set_cleanup_policy(broker, *asked)
+        assert refused.value.args[0].code() == KafkaError.POLICY_VIOLATION
+    set_cleanup_policy(broker, "TOPIC", later, "cleanup.policy")
+
+
+def test_doctor_names_a_compacted_topic_whose_keys_have_changed(broker, admin):
+    topic, rivven = topic_with_a_record(broker, admin, **COMPACT), Terminal(broker)
+    admin.delete_topic(topic)
+    admin.add_data_rules([mask(topic, when="write", fields=["email"])])
+    rivven(f"topic restore {topic}")
+    found = [each for each in rivven.json("doctor") if each["tried"] == f"topic {topic}"]
+    assert [each["result"] for each in found] == ["warning"] and "tombstone" in found[0]["found"]
+
+
+@pytest.fixture
+def source(tmp_path_factory):
+    with ShippedBroker(tmp_path_factory.mktemp("source"), extra=QUICK_LOGINS).unharmed() as started:
+        yield started
+
+
+def test_namespace_has_its_own_review_also_of_what_a_bridge_copies(broker, source):
+    here, there = Site(source), Site(broker, make_tenant(broker, "far").account())
+    here.create("people")
+    with admin_of(broker, there.account) as target:
+        target.create_topic("latest", settings=COMPACT)
+        target.add_data_rules(
+            [mask("people", fields=["email"]), mask("latest", when="write", fields=["email"])]
+        )
+        produce(broker, "latest", EMAIL, PERSON, there.account)
+        with pytest.raises(ClientFailed, match="latest is compacted and holds records"):
+            target.remove_data_rules(["latest"])
+    file = here.allow("west", ["people"]).librdkafka_file(broker.directory / "west.properties")
+    key_schema = record("id", name="Key")
+    with RegistryHttp(source) as theirs, RegistryHttp(broker, there.account) as ours:
+        theirs.register("people-key", key_schema)
+        there.rivven("bridge", "create", "west", "--from", file, "--topics", "people", "--into", "far/prod")
+        there.until_status("west", lambda status: "protected mask people" in json.dumps(status))
+        assert ours.read("/subjects") == []
+        (password := source.directory / "password").touch(0o600)
+        password.write_text(source.admin.password)
+        login = f"--from-user {source.admin.user} --from-password-file {password} --from-ca {source.pki.ca}"
+        command, rivven = (
+            f"schema import --from {source.admin_url()}/registry {login}",
+            Terminal(broker, there.account),
+        )
+        assert "lifts people" in rivven(command, Exit.REFUSED).err
+        assert "the mask people is lifted" in rivven(f"{command} --lift people").err
+        there.until_status("west", lambda status: "protected mask people" not in json.dumps(status))
