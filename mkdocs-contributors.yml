@@ -58,3 +58,4 @@ nav:
       - adr/0033-notes-of-workers.md
       - adr/0034-waiting-jobs.md
       - adr/0035-erasure-by-offset.md
+      - adr/0036-password-providers.md

@@ -186,7 +186,9 @@ class AuthenticationHandlers:
 
     async def _refuse(self, session: Session, exchange: SaslExchange, step: Rejected) -> None:
         failed = exchange.state is SaslState.FAILED
-        if not step.reported:
+        if step.unavailable:
+            self._record_refusal(session, exchange, step.reason)
+        elif not step.reported:
             await self._report_failed_login(session, exchange, step.reason, delayed=failed)
         if failed:
             session.closing = "authentication failed"
@@ -195,8 +197,18 @@ class AuthenticationHandlers:
         self, session: Session, exchange: SaslExchange, reason: str, *, delayed: bool = True
     ) -> None:
         """Log and count a failed login and, if `delayed`, hold back the response to slow down guessing."""
+        self._metrics.authentication_failed(exchange.mechanism or "unknown")
+        self._record_refusal(session, exchange, reason)
+        if delayed:
+            delay = self._admission.authentication_failed(session.host, self._clock.monotonic())
+            if self._admission.hold_failure(session.host):
+                try:
+                    await asyncio.sleep(delay)
+                finally:
+                    self._admission.failure_answered(session.host)
+
+    def _record_refusal(self, session: Session, exchange: SaslExchange, reason: str) -> None:
         mechanism = exchange.mechanism or "unknown"
-        self._metrics.authentication_failed(mechanism)
         session.refuse(mechanism, reason)
         _log.warning(
             "authentication from %s on %s by %s failed: %s",
@@ -205,13 +217,6 @@ class AuthenticationHandlers:
             mechanism,
             reason,
         )
-        if delayed:
-            delay = self._admission.authentication_failed(session.host, self._clock.monotonic())
-            if self._admission.hold_failure(session.host):
-                try:
-                    await asyncio.sleep(delay)
-                finally:
-                    self._admission.failure_answered(session.host)
 
 
 class CertificateIdentities:

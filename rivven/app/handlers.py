@@ -43,7 +43,7 @@ from rivven.api.transaction_admin import TransactionAdminHandlers
 from rivven.api.transactions import TransactionHandlers
 from rivven.app.client_limits import Limiting, record_limits
 from rivven.app.fixed_kafka_settings import fixed_broker_settings
-from rivven.app.identity import start_certificates
+from rivven.app.identity import open_mechanisms, start_certificates
 from rivven.app.services import Services, Stage
 from rivven.app.share_groups import share_handler
 from rivven.app.streams_groups import streams_handler
@@ -56,7 +56,6 @@ from rivven.cluster.peer_interfaces import Call
 from rivven.cluster.replicas import Replicas
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
-from rivven.identity.authentication_setup import load_mechanisms
 from rivven.identity.token_service import TokenService
 from rivven.telemetry import Metrics
 
@@ -111,7 +110,7 @@ def serve_kafka(
         dispatch=s.kafka,
         arrivals=limiting.connection_rules,
         admission=s.admission,
-        source=load_mechanisms(s.config),
+        source=open_mechanisms(s),
         realms=s.realms,
         request_budget=requests,
         clock=s.clock,

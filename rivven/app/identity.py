@@ -13,8 +13,8 @@ from rivven.app.secrets import decoy_key, optional_secret, token_key
 from rivven.app.services import Services, Stage
 from rivven.cluster.metadata.token_records import Token
 from rivven.cluster.metadata.tokens import Tokens
-from rivven.identity.authentication_setup import Authentication
-from rivven.identity.authenticator import TRANSFORM, Credential
+from rivven.identity.authentication_setup import Authentication, load_mechanisms
+from rivven.identity.authenticator import OWN_MECHANISMS, TRANSFORM, AuthenticatorSource, Credential
 from rivven.identity.oidc_service import start_oidc
 from rivven.identity.session_rechecks import SessionsFollowMetadata
 from rivven.identity.token_format import TokenHashKeys
@@ -98,6 +98,20 @@ def start_logins(s: Services) -> None:
     )
     s.oidc.verifier.on_login.append(s.tokens.owners.logged_in)
     SessionsFollowMetadata(s.sessions, s.metadata, s.clock)
+    if s.config.auth.password_provider is not None:
+        from rivven.app.login_plugins import start_password_provider
+
+        start_password_provider(s, s.config.auth.password_provider)
+
+
+def open_mechanisms(s: Services) -> AuthenticatorSource:
+    """Loads the listeners' SASL mechanisms, and guards the installed ones. Raises StartFailed."""
+    source = load_mechanisms(s.config)
+    if installed := source.keys() - OWN_MECHANISMS:
+        from rivven.app.login_plugins import guard_mechanisms
+
+        return guard_mechanisms(s, source, installed)
+    return source
 
 
 def start_certificates(s: Services) -> Callable[[Callable[[], ClientTrust]], CertificateIdentities] | None:

@@ -21,6 +21,7 @@ from rivven.cluster.metadata.tenants.realms import RealmEvent, Tenant
 from rivven.cluster.metadata.topics import Topics
 from rivven.config.oidc import OidcIssuerConfig
 from rivven.core.permission_actions import TYPE_WORDS
+from rivven.identity.authenticator import OWN_MECHANISMS
 from rivven.identity.issuers import TrustedIssuer
 from rivven.rights.cedar.engine import CedarAuthorizer
 from rivven.rights.ineffective_denials import why_ineffective
@@ -36,8 +37,6 @@ _REVIEW_AFTER_SECONDS = 0.5
 _REVIEWED_AT_ONCE = 1_000
 _TOLD_AT_ONCE = 100
 """`rivven doctor` finds what a review leaves out."""
-
-_OWN_MECHANISMS = frozenset({"PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER"})
 
 
 class BrokerNames:
@@ -87,7 +86,7 @@ class BrokerNames:
         config = self._s.config
         users, groups, subjects = set[str](), set[str](), set[str]()
         issuers: list[IdpIssuer | TrustedIssuer | OidcIssuerConfig]
-        any_name = any(set(listener.sasl) - _OWN_MECHANISMS for listener in config.listeners)
+        any_name = any(set(listener.sasl) - OWN_MECHANISMS for listener in config.listeners)
         if realm is not None:
             issuers = [*realm.tenant.metadata.image.of(IdpIssuers).by_name.values()]
         elif hasattr(self._s, "oidc"):
@@ -99,6 +98,9 @@ class BrokerNames:
             users.add(issuer.prefix)
             if issuer.groups_claim:
                 groups.add(issuer.prefix if issuer.group_prefix is None else issuer.group_prefix)
+        if realm is None and (provider := config.auth.password_provider):
+            users.add(provider.prefix)
+            groups.add(provider.own_group_prefix)
         if any_name:
             users.add("")
             groups.add("")

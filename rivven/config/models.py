@@ -381,7 +381,10 @@ class Config(Strict):
                 )
 
     def _check_issuers(self) -> None:
-        problem = issuers_problem(self.auth.oidc.known_issuers, self.insecure, self.other_name_sources)
+        provider, others = self.auth.password_provider, self.other_name_sources
+        if provider and (problem := issuers_problem((), self.insecure, others, provider)):
+            raise ValueError(f"auth.password_provider.prefix:{problem.removeprefix('issuers:')}")
+        problem = issuers_problem(self.auth.oidc.known_issuers, self.insecure, others, provider)
         if problem is not None:
             raise ValueError(f"auth.oidc.{problem}")
         by_token = any("OAUTHBEARER" in listener.sasl for listener in self.listeners)

@@ -12,6 +12,7 @@ from urllib.parse import SplitResult, urlsplit
 
 from pydantic import Field, field_validator, model_validator
 
+from rivven.config.password_provider import PasswordProviderConfig
 from rivven.config.principal_prefixes import prefixes_problem
 from rivven.config.value_types import Address, FilePath, Strict
 
@@ -237,7 +238,10 @@ def url_problem(url: str, insecure: bool) -> str | None:
 
 
 def issuers_problem(
-    issuers: Sequence[OidcIssuerConfig], insecure: bool, others: Mapping[str, str] | None = None
+    issuers: Sequence[OidcIssuerConfig],
+    insecure: bool,
+    others: Mapping[str, str] | None = None,
+    provider: PasswordProviderConfig | None = None,
 ) -> str | None:
     """Why these issuers cannot be trusted together, or None if they can. `others` maps the labels of other
     identity sources to their prefixes. The text starts with the key of the offending issuer."""
@@ -251,4 +255,7 @@ def issuers_problem(
         return f"issuers: more than {ISSUERS_MAX}"
     users = {f"issuer {issuer.issuer}": issuer.prefix for issuer in issuers} | dict(others or {})
     groups = {f"issuer {issuer.issuer}": issuer.own_group_prefix for issuer in issuers if issuer.groups_claim}
+    if provider is not None:
+        users["auth.password_provider"] = provider.prefix
+        groups["auth.password_provider"] = provider.own_group_prefix
     return prefixes_problem(users, "prefix") or prefixes_problem(groups, "group_prefix")

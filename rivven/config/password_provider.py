@@ -37,7 +37,7 @@ class PasswordProviderConfig(Strict):
         default=60,
         ge=0,
         le=3600,
-        description="How long a correct password needs no new call; at most a third of `recheck_secs` counts.",
+        description="How long a correct password is remembered; at most a third of `recheck_secs` counts.",
     )
     recheck_secs: float = Field(
         default=300,

@@ -15,7 +15,7 @@ Secret = SecretReference
 
 
 class PluginSettings(Strict):
-    """The base of a plug-in's class `Settings`. It is an immutable pydantic model that refuses unknown keys."""
+    """The base of a plug-in's class `Settings`: an immutable pydantic model that refuses unknown keys."""
 
 
 def settings_arguments(factory: object, given: Mapping[str, object], key: str) -> tuple[PluginSettings, ...]:

@@ -32,6 +32,7 @@ from rivven.identity.users import Users
 from rivven.telemetry import Metrics
 
 if TYPE_CHECKING:
+    from rivven.identity.provider_logins import ProviderLogins
     from rivven.identity.users_file_watcher import UsersFile
 
 _OF_USERS = (ImageReplaced, ScramUpserted, ScramDeleted, UserSettingsChanged, UserForgotten)
@@ -65,6 +66,8 @@ class Authentication:
         self.services = AuthenticationServices(self.users, decoys, self.passwords)
         super_users = frozenset(user.partition(":")[2] for user in config.authorization.super_users)
         self.external_names = ExternalNames(OwnNames(self.users, super_users))
+        self.provider: ProviderLogins | None = None
+        """The logins through the password provider, if one is configured."""
         self._file: UsersFile | None = None
         if config.auth.users_file is not None:
             from rivven.identity.users_file_watcher import (

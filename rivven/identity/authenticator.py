@@ -34,7 +34,7 @@ class Challenge:
 class Credential:
     """Identifies the credential of a login, so that a revocation can find it. It holds no secret.
 
-    `kind` is one of password, token, jwt, certificate, none. `id` is the user's name, the token's id, the
+    `kind` is password, provider, token, jwt, certificate or none. `id` is a user's name, a token's id, a
     JWT's ``jti`` or the certificate's SHA-256 fingerprint in hex; `version` rises when a stored credential is
     replaced. The rest is for JWTs (``iss``, ``sub``, ``iat``) and certificates (issuer, serial in hex). Kind
     `exchanged` is a broker-issued JWT: `serial` is its ``kid``, `origin` the credential exchanged.
@@ -53,6 +53,8 @@ class Credential:
     consent: Consent | None = None
     user: str = field(default="", compare=False)
     """The name under which a provider's JWT logs in. A revocation may give it instead of the ``sub``."""
+    is_stored: bool = field(default=False, compare=False, repr=False)
+    """Whether the broker's own users have vouched for it. A mechanism never sets this."""
 
     @property
     def token_id(self) -> str:
@@ -73,8 +75,15 @@ NO_CREDENTIAL = Credential()
 TRANSFORM = "transform"
 """The origin kind of an API token that was issued to a transform's runner."""
 
+PROVIDER = "provider"
+"""The kind of a password that the password provider has checked. `issuer` is the provider's name, and
+`subject` is its spelling of the user's name."""
+
 LoginObserver = Callable[[Principal, Credential, tuple[str, ...]], None]
 """Is told who has logged in, with which credential and which groups."""
+
+OWN_MECHANISMS = frozenset({"PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER"})
+"""The built-in SASL mechanisms. Any other comes from an installed package."""
 
 CERTIFICATE_MECHANISM = "MTLS"
 """The mechanism that subjects, logs and metrics show for a client that logged in with its TLS certificate."""
@@ -104,7 +113,8 @@ class Rejected:
     """The login is refused. `reason` is for the operator only; all peers get the same text.
 
     `text` replaces that text if a mechanism has its own. `reported` means that the operator has already seen
-    the reason as the `failure` of a challenge.
+    the reason as the `failure` of a challenge. `unavailable` means that the credential could not be checked,
+    so the attempt is audited, but neither counted nor delayed as a failed login.
     """
 
     reason: str
@@ -112,6 +122,7 @@ class Rejected:
     code: ErrorCode = ErrorCode.SASL_AUTHENTICATION_FAILED
     text: str = ""
     reported: bool = False
+    unavailable: bool = False
 
 
 Step = Challenge | Authenticated | Rejected

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Container, Iterable, Iterator, Sequence
 
+from rivven.identity.authenticator import PROVIDER
 from rivven.identity.issuers import TrustedIssuer
 from rivven.identity.sessions import LiveSession
 from rivven.identity.users import Users
@@ -21,7 +22,7 @@ from rivven.protocol.namespaces import tenant_of
 from rivven_shared.names.principals import GROUP, USER
 from rivven_shared.realms import split_login
 
-_EXTERNAL = ("jwt", "certificate")
+_EXTERNAL = ("jwt", "certificate", PROVIDER)
 
 
 def find_new_names(users: Users, names: Iterable[str]) -> list[str]:

@@ -274,7 +274,9 @@ def _check_issuers_compatible(
     issuers = list(listed)
     if config.auth.oidc.kubernetes is not None and of_kubernetes is not None:
         issuers.append(config.auth.oidc.kubernetes.as_issuer(of_kubernetes))
-    problem = issuers_problem(issuers, config.insecure, config.other_name_sources)
+    problem = issuers_problem(
+        issuers, config.insecure, config.other_name_sources, config.auth.password_provider
+    )
     if problem is not None:
         raise ConfigError.of("auth.oidc", problem)
 

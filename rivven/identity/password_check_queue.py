@@ -19,7 +19,7 @@ from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Hashable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from rivven.clock import Clock
 from rivven.core.fair_share import move_to_back, tenant_of_holder
@@ -31,6 +31,9 @@ from rivven.identity.password_verifiers import PasswordVerifier
 from rivven.identity.tokens import TokenAuthentication
 from rivven.identity.users import Users
 from rivven.text import HIDDEN
+
+if TYPE_CHECKING:
+    from rivven.identity.provider_logins import ProviderLogins
 
 THREADS = 2
 """Threads for key derivation. Each keeps a core busy, and the event loop needs one too."""
@@ -187,6 +190,8 @@ class PasswordVerifications:
         self._pool: ThreadPoolExecutor | None = None
         self.tokens: TokenAuthentication | None = None
         """The verifier of passwords that are API tokens, or None if tokens are not in use."""
+        self.provider: ProviderLogins | None = None
+        """Checks the passwords of users who are not local, if a password provider is configured."""
         self.derivations = 0
         self.refused_for_room = 0
 
@@ -202,6 +207,9 @@ class PasswordVerifications:
         """
         if password.startswith(TOKEN_PREFIX) and self.tokens is not None:
             return self.tokens.verify(password, host=host, now_ms=self._clock.now_ms())
+        provider = self.provider
+        if provider and _is_plausible_login(user, password) and not provider.why_kept_local(user, password):
+            return await provider.verify(user, password, host)
         return await self.verify_user_password(self._users, user, password, host)
 
     async def verify_user_password(
@@ -215,9 +223,7 @@ class PasswordVerifications:
         """
         whole = user if tenant is None else f"{user}@{tenant[0]}"
         shown = shown_name(user, self._name_digest(whole), exists=users.find(user) is not None)
-        if not _is_plausible_text(user, USER_CHARACTERS_MAX) or not _is_plausible_text(
-            password, PASSWORD_CHARACTERS_MAX
-        ):
+        if not _is_plausible_login(user, password):
             return Rejected(f"a user name or password longer than any, or not a text (user {shown})")
         identity = users.identity(user)
         verifier = users.password_verifier(user) or self._decoy(whole)
@@ -321,6 +327,12 @@ class PasswordVerifications:
         name, secret = user.encode(), password.encode()
         message = b"%d %d\0%s%s" % (version, len(name), name, secret)
         return hmac.digest(self._secret, message, "sha256")
+
+
+def _is_plausible_login(user: str, password: str) -> bool:
+    return _is_plausible_text(user, USER_CHARACTERS_MAX) and _is_plausible_text(
+        password, PASSWORD_CHARACTERS_MAX
+    )
 
 
 def _is_plausible_text(text: str, characters_max: int) -> bool:

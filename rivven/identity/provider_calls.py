@@ -32,6 +32,9 @@ from rivven.text import HIDDEN, truncate_text
 REASON_CHARACTERS = 300
 """The length to which a plug-in's reason is cut, for the log and the audit trail."""
 
+_SHORTEST_HIDDEN = 6
+"""A shorter password is not sought in a reason. It would match ordinary words, and the gaps would show it."""
+
 _THREAD_NAME = "rivven-password-provider"
 
 
@@ -76,6 +79,8 @@ class ProviderCalls:
         if self._closed:
             return
         self._closed = True
+        self._logins.threads.shutdown()
+        self._lookups.threads.shutdown()
         closing = getattr(self._provider, "close", None)
         if closing is None and self._loop is None:
             return
@@ -157,14 +162,12 @@ def _check_answer(answer: object) -> ProviderAnswer:
 
 
 def _clean_reason(answer: ProviderAnswer, password: str) -> ProviderAnswer:
+    """Makes a reason one short line, without the password that it may have quoted."""
     if isinstance(answer, Identity):
         return answer
-    return replace(answer, reason=printable_reason(str(answer.reason), password))
-
-
-def printable_reason(reason: str, secret: str = "") -> str:
-    """Returns a plug-in's reason as one short line, without the secret that it may have quoted."""
-    if secret:
-        for form in (secret, repr(secret)[1:-1], repr(secret.encode(errors="replace"))[2:-1]):
+    reason = str(answer.reason)
+    if len(password) >= _SHORTEST_HIDDEN:
+        for form in (password, repr(password)[1:-1], repr(password.encode(errors="replace"))[2:-1]):
             reason = reason.replace(form, HIDDEN)
-    return "".join(each if each.isprintable() else " " for each in truncate_text(reason, REASON_CHARACTERS))
+    line = "".join(each if each.isprintable() else " " for each in truncate_text(reason, REASON_CHARACTERS))
+    return replace(answer, reason=line)

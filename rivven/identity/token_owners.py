@@ -147,6 +147,11 @@ class TokenOwners:
         self._pending_groups[token.token_id] = after.owner_groups
         self._store_soon()
 
+    def revoke_soon(self, token_id: str) -> None:
+        """Refuse a token on this node at once, and store its revocation as soon as that is possible."""
+        self._pending_revocations.setdefault(token_id, self._clock.now_ms())
+        self._store_soon()
+
     def _catch_up(self, token: Token) -> None:
         """Another node may have stored a token without knowing of a login here."""
         login, stored = self.groups_seen_here(token.owner), token.owner_groups

@@ -26,7 +26,7 @@ from rivven.cluster.metadata.tokens import (
 )
 from rivven.core.time_slices import time_slice_owner
 from rivven.errors import InvalidRequest
-from rivven.identity.authenticator import NO_CREDENTIAL, TRANSFORM, Credential, Entropy
+from rivven.identity.authenticator import NO_CREDENTIAL, PROVIDER, TRANSFORM, Credential, Entropy
 from rivven.identity.token_format import SALT_BYTES, NewToken, TokenHashKeys, new_token, token_verifiers
 from rivven.identity.token_last_use import TokenUses
 from rivven.identity.token_owners import TokenOwners
@@ -46,7 +46,7 @@ Kept in: identity.token_service.
 """
 
 
-EXTERNAL_KINDS = ("jwt", "certificate", TRANSFORM)
+EXTERNAL_KINDS = ("jwt", "certificate", PROVIDER, TRANSFORM)
 """Credential kinds whose API tokens are valid only while the creating credential is."""
 
 

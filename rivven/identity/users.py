@@ -237,7 +237,7 @@ class Users:
         user = self.find(name)
         if user is None or not user.enabled:
             return None
-        credential = Credential("password", name, user.version)
+        credential = Credential("password", name, user.version, is_stored=True)
         return Authenticated(Principal("User", name), groups=user.groups, credential=credential)
 
     def no_longer_valid(self, credential: Credential, groups: Sequence[str] | None) -> str | None:

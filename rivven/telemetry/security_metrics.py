@@ -18,6 +18,7 @@ class SecurityMetrics(Registry):
     def _define_security(self) -> None:
         self._define_logins()
         self._define_users()
+        self._define_password_provider()
         self._define_tls()
         self._define_policies()
         self._define_audit()
@@ -64,6 +65,22 @@ class SecurityMetrics(Registry):
         self._passwords_waiting.source = waiting
         self._password_derivations.source = derivations
         self._passwords_refused.source = refused
+
+    def watch_password_provider(self, waiting: Callable[[], float]) -> None:
+        """Sets the function that counts the logins that wait for the password provider."""
+        self._password_provider_waiting.source = waiting
+
+    def watch_unchecked_users(self, unchecked: Callable[[], float]) -> None:
+        """Sets the function that counts the users whom the password provider could not look up."""
+        self._password_provider_unchecked.source = unchecked
+
+    def password_provider_answered(self, call: str, outcome: str) -> None:
+        """Counts a login or a lookup at the password provider."""
+        self._password_provider_calls.labelled(call, outcome).value += 1
+
+    def password_provider_cache_hit(self) -> None:
+        """Counts a login that needed no call to the password provider."""
+        self._password_provider_cache_hits.value += 1
 
     def shadow_compared(self, outcome: str) -> None:
         """Counts an authorisation decision that was compared with that of the candidate rules in
@@ -179,6 +196,24 @@ class SecurityMetrics(Registry):
         )
         self._passwords_refused = self._read_counter(
             "rivven_passwords_refused_total", "Passwords rejected because too many were waiting."
+        )
+
+    def _define_password_provider(self) -> None:
+        self._password_provider_calls = self._counter(
+            "rivven_password_provider_calls_total",
+            "Logins and lookups at the password provider: accepted, refused or unavailable.",
+            ("call", "outcome"),
+        )
+        self._password_provider_cache_hits = self._counter(
+            "rivven_password_provider_cache_hits_total",
+            "Logins whose password the provider had just accepted.",
+        ).labelled()
+        self._password_provider_waiting = self._read_gauge(
+            "rivven_password_provider_waiting", "Distinct logins that wait for the password provider."
+        )
+        self._password_provider_unchecked = self._read_gauge(
+            "rivven_password_provider_unchecked_users",
+            "Users whom the password provider could not look up in the last round; they keep their access.",
         )
 
     def _define_tls(self) -> None:

@@ -49,6 +49,7 @@ KEPT = {
     "audit": "fsync_interval_ms queue_events retention.max_bytes retention.max_files rotation",
     "auth.oidc.issuers": "ca_path discovery_url jwks_refresh_secs jwks_url token_path",
     "auth.oidc.kubernetes": "api_server ca_path token_path",
+    "auth.password_provider": "cache_secs settings threads timeout_secs",
     "authorization": "shadow",
     "cluster": "former_region",
     "listeners.*": "trusted_proxies",

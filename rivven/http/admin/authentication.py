@@ -153,18 +153,22 @@ class RequestAuthentication:
                 self._metrics.authenticated(mechanism)
             return step
         reason = step.reason if isinstance(step, Rejected) else "the conversation needs a second message"
-        self._metrics.authentication_failed(mechanism)
         self._audit_login(mechanism, peer, login.realm if login else "", reason=reason)
         _log.warning("authentication from %s on admin by %s failed: %s", peer.host, mechanism, reason)
+        if not (isinstance(step, Rejected) and step.unavailable):
+            await self._count_and_delay_failure(mechanism, peer)
+        if isinstance(step, Rejected) and step.code is ErrorCode.REQUEST_TIMED_OUT:
+            raise Problem(503, step.text, error=step.code.name, headers=[("Retry-After", "1")])
+        raise unauthenticated_problem()
+
+    async def _count_and_delay_failure(self, mechanism: str, peer: HttpPeer) -> None:
+        self._metrics.authentication_failed(mechanism)
         delay = self._admission.authentication_failed(peer.host, self._clock.monotonic())
         if self._admission.hold_failure(peer.host):
             try:
                 await asyncio.sleep(delay)
             finally:
                 self._admission.failure_answered(peer.host)
-        if isinstance(step, Rejected) and step.code is ErrorCode.REQUEST_TIMED_OUT:
-            raise Problem(503, step.text, error=step.code.name, headers=[("Retry-After", "1")])
-        raise unauthenticated_problem()
 
     def _audit_login(
         self, mechanism: str, peer: HttpPeer, realm: str, who: Authenticated | None = None, reason: str = ""

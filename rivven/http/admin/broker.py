@@ -47,7 +47,7 @@ class Caller(BaseModel):
     namespace: str = tenant_only_field("Without its tenant. Left out in a login for the whole tenant.")
     groups: list[str]
     mechanism: str = Field(description="BASIC, BEARER, MTLS, or none on an insecure listener.")
-    credential: str = Field(description="password, token, jwt, certificate or none.")
+    credential: str = Field(description="password, provider, token, jwt, certificate or none.")
     expires_at_ms: int | None = Field(description="When the credential ends; null when it does not.")
     scope: list[str] | None = Field(description="The ceiling of a scoped token; null without one.")
     address: str

@@ -27,7 +27,7 @@ class SessionInfo(BaseModel):
     realm: str = tenant_only_field("The tenant or namespace of the login.")
     groups: list[str]
     mechanism: str = Field(description="The SASL mechanism, MTLS, or none on an insecure listener.")
-    credential: str = Field(description="password, token, jwt, certificate or none.")
+    credential: str = Field(description="password, provider, token, jwt, certificate or none.")
     token_id: str = Field(default="", description="The API token that the login used or exchanged.")
     listener: str
     address: str

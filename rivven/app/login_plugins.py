@@ -1,0 +1,129 @@
+"""Connects the password provider and the installed SASL mechanisms to a running broker."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from collections.abc import Callable, Collection, Iterator
+from functools import partial
+
+from rivven.api.realm_security import Realm
+from rivven.app.services import Services, Stage
+from rivven.cluster.metadata.group_configs import GroupConfigs
+from rivven.cluster.metadata.tokens import Tokens
+from rivven.config.password_provider import PasswordProviderConfig
+from rivven.core.plugin_lookup import UnknownExtension
+from rivven.core.start_failures import ExitCode, StartFailed
+from rivven.identity.authenticator import PROVIDER, AuthenticatorSource, Credential
+from rivven.identity.external_principal_names import ExternalNames
+from rivven.identity.installed_mechanisms import (
+    THREADS,
+    GuardedMechanism,
+    SeparatingExecutor,
+    identity_problem,
+)
+from rivven.identity.plugin_threads import PluginThreads
+from rivven.identity.provider_calls import ProviderCalls
+from rivven.identity.provider_loader import load_password_provider
+from rivven.identity.provider_logins import ProviderLogins
+from rivven.identity.provider_rechecks import ProviderRechecks
+from rivven.identity.token_service import TokenService
+from rivven.protocol.namespaces import realm_of
+from rivven.rights.authorizer import Subject
+
+_log = logging.getLogger("rivven.auth")
+
+
+def start_password_provider(s: Services, section: PasswordProviderConfig) -> None:
+    """Lets the provider check the passwords of users who are not local. Raises StartFailed."""
+    try:
+        provider = load_password_provider(section)
+    except UnknownExtension as error:
+        raise StartFailed(str(error), "correct auth.password_provider", ExitCode.CONFIG) from None
+    calls = ProviderCalls(provider, threads=section.threads, timeout_secs=section.timeout_secs)
+    s.on_stop(Stage.REQUESTS, calls.close)
+    own = s.authentication
+    logins = ProviderLogins(
+        section, calls, own.services, own.external_names, s.clock, s.metrics, s.tasks, os.urandom(32)
+    )
+    own.provider = own.passwords.provider = logins
+    logins.on_groups.append(s.tokens.owners.logged_in)
+    logins.on_change.append(lambda why: s.sessions.recheck_soon(why))
+    s.sessions.validators.append(
+        lambda subject, credential: logins.no_longer_valid(credential, subject.groups)
+    )
+
+    def accept_tokens(realm: Realm | None) -> None:
+        if (tokens := own.services.tokens if realm is None else realm.authentication.tokens) is not None:
+            tokens.origins[PROVIDER] = logins.no_longer_valid
+
+    _in_root_and_tenants(s, accept_tokens)
+    if calls.lookup_problem:
+        _log.warning(
+            "the password provider %s cannot look users up (%s): whoever is disabled, deleted or moved keeps"
+            " open sessions and API tokens until you end them",
+            section.name,
+            calls.lookup_problem,
+        )
+        return
+    services, writers = partial(_token_services, s), partial(_dead_letter_writers, s, logins)
+    rechecks = ProviderRechecks(logins, s.sessions, services, writers, s.clock, s.metrics)
+    s.tasks.spawn(rechecks.run(), "users of the password provider")
+
+
+def _token_services(s: Services) -> Iterator[TokenService]:
+    """Yields the root's tokens, and those of each tenant in which a user of the provider has made one."""
+    yield s.tokens
+    realms = s.metadata.image.realms
+    for tenant in realms.tenants:
+        origins = (token.origin for token in realms.images[tenant].of(Tokens))
+        if any(origin and origin.kind == PROVIDER for origin in origins) and (realm := s.realms.of(tenant)):
+            yield realm.tokens
+
+
+def _dead_letter_writers(s: Services, logins: ProviderLogins) -> Iterator[str]:
+    for group_id, writer in s.metadata.image.of(GroupConfigs).writers.items():
+        if not realm_of(group_id) and (name := logins.name_of_writer(writer)):
+            yield name
+
+
+def guard_mechanisms(
+    s: Services, source: AuthenticatorSource, installed: Collection[str]
+) -> AuthenticatorSource:
+    """Returns the mechanisms, with a guard around each installed one."""
+    asyncio.get_running_loop().set_default_executor(SeparatingExecutor(thread_name_prefix="asyncio"))
+
+    def names_in(realm: str) -> ExternalNames | None:
+        owner = s.realms.of(realm) if realm else s.authentication
+        return None if owner is None else owner.external_names
+
+    def no_longer_valid(subject: Subject, credential: Credential) -> str | None:
+        """Ends a session whose name has become a local one. A client certificate is not its identity."""
+        if subject.mechanism not in installed or credential.kind == "certificate":
+            return None
+        names = names_in(subject.principal.realm)
+        if names is None:
+            return "there is no such tenant"
+        return identity_problem(names, subject.principal, subject.groups, credential)
+
+    _in_root_and_tenants(s, lambda realm: (realm or s.sessions).validators.append(no_longer_valid))
+    guarded = dict(source)
+    for name in installed:
+        threads = PluginThreads(THREADS, "rivven-mechanism")
+        s.on_stop(Stage.REQUESTS, threads.shutdown)
+        guarded[name] = GuardedMechanism(source[name], names_in, threads, s.tasks)
+    return guarded
+
+
+def _in_root_and_tenants(s: Services, set_up: Callable[[Realm | None], None]) -> None:
+    """Calls `set_up` with None for the root, and with each tenant that is or will be in use."""
+
+    def set_up_tenant(realm: Realm) -> None:
+        if realm.tenant is realm:
+            set_up(realm)
+
+    set_up(None)
+    for realm in list(s.realms.built.values()):
+        set_up_tenant(realm)
+    s.realms.on_built.append(set_up_tenant)

@@ -1,0 +1,294 @@
+"""Logs users in through the password provider, for SASL PLAIN and for HTTP Basic alike.
+
+A login passes these steps:
+
+1. What may be a secret of this broker never leaves it: see `why_kept_local`.
+2. A password that was correct a moment ago needs no call. It is remembered as a keyed hash, whose key only
+   this process has. Logins with the same name and password share one call.
+3. Calls wait in bounded numbers, and addresses take turns.
+4. The identity is made from the `Standing` of its user, and its names must not be local ones.
+
+A standing is the answer to the newest question about a user, whether a login or a lookup has asked it. Cached
+passwords, sessions and tokens are all judged by it, so a slow answer cannot undo a later refusal.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+import unicodedata
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+from weakref import WeakValueDictionary
+
+from rivven.clock import Clock
+from rivven.cluster.metadata.group_configs import DeadLetterWriter
+from rivven.config.password_provider import PasswordProviderConfig
+from rivven.core.tasks import Tasks
+from rivven.errors import ErrorCode
+from rivven.identity.authenticator import PROVIDER, Authenticated, Credential, LoginObserver, Rejected
+from rivven.identity.authenticator_services import AuthenticationServices
+from rivven.identity.bearer import OWN_PREFIX
+from rivven.identity.connection_admission import peer_of
+from rivven.identity.external_principal_names import GROUPS_MAX, ExternalNames
+from rivven.identity.password_provider import Identity, ProviderAnswer, Refused, StepObserver, Unavailable
+from rivven.identity.passwords import PASSWORD_LENGTH_MIN
+from rivven.identity.provider_calls import ProviderCalls
+from rivven.identity.users import group_change
+from rivven.telemetry import Metrics
+from rivven.text import HIDDEN
+from rivven.types import Principal
+from rivven_shared.names.principals import USER
+from rivven_shared.realms import split_login
+
+CALLS_MAX = 1_024
+"""The most logins with distinct passwords that wait for the provider, each for at most its time-out.
+
+Pool (Workers): logins that wait for the password provider. Refusal: `REQUEST_TIMED_OUT` (7); 503.
+Share: nobody is authenticated yet; addresses take turns. Kept in: identity.provider_logins.
+"""
+
+CALLS_PER_ADDRESS_MAX = 64
+"""Limit (Authentication): logins of an address that wait for the password provider. Refusal:
+`REQUEST_TIMED_OUT` (7); 503."""
+
+REMEMBERED = 10_000
+"""The number of correct passwords, and of standings, that are kept. The oldest are forgotten first."""
+
+ROUNDS_PER_RECHECK = 3
+"""Divides `recheck_secs` among the cache, the pause between lookups, and the lookups themselves."""
+
+UNAVAILABLE_TEXT = "the password cannot be checked now; try again"
+
+
+class Standing(NamedTuple):
+    """What the provider has last said of a user. `groups` is None if the user may no longer log in."""
+
+    groups: tuple[str, ...] | None
+    asked_at: float
+    asked_at_ms: int
+
+
+class ProviderLogins:
+    """The logins and the standings of the provider's users on this node. It runs on the event loop."""
+
+    def __init__(
+        self,
+        section: PasswordProviderConfig,
+        calls: ProviderCalls,
+        local: AuthenticationServices,
+        names: ExternalNames,
+        clock: Clock,
+        metrics: Metrics,
+        tasks: Tasks,
+        secret: bytes,
+    ) -> None:
+        self.section = section
+        self.calls = calls
+        self._local = local
+        self._names = names
+        self._clock = clock
+        self._metrics = metrics
+        self._tasks = tasks
+        self._secret = secret
+        self._cache_secs = min(section.cache_secs, section.recheck_secs / ROUNDS_PER_RECHECK)
+        self._correct: OrderedDict[bytes, tuple[str, float]] = OrderedDict()
+        """By the hash of name and password: the provider's spelling of the name, and when it was asked."""
+        self._standings: OrderedDict[str, Standing] = OrderedDict()
+        self._asking: dict[bytes, asyncio.Task[ProviderAnswer]] = {}
+        self._asking_from = Counter[str]()
+        self._turns = WeakValueDictionary[str, asyncio.Semaphore]()
+        self._local_names: tuple[int, frozenset[str]] | None = None
+        self.on_groups: list[LoginObserver] = []
+        """Called with each new statement of a user's groups."""
+        self.on_change: list[Callable[[str], object]] = []
+        """Called with a reason when a standing has changed, so that sessions are checked again."""
+        metrics.watch_password_provider(lambda: len(self._asking))
+
+    # -- logins ----------------------------------------------------------------------------------------------
+
+    def why_kept_local(self, user: str, password: str) -> str | None:
+        """Returns why the provider must not see this login, or None.
+
+        A slip such as `Admin` for `admin` must not send a local password away either.
+        """
+        folded, text, tokens = _fold(user), password.strip(), self._local.tokens
+        if folded in self._folded_local_names():
+            return "the name is that of a local user"
+        if split_login(folded)[1]:
+            return "the name has the form of a tenant's user"
+        is_token = any(each.startswith(OWN_PREFIX) for each in (text, folded))
+        is_jwt = text.startswith("eyJ") and text.count(".") == 2
+        if is_token or is_jwt or (tokens is not None and tokens.lookup(user) is not None):
+            return "the name or the password is a token"
+        return None
+
+    async def verify(self, user: str, password: str, host: str) -> Authenticated | Rejected:
+        """Checks a login for which `why_kept_local` has no reason."""
+        digest = hmac.digest(self._secret, f"{user}\0{password}".encode(), "sha256")
+        if (name := self._find_cached_name(digest)) is not None:
+            self._metrics.password_provider_cache_hit()
+            return self._admit(name)
+        if digest not in self._asking:
+            peer = peer_of(host)
+            if len(self._asking) >= CALLS_MAX or self._asking_from[peer] >= CALLS_PER_ADDRESS_MAX:
+                self._metrics.password_provider_answered("login", "unavailable")
+                return self._conclude(user, Unavailable("too many logins wait for it"))
+            self._asking_from[peer] += 1
+            asking = self._ask_in_turn(digest, user, password, peer)
+            self._asking[digest] = self._tasks.spawn(asking, "password provider")
+        return self._conclude(user, await asyncio.shield(self._asking[digest]))
+
+    async def try_login(self, user: str, password: str, on_step: StepObserver) -> Authenticated | Rejected:
+        """Checks a login for an operator, without the cache. `on_step` runs on the provider's threads."""
+        if reason := self.why_kept_local(user, password):
+            return Rejected(f"the password provider is not asked: {reason}")
+        return self._conclude(user, await self._ask(user, password, on_step))
+
+    def _folded_local_names(self) -> frozenset[str]:
+        users = self._local.users
+        if self._local_names is None or self._local_names[0] != users.version:
+            self._local_names = users.version, frozenset(map(_fold, users.names()))
+        return self._local_names[1]
+
+    def _find_cached_name(self, digest: bytes) -> str | None:
+        if digest not in self._correct:
+            return None
+        name, asked_at = self._correct[digest]
+        standing = self._standings.get(name)
+        is_fresh = self._clock.monotonic() - asked_at < self._cache_secs
+        return name if is_fresh and standing is not None and standing.groups is not None else None
+
+    async def _ask_in_turn(self, digest: bytes, user: str, password: str, peer: str) -> ProviderAnswer:
+        # An address fills the provider's queue only as far as its threads, so others wait one round at most.
+        turns = self._turns.setdefault(peer, asyncio.Semaphore(self.section.threads))
+        asked_at = self._clock.monotonic()
+        try:
+            async with asyncio.timeout(self.section.timeout_secs), turns:
+                answer = await self._ask(user, password)
+        except TimeoutError:
+            self._metrics.password_provider_answered("login", "unavailable")
+            return Unavailable(f"no answer within {self.section.timeout_secs:g} s")
+        finally:
+            del self._asking[digest]
+            self._asking_from -= Counter([peer])
+        self._correct.pop(digest, None)
+        if isinstance(answer, Identity) and self._cache_secs:
+            self._correct[digest] = answer.name, asked_at
+            if len(self._correct) > REMEMBERED:
+                self._correct.popitem(last=False)
+        return answer
+
+    async def _ask(self, user: str, password: str, on_step: StepObserver | None = None) -> ProviderAnswer:
+        asked = self._clock.monotonic(), self._clock.now_ms()
+        answer = await self.calls.check_password(user, password, on_step)
+        self._metrics.password_provider_answered("login", _outcome_of(answer))
+        if isinstance(answer, Identity):
+            self._note(answer.name, Standing(self.section.group_names(answer.groups), *asked))
+        return answer
+
+    def _conclude(self, user: str, answer: ProviderAnswer) -> Authenticated | Rejected:
+        if isinstance(answer, Identity):
+            return self._admit(answer.name)
+        shown, reason = user, answer.reason
+        if user not in self._standings:  # It may be a password in the wrong field.
+            shown = self._local.shown(user)
+            reason = reason.replace(user, HIDDEN) if len(user) >= PASSWORD_LENGTH_MIN else reason
+        if isinstance(answer, Refused):
+            return Rejected(f"the password provider refuses the user {shown}: {reason}")
+        reason = f"the password provider is unavailable for the user {shown}: {reason}"
+        return Rejected(reason, code=ErrorCode.REQUEST_TIMED_OUT, text=UNAVAILABLE_TEXT, unavailable=True)
+
+    def _admit(self, name: str) -> Authenticated | Rejected:
+        standing = self._standings.get(name)
+        if standing is None or standing.groups is None:
+            return Rejected("the password provider has refused the user during the login")
+        credential = self._credential_of(name, standing)
+        if problem := self._names.problem(credential.id, standing.groups):
+            return Rejected(f"the password provider's answer is refused: {problem}")
+        return Authenticated(Principal(USER, credential.id), groups=standing.groups, credential=credential)
+
+    def _credential_of(self, name: str, standing: Standing) -> Credential:
+        return Credential(
+            PROVIDER,
+            self.section.principal_name(name),
+            issuer=self.section.name,
+            subject=name,
+            issued_at_ms=standing.asked_at_ms,
+        )
+
+    # -- standings -------------------------------------------------------------------------------------------
+
+    def standing_of(self, name: str) -> Standing | None:
+        """Returns the standing of a user, by the provider's spelling of the name."""
+        return self._standings.get(name)
+
+    def name_of(self, principal: Principal) -> str | None:
+        """Returns the provider's spelling of a principal's name, or None if it cannot be the provider's."""
+        prefix = self.section.prefix
+        if principal.kind != USER or principal.realm or not principal.name.startswith(prefix):
+            return None
+        return None if self._names.problem(principal.name) else principal.name.removeprefix(prefix) or None
+
+    def name_of_writer(self, writer: DeadLetterWriter) -> str | None:
+        """Returns the provider's user whose groups are stored for writing dead letters, if there is one.
+
+        Among logins with a password or a token, only the provider's have their groups stored.
+        """
+        is_provided = writer.groups and writer.mechanism in ("PLAIN", "BASIC")
+        return self.name_of(Principal.parse(writer.principal)) if is_provided else None
+
+    async def look_up(self, name: str) -> ProviderAnswer:
+        """Asks about a user without a password, and notes the standing."""
+        asked = self._clock.monotonic(), self._clock.now_ms()
+        answer = await self.calls.look_up(name)
+        if isinstance(answer, Identity) and answer.name != name:
+            answer = Refused("the user has another name now")
+        self._metrics.password_provider_answered("lookup", _outcome_of(answer))
+        if not isinstance(answer, Unavailable):
+            groups = self.section.group_names(answer.groups) if isinstance(answer, Identity) else None
+            self._note(name, Standing(groups, *asked))
+        return answer
+
+    def _note(self, name: str, standing: Standing) -> None:
+        before = self._standings.get(name)
+        if before is not None and before.asked_at > standing.asked_at:
+            return
+        self._standings[name] = standing
+        self._standings.move_to_end(name)
+        if len(self._standings) > REMEMBERED:
+            self._standings.popitem(last=False)
+        credential, groups = self._credential_of(name, standing), standing.groups
+        if groups is not None and len(groups) <= GROUPS_MAX and not self._names.problem(credential.id):
+            for observer in self.on_groups:
+                observer(Principal(USER, credential.id), credential, groups)
+        if before is not None and before.groups != groups:
+            for changed in self.on_change:
+                changed("the password provider has changed a user")
+
+    def no_longer_valid(self, credential: Credential, groups: Sequence[str] | None = None) -> str | None:
+        """Returns why a session with these groups, or a token made in one, is no longer valid, or None."""
+        if credential.kind != PROVIDER:
+            return None
+        section = self.section
+        if (credential.issuer, credential.id) != (section.name, section.principal_name(credential.subject)):
+            return "the password provider or its prefix is another one now"
+        standing = self._standings.get(credential.subject)
+        if standing is None:
+            return self._names.problem(credential.id, tuple(groups or ()))
+        if standing.groups is None:
+            return "the password provider refuses the user"
+        if change := group_change(groups, standing.groups):
+            return f"the user {change}"
+        return self._names.problem(credential.id, standing.groups)
+
+
+def _fold(name: str) -> str:
+    return unicodedata.normalize("NFKC", name).casefold().strip()
+
+
+def _outcome_of(answer: ProviderAnswer) -> str:
+    if isinstance(answer, Identity):
+        return "accepted"
+    return "refused" if isinstance(answer, Refused) else "unavailable"

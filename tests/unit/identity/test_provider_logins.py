@@ -1,0 +1,188 @@
+"""The broker's side of a password provider: calls, the cache, bounds, and which answer counts."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+
+import pytest
+
+from rivven.config.oidc import OidcIssuerConfig, issuers_problem
+from rivven.config.password_provider import PasswordProviderConfig
+from rivven.core.tasks import Tasks
+from rivven.identity.authenticator import Authenticated, Rejected
+from rivven.identity.external_principal_names import ExternalNames, OwnNames
+from rivven.identity.password_provider import Identity, Refused, Unavailable, report_step
+from rivven.identity.provider_calls import ProviderCalls
+from rivven.identity.provider_logins import CALLS_PER_ADDRESS_MAX, ProviderLogins
+from rivven.telemetry import Metrics
+from tests.unit.clock import ManualClock
+
+HERE, THERE = "10.0.0.1", "10.0.0.2"
+
+
+class Calls:
+    """Stands for `ProviderCalls`. A login's answer is fixed at once, and comes when `open` is set."""
+
+    def __init__(self):
+        self.asked, self.answer, self.open = [], Identity("ann", ["staff"]), asyncio.Event()
+        self.open.set()
+
+    async def check_password(self, name, password, on_step):
+        self.asked.append(name)
+        answer = self.answer
+        await self.open.wait()
+        return answer if password == "right" else Refused("no")
+
+    async def look_up(self, name):
+        return self.answer
+
+
+def make_logins(**settings):
+    users = SimpleNamespace(
+        version=1, names=lambda: ["admin"], find={"admin": object()}.get, known_groups=frozenset
+    )
+    local = SimpleNamespace(users=users, tokens=None, shown=lambda _name: "(unknown)")
+    section = PasswordProviderConfig(name="test", timeout_secs=60, **settings)
+    calls, clock, names = Calls(), ManualClock(), ExternalNames(OwnNames(users, frozenset()))
+    return ProviderLogins(section, calls, local, names, clock, Metrics(), Tasks(), b"key"), calls, clock
+
+
+async def settle():
+    for _ in range(10):
+        await asyncio.sleep(0)
+
+
+async def test_logins_of_one_user_share_a_call_and_then_the_cache():
+    logins, calls, clock = make_logins(prefix="dir-")
+    first = await asyncio.gather(*(logins.verify("ANN", "right", HERE) for _ in range(200)))
+    assert {(each.principal.name, each.groups) for each in first} == {("dir-ann", ("dir-staff",))}
+    assert isinstance(await logins.verify("ANN", "right", THERE), Authenticated)
+    assert len(calls.asked) == 1
+    assert isinstance(await logins.verify("ANN", "wrong", HERE), Rejected)
+    clock.ms += 61_000
+    await logins.verify("ANN", "right", HERE)
+    assert len(calls.asked) == 3
+
+
+async def test_slow_login_does_not_undo_a_later_refusal():
+    logins, calls, clock = make_logins()
+    calls.open.clear()
+    slow = asyncio.create_task(logins.verify("ann", "right", HERE))
+    await settle()
+    clock.ms += 1
+    calls.answer = Refused("disabled")
+    await logins.look_up("ann")
+    calls.open.set()
+    assert isinstance(await slow, Rejected)
+    assert isinstance(await logins.verify("ann", "right", HERE), Rejected)
+
+
+@pytest.mark.parametrize(
+    ("answer", "ends"),
+    [
+        (Identity("ann", ["staff"]), False),
+        (Unavailable("down"), False),
+        (Identity("ann"), True),
+        (Identity("anna", ["staff"]), True),
+        (Refused("gone"), True),
+    ],
+)
+async def test_lookup_decides_whether_a_session_goes_on(answer, ends):
+    logins, calls, _ = make_logins()
+    login = await logins.verify("ann", "right", HERE)
+    calls.answer = answer
+    await logins.look_up("ann")
+    assert bool(logins.no_longer_valid(login.credential, login.groups)) is ends
+
+
+async def test_flood_from_one_address_is_bounded_and_leaves_room_for_others():
+    logins, calls, _ = make_logins(threads=2)
+    calls.open.clear()
+    guesses = (logins.verify("bob", f"guess {number}", HERE) for number in range(CALLS_PER_ADDRESS_MAX + 1))
+    waiting = asyncio.gather(*guesses, logins.verify("ann", "right", THERE))
+    await settle()
+    assert calls.asked == ["bob", "bob", "ann"]
+    calls.open.set()
+    assert [each.unavailable for each in (await waiting)[:-1]].count(True) == 1
+
+
+async def test_provider_cannot_answer_with_a_local_name():
+    logins, calls, _ = make_logins()
+    calls.answer = Identity("admin")
+    assert "local user" in (await logins.verify("boss@example.org", "right", HERE)).reason
+
+
+@pytest.mark.parametrize(
+    ("user", "password"),
+    [(" ADMIN", "x"), ("bob@acme", "x"), ("bob@Acme/prod", "x"), ("ann", " rvn_1"), ("ann", "eyJa.b.c")],
+)
+async def test_what_may_be_a_local_secret_is_kept_local(user, password):
+    logins, _, _ = make_logins()
+    assert logins.why_kept_local(user, password)
+    assert not logins.why_kept_local("ann@example.org", "x")
+
+
+@asynccontextmanager
+async def calling(check_password, timeout_secs=60.0, **more):
+    provider = SimpleNamespace(check_password=check_password, **more)
+    calls, before = ProviderCalls(provider, threads=1, timeout_secs=timeout_secs), set(threading.enumerate())
+    try:
+        yield calls
+    finally:
+        calls.close()
+        for thread in set(threading.enumerate()) - before:
+            thread.join(60)
+
+
+def raise_with_password(name, password):
+    raise SystemExit(f"cannot bind with\n{password}")
+
+
+@pytest.mark.parametrize(
+    "check",
+    [raise_with_password, lambda *_: True, lambda *_: Identity("ann", "staff"), lambda *_: Identity("")],
+)
+async def test_exception_or_malformed_answer_is_an_outage_without_the_password(check):
+    async with calling(check) as calls:
+        answer = await calls.check_password("ann", "open sesame")
+    assert isinstance(answer, Unavailable)
+    assert "sesame" not in answer.reason and answer.reason.isprintable()
+
+
+async def test_coroutine_that_blocks_times_out_without_holding_the_callers_loop():
+    released = threading.Event()
+
+    async def block(name, password):
+        released.wait()
+
+    async with calling(block, 0.05) as calls:
+        try:
+            assert isinstance(await calls.check_password("ann", "x"), Unavailable)
+        finally:
+            released.set()
+
+
+async def test_lookup_reports_its_steps_while_all_logins_hang():
+    released, steps = threading.Event(), []
+
+    async def look_up(name):
+        report_step("searched")
+        return Identity(name)
+
+    async with calling(lambda *_: released.wait(), look_up=look_up) as calls:
+        login = asyncio.create_task(calls.check_password("ann", "x"))
+        try:
+            await settle()
+            assert (await calls.look_up("ann", steps.append), steps) == (Identity("ann"), ["searched"])
+        finally:
+            released.set()
+            await login
+
+
+def test_provider_beside_an_issuer_needs_a_prefix():
+    issuers = [OidcIssuerConfig(issuer="https://idp.example", audiences=["rivven"], prefix="idp-")]
+    assert "password_provider" in issuers_problem(issuers, False, {}, PasswordProviderConfig(name="test"))
+    assert not issuers_problem(issuers, False, {}, PasswordProviderConfig(name="test", prefix="dir-"))
