@@ -5,8 +5,8 @@ no provider call for a record, and is rotated in the background long before its 
 
 A cached key must not outlive its KEK: nobody could read what it encrypts, and what it decrypts would not be
 erased. So keys in use are checked, at the times that `key_checks` decides. A key that fails its check leaves
-the cache, and the next record meets the provider as in a new process. An outage, or a missing right, says
-nothing about the KEK, and the key stays.
+the cache, and the next record meets the provider as in a new process. An outage, an expired login or a
+missing right says nothing about the KEK, and the key stays.
 """
 
 from __future__ import annotations
@@ -191,7 +191,7 @@ class PayloadKeys:
             elif self._may_unwrap:  # A key that was deleted and made again may have the same id.
                 self._provider.unwrap(current.wrapped, _context(topic))
         except KeyProviderError as error:
-            if _is_inconclusive(error):
+            if not self._has_ended(current.wrapped.key_id, error):
                 _log.warning("%s: the data key stays in use, since there is no new one: %s", topic, error)
                 return
             with self._lock:
@@ -266,17 +266,20 @@ class PayloadKeys:
             kek.failed_checks = 0
 
     def _has_ended(self, kek_id: str, error: KeyProviderError) -> bool:
-        """Whether the failure to unwrap a cached key shows that its KEK is destroyed or disabled."""
+        """Whether the failure of a cached key's check shows that its KEK is destroyed or disabled."""
         if not isinstance(error, KeyRefused):
-            return not _is_inconclusive(error)
+            return not _is_outage(error)
         # A KEK that awaits its deletion is refused just like an expired login, which must cost no records.
         read_state = getattr(self._provider, "state", None)  # Third-party providers may lack it.
         if read_state is None:
             return not error.access_denied
         try:
             return bool(read_state(kek_id) != "enabled")
+        except KeyRefused as failure:
+            # A missing right shows that the login works. So a refusal for another reason was about the KEK.
+            return failure.access_denied and not error.access_denied
         except KeyProviderError as failure:
-            return isinstance(failure, KeyGone) and not _is_inconclusive(failure)
+            return isinstance(failure, KeyGone) and not _is_outage(failure)
 
     def _drop_kek(self, kek: _KekInUse) -> None:
         with self._lock:
@@ -313,12 +316,9 @@ class PayloadKeys:
             self._opening.clear()
 
 
-def _is_inconclusive(error: KeyProviderError) -> bool:
-    """Whether a provider's error says nothing about the KEK."""
+def _is_outage(error: KeyProviderError) -> bool:
     from rivven_keys.keyring_file import KeyringAway  # Programs without a keyring need not load it.
 
-    if isinstance(error, KeyRefused):
-        return error.access_denied
     return isinstance(error, (ProviderUnavailable, KeyringAway))
 
 

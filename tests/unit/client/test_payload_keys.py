@@ -255,7 +255,7 @@ def test_one_check_covers_all_data_keys_of_a_kek_and_replaces_none(world: World)
         (ProviderUnavailable("away"), "enabled", True, True),
         (KeyringAway("no file"), "enabled", True, True),
         (KeyRefused("no right", access_denied=True), "enabled", True, True),
-        (KeyRefused("the login has expired"), "enabled", False, True),
+        (KeyRefused("the login has expired"), "enabled", True, True),
         (KeyRefused("not usable"), "pending-destruction", False, False),
         (KeyMismatch("another key has its name"), "enabled", False, False),
     ],
@@ -278,6 +278,25 @@ def test_cached_data_key_outlasts_only_errors_that_say_nothing_of_its_kek(
         else:
             with pytest.raises((KeyRefused, PayloadDamaged)):
                 use()
+
+
+def test_expired_login_stops_no_program_that_has_its_keys(world: World) -> None:
+    keys = world.process()
+    seal = keys.key_for_sealing("t", 1)
+    world.provider.failure = lambda _call, _use: KeyRefused("the token has expired")
+    world.clock.seconds += PAUSE
+    assert keys.key_for_sealing("t", 1) is keys.key_for_opening("t", seal.header) is seal
+
+
+def test_disabled_kek_is_noticed_without_the_right_to_describe_it(world: World) -> None:
+    keys = world.process(trusted=[""])
+    seal = keys.key_for_sealing("t", 1)
+    world.provider.failure = lambda call, _use: KeyRefused("refused", access_denied=call == "state")
+    world.clock.seconds += PAUSE
+    with pytest.raises(KeyRefused):
+        keys.key_for_sealing("t", 1)
+    with pytest.raises(KeyRefused):
+        keys.key_for_opening("t", seal.header)
 
 
 def test_producer_that_may_only_encrypt_notices_a_destroyed_kek(world: World) -> None:
