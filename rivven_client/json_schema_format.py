@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
 from rivven_client.failures import WrongArgument
 from rivven_client.formats import JSON
 from rivven_client.formats.model_checks import check_field_names, check_reads_back
+from rivven_client.formats.plain_models import PlainWriter
 from rivven_client.formats.schemas import (
     Document,
     RegistryFormat,
@@ -70,6 +71,7 @@ class JsonSchema(RegistryFormat[Value]):
         if isinstance(schema, type):
             self._model, schema = schema, _schema_of_model(schema)
             check_field_names(self._model)
+            self._plain = PlainWriter(self._model)
             self._dump_model = import_module("pydantic").TypeAdapter(self._model).dump_json
         own, title = None, ""
         if schema is not None:
@@ -84,6 +86,8 @@ class JsonSchema(RegistryFormat[Value]):
                 raise schema_mismatch_error(
                     f"the value must be {self._model.__name__}, not this {type(value).__name__}"
                 )
+            if (written := self._plain.write(value)) is not None:
+                return written
             written = bytes(self._dump_model(value, by_alias=True))  # It leaves out a subclass's fields.
             check_reads_back(self._model, value, written)
             return written

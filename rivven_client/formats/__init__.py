@@ -72,13 +72,18 @@ class Model(Generic[Model_]):
     def __init__(self, kind: type[Model_]) -> None:
         if not isinstance(kind, type) or not hasattr(kind, "model_validate_json"):
             raise WrongArgument("Model takes a pydantic model class, as in Model(Order)")
+        from rivven_client.formats.plain_models import PlainWriter
+
         check_field_names(kind)
         self._kind = kind
+        self._plain = PlainWriter(kind)
 
     def dump(self, value: Model_) -> bytes:
         """Serializes the model to JSON, with its aliases as keys. Refuses what it would not read back."""
         if not isinstance(value, self._kind):
             raise _wrong_type_error(value, f"the value must be {self._kind.__name__}")
+        if (payload := self._plain.write(value)) is not None:
+            return payload
         payload = value.model_dump_json(by_alias=True).encode()
         check_reads_back(self._kind, value, payload)
         return payload

@@ -7,7 +7,9 @@ so each value is read back before it is sent. A model that only reads never meet
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Mapping
+from functools import lru_cache
 from typing import Any
 
 from rivven_client.failures import FailureKind, WrongArgument
@@ -32,7 +34,7 @@ def check_reads_back(model: Any, value: Any, payload: bytes) -> None:
     try:
         read = model.model_validate_json(payload)
         rewritten = model.__pydantic_serializer__.to_json(read, by_alias=True)
-        if rewritten == payload and _HIDDEN.encode() not in payload:
+        if rewritten == payload and not _may_hide_a_loss(model, value, payload):
             return
         lost = _changed_fields(model, value, read)
     except Exception as error:  # noqa: BLE001 - the model's validators may raise anything
@@ -47,8 +49,30 @@ def check_reads_back(model: Any, value: Any, payload: bytes) -> None:
         )
 
 
+def _may_hide_a_loss(model: Any, value: Any, payload: bytes) -> bool:
+    """Whether the JSON may have a stand-in that reads back as itself: stars for a secret, or null for NaN."""
+    if _HIDDEN.encode() in payload:
+        return True
+    if b"null" not in payload or not _has_floats(model):
+        return False
+    return _count_non_finite(model.__pydantic_serializer__.to_python(value, warnings=False)) > 0
+
+
+@lru_cache(maxsize=256)
+def _has_floats(model: Any) -> bool:
+    return "'float'" in str(model.__pydantic_core_schema__)
+
+
+def _count_non_finite(dumped: Any) -> int:
+    if isinstance(dumped, dict):
+        return sum(map(_count_non_finite, dumped.values()))
+    if isinstance(dumped, (list, tuple, set, frozenset)):
+        return sum(map(_count_non_finite, dumped))
+    return isinstance(dumped, float) and not math.isfinite(dumped)
+
+
 def _changed_fields(model: Any, given: Any, read: Any) -> list[Any]:
-    """Returns the fields that differ both as objects and in JSON, or that are written as a hidden secret.
+    """Returns the fields that differ both as objects and in JSON, or that are written as a stand-in.
 
     One form alone may differ without a loss: a set's order in JSON, or a tuple of type `Any` as an object.
     """
@@ -60,12 +84,14 @@ def _changed_fields(model: Any, given: Any, read: Any) -> list[Any]:
 
     objects, read_objects = dump_fields(given, "python"), dump_fields(read, "python")
     written, rewritten = dump_fields(given, "json"), dump_fields(read, "json")
-    return [
-        name
-        for name, field in written.items()
-        if (field != rewritten.get(name) or _HIDDEN in str(field))
-        and objects.get(name) != read_objects.get(name)
-    ]
+
+    def is_changed(name: Any) -> bool:
+        if _count_non_finite(objects.get(name)) > _count_non_finite(read_objects.get(name)):
+            return True
+        is_suspect = written[name] != rewritten.get(name) or _HIDDEN in str(written[name])
+        return bool(is_suspect and objects.get(name) != read_objects.get(name))
+
+    return list(filter(is_changed, written))
 
 
 def _invalid_fields(error: Exception) -> list[Any]:

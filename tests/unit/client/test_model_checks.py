@@ -2,6 +2,7 @@
 
 import dataclasses
 from datetime import UTC, datetime
+from enum import StrEnum
 from typing import Annotated, Any
 
 import pytest
@@ -19,6 +20,7 @@ from pydantic import (
 )
 
 from rivven_client import JsonSchema, Model, Refused
+from rivven_client.formats.plain_models import PlainWriter
 
 
 @pytest.fixture(params=[Model, JsonSchema])
@@ -151,3 +153,35 @@ def test_models_that_read_back_are_written(make):
     for value in (RenamesItself(cents=500), RootModel[dict[str, int]]({"**********": 1})):
         write, read = make(type(value))
         assert read(write(value)) == value
+
+
+class Unit(StrEnum):
+    PIECE = "piece"
+
+
+class Item(BaseModel):
+    name: str = "tea"
+    unit: Unit = Unit.PIECE
+    weight: float | None = 1.5
+
+
+class Basket(BaseModel, frozen=True):
+    number: int = Field(7, alias="id")
+    at: datetime = datetime(2026, 1, 1, tzinfo=UTC)
+    name: str | None = "mine"
+    note: str | None = None
+    first: Item | None = None
+    items: list[Item] = Field(default_factory=list)
+
+
+def test_valid_value_of_a_plain_model_is_written_without_being_read_back():
+    basket = Basket(items=[Item()])
+    assert Basket.model_validate_json(PlainWriter(Basket).write(basket)) == basket
+
+
+@pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")
+@pytest.mark.parametrize("change", [{"name": None}, {"name": 7}, {"unit": "ton"}, {"weight": float("nan")}])
+def test_value_of_a_plain_model_that_would_not_read_back_is_refused(make, change):
+    write, _ = make(Basket)
+    with pytest.raises(Refused, match="the field items"):
+        write(Basket(items=[Item().model_copy(update=change)]))
