@@ -12,6 +12,7 @@ complete.
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Literal, NamedTuple, Protocol
@@ -29,6 +30,11 @@ WITHHELD_HEADER = "rivven.dlq.withheld"
 """Marks such a letter if it stands for one job whose record does exist, and which a mask has withheld."""
 MASKED_HEADER = "rivven.dlq.masked"
 """Marks a letter whose copy has passed a rule that masks on write, which may be gone by now."""
+KEY_HEADER = "rivven-payload"
+"""The header with a sealed record's key. The copies that brokers before 0.7.0 have made lack it."""
+_SEALED_FIELD = re.compile(r'"[A-Za-z0-9+/]{38,}={0,2}"')
+_SHORTEST_CIPHERTEXT = 28
+_SAMPLED_RECORDS = 10
 _OF_THE_BROKER = HEADER_PREFIX, "rivven.dlq."
 _DELAY_ERRORS = b"BeyondRetention", b"InvalidDelay"
 GAP_MAX = 1_000
@@ -43,6 +49,7 @@ Result = Literal["sent", "duplicate", "other", "gone", "invalid", "skipped", "li
 _LISTED = "an erasure order lists its job; a later redrive sends it if the order is cancelled"
 _ERASED = "an erasure may have removed its record, so its copy is never sent"
 _MASKED = "its copy may have been masked on write"
+_KEYLESS = "its copy looks sealed like the topic's records, but lacks the key that opens it"
 _PartitionOffset = tuple[int, int]
 
 
@@ -158,6 +165,18 @@ def _split_at_gaps(offsets: list[int]) -> list[list[int]]:
     return groups
 
 
+def _looks_sealed(value: bytes) -> bool:
+    """Whether a value has the form of ciphertext, or a field that has. Binary data and hashes have it too."""
+    try:
+        return _SEALED_FIELD.search(value.decode()) is not None
+    except UnicodeDecodeError:
+        return len(value) >= _SHORTEST_CIPHERTEXT
+
+
+def _has_key(record: ReadRecord) -> bool:
+    return KEY_HEADER in dict(record.headers or ())
+
+
 class LetterRun:
     """One redrive: sends the dead letters that the topic `source` has at `begin` back to their original
     topic.
@@ -180,6 +199,7 @@ class LetterRun:
         It covers the offsets up to those in `_searched`.
         """
         self._searched: dict[int, int] = {}
+        self._is_topic_sealed: bool | None = None
 
     async def begin(self) -> dict[int, range]:
         """Checks rights and masks, and returns the offsets of the dead letters that are not yet sent back."""
@@ -315,6 +335,8 @@ class LetterRun:
                 return "gone", doubt or f"{self._topic}-{origin[0]} has no record at offset {origin[1]}"
             if record is letter and self._may_be_masked(letter):  # No other doubt may hide this one.
                 doubt = f"{doubt}; {_MASKED}" if doubt else _MASKED
+            if record is letter and await self._lacks_key(letter):
+                doubt = f"{doubt}; {_KEYLESS}" if doubt else _KEYLESS
             if doubt and not self._force:
                 raise Stuck(doubt)
             if record.headers is None:
@@ -416,6 +438,24 @@ class LetterRun:
         brokers before 0.6.0 do not say so.
         """
         return self._masked_copies or MASKED_HEADER in dict(letter.headers or ())
+
+    async def _lacks_key(self, letter: ReadRecord) -> bool:
+        """Whether a letter's copy seems to be sealed, though it has no key header.
+
+        Its form alone proves nothing, so one of the topic's newest records must be sealed too.
+        """
+        if letter.value is None or _has_key(letter) or not _looks_sealed(letter.value):
+            return False
+        if self._is_topic_sealed is None:
+            self._is_topic_sealed = await self._has_sealed_records()
+        return self._is_topic_sealed
+
+    async def _has_sealed_records(self) -> bool:
+        for partition, offsets in (await self._logs.ranges(self._topic)).items():
+            newest = offsets[-_SAMPLED_RECORDS:]
+            if records := await self._logs.read(self._topic, partition, newest, _SAMPLED_RECORDS):
+                return any(map(_has_key, records))
+        return False
 
     async def _read_new_tombstones(self, partitions: set[int]) -> None:
         """Reads the topic's new tombstones in these partitions, so that no erased key is sent back.

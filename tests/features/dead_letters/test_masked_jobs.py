@@ -212,6 +212,22 @@ def test_sealed_job_opens_after_masks_its_dead_letter_and_a_redrive_of_the_copy(
         assert opened(client, name, 1) == masked_job
 
 
+@pytest.mark.parametrize("fields", [[], ["/card"]], ids=["whole", "fields"])
+def test_redrive_doubts_a_sealed_copy_without_its_key(broker, client, admin, tmp_path, fields):
+    name = client.create_topic()
+    client.create_topic(f"dlq.{name}")
+    with sealing(tmp_path, fields={name: fields} if fields else {}) as payloads:
+        value, headers = payloads.seal(name, ORDER)
+    for _ in range(3):
+        assert produce(broker, name, value, headers) is None
+    assert delete_records(client, name, 2).error_code == 0
+    for offset, copy in enumerate((PLAIN, value)):  # These are the letters that 0.6.0 wrote.
+        origin = {"group": name, "topic": name, "partition": "0", "offset": str(offset)}
+        headers = {f"__dlq.errors.{part}": text for part, text in origin.items()}
+        assert produce(broker, f"dlq.{name}", copy, headers) is None
+    assert ["lacks the key" in each.doubt for each in redrive(admin, name, force=True)] == [False, True]
+
+
 def test_rules_that_would_rewrite_ciphertext_refuse_or_withhold_its_record(broker, client, admin, tmp_path):
     name, searched = client.create_topic(), client.create_topic()
     with sealing(tmp_path, fields={name: ["/card"]}) as payloads:

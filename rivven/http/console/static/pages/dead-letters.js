@@ -19,7 +19,8 @@ async function sendAll(request, progress) {
     // Each request counts the held letters anew.
     if (step.counts.listed) total.counts.listed = 0;
     for (const [result, number] of Object.entries(step.counts)) total.counts[result] = (total.counts[result] ?? 0) + number;
-    total.notes.push(...step.notes);
+    // Each request may repeat the note about a partition's deleted letters.
+    total.notes = [...new Set([...total.notes, ...step.notes])];
     total.stopped = step.stopped;
     more = step.more;
     fill(progress, `Sent so far: ${count(total.counts.sent ?? 0)}`);
