@@ -18,6 +18,7 @@ PURE = (
     "rivven_client.payloads.fields",
     "rivven_client.payloads.format",
     "rivven_shared.effects",
+    "rivven_shared.encryption_rules",
     "rivven_shared.erasure_caveats",
     "rivven_shared.errors",
     "rivven_shared.token_text",

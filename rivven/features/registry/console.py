@@ -5,6 +5,7 @@ The registry's own code decides what the caller may read.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -16,6 +17,7 @@ from rivven.cluster.metadata.registry.id_resolution import IdResolver
 from rivven.cluster.metadata.registry.index import SubjectIndex
 from rivven.cluster.metadata.registry.records import RegistryRefusal, StoredSchema, SubjectVersion, in_context
 from rivven.cluster.metadata.service import MetadataService
+from rivven.errors import InvalidRequest
 from rivven.features.registry import console_forms
 from rivven.features.registry.application import refusal_to_problem
 from rivven.features.registry.backend import RegistryBackend
@@ -26,6 +28,7 @@ from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Input, Query, Raw, Route
 from rivven.http.console.responses import TEXT_LENGTH_MAX, ListQuery, answer, paginate
 from rivven.types import Operation
+from rivven_shared.encryption_rules import find_refusal
 
 SEARCH_SCHEMA_BYTES_MAX = 8 << 20
 """The size limit of the schemas with which one search decodes records. Further records stay raw."""
@@ -161,6 +164,15 @@ async def _get_version(root: MetadataService, call: AdminRequest[object, Subject
     )
 
 
+def _check_encryption_rules(index: SubjectIndex, schema: StoredSchema) -> None:
+    def read_texts() -> list[str]:
+        return [schema.text, *(text for _, text in index.source(schema).references)]
+
+    rule_set, metadata = json.loads(schema.rule_set or "{}"), json.loads(schema.metadata or "{}")
+    if reason := find_refusal(rule_set, metadata, read_texts):
+        raise InvalidRequest(reason)
+
+
 class RegistryPages:
     """Supplies the console's pages about the schema registry. Implements
     `http.console.schemas.ConsoleSchemas`.
@@ -172,8 +184,13 @@ class RegistryPages:
     def schemas_for_search(self, call: AdminRequest, topic: str) -> MessageSchemas:
         return MessageSchemas(self._root, call, topic)
 
-    def find(self, call: AdminRequest, subject: str, version: int) -> tuple[int, tuple[Any, ...]] | None:
-        """Returns the id and the source of a subject's version, or None if there is no such version."""
+    def find(
+        self, call: AdminRequest, subject: str, version: int, *, for_writing: bool = False
+    ) -> tuple[int, tuple[Any, ...]] | None:
+        """Returns the id and the source of a subject's version, or None if there is no such version.
+
+        With `for_writing`, raises InvalidRequest if that version or the latest demands encryption.
+        """
         view, subject = RegistryView(call, self._root), in_context("", subject)
         view.require(Operation.DESCRIBE, subject)
         index, subject = view.locate(subject)
@@ -181,6 +198,9 @@ class RegistryPages:
             schema = index.schema_of(index.find(subject, version))
         except RegistryRefusal:
             return None
+        if for_writing:
+            _check_encryption_rules(index, schema)
+            _check_encryption_rules(index, index.schema_of(index.find(subject, -1)))
         return schema.id, tuple(index.source(schema))
 
     async def _sample_value(self, call: AdminRequest[object, SampleQuery]) -> Raw:

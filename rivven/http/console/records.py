@@ -187,7 +187,7 @@ class RecordRoutes:
                 " consumers would use it instead of the schema that you chose"
             )
         subject = given.subject or f"{call.path['topic']}-{part}"
-        if (found := self._schemas.find(call, subject, given.version or -1)) is None:
+        if (found := self._schemas.find(call, subject, given.version or -1, for_writing=True)) is None:
             raise not_found(f"there is no such subject or version for the {part}")
         schema_id, source = found
         payload: bytes = await self._workers.run("encode_part", source, given.text, part)

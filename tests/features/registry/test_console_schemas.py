@@ -15,6 +15,7 @@ from tests.conformance.web import web_of
 from tests.console.pages import HOSTILE, Console
 from tests.console.shop import PASSWORD
 from tests.console.visitor import Visitor
+from tests.features.data_rules.samples import ENCRYPT_PII
 from tests.shipped import trail
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.browser import CHROMIUM
@@ -175,6 +176,25 @@ def test_console_encodes_a_produced_message_by_its_schema(broker, kafka, admin):
         403
     ] * 2
     assert len(kafka.values(topic)) == 3
+
+
+def test_console_writes_nothing_in_clear_under_a_rule_that_encrypts(broker, kafka):
+    tenant = make_tenant(broker, "encrypting").account()
+    alice = Visitor(web_of(broker).as_user(tenant))
+    schema = json.dumps(record(field("name", "string", **{"confluent:tags": ["PII"]})))
+
+    def sent(**version):
+        value = {"text": '{"name": "Ada"}', "format": "schema", **version}
+        return alice.ask("POST", "/topics/people/messages", value=value)
+
+    with Client(broker.connection(account=tenant)) as client, RegistryHttp(broker, tenant) as registry:
+        client.create_topic("people")
+        registry.register("people-value", schema)
+        assert sent().status == 200
+        registry.register("people-value", schema, ruleSet=ENCRYPT_PII)
+        for refused in (sent(), sent(version=1)):
+            assert refused.status == 422 and "ENCRYPT" in refused.json["detail"]
+        assert len(client.values("people")) == 1
 
 
 def test_write_rules_apply_to_messages_produced_in_the_console(broker, kafka):
