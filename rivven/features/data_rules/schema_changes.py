@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Iterator, Sequence
+from functools import cached_property
 from typing import Any
 
 from rivven.cluster.metadata.image import MetadataImage
@@ -114,7 +115,8 @@ class TopicChange:
     def find_changed_ids(self, *, takes_copies: bool) -> tuple[list[int], list[int]]:
         """Returns the ids in stored records that would mean no schema, and those that would mean another.
 
-        A topic with schemas of its own is taken to hold no others, unless it takes copies of records.
+        A topic with schemas of its own is taken to hold no others, unless it takes copies of records. But any
+        program can copy records, so that is not relied on where a further context takes over an id.
         """
         before, after = self._change.before, self._change.after
         lost, misread = list[int](), list[int]()
@@ -124,9 +126,16 @@ class TopicChange:
                 continue
             users = {use.subject for use in before.uses(old)}
             is_own = any(named_topic(each) == self.name or each in self._old.subjects for each in users)
-            if is_own or takes_copies or not self._old.subjects:
+            is_taken_over = new is not None and self._contexts != {new.context}
+            if is_own or is_taken_over or takes_copies or not self._old.subjects:
                 (lost if new is None else misread).append(schema_id)
         return lost, misread
+
+    @cached_property
+    def _contexts(self) -> set[str]:
+        """The contexts in which the topic has had subjects before the change."""
+        named = (each for each in self._change.before.subjects if named_topic(each) == self.name)
+        return {split_subject(each)[0] for each in (*named, *self._old.subjects)}
 
     def build_comparison(self, subjects: Collection[str]) -> SchemaChange | None:
         """Returns the input of the worker job, or None if no mask reads anything new. Raises InvalidRequest.
