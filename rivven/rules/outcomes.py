@@ -9,6 +9,8 @@ from typing import Final, NamedTuple
 
 MARKED_READER: Final = "rivven-transform-"
 WITHHELD_HEADER: Final = "rivven.withheld"
+DELETED_VERSION: Final = "its version of the schema was deleted"
+"""The problem of a record that `Validate` refuses only for that reason."""
 _MARKED: Final = re.compile(MARKED_READER + "([0-9a-f]{16})")
 
 

@@ -11,7 +11,7 @@ from rivven.rules.field_selection import STEPS_KEPT_MAX, Selection, Selector
 from rivven.rules.formats import checker_of, walker_of
 from rivven.rules.masks import TOKEN_WORK, Growth, Tokenizer
 from rivven.rules.outcome_collector import RecordRefused, Tally
-from rivven.rules.outcomes import NeedsWorker
+from rivven.rules.outcomes import DELETED_VERSION, NeedsWorker
 from rivven.rules.pattern_search import Inspector, Watches
 from rivven.rules.prefix_readings import PrefixReadings
 from rivven.rules.rule import RELATIVES_MAX, DataRule, MaskField, Relatives, RulePlan, Validate
@@ -61,9 +61,18 @@ class _Demand:
         self.ids = own if keys else own | _subject_ids(plan, plan.namesakes, deleted)
         self.warns = isinstance(config, Validate) and config.action == "warn"
         self._takes_json = not own
+        self._deleted = frozenset(
+            [each for name in [*names, *plan.namesakes] for each in deleted.get(name, ())]
+        )
 
     def takes(self, schema: KnownSchema | None) -> bool:
         return self._takes_json if schema is None else schema.id in self.ids
+
+    def failure_of(self, schema: KnownSchema | None) -> NotUnderstood:
+        """Returns why the rule does not take a schema."""
+        return NotUnderstood(
+            DELETED_VERSION if schema is not None and schema.id in self._deleted else _FOREIGN
+        )
 
 
 def _subject_ids(plan: RulePlan, names: Sequence[str], deleted: dict[str, tuple[int, ...]]) -> frozenset[int]:
@@ -160,7 +169,7 @@ class PayloadRules:
             self._report(failure, True)  # Also for a key, whose token would differ from that of its equals.
         for demand in self._validating:
             if not demand.takes(schema) and failure is None:
-                self._refuse_or_warn(demand, NotUnderstood(_FOREIGN))
+                self._refuse_or_warn(demand, demand.failure_of(schema))
         for demand in self._bound:
             if self._keys and (schema is None or not demand.takes(schema)):
                 self._report(failure, False)

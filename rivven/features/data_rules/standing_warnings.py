@@ -10,6 +10,8 @@ import asyncio
 from collections.abc import AsyncIterator, Sequence
 from typing import Final, NamedTuple
 
+from rivven.cluster.metadata.registry.id_resolution import IdResolver
+from rivven.cluster.metadata.registry.records import in_context
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import RivvenError
@@ -24,16 +26,19 @@ from rivven.features.data_rules.unmatched_mask_warnings import (
     SECONDS_MAX,
     TOPICS_MAX,
     RulesFor,
+    split_schema_id,
 )
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.in_process_client import Kafka
 from rivven.records.batch import build_batch
 from rivven.records.record import Record
-from rivven.rules.rule import DataRule, MaskField
+from rivven.rules.outcomes import DELETED_VERSION, RecordRefusal
+from rivven.rules.rule import DataRule, DetectPii, MaskField, Validate
 from rivven.types import Operation, ResourceType
 from rivven.workers.pool import WorkerPool
 
 _NEW_TOPIC: Final = "copy the records that should stay to a new topic, and delete this one"
+_LIVE_VERSION: Final = "if a producer still uses that version, register it again"
 _OTHER_MASK: Final = (
     "see `rivven rules test`; a mask without `tags` also takes records of other schemas or none"
 )
@@ -84,10 +89,23 @@ class StandingReview:
         rules = metadata.image.rules_covering(topic.name)
         if any(isinstance(rule.config, MaskField) for rule in rules):
             return True
+        if self._has_deleted_versions(topic.name, rules):
+            return True
         if not metadata.topic_config(topic).compacted:
             return False
         detects = masking_patterns(self._rules_for(topic.name, rules).on_write)
         return bool(detects) or self._review.find_key_change_ms(topic) is not None
+
+    def _has_deleted_versions(self, stored: str, rules: Sequence[DataRule]) -> bool:
+        """Whether a `Validate` among the rules has a subject with a soft-deleted version."""
+        if not (configs := [rule.config for rule in rules if isinstance(rule.config, Validate)]):
+            return False
+        registry, name = topic_schema_registry(self._kafka.metadata.image, stored), self._call.local(stored)
+        listed = [each for config in configs for each in config.subjects]
+        subjects = f"{name}-key", f"{name}-value", *listed, *IdResolver(registry, name, listed).namesakes()
+        return any(
+            version.deleted for each in subjects for version in registry.versions(in_context("", each))
+        )
 
     async def _review_topic(self, topic: Topic) -> AsyncIterator[StandingWarning]:
         metadata, name = self._kafka.metadata, self._call.local(topic.name)
@@ -115,6 +133,29 @@ class StandingReview:
             for rule, reason in {each.rule: each for each in reasons}.items():
                 warning = f"the mask {rule} withholds stored records; {reason.field}: {reason.problem}"
                 yield StandingWarning(name, warning, _OTHER_MASK)
+        for refusal in await self._find_refused_schemas(engine, topic.name):
+            warning = (
+                f"the rule {refusal.rule} refuses records like the newest; {refusal.field}: {refusal.problem}"
+            )
+            cure = _LIVE_VERSION if refusal.problem == DELETED_VERSION else _OTHER_MASK
+            yield StandingWarning(name, warning, cure)
+
+    async def _find_refused_schemas(self, in_force: TopicRules, stored: str) -> list[RecordRefusal]:
+        """Returns a refusal for each rule on write that no longer takes the schema of a recent record.
+
+        Other faults that `Validate` finds may be a mask's work, or older than the rule.
+        """
+        rules = [rule for rule in in_force.on_write if not isinstance(rule.config, DetectPii)]
+        masks = {rule.name for rule in rules if isinstance(rule.config, MaskField)}
+        has_schemas = bool(topic_schema_registry(self._kafka.metadata.image, stored).subjects)
+        if not (masks and has_schemas) and not self._has_deleted_versions(stored, rules):
+            return []
+        newest = await self._sample_records(in_force, stored, with_oldest=False)
+        if not (records := [each for each in newest if split_schema_id(each)[0] is not None]):
+            return []
+        refusals = (await self._rules_for(stored, rules).dry_run_write(_encode_batch(records))).refusals
+        found = (each for each in refusals if each.rule in masks or each.problem == DELETED_VERSION)
+        return list({each.rule: each for each in found}.values())
 
     async def has_detected_keys(self, stored: str, rules: Sequence[DataRule]) -> bool:
         """Whether detection under `rules` would mask a tombstone for a sampled key. Raises RivvenError."""
@@ -129,13 +170,16 @@ class StandingReview:
         findings = (await engine.dry_run_write(_encode_batch(tombstones))).findings
         return any(finding.action == "mask" for finding in findings)
 
-    async def _sample_records(self, in_force: TopicRules, stored: str) -> list[Record]:
+    async def _sample_records(
+        self, in_force: TopicRules, stored: str, *, with_oldest: bool = True
+    ) -> list[Record]:
         name = self._call.local(stored)
         if not self._may(Operation.READ, stored) or in_force.masks_for(self._call.access, audited=False):
             self.unchecked.add(name)
             return []
         sample = RecordSample(self._kafka, self._workers, self._call, name)
-        found = await sample.oldest(SAMPLE_RECORDS) + await sample.newest(SAMPLE_RECORDS, spread=True)
+        found = await sample.oldest(SAMPLE_RECORDS) if with_oldest else []
+        found += await sample.newest(SAMPLE_RECORDS, spread=True)
         return [record for _, record in found]
 
 

@@ -266,7 +266,7 @@ class MaskReview:
         versions = (version for subject in named for version in registry.versions(subject))
         others = {plan.engine_id(registry, registry.schema_of(version)) for version in versions}
         for record in records:
-            asked, payload = _split_schema_id(record)
+            asked, payload = split_schema_id(record)
             schema = None if asked is None else plan.schema(registry, asked)
             if payload is not None and (asked is None or schema is not None):
                 engine_id = -1 if schema is None else plan.engine_id(registry, schema)
@@ -345,7 +345,7 @@ def _mask_config(rule: DataRule) -> MaskField:
     return rule.config
 
 
-def _split_schema_id(record: Record) -> tuple[int | bytes | None, bytes | None]:
+def split_schema_id(record: Record) -> tuple[int | bytes | None, bytes | None]:
     """Splits a record's value into its schema id or GUID (None without one) and its payload."""
     if record.value is None:
         return None, None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from uuid import uuid4
 
 import pytest
 from confluent_kafka import KafkaError, KafkaException, Producer
@@ -14,6 +15,8 @@ from confluent_kafka.serialization import SerializationContext
 
 from rivven_cli.exits import Exit
 from rivven_client.failures import ClientFailed
+from rivven_client.payloads import Payloads
+from rivven_keys.keyring_file import keyring_at
 from tests.cli.in_process import QUICK_LOGINS, Terminal
 from tests.conformance.client import Client, fresh, now_ms, read_all
 from tests.features.bridges.sites import PATIENT, Site
@@ -173,6 +176,56 @@ def test_first_schema_says_that_it_hides_the_old_records(broker, admin, tmp_path
     with Client(broker.connection()) as client:
         client.produced(theirs, *[b"\0" + schema_id.to_bytes(4) + b"\2a"] * 300)
     assert any("withholds stored records" in each for each in standing_warnings(admin, theirs))
+
+
+def topic_with_a_copy(broker, admin, registry):
+    """Returns a topic with a record of another topic's schema, and a context whose next id is that one's."""
+    admin.create_topic(topic := fresh())
+    copied = registry.register(f"{fresh()}-value", record("email", name=f"Copied{uuid4().hex}"))
+    produce(broker, topic, None, b"\0" + copied.to_bytes(4) + b"\2a")
+    context = f":.{fresh()}:"
+    for number in range(1, copied):
+        assert registry.register(f"{context}filler{number}-value", record(f"field{number}")) == number
+    return topic, context
+
+
+def test_schema_in_a_further_context_does_not_take_over_the_id_of_a_copied_record(broker, admin, registry):
+    topic, context = topic_with_a_copy(broker, admin, registry)
+    registry.register(f"{topic}-value", record("email", "phone"))
+    admin.add_data_rules([mask(topic, fields=["email"])])
+    assert registry.register(f"{context}{topic}-value", record("note")) == "E42205"
+    assert "read by another schema" in registry.message
+
+
+@pytest.mark.parametrize("when", ["read", "write"])
+def test_doctor_names_a_mask_whose_records_are_in_doubt(broker, admin, registry, when):
+    topic, context = topic_with_a_copy(broker, admin, registry)
+    registry.register(f"{context}other-value", record("note"))
+    admin.add_data_rules([mask(topic, fields=["email"], when=when)])
+    [warning] = standing_warnings(admin, topic)
+    assert "several contexts" in warning
+
+
+def test_doctor_names_a_mask_that_withholds_sealed_records(broker, admin, tmp_path):
+    admin.create_topic(topic := fresh())
+    (keyring := keyring_at(tmp_path / "keyring")).create()
+    with Payloads(keyring, fields={topic: ["/email"]}) as payloads:
+        value, headers = payloads.seal(topic, PERSON)
+    produce(broker, topic, None, value, headers=headers)
+    admin.add_data_rules([mask(topic, fields=["email"])])
+    [warning] = standing_warnings(admin, topic)
+    assert "sealed" in warning
+
+
+def test_doctor_names_a_validated_topic_whose_producer_has_used_a_deleted_version(broker, admin, registry):
+    admin.create_topic(topic := fresh())
+    schema_id = registry.register(f"{topic}-value", record("email"))
+    admin.add_data_rules([{"name": topic, "topics": [topic], "type": "Validate", "config": {}}])
+    produce(broker, topic, None, b"\0" + schema_id.to_bytes(4) + b"\2a")
+    assert not standing_warnings(admin, topic)
+    admin.delete_schema(f"{topic}-value")
+    [warning] = standing_warnings(admin, topic)
+    assert "version of the schema was deleted" in warning
 
 
 def test_permanent_deletion_of_a_record_type_says_that_it_hides_records(broker, admin, registry):
