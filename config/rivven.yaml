@@ -182,6 +182,8 @@ auth:
     issuers_file: null
     # Lets pods authenticate with their service account tokens.
     # kubernetes: {audiences: ...}
+  # The plug-in that checks the passwords of users who are not local.
+  # password_provider: {name: ...}
   # The principal that a client certificate names.
   mtls_mapping:
     # Which certificate name becomes the principal; rules applies Kafka's ssl.principal.mapping.rules to

@@ -64,6 +64,8 @@ def _lenient(field: Schema, models: Schema) -> Schema:
     if kind == "string":  # The broker reads numbers as text.
         return {"type": [kind, "number", "null"], **limits}
     inner = "items" if kind == "array" else "additionalProperties"
+    if field[inner] is True:  # Only the plug-in knows its settings.
+        return {"type": [kind, "null"], **limits}
     return {"type": [kind, "null"], **limits, inner: _lenient(field[inner], models)}
 
 
