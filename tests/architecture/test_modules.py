@@ -28,6 +28,7 @@ CHECKED_FOLDERS = (*PACKAGES, "tests", "benches", "tools")
 # What starts a program: nobody imports it.
 ENTRY_POINTS = {
     "rivven.__main__": "python -m rivven",
+    "rivven.plugins": "for the authors of plug-ins",
     "rivven.workers.process": "the worker process, started with -m",
     **{f"rivven.schemas.{each}.format": "loaded by format_of" for each in ("avro", "json", "protobuf")},
     "rivven_cli.entry": "the console script",

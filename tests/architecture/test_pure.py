@@ -64,6 +64,9 @@ PURE = (
     "!rivven.identity.authentication_setup",  # starts the users file's watcher and the password checks
     "!rivven.identity.removed_principal_cleanup",  # ends grants in a task
     "!rivven.identity.service_accounts",  # reads the broker's token, and ends former issuers in tasks
+    "!rivven.identity.installed_mechanisms",  # runs plug-ins in tasks
+    "!rivven.identity.plugin_threads",  # runs plug-ins on threads
+    "!rivven.identity.provider_*",  # load and call the password provider
     "!rivven.identity.stored_issuers",  # reads and writes a file
     "!rivven.identity.session*",  # ends live sessions
     "!rivven.identity.first_admin",  # names files

@@ -56,9 +56,11 @@ def wait_while_hung(path: Path, name: str) -> None:
 class Provider:
     class Settings(PluginSettings):
         path: Path
+        lookup_problem: str = ""
 
     def __init__(self, settings: Settings) -> None:
         self._path = settings.path
+        self.lookup_problem = settings.lookup_problem
 
     def check_password(self, name, password):
         wait_while_hung(self._path, name)

@@ -201,6 +201,13 @@ def test_hung_directory_delays_neither_local_logins_nor_a_new_forbid(node, folde
     assert waiter.result().status in (200, 503)
 
 
+def test_provider_that_cannot_look_users_up_is_named_at_the_start(tmp_path, folder):
+    settings = {"path": str(folder.path), "lookup_problem": "it has no service account"}
+    extra = {"auth": {"password_provider": {"name": "folder", "settings": settings}}}
+    with ShippedBroker(tmp_path, extra=extra).patch(folder.installation).unharmed() as started:
+        assert started.logs("folder cannot look users up (it has no service account)")
+
+
 @pytest.mark.nightly
 def test_leaver_loses_a_token_on_every_node_of_a_cluster(tmp_path):
     folder = Folder(tmp_path / "directory")
