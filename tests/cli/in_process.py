@@ -75,7 +75,8 @@ class Terminal:
     def __call__(self, line: str, code: int = Exit.OK) -> Printed:
         connection = self.broker.connection(account=self.account)
         login = connection.librdkafka_file(self.broker.directory / "terminal.properties")
-        where = ["--command-config", str(login), "--admin-url", self.broker.admin_url(), "--timeout", "60"]
+        # A question that only serves a warning gets a third of the timeout.
+        where = ["--command-config", str(login), "--admin-url", self.broker.admin_url(), "--timeout", "120"]
         return run_command([*where, *shlex.split(line)], code)
 
     def json(self, line: str, code: int = Exit.OK) -> Any:

@@ -144,6 +144,7 @@ def test_misspelt_variable_and_value_hidden_by_a_dynamic_one_are_reported_everyw
         logged_before = broker.logged().count(hidden)
         broker.restart()
         broker.until(lambda: broker.logged().count(hidden) > logged_before)
+        broker.until(lambda: hidden in warnings_of("describe"))  # A thread writes the file that it reads.
         for printed in warnings_of("describe"), warnings_of("check"), Terminal(broker)("doctor").out:
             assert hidden in printed and f"the variable {variable}" in printed
         assert Terminal(broker).json("cluster status")["config_problems"] == []

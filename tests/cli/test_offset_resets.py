@@ -7,6 +7,7 @@ import pytest
 
 from rivven_cli.exits import Exit
 from tests.cli.in_process import Terminal, quick_broker
+from tests.conformance.client import Client
 from tests.features.bridges.sites import Site
 from tests.features.tenants import clients
 from tests.shipped.tenants import api_of
@@ -34,6 +35,9 @@ def rivven(kafka, tmp_path, monkeypatch):
 
 
 def begin(kafka, group):
+    # This waits for the coordinator. librdkafka's AdminClient can crash while it repeats a refused request.
+    with Client(kafka.node.connection()) as client:
+        assert client.committed(group, "payments").committed_offset == -1
     for partition, offset in enumerate(BEFORE):
         kafka.commit(group, "payments", offset, partition)
     return f"group reset-offsets {group}"

@@ -10,6 +10,7 @@ import pytest
 from rivven.http.admin.conditional_requests import RESOURCES
 from rivven_client.admin.bridges import source_properties
 from tests.conformance.web import web_of
+from tests.features.bridges.sites import PATIENT
 from tests.features.transforms.modules import import_module
 from tests.golden.released.sites import initialise
 from tests.shipped.broker import ADMIN, ShippedBroker
@@ -24,6 +25,12 @@ pytestmark = [pytest.mark.slow, pytest.mark.cluster, pytest.mark.timeout(600)]
 
 EXTRA = {"tenants": {"issuer_networks": ["127.0.0.1/32"]}, "auth": {"scram": {"iterations": 4096}}}
 CHANGES = {key for key in RESOURCES if key[0] != "GET"}
+
+PATIENT_PRECONDITIONS = """
+from rivven.http.admin import conditional_requests
+assert conditional_requests.CATCH_UP_SECONDS < 60
+conditional_requests.CATCH_UP_SECONDS = 60
+"""
 
 
 def sending(web, **headers):
@@ -105,7 +112,10 @@ class Editors:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with ShippedCluster(tmp_path_factory.mktemp("cluster"), 2, extra=EXTRA) as started:
+    nodes = ShippedCluster(tmp_path_factory.mktemp("cluster"), 2, extra=EXTRA)
+    for node in (1, 2):
+        nodes.patch(node, PATIENT + PATIENT_PRECONDITIONS)
+    with nodes as started:
         yield started
 
 
@@ -164,7 +174,8 @@ def test_of_two_changes_from_one_state_only_one_is_made_on_every_route(cluster, 
     assert operators.tag("/v1/namespaces", "zeta/dev") == operators.tag("/v1/tenants/zeta/namespaces/dev")
 
     inside = Editors(cluster, tried, make_tenant(cluster[1], "acme").account())
-    inside.tag("/v1/rules")  # Both nodes know the login.
+    # Both nodes then know the login. Trying it until they do would count as failed logins.
+    operators.tag("/v1/tenants/acme/namespaces/prod")
     edit_what_each_namespace_has(inside)
     inside.refused("PUT", "/v1/roles/analysts", role(3), If_Match=operators.tag("/v1/roles/analysts"))
     inside.delete("/v1/roles/analysts")

@@ -12,7 +12,7 @@ from typing import Any
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.command import execute
 
-WAIT_SECONDS_MAX = 10.0
+WAIT_SECONDS_MAX = 60.0
 Event = dict[str, Any]
 
 

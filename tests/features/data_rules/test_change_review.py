@@ -20,6 +20,7 @@ from rivven_keys.keyring_file import keyring_at
 from tests.cli.in_process import QUICK_LOGINS, Terminal
 from tests.conformance.client import Client, fresh, now_ms, read_all
 from tests.features.bridges.sites import PATIENT, Site
+from tests.features.data_rules.patience import PATIENT_RULES
 from tests.shipped import trail
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.registry import RegistryHttp, confluent_client, record, user_with
@@ -39,7 +40,8 @@ def broker(tmp_path_factory):
     extra = {"data_governance": {"protect_masks": True}, **QUICK_LOGINS}
     settings = {"num.partitions": 1, "delete.topic.grace.ms": 3_600_000}
     directory = tmp_path_factory.mktemp("change-review")
-    with ShippedBroker(directory, settings=settings, extra=extra).patch(PATIENT).unharmed() as started:
+    patient = ShippedBroker(directory, settings=settings, extra=extra).patch(PATIENT + PATIENT_RULES)
+    with patient.unharmed() as started:
         yield started
 
 
@@ -78,6 +80,7 @@ def read_keys(broker, topic, account=None):
 
 def standing_warnings(admin, topic):
     found = admin.api.unhurried().get("/v1/rules/warnings")
+    assert topic not in found["unchecked"]
     return [each["warning"] for each in found["warnings"] if each["topic"] == topic]
 
 

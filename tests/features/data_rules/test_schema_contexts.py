@@ -18,6 +18,7 @@ from rivven.schemas.schema import PROTOBUF, SchemaSource
 from tests.conformance.client import Client
 from tests.conformance.web import web_of
 from tests.console.visitor import Visitor
+from tests.features.data_rules.patience import PATIENT_RULES
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.registry import RegistryHttp, confluent_client, record, user_with
 from tests.shipped.tenants import admin_of
@@ -32,7 +33,7 @@ CUSTOMER = "message Customer { string id = 1; string email = 2; }"
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
-    with ShippedBroker(tmp_path_factory.mktemp("contexts")) as started:
+    with ShippedBroker(tmp_path_factory.mktemp("contexts")).patch(PATIENT_RULES) as started:
         yield started
 
 

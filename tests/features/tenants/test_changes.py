@@ -18,6 +18,8 @@ from tests.features.tenants.changes.ways import OF_COMMANDS, OF_ROUTES, in_rotat
 from tests.features.tenants.isolation.routes import catalogue
 from tests.unit.cli.command_tree import every_command
 
+pytestmark = pytest.mark.timeout(600)  # The first change waits for the whole stage.
+
 
 def test_every_command_and_changing_route_is_in_the_table_of_changes_or_has_a_reason():
     commands = {

@@ -255,7 +255,8 @@ def test_full_storage_quota_frees_itself_of_dead_records_and_keeps_the_live_ones
         rivven("topic trim trimmed --offset 1 --yes")
 
         api_of(broker).patch(path("tenants", "stuck"), {"quotas": {"storage": 5000}})
-        until(lambda: 5000 < used(tenant)["storage"] < 10_000, 120)
+        # These are the live records of all topics. A figure from before the large ones is lower.
+        until(lambda: 5000 + 300 * len(topics) < used(tenant)["storage"] < 10_000, 120)
         for name in topics:
             assert client.values(name, 1) == [b"new" * 100]
         assert client.values("live") == [bytes(5000)]
@@ -283,7 +284,16 @@ def test_password_can_be_changed_while_its_thief_uses_up_the_connection_quota(br
         assert "connections=1" in refused.err
         changed = rivven.json("user passwd bob --generate")
         until(lambda: not used(tenant).get("connections"))
-    Client(broker.connection(account=Account("bob@robbed/prod", changed["password"]))).close()
+
+    def logs_in():
+        try:
+            Client(broker.connection(account=Account("bob@robbed/prod", changed["password"]))).close()
+        except Refused as refusal:  # The command's last attempt to log in may hold the place for a moment.
+            assert "connections=1" in refusal.text
+            return False
+        return True
+
+    until(logs_in)
 
 
 def test_login_over_the_connection_quota_gets_a_quota_error_and_succeeds_later(broker):

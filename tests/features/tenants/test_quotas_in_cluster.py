@@ -70,10 +70,9 @@ def test_tenant_rate_quota_is_split_evenly_over_three_nodes_and_unused_parts_go_
 
 
 def test_full_storage_quota_frees_every_replica_without_a_write(cluster):
-    account, asked = (
-        make_tenant(cluster[1], "stuck", quotas={"storage": 50_000}).account(),
-        m.CreateTopicsRequest,
-    )
+    # The live record alone fills the quota. Otherwise a slow follower might never see it full.
+    live, asked = b"last" * 500, m.CreateTopicsRequest
+    account = make_tenant(cluster[1], "stuck", quotas={"storage": len(live)}).account()
     cluster.until(lambda: all(used(cluster, node, "stuck").get("namespaces") == 2 for node in (1, 2, 3)))
     topic = asked.CreatableTopic(
         name="state",
@@ -85,15 +84,16 @@ def test_full_storage_quota_frees_every_replica_without_a_write(cluster):
     with cluster.client(1, account) as client:
         client.call(ApiKey.CREATE_TOPICS, 7, asked(topics=[topic], timeout_ms=30_000))
         cluster.until(lambda: client.fetch("state", 0).error_code == 0)
-        client.produced("state", bytes(100_000), b"last")
+        client.produced("state", bytes(100_000), live)
         folders = [cluster[node].data / "partitions" / f"{client.topic_id('state')}-0" for node in (1, 2, 3)]
 
         def is_compacted(folder):
             first = folder / f"{0:020d}.log"
-            return (folder / "compaction.checkpoint").exists() and first.stat().st_size < 1000
+            return (folder / "compaction.checkpoint").exists() and first.stat().st_size < len(live) + 1000
 
         cluster.until(lambda: all(map(is_compacted, folders)))
-        assert client.values("state") == [b"last"]
+        assert client.values("state") == [live]
+        api_of(cluster[1]).patch(path("tenants", "stuck"), {"quotas": {"storage": 50_000}})
         cluster.until(lambda: client.produce("state", batch(b"more")).error_code == 0)
 
 

@@ -24,6 +24,7 @@ from tests.features.transforms.modules import import_module, signed
 from tests.features.transforms.runners import CommittedReader, is_running, transform_runner
 from tests.shipped import trail
 from tests.shipped.broker import ShippedBroker
+from tests.shipped.command import is_stopped
 from tests.shipped.tenants import admin_of, make_tenant, rivven_as
 
 pytestmark = pytest.mark.slow
@@ -421,9 +422,11 @@ def test_transform_counts_input_that_was_deleted_unread_and_follows_a_changed_in
     pipe.delivers(b"one", b"four", b"five")
     assert (pipe.listed()["skipped"], pipe.listed()["newly_skipped"]) == (3, 0)
 
-    [child] = runner.children(pipe.name)[-1:]
+    # The runner's log may name the newest process a moment after that has begun to work.
+    [child] = runner.until(lambda: [*filter(is_running, runner.children(pipe.name))])
     os.kill(child, signal.SIGSTOP)
     try:
+        runner.until(lambda: is_stopped(child))
         with Client(pipe.connection) as kafka:
             kafka.produced(other, b"fetched")  # An open fetch may still get it.
             kafka.produced(other, b"six")

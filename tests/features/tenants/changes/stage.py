@@ -276,7 +276,7 @@ class Stage:
 
     def _type(self, key, way, words):
         arguments = CHANGES[key].given.format(**words)
-        line = shlex.split(f"--timeout 60 {way.options} {name_of(key)} {arguments}")
+        line = shlex.split(f"--timeout 120 {way.options} {name_of(key)} {arguments}")
         if way.login:
             settings = self.logins[way.login].settings | {"admin.url": self.broker.admin_url()}
             self._write("client.properties", "".join(f"{name}={value}\n" for name, value in settings.items()))

@@ -13,6 +13,7 @@ from hashlib import sha256
 from urllib.parse import quote
 from uuid import uuid4
 
+from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.records.batch import build_batch
@@ -155,7 +156,12 @@ def _make_group(keeper, name):
 
 
 def _remove_group(keeper, name):
-    keeper.send(m.DeleteGroupsRequest(groups_names=[name]))
+    def is_gone():
+        """A command does not wait long for its consumer to leave."""
+        [result] = keeper.send(m.DeleteGroupsRequest(groups_names=[name])).results
+        return result.error_code != ErrorCode.NON_EMPTY_GROUP
+
+    keeper.broker.until(is_gone, 120)
     resource = m.AlterConfigsRequest.AlterConfigsResource(resource_type=32, resource_name=name, configs=[])
     assert keeper.send(m.AlterConfigsRequest(resources=[resource])).responses[0].error_code == 0
 
