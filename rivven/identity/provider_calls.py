@@ -122,6 +122,8 @@ class ProviderCalls:
 def _run_loop(loop: asyncio.AbstractEventLoop) -> None:
     try:
         loop.run_forever()
+        # A loop that was held up gets the order to close and the order to stop together.
+        loop.run_until_complete(asyncio.sleep(0))
     finally:
         loop.close()
 

@@ -45,6 +45,8 @@ def node(tmp_path_factory, folder):
             "authorizers": ["acl", "rbac", "cedar"],
             "cedar": {"policy_dir": str(directory / "policies")},
         },
+        # Some connections wait in the middle of their logins.
+        "limits": {"handshake_timeout_secs": 120, "connection_timeout_secs": 120},
     }
     settings = {"connection.failed.authentication.delay.ms": 0}
     with (

@@ -19,6 +19,7 @@ from rivven.identity.provider_calls import ProviderCalls
 from rivven.identity.provider_logins import CALLS_PER_ADDRESS_MAX, ProviderLogins
 from rivven.telemetry import Metrics
 from tests.unit.clock import ManualClock
+from tests.unit.waiting import until
 
 HERE, THERE = "10.0.0.1", "10.0.0.2"
 
@@ -152,15 +153,19 @@ async def test_exception_or_malformed_answer_is_an_outage_without_the_password(c
     assert "sesame" not in answer.reason and answer.reason.isprintable()
 
 
-async def test_coroutine_that_blocks_times_out_without_holding_the_callers_loop():
-    released = threading.Event()
+async def test_coroutine_that_blocks_times_out_without_holding_the_callers_loop(monkeypatch):
+    blocks, released, loop = threading.Event(), threading.Event(), asyncio.get_running_loop()
 
     async def block(name, password):
+        blocks.set()
         released.wait()
 
-    async with calling(block, 0.05) as calls:
+    async with calling(block, 3600) as calls:
         try:
-            assert isinstance(await calls.check_password("ann", "x"), Unavailable)
+            login = asyncio.create_task(calls.check_password("ann", "x"))
+            await until(blocks.is_set, 60)
+            monkeypatch.setattr(loop, "time", lambda now=loop.time: now() + 3600)
+            assert await login == Unavailable("no answer within 3600 s")
         finally:
             released.set()
 
