@@ -63,6 +63,8 @@ class Lineage(Struct):
     subject: str
     known: list[int]
     added: list[int]
+    replaced: list[int] = []
+    """For a topic's first `TOPIC-value` in a context, the versions of that subject in its other contexts."""
 
 
 class MaskedPart(Struct):

@@ -3,7 +3,8 @@
 It runs the engine's own selection over the schemas, and reads no record. A change uncovers
 
 - a field of a known version that is clear afterwards, or gets a pattern that shows a part of it,
-- a field that a new version leaves clear, although earlier versions have masked it under the same name,
+- a field that a new version leaves clear, although earlier versions have masked it under the same name, also
+  if they are in another context,
 - the fields of a Protobuf message, if a new version has another message at its index,
 - the clear fields of a key, where keys were tokens throughout, or where values have the same name masked.
 
@@ -102,7 +103,12 @@ class _ChangedSchemas:
             for position, before in self._find_patterns(config, part.before, known, keys=keys).items():
                 now = after[position]
                 uncovered |= {field for field in before if _shows_more(before[field], now.get(field))}
-        # The versions of a subject that arrives as a whole have never hidden more.
+        for lineage in (each for each in part.lineages if each.replaced):
+            replaced = self._find_patterns(config, part.before, lineage.replaced, keys=keys).values()
+            for position in lineage.added:
+                self._check_deadline()
+                uncovered |= _find_shed_masks(replaced, after[position])
+        # The versions of a subject that arrives as a whole have never hidden more than each other.
         for lineage in (each for each in part.lineages if each.known or self._given.is_made):
             earlier = list(lineage.known)
             for position in lineage.added:

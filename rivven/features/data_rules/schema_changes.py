@@ -140,12 +140,10 @@ class TopicChange:
     def build_comparison(self, subjects: Collection[str]) -> SchemaChange | None:
         """Returns the input of the worker job, or None if no mask reads anything new. Raises InvalidRequest.
 
-        Those of `subjects` that are named TOPIC-RECORD are compared too.
+        Those of `subjects` that are named TOPIC-RECORD, or TOPIC-value in any context, are compared too.
         """
         of_records = sorted(
-            each
-            for each in subjects
-            if named_topic(each) == self.name and not each.endswith(("-key", "-value"))
+            each for each in subjects if named_topic(each) == self.name and not each.endswith("-key")
         )
         for _, config in self.masks:
             values = self._build_part(config, [] if config.tags else of_records, keys=False)
@@ -198,7 +196,14 @@ class TopicChange:
             subject,
             list(self._positions_of(after, [each for each in versions if each.id in known])),
             list(self._positions_of(after, [each for each in versions if each.id not in known])),
+            list(self._positions_of(before, self._find_replaced(subject) if versions and not known else [])),
         )
+
+    def _find_replaced(self, subject: str) -> list[SubjectVersion]:
+        """Returns the versions that the topic's producers leave behind if they move to this new subject."""
+        name = f"{self.name}-value"
+        earlier = (name, *self._old.namesakes) if split_subject(subject)[1] == name else ()
+        return [version for each in earlier for version in self._change.before.versions(each)]
 
     def _positions_of(self, registry: Subjects, versions: Sequence[SubjectVersion]) -> Iterator[int]:
         return (self._position(registry, registry.schema_of(version)) for version in versions)

@@ -31,6 +31,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 EMAIL = "ada@example.com"
 PERSON = json.dumps({"email": EMAIL})
 TAGGED = {"name": "email", "type": "string", "confluent:tags": ["PII"]}
+CONTACT = {"name": "contact", "type": ["null", json.loads(record("email", name="Contact"))], "default": None}
 COMPACT = {"cleanup.policy": "compact"}
 AN_HOUR_AGO_MS = now_ms() - 3_600_000
 
@@ -159,6 +160,22 @@ def test_new_tag_does_not_widen_a_mask_pattern(admin, registry):
     registry.register(f"{topic}-value", record("card"))
     tagged = {"name": "card", "type": "string", "confluent:tags": ["PCI"]}
     assert registry.register(f"{topic}-value", record(tagged)) == "E42205" and "card" in registry.message
+
+
+def test_move_to_another_context_sheds_no_mask(admin, registry):
+    tagged, pointed = fresh(), fresh()
+    admin.add_data_rules([mask(tagged, tags=["PII"]), mask(pointed, fields=["/email"])])
+    registry.register(f":.eu:{tagged}-value", record(TAGGED))
+    for subject, schema in (
+        (f"{tagged}-value", record("email")),
+        (f":.us:{tagged}-value", record("email", name="Other")),
+    ):
+        assert registry.register(subject, schema) == "E42205" and "the field email" in registry.message
+    assert isinstance(registry.register(f"{tagged}-value", record(TAGGED)), int)
+
+    registry.register(f"{pointed}-value", record("email"))
+    assert registry.register(f":.eu:{pointed}-value", record(CONTACT)) == "E42205"
+    assert "contact.email" in registry.message
 
 
 def test_first_schema_says_that_it_hides_the_old_records(broker, admin, tmp_path):
