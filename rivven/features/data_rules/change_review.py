@@ -33,6 +33,7 @@ from rivven.cluster.metadata.registry.records import (
     RegistryCommand,
     RegistryRefusal,
     SchemaRetired,
+    SubjectVersion,
 )
 from rivven.cluster.metadata.registry.subjects import Subjects
 from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS, running_config
@@ -48,6 +49,8 @@ from rivven.features.data_rules.schema_changes import (
     TopicChange,
     add_dependent_subjects,
     find_changed_subjects,
+    find_new_record_types,
+    find_rival_subjects,
     lists_subject,
     named_topic,
 )
@@ -122,13 +125,20 @@ class ChangeReview:
         changed = find_changed_subjects(registry, events)
         self._warn_of_retired_records(events, changed, verdict)
         subjects = add_dependent_subjects(registry, changed)
-        if not changed or not (topics := await self._find_masked_topics(subjects)):
+        if not changed:
+            return verdict
+        record_types = find_new_record_types(registry, events)
+        topics = dict.fromkeys(await self._find_masked_topics(subjects))
+        others = await self._find_topics_of_record_types(registry, record_types)
+        if not topics and not others:
             return verdict
         change = RegistryChange(*self._decide(command, now_ms))  # The registry may have changed meanwhile.
-        async for stored in iterate_with_pauses([] if change.is_made else topics, 1):
+        async for stored in iterate_with_pauses([] if change.is_made else topics | dict.fromkeys(others), 1):
             topic = TopicChange(change, self._image, stored, self._local_name(stored))
             await self._review_key_schemas(topic, change, verdict)
             await self._review_stored_records(topic, verdict)
+            if stored not in topics and not topic.find_record_types(change.record_types):
+                continue
             for rule, shown in await self._compare_or_assume(topic, subjects, verdict.is_protected):
                 self._note_lifted(verdict, topic, rule, shown)
         if meant is not None:
@@ -159,9 +169,27 @@ class ChangeReview:
         return [
             stored
             async for stored in iterate_with_pauses(sorted(found))
-            if owning_namespace(self._image, stored) == self._realm
-            and any(isinstance(rule.config, MaskField) for rule in self._image.rules_covering(stored))
+            if owning_namespace(self._image, stored) == self._realm and self._is_masked(stored)
         ]
+
+    def _is_masked(self, stored: str) -> bool:
+        return any(isinstance(rule.config, MaskField) for rule in self._image.rules_covering(stored))
+
+    async def _find_topics_of_record_types(
+        self, registry: Subjects, versions: Sequence[SubjectVersion]
+    ) -> list[str]:
+        """Returns the masked topics that these new versions of RecordNameStrategy may concern.
+
+        Those are the topics whose ids may come into doubt, and those that may hold earlier versions.
+        """
+        rivals = find_rival_subjects(registry, versions)
+        has_earlier = any(registry.versions(each.subject) for each in versions)
+        found = await self._find_masked_topics(rivals) if rivals else []
+        if has_earlier or not all(map(named_topic, rivals)):
+            async for topic in iterate_with_pauses(self.list_topics()):
+                if not registry.live(f"{self._local_name(topic.name)}-value") and self._is_masked(topic.name):
+                    found.append(topic.name)
+        return found
 
     async def compare_schemas(self, topic: TopicChange, subjects: Collection[str]) -> list[tuple[str, str]]:
         """Returns each mask of the topic that hides less, with what it shows. Raises RivvenError."""

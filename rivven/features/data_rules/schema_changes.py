@@ -22,6 +22,7 @@ from rivven.cluster.metadata.registry.records import (
 from rivven.cluster.metadata.registry.subjects import Subjects
 from rivven.errors import InvalidRequest
 from rivven.features.data_rules.plan_builder import TopicPlan
+from rivven.features.data_rules.stored_keys import may_have_field
 from rivven.features.data_rules.unmatched_mask_warnings import SCHEMAS_BYTES_MAX
 from rivven.rules.mask_comparison import Lineage, MaskedPart, MaskSchemas, SchemaChange
 from rivven.rules.rule import DataRule, MaskField
@@ -35,6 +36,8 @@ class RegistryChange:
         # Both are copies, because the registry may change while the review waits.
         self.before = registry.with_events(())
         self.after = registry.with_events(events) if events else self.before
+        self.record_types = sorted({each.subject for each in find_new_record_types(registry, events)})
+        """The subjects of RecordNameStrategy that gain a version."""
         self.ids: set[int] = set()
         """The ids whose meaning may change."""
         for event in events:
@@ -71,6 +74,29 @@ def add_dependent_subjects(registry: Subjects, changed: Collection[str]) -> set[
         waiting += new
     aliases = (scope for scope, settings in registry.settings.items() if '"alias"' in settings.config)
     return found | {scope for scope in aliases if registry.resolve_alias(scope) in found}
+
+
+def find_new_record_types(registry: Subjects, events: Sequence[Any]) -> list[SubjectVersion]:
+    """Returns the new versions of subjects of RecordNameStrategy, which no topic or schema names."""
+    return [
+        event
+        for event in events
+        if isinstance(event, SubjectVersion)
+        and not named_topic(event.subject)
+        and event.id not in registry.ids_of(event.subject)
+        and not any(map(registry.referrers, registry.versions(event.subject)))
+    ]
+
+
+def find_rival_subjects(registry: Subjects, versions: Sequence[SubjectVersion]) -> set[str]:
+    """Returns the subjects that have the ids of these versions in other contexts."""
+    return {
+        use.subject
+        for version in versions
+        for schema in registry.with_id(version.id)
+        if schema.context != split_subject(version.subject)[0]
+        for use in registry.uses(schema)
+    }
 
 
 def named_topic(subject: str) -> str:
@@ -137,14 +163,38 @@ class TopicChange:
         named = (each for each in self._change.before.subjects if named_topic(each) == self.name)
         return {split_subject(each)[0] for each in (*named, *self._old.subjects)}
 
+    def find_record_types(self, subjects: Collection[str]) -> list[str]:
+        """Returns those of these subjects of RecordNameStrategy in which a mask may select a field.
+
+        No subject says which topics hold them. A topic with a subject for its values is taken to hold none.
+        """
+        if any(map(self._change.before.live, (f"{self.name}-value", *self._old.namesakes))):
+            return []
+        return [subject for subject in subjects if any(map(self._may_mask, self._schemas_of(subject)))]
+
+    def _schemas_of(self, subject: str) -> Iterator[StoredSchema]:
+        return map(self._change.before.schema_of, self._change.before.versions(subject))
+
+    def _may_mask(self, schema: StoredSchema) -> bool:
+        meant = self._old.schema(self._change.before, schema.id)
+        if meant is not None and meant.digest != schema.digest:
+            return False
+        # A mask with tags withholds the records of a subject that it does not list.
+        configs = [config for _, config in self.masks if not config.tags]
+        if any(config.except_ is not None or schema.references for config in configs):
+            return True
+        return any(may_have_field(schema, field) for config in configs for field in config.fields)
+
     def build_comparison(self, subjects: Collection[str]) -> SchemaChange | None:
         """Returns the input of the worker job, or None if no mask reads anything new. Raises InvalidRequest.
 
-        Those of `subjects` that are named TOPIC-RECORD, or TOPIC-value in any context, are compared too.
+        Those of `subjects` that are named TOPIC-RECORD, or TOPIC-value in any context, are compared too, and
+        so are the record types that the topic may hold.
         """
         of_records = sorted(
             each for each in subjects if named_topic(each) == self.name and not each.endswith("-key")
         )
+        of_records += self.find_record_types(self._change.record_types)
         for _, config in self.masks:
             values = self._build_part(config, [] if config.tags else of_records, keys=False)
             keys = self._build_part(config, [], keys=True) if config.key == "token" else MaskedPart()

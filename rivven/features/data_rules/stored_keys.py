@@ -69,7 +69,7 @@ def _masked_keys(topic: str, config: MaskField, registry: SubjectIndex, at_ms: i
     return MaskedKeys(
         config.token_domain,
         True,
-        frozenset(field for field in config.fields if any(_may_have_field(each, field) for each in schemas)),
+        frozenset(field for field in config.fields if any(may_have_field(each, field) for each in schemas)),
         frozenset((tag, each.digest) for tag in config.tags for each in schemas if _has_words(each, tag)),
         None if config.except_ is None else frozenset(config.except_),
         frozenset(config.patterns),
@@ -89,7 +89,7 @@ def _key_versions(
     return own, [version for subject in needed for version in registry.versions(subject)]
 
 
-def _may_have_field(schema: StoredSchema, field: str) -> bool:
+def may_have_field(schema: StoredSchema, field: str) -> bool:
     has_free_names = schema.type == JSON or '"map"' in schema.text or "map<" in schema.text
     names = [name for name in re.findall(r"\w+", field) if not name.isdigit()]
     # Protobuf's fields also go by their JSON names, such as cardNumber for card_number.

@@ -178,6 +178,29 @@ def test_move_to_another_context_sheds_no_mask(admin, registry):
     assert "contact.email" in registry.message
 
 
+def test_record_type_is_reviewed_for_the_topics_that_may_hold_it(broker):
+    account = make_tenant(broker, "types").account()
+    with admin_of(broker, account) as admin, RegistryHttp(broker, account) as registry:
+        for topic in ("mixed", "named", "european"):
+            admin.create_topic(topic)
+        admin.add_data_rules([mask(topic, fields=["/email"]) for topic in ("mixed", "named", "european")])
+        schema_id = registry.register(":.eu:european-value", record("email"))
+        produce(broker, "european", None, b"\0" + schema_id.to_bytes(4) + b"\2a", account)
+
+        first = {"schema": record("email", name="Customer")}
+        answer = registry.ask("POST", "/subjects/shop.Customer/versions", first)
+        assert answer["id"] == schema_id
+        [warning] = answer["warnings"]
+        assert f"withholds the records of european that have the schema id {schema_id}" in warning
+
+        registry.register("named-value", record("email"))
+        moved = record(CONTACT, name="Customer")
+        assert registry.register("shop.Customer", moved) == "E42205"
+        assert "readers of mixed may newly see the field contact.email" in registry.message
+        admin.add_data_rules([mask("mixed", fields=["/email", "/contact/email"])])
+        assert isinstance(registry.register("shop.Customer", moved), int)
+
+
 def test_first_schema_says_that_it_hides_the_old_records(broker, admin, tmp_path):
     ours, theirs, empty = topic_with_a_record(broker, admin), topic_with_a_record(broker, admin), fresh()
     admin.create_topic(empty)
