@@ -66,6 +66,11 @@ from rivven.workers.pool import WorkerPool
 _FINDINGS_KEPT: Final = 20
 _UNSEEN: Final = "a topic that you may not describe"
 _NO_TOMBSTONES: Final = "so a tombstone would not delete the earlier records of its key"
+_CURE_FOR_CLEAR_KEYS: Final = "give it `key: clear`, or copy the records to a new topic"
+# A copy of tokens would be as far from the producers' keys as the tokens are.
+_CURE_FOR_TOKENS: Final = (
+    "keep its keys as they are, or have the producers write the records to a new topic and delete this one"
+)
 
 
 class ChangeReview:
@@ -294,11 +299,11 @@ class ChangeReview:
             if (held := await self._ages.has_records(topic.name)) is False:
                 continue
             names = sorted({name for name, _ in (*key_masks(old), *key_masks(new))})
-            cure = "keep its keys as they are" if key_masks(old) else "give it `key: clear`"
+            cure = _CURE_FOR_TOKENS if key_masks(old) else _CURE_FOR_CLEAR_KEYS
             return (
                 f"{self._describe_compacted(topic.name, held)}; with this change of"
                 f" {format_list('the masks', names)}, keys would be stored in another form,"
-                f" {_NO_TOMBSTONES}; {cure}, or copy the records to a new topic"
+                f" {_NO_TOMBSTONES}; {cure}"
             )
         return ""
 

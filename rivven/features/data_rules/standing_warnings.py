@@ -37,7 +37,7 @@ from rivven.rules.rule import DataRule, DetectPii, MaskField, Validate
 from rivven.types import Operation, ResourceType
 from rivven.workers.pool import WorkerPool
 
-_NEW_TOPIC: Final = "copy the records that should stay to a new topic, and delete this one"
+_NEW_TOPIC: Final = "have the producers write what should stay to a new topic, and delete this one"
 _LIVE_VERSION: Final = "if a producer still uses that version, register it again"
 _OTHER_MASK: Final = (
     "see `rivven rules test`; a mask without `tags` also takes records of other schemas or none"

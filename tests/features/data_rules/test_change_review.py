@@ -299,7 +299,7 @@ def test_mask_on_write_may_not_change_the_keys_of_a_compacted_topic_with_records
             admin.add_data_rules(
                 [mask(topic, **{"when": "write", "fields": ["email"], **change})], lift=["*"]
             )
-    with pytest.raises(ClientFailed, match="tombstone"):
+    with pytest.raises(ClientFailed, match=r"tombstone.*have the producers write the records"):
         admin.remove_data_rules([topic])
     assert registry.register(f"{topic}-key", record("email")) == "E42205" and "tombstone" in registry.message
     admin.add_data_rules([mask(topic, when="write", fields=["email", "phone"])])
@@ -307,6 +307,11 @@ def test_mask_on_write_may_not_change_the_keys_of_a_compacted_topic_with_records
     [stored, tombstone] = read_keys(broker, topic)
     assert stored == tombstone != EMAIL.encode()
     assert not standing_warnings(admin, topic)
+
+    own = mask(topic, when="write", fields=["email"]) | {"name": f"{topic}.own"}
+    admin.add_data_rules([own, mask(fresh(), when="write", fields=["email"]) | {"name": topic}], lift=["*"])
+    admin.delete_topic(topic)
+    admin.remove_data_rules([own["name"]])
 
 
 def test_topic_with_keys_from_before_a_mask_does_not_become_compacted(broker, admin):
