@@ -117,6 +117,7 @@ nav:
       - secure/audit.md
       - secure/erasure.md
       - secure/quotas.md
+      - secure/plugins.md
       - Encryption:
           - secure/encryption.md
           - secure/key-providers.md
@@ -164,6 +165,7 @@ nav:
       - reference/authentication.md
       - reference/users-and-tokens.md
       - reference/authorization.md
+      - reference/plugins.md
       - reference/quotas.md
       - reference/erasure.md
       - reference/audit.md

@@ -157,6 +157,8 @@ server:
 auth:
   # SASL mechanisms of listeners that do not set their own; one name or a list.
   mechanism: [SCRAM-SHA-256, SCRAM-SHA-512]
+  # Settings of installed SASL mechanisms, by their names.
+  mechanism_settings: {}
   # YAML file of users (password_hash or password_file, roles, groups, enabled); reloaded when it
   # changes.
   # users_file: /etc/rivven/users.yaml
@@ -204,6 +206,8 @@ auth:
 authorization:
   # Authorizers consulted; any denial wins.
   authorizers: [acl, rbac]
+  # Settings of installed authorizers, by their names.
+  authorizer_settings: {}
   # Principals that may do everything except erase records, written User:name.
   # super_users: [User:admin]
   # Roles, for the authorizer `rbac`.

@@ -9,6 +9,8 @@
 | audit output      | `rivven.audit_sinks`        | `AuditSink`        |
 """
 
+from rivven.audit.chain import Line
+from rivven.audit.events import AuditEvent
 from rivven.audit.sinks import AuditSink, Opened, SinkBroken, SinkFailed
 from rivven.config.plugin_settings import PluginSettings, Secret
 from rivven.identity.authenticator import (
@@ -39,6 +41,7 @@ from rivven.types import Operation, Principal, ResourceType
 from rivven_keys.provider import (
     Destruction,
     KekInfo,
+    KekState,
     KeyGone,
     KeyLifecycle,
     KeyMismatch,
@@ -53,6 +56,7 @@ from rivven_keys.provider import (
 __all__ = [
     "AclSource",
     "Action",
+    "AuditEvent",
     "AuditSink",
     "AuthContext",
     "Authenticated",
@@ -69,12 +73,14 @@ __all__ = [
     "Entropy",
     "Identity",
     "KekInfo",
+    "KekState",
     "KeyGone",
     "KeyLifecycle",
     "KeyMismatch",
     "KeyProvider",
     "KeyProviderError",
     "KeyRefused",
+    "Line",
     "Opened",
     "Operation",
     "PasswordProvider",

@@ -3,7 +3,7 @@
 Names, reasons and records may hold terminal escape codes, line breaks that forge a log line, or characters
 that reverse the direction of text. Everything that shows or writes such text goes through here. People see
 visible escapes. Programs get the escapes of their format (JSON, YAML), and so can recover the original
-text.
+text. The module's only state is the list of secrets that plug-ins have read.
 """
 
 from __future__ import annotations
@@ -94,6 +94,28 @@ def hide_secrets(text: str) -> str:
     for mark, pattern, replacement in _SECRETS:
         if mark in lower and (mark != "-" or len(text) >= _PASSWORD_CHARACTERS):
             text = re.sub(pattern, replacement, text)
+    return text
+
+
+_KNOWN_SECRETS_KEPT = 256
+_KNOWN_SECRET_CHARACTERS_MIN = 4  # A shorter one is a part of too many words.
+_known_secrets: dict[str, None] = {}
+"""The secrets that plug-ins have read, oldest first. They have no recognisable format."""
+
+
+def remember_secret(secret: str) -> None:
+    """Makes `hide_known_secrets` hide this text. Any thread may call it."""
+    if len(secret) >= _KNOWN_SECRET_CHARACTERS_MIN:
+        _known_secrets[secret] = None
+    for oldest in list(_known_secrets)[:-_KNOWN_SECRETS_KEPT]:
+        _known_secrets.pop(oldest, None)
+
+
+def hide_known_secrets(text: str) -> str:
+    """Returns the text without the remembered secrets, also where `repr` has escaped them."""
+    for secret in sorted(_known_secrets.copy(), key=len, reverse=True):
+        for form in {secret, repr(secret)[1:-1], repr(secret.encode(errors="replace"))[2:-1]}:
+            text = text.replace(form, HIDDEN)
     return text
 
 

@@ -66,14 +66,18 @@ _log = logging.getLogger("rivven.audit")
 
 T = TypeVar("T")
 
-_BUILT_IN = {
-    "stream": "rivven.app.audit_outputs:stream_sink",
-    "syslog": "rivven.app.audit_outputs:syslog_sink",
-}
-_SINKS = Extensions("rivven.audit_sinks", _BUILT_IN)
-"""The audit sinks that extensions provide.
+AUDIT_SINKS = Extensions(
+    "rivven.audit_sinks",
+    {
+        "file": "rivven.audit.file_sink:FileSink",
+        "topic": "rivven.audit.topic_sink:TopicDelivery",
+        "stream": "rivven.app.audit_outputs:stream_sink",
+        "syslog": "rivven.app.audit_outputs:syslog_sink",
+    },
+)
+"""The types of audit outputs. `file` and `topic` are built directly, and are here to reserve their names.
 
-Each is a callable that takes its options (texts) and returns a `rivven.audit.sinks.AuditSink`.
+An installed one takes its `Settings`, or else its options as texts, and returns an `AuditSink`.
 """
 
 AUDIT_TOPIC_CONFIGS = {"cleanup.policy": "delete", "retention.ms": str(30 * 86_400_000)}
@@ -156,17 +160,25 @@ class Auditing:
 
     def _build_sink(self, output: AuditOutput) -> AuditSink:
         try:
-            make = _SINKS.load(output.type)
-            sink: AuditSink = make(output) if output.type in _BUILT_IN else make(dict(output.options))
+            make = AUDIT_SINKS.load(output.type)
+            is_ours = output.type in ("stream", "syslog")
+            sink: AuditSink = make(output) if is_ours else self._build_installed_sink(make, output)
         except UnknownExtension as error:
-            raise StartFailed(
-                f"audit.output: {error}", "name an installed audit sink", ExitCode.CONFIG
-            ) from None
+            raise error.as_start_failure("audit.output", "name an installed audit sink") from None
         except ValueError as error:
             raise StartFailed(
                 f"audit.output ({output.type}): {error}", "check the output's settings", ExitCode.CONFIG
             ) from None
         return sink
+
+    def _build_installed_sink(self, make: Any, output: AuditOutput) -> Any:
+        from rivven.core.plugin_setup import build, load_settings, text_options
+
+        key = f"audit.output[{self._config.audit.output.index(output)}].options"
+        settings = load_settings(make, output.options, key)
+        if settings is None:
+            return build(output.type, key, partial(make, text_options(output.options, key)))
+        return build(output.type, key, partial(make, settings), ("open", "write", "close"))
 
     async def start(self) -> None:
         """Opens the audit outputs, and records the broker's start. Raises StartFailed."""

@@ -19,7 +19,6 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.users import UserForgotten, UserSettingsChanged, UserSettingsFamily
 from rivven.config.models import Config
 from rivven.core.plugin_lookup import UnknownExtension
-from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Decision
 from rivven.rights.authorizer_chain import STORED_SUPER_USER, SUPER_USER, AuthorizerChain
@@ -104,11 +103,11 @@ def build_chain(s: Services) -> AuthorizerChain:
         return metadata.image.acls
 
     try:
-        engines = load_authorizers(config.authorization.authorizers, settings, rules)
+        engines = load_authorizers(
+            config.authorization.authorizers, settings, rules, config.authorization.authorizer_settings
+        )
     except UnknownExtension as error:
-        raise StartFailed(
-            f"authorization.authorizers: {error}", "name an installed authorizer", ExitCode.CONFIG
-        ) from None
+        raise error.as_start_failure("authorization.authorizers", "name an installed authorizer") from None
     for engine in engines.values():
         if isinstance(engine, AclAuthorizer):
             _keep_acls_indexed(engine.book, metadata)

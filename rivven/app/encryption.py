@@ -199,7 +199,7 @@ async def open_encryption(
         provider = await asyncio.to_thread(load_provider, settings, config.data_dir)
     except UnknownExtension as error:
         hint = "install the extra, or name an installed key provider"
-        raise StartFailed(f"storage.encryption.key_source: {error}", hint, ExitCode.CONFIG) from None
+        raise error.as_start_failure("storage.encryption.key_source", hint) from None
     except KeyProviderError as error:
         raise key_provider_failure(settings, error) from None
     # A rehearsal runs alone, but may have the key names of a cluster.

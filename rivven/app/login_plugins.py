@@ -14,7 +14,6 @@ from rivven.cluster.metadata.group_configs import GroupConfigs
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.config.password_provider import PasswordProviderConfig
 from rivven.core.plugin_lookup import UnknownExtension
-from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.identity.authenticator import PROVIDER, AuthenticatorSource, Credential
 from rivven.identity.external_principal_names import ExternalNames
 from rivven.identity.installed_mechanisms import (
@@ -40,7 +39,7 @@ def start_password_provider(s: Services, section: PasswordProviderConfig) -> Non
     try:
         provider = load_password_provider(section)
     except UnknownExtension as error:
-        raise StartFailed(str(error), "correct auth.password_provider", ExitCode.CONFIG) from None
+        raise error.as_start_failure("auth.password_provider.name", "name an installed provider") from None
     calls = ProviderCalls(provider, threads=section.threads, timeout_secs=section.timeout_secs)
     s.on_stop(Stage.REQUESTS, calls.close)
     own = s.authentication

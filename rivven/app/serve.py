@@ -37,6 +37,7 @@ from rivven.app.systemd import notify
 from rivven.clock import SystemClock
 from rivven.config.models import Config
 from rivven.config.start_warnings import start_warnings
+from rivven.core.plugin_lookup import installed_plugins
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.core.watched_files import reload_all
@@ -123,7 +124,7 @@ async def _serve(
         config, descriptors, SystemClock(), broker.role.wanted or 1, first=broker.role.beside is None
     )
     if broker.role.beside is None:  # The further processes of a machine have the same sections.
-        for warning in start_warnings(config):
+        for warning in (*start_warnings(config), *_plugin_warnings(config)):
             _log.warning("%s", warning)
     stop, reloads = broker.stopping, Tasks()
     reporter = ReloadReporter(changes, broker.restarts.check_at_reload)
@@ -188,6 +189,15 @@ def _force_exit_after(seconds: float) -> None:
     timer = threading.Timer(seconds, force_exit)
     timer.daemon = True
     timer.start()
+
+
+def _plugin_warnings(config: Config) -> list[str]:
+    installed = installed_plugins()
+    if not installed:
+        return []
+    from rivven.app.plugin_uses import plugin_warnings
+
+    return list(plugin_warnings(config, installed))
 
 
 async def _start(broker: Broker, stop: asyncio.Event) -> bool:

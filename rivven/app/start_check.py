@@ -22,7 +22,7 @@ from rivven.config.models import Config
 from rivven.config.shadow_authorization import CedarConfig
 from rivven.core.agreed_clock import AgreedClock
 from rivven.core.plugin_lookup import UnknownExtension
-from rivven.core.start_failures import ExitCode, StartCheck, StartFailed, failures_of
+from rivven.core.start_failures import StartCheck, StartFailed, failures_of
 from rivven.identity.authentication_setup import load_mechanisms
 from rivven.log.files import OsFiles
 from rivven.machine.journal_frames import JournalExtent, first_missing_position
@@ -96,6 +96,7 @@ def _config_checks(
     if (config.processes.count or 1) > 1:
         yield partial(_check_processes, config, clock)
     yield partial(load_mechanisms, config)
+    yield partial(_check_password_provider, config)
     yield partial(Tracing, config)
     yield partial(build_sink, config.client_metrics, metrics)
     yield partial(_check_key_provider, config)
@@ -111,10 +112,9 @@ def _config_checks(
     ):
         yield partial(_check_certificates, config, metrics)
     rules, shadow = config.authorization, config.authorization.shadow
-    yield partial(_check_authorizers, rules.authorizers, rules.cedar, "authorization", metrics, clock)
-    yield partial(
-        _check_authorizers, shadow.authorizers or [], shadow.cedar, "authorization.shadow", metrics, clock
-    )
+    check_authorizers = partial(_check_authorizers, rules.authorizer_settings, metrics, clock)
+    yield partial(check_authorizers, rules.authorizers, rules.cedar, "authorization")
+    yield partial(check_authorizers, shadow.authorizers or [], shadow.cedar, "authorization.shadow")
     yield partial(open_tenant_policies, config.tenants.policy_dir, metrics, clock)
     for where, roles in (("authorization", rules.rbac), ("authorization.shadow", shadow.rbac)):
         if roles.file is not None:
@@ -136,17 +136,28 @@ def _check_processes(config: Config, clock: AgreedClock) -> None:
             PeerNetwork(own, None, clock)
 
 
+def _check_password_provider(config: Config) -> None:
+    if config.auth.password_provider is None:
+        return
+    from rivven.identity.provider_loader import load_password_provider
+
+    try:
+        load_password_provider(config.auth.password_provider)
+    except UnknownExtension as error:
+        raise error.as_start_failure("auth.password_provider.name", "name an installed provider") from None
+
+
 def _check_key_provider(config: Config) -> None:
     encryption = config.storage.encryption
     if not encryption.enabled:
         return
-    from rivven.keys.loader import load_factory  # only an encrypted broker needs it
+    from rivven.keys.loader import check_providers  # only an encrypted broker needs it
 
     try:
-        load_factory(encryption)
+        check_providers(encryption)
     except UnknownExtension as error:
-        raise StartFailed(
-            f"storage.encryption.key_source: {error}", "name an installed key provider", ExitCode.CONFIG
+        raise error.as_start_failure(
+            "storage.encryption.key_source", "name an installed key provider"
         ) from None
 
 
@@ -178,18 +189,21 @@ def _check_certificates(config: Config, metrics: Metrics) -> None:
 
 
 def _check_authorizers(
-    names: Sequence[str], cedar: CedarConfig, section: str, metrics: Metrics, clock: AgreedClock
+    own_settings: Mapping[str, Mapping[str, Any]],
+    metrics: Metrics,
+    clock: AgreedClock,
+    names: Sequence[str],
+    cedar: CedarConfig,
+    section: str,
 ) -> None:
     policies = open_policies(cedar, f"{section}.cedar", None, metrics, clock)
     settings = AuthorizerSettings(
         policies=None if policies is None else lambda: policies.rules, now_ms=clock.now_ms
     )
     try:
-        load_authorizers(names, settings, lambda: (0, ()))
+        load_authorizers(names, settings, lambda: (0, ()), own_settings)
     except UnknownExtension as error:
-        raise StartFailed(
-            f"{section}.authorizers: {error}", "name an installed authorizer", ExitCode.CONFIG
-        ) from None
+        raise error.as_start_failure(f"{section}.authorizers", "name an installed authorizer") from None
 
 
 class _RoleNames(RoleDirectory):

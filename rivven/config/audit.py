@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Literal
+from typing import Any, Literal
 
 from pydantic import Field, field_validator, model_validator
 
@@ -77,7 +77,9 @@ class AuditOutput(Strict):
     transport: Literal["udp", "tcp", "tls"] | None = Field(
         default=None, description="syslog: udp by default, which loses messages; tls is RFC 5425."
     )
-    options: dict[str, str] = Field(default={}, description="Settings of an installed audit sink.")
+    options: dict[str, Any] = Field(
+        default={}, repr=False, description="Settings of an installed audit sink."
+    )
 
     @property
     def is_required(self) -> bool:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from pydantic import Field, field_validator
 
 from rivven.config.mtls import MtlsConfig, MtlsMapping
@@ -64,6 +66,9 @@ class AuthConfig(Strict):
         max_length=8,
         description="SASL mechanisms of listeners that do not set their own; one name or a list.",
     )
+    mechanism_settings: dict[str, dict[str, Any]] = Field(
+        default={}, repr=False, description="Settings of installed SASL mechanisms, by their names."
+    )
     users_file: FilePath | None = Field(
         default=None,
         description="YAML file of users (password_hash or password_file, roles, groups, enabled); reloaded "
@@ -85,6 +90,14 @@ class AuthConfig(Strict):
         default=MtlsMapping(), description="The principal that a client certificate names."
     )
     mtls: MtlsConfig = Field(default=MtlsConfig(), description="Client certificates.")
+
+    @field_validator("mechanism_settings")
+    @classmethod
+    def _uppercase_keys(cls, sections: dict[str, dict[str, Any]]) -> dict[str, dict[str, Any]]:
+        by_name = {name.upper(): section for name, section in sections.items()}
+        if len(by_name) != len(sections):
+            raise ValueError("the section names a mechanism twice")
+        return by_name
 
     @field_validator("mechanism", mode="before")
     @classmethod

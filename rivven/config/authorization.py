@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from pydantic import Field, field_validator, model_validator
 
 from rivven.config.shadow_authorization import (
@@ -25,6 +27,9 @@ class AuthorizationConfig(Strict):
         max_length=8,
         description="Authorizers consulted; any denial wins.",
     )
+    authorizer_settings: dict[str, dict[str, Any]] = Field(
+        default={}, repr=False, description="Settings of installed authorizers, by their names."
+    )
     super_users: list[str] = Field(
         default=[],
         max_length=SUPER_USERS_MAX,
@@ -38,6 +43,21 @@ class AuthorizationConfig(Strict):
     shadow: ShadowConfig = Field(
         default=ShadowConfig(), description="A candidate configuration that is evaluated but never enforced."
     )
+
+    @property
+    def all_authorizers(self) -> list[str]:
+        """The authorizers that are enforced, and those of the shadow."""
+        return list(dict.fromkeys((*self.authorizers, *(self.shadow.authorizers or ()))))
+
+    @model_validator(mode="after")
+    def _check_settings_used(self) -> AuthorizationConfig:
+        for name in self.authorizer_settings:
+            if name not in self.all_authorizers:
+                raise ValueError(
+                    f"authorizer_settings.{name}: the setting has no effect without {name} among the"
+                    " authorizers"
+                )
+        return self
 
     @field_validator("authorizers")
     @classmethod

@@ -220,6 +220,11 @@ class Config(Strict):
         names = self.broker_explicit.union(self._cluster_defaults())
         return MappingProxyType(topic_defaults({name: self.broker[name] for name in names}))
 
+    @property
+    def offered_mechanisms(self) -> list[str]:
+        """The SASL mechanisms of all listeners."""
+        return list(dict.fromkeys(name for listener in self.listeners for name in listener.sasl))
+
     def tls_of(self, listener: ListenerConfig) -> TlsConfig | None:
         """The TLS settings a listener uses: its own, else those of the server; None without TLS."""
         return (listener.tls or self.server.tls) if listener.uses_tls else None
@@ -320,6 +325,7 @@ class Config(Strict):
     @model_validator(mode="after")
     def _check_consistency(self) -> Config:
         self._check_listeners()
+        self._check_mechanism_settings()
         self._check_issuers()
         self._check_admin_urls()
         self._check_sso()
@@ -378,6 +384,13 @@ class Config(Strict):
                 raise ValueError(
                     f"{where}.protocol: sasl_plaintext sends data in the clear beyond this machine; "
                     "use sasl_ssl, or tls_ends_at_proxy behind a proxy, or write insecure: true at the top"
+                )
+
+    def _check_mechanism_settings(self) -> None:
+        for name in self.auth.mechanism_settings:
+            if name not in self.offered_mechanisms:
+                raise ValueError(
+                    f"auth.mechanism_settings.{name}: the setting has no effect: no listener offers {name}"
                 )
 
     def _check_issuers(self) -> None:

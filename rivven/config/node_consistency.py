@@ -83,7 +83,8 @@ OWN: Final = {
     "auth.oidc.issuers": "discovery_url jwks_url ca_path token_path jwks_refresh_secs",
     "auth.password_provider": "settings timeout_secs threads cache_secs",
     "auth.oidc.kubernetes": "api_server token_path ca_path",
-    "authorization": "shadow",
+    "auth": "mechanism_settings",
+    "authorization": "shadow authorizer_settings",
     "audit": "log_path queue_events fsync_interval_ms rotation retention.max_files retention.max_bytes",
     "audit.output": "path bootstrap_servers security_protocol mechanism username password ca_path address"
     " facility transport options",

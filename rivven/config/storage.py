@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import re
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 from pydantic import Field, field_validator, model_validator
 
@@ -241,8 +241,8 @@ class PreviousProviderConfig(Strict):
     kms: KmsConfig = Field(default=KmsConfig(), description="For key_source: kms.")
     vault: VaultConfig = Field(default=VaultConfig(), description="For key_source: vault.")
     pkcs11: Pkcs11Config = Field(default=Pkcs11Config(), description="For key_source: pkcs11.")
-    options: dict[str, str] = Field(
-        default={}, max_length=OPTIONS_MAX, description="Settings of an installed key provider."
+    options: dict[str, Any] = Field(
+        default={}, repr=False, max_length=OPTIONS_MAX, description="Settings of an installed key provider."
     )
 
     @model_validator(mode="after")
@@ -299,8 +299,8 @@ class EncryptionConfig(Strict):
     kms: KmsConfig = Field(default=KmsConfig(), description="For key_source: kms.")
     vault: VaultConfig = Field(default=VaultConfig(), description="For key_source: vault.")
     pkcs11: Pkcs11Config = Field(default=Pkcs11Config(), description="For key_source: pkcs11.")
-    options: dict[str, str] = Field(
-        default={}, max_length=OPTIONS_MAX, description="Settings of an installed key provider."
+    options: dict[str, Any] = Field(
+        default={}, repr=False, max_length=OPTIONS_MAX, description="Settings of an installed key provider."
     )
     key_names: dict[Text, Text] = Field(
         default={},

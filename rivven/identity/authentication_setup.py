@@ -19,7 +19,6 @@ from rivven.cluster.metadata.users import (
 )
 from rivven.config.models import Config
 from rivven.core.plugin_lookup import UnknownExtension
-from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.identity.authenticator import AuthenticatorSource
 from rivven.identity.authenticator_services import AuthenticationServices
@@ -100,8 +99,6 @@ class Authentication:
 def load_mechanisms(config: Config) -> AuthenticatorSource:
     """The factories of every mechanism some listener offers. Raises StartFailed."""
     try:
-        return load_authenticators({name for listener in config.listeners for name in listener.sasl})
+        return load_authenticators(config.offered_mechanisms, config.auth.mechanism_settings)
     except UnknownExtension as error:
-        raise StartFailed(
-            f"listeners.sasl: {error}", "name an installed mechanism", ExitCode.CONFIG
-        ) from None
+        raise error.as_start_failure("listeners.sasl", "name an installed mechanism") from None

@@ -27,7 +27,7 @@ from rivven.identity.password_provider import (
     why_no_lookup,
 )
 from rivven.identity.plugin_threads import PluginThreads
-from rivven.text import HIDDEN, truncate_text
+from rivven.text import HIDDEN, hide_known_secrets, truncate_text
 
 REASON_CHARACTERS = 300
 """The length to which a plug-in's reason is cut, for the log and the audit trail."""
@@ -167,7 +167,7 @@ def _clean_reason(answer: ProviderAnswer, password: str) -> ProviderAnswer:
     """Makes a reason one short line, without the password that it may have quoted."""
     if isinstance(answer, Identity):
         return answer
-    reason = str(answer.reason)
+    reason = hide_known_secrets(str(answer.reason))
     if len(password) >= _SHORTEST_HIDDEN:
         for form in (password, repr(password)[1:-1], repr(password.encode(errors="replace"))[2:-1]):
             reason = reason.replace(form, HIDDEN)

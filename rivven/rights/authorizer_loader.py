@@ -5,9 +5,10 @@ An entry is an `AuthorizerFactory`; packages add theirs as entry points of the g
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import cast
+from functools import partial
+from typing import Any, cast
 
 from rivven.core.plugin_lookup import Extensions, UnknownExtension
 from rivven.rights.acl import AclAuthorizer, AclSource
@@ -62,7 +63,26 @@ AUTHORIZERS = Extensions(
 
 
 def load_authorizers(
-    names: Iterable[str], settings: AuthorizerSettings, rules: AclSource
+    names: Iterable[str],
+    settings: AuthorizerSettings,
+    rules: AclSource,
+    own_settings: Mapping[str, Mapping[str, Any]] | None = None,
 ) -> dict[str, Authorizer]:
     """Build the engines a configuration names, by name and in its order; raises UnknownExtension."""
-    return {name: cast(AuthorizerFactory, AUTHORIZERS.load(name))(settings, rules) for name in names}
+    return {name: _load_engine(name, settings, rules, (own_settings or {}).get(name, {})) for name in names}
+
+
+def _load_engine(
+    name: str, shared: AuthorizerSettings, rules: AclSource, values: Mapping[str, Any]
+) -> Authorizer:
+    factory = AUTHORIZERS.load(name)
+    if AUTHORIZERS.is_built_in(name) and not values:
+        return cast(AuthorizerFactory, factory)(shared, rules)
+    from rivven.core.plugin_setup import build, load_settings, require_no_settings
+
+    key = f"authorization.authorizer_settings.{name}"
+    settings = load_settings(factory, values, key)
+    if settings is None:
+        require_no_settings(name, values, key)
+        return cast(Authorizer, build(name, "authorization.authorizers", partial(factory, shared, rules)))
+    return cast(Authorizer, build(name, key, partial(factory, settings), ("authorize", "authorize_any")))

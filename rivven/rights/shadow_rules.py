@@ -170,13 +170,11 @@ def start_shadow(
         # If anonymous callers are super users in the live rules, they stay so.
         super_users = [*wanted.super_users, *(name for name in super_users if name == str(ANONYMOUS))]
     try:
-        engines = load_authorizers(wanted.authorizers or config.authorizers, settings, rules)
+        names = wanted.authorizers or config.authorizers
+        engines = load_authorizers(names, settings, rules, config.authorizer_settings)
     except UnknownExtension as error:
-        raise StartFailed(
-            f"authorization.shadow.authorizers: {error}",
-            "name an installed authorizer, such as acl, rbac or cedar",
-            ExitCode.CONFIG,
-        ) from None
+        hint = "name an installed authorizer, such as acl, rbac or cedar"
+        raise error.as_start_failure("authorization.shadow.authorizers", hint) from None
     candidate = AuthorizerChain(
         engines,
         super_users,

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 
-from rivven.text import HIDDEN, hide_secrets, truncate_text
+from rivven.text import HIDDEN, hide_known_secrets, hide_secrets, truncate_text
 
 TEXT_CHARACTERS_MAX = 8192  # of one message or field: a client must not be able to fill the log with one name
 
@@ -58,6 +58,7 @@ _PATTERNS: tuple[tuple[re.Pattern[str], str | Callable[[re.Match[str]], str]], .
 
 def redact_text(text: str) -> str:
     """The text without what looks like a secret, at most TEXT_CHARACTERS_MAX long."""
+    text = hide_known_secrets(text)
     if len(text) > TEXT_CHARACTERS_MAX:
         text = truncate_text(text, TEXT_CHARACTERS_MAX) + "..."
     for pattern, replacement in _PATTERNS:
@@ -72,11 +73,25 @@ def redact_fields(fields: Mapping[str, object]) -> dict[str, object]:
     }
 
 
-def redact_configuration(value: object, key: str = "") -> object:
-    """A dump of the configuration for others. Its secrets are references already, except in extensions'
-    `options`, in URLs, and in Vault's `role_id`, which may be all that a login needs."""
+_PLUGIN_SECTIONS = ("options", "settings", "mechanism_settings", "authorizer_settings")
+
+
+def redact_settings(value: object, key: str = "") -> object:
+    """A plug-in's validated settings for the operator. Its author may have declared a secret as a text."""
     if isinstance(value, Mapping):
-        if key == "options":
+        return {name: redact_settings(inner, str(name)) for name, inner in value.items()}
+    if isinstance(value, list):
+        return [redact_settings(inner, key) for inner in value]
+    if not isinstance(value, str) or not value or re.fullmatch(r"(file|env):[^=]+", value):
+        return value
+    return HIDDEN if _SECRET_NAMES.search(key) or key.endswith("key") else redact_text(value)
+
+
+def redact_configuration(value: object, key: str = "") -> object:
+    """A dump of the configuration for others. Its secrets are references already, except in plug-ins'
+    settings, in URLs, and in Vault's `role_id`, which may be all that a login needs."""
+    if isinstance(value, Mapping):
+        if key in _PLUGIN_SECTIONS:
             return dict.fromkeys(value, HIDDEN)
         return {name: redact_configuration(inner, name) for name, inner in value.items()}
     if isinstance(value, list):

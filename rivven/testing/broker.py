@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import gc
 import json
+import os
 import secrets
 import shutil
 import socket
@@ -25,6 +26,7 @@ from typing import TYPE_CHECKING, Any
 
 from rivven import NEEDS_WSL
 from rivven.testing.faults import FaultsOnDemand, duration
+from rivven.testing.given_plugins import GivenPlugins, register_plugins
 from rivven.testing.processes import LOG_NAME, START_SECONDS_MAX, BrokerProcess
 from rivven.testing.tenants import GivenTenants, as_name_list, normalize_tenants, with_groups, with_partitions
 
@@ -70,6 +72,10 @@ class Broker(FaultsOnDemand):
     `queues` are names of work queues, or map names to groups. `settings` are Kafka broker settings. `tenants`
     are names such as "acme/prod", or map a tenant to its namespaces, or to a mapping of `namespaces`,
     `users`, `topics`, `queues` and `quotas`. A broker with tenants requires a login.
+
+    `config` adds sections of the configuration file, such as those of plug-ins. With a password provider or
+    `auth.mechanism`, the broker has TLS and requires a login. `plugins` registers classes that are not
+    installed, as in `{"rivven.authorizers": {"mine": Mine}}`.
     """
 
     def __init__(
@@ -82,7 +88,15 @@ class Broker(FaultsOnDemand):
         allow: Mapping[str, Mapping[str, Sequence[str]]] | None = None,
         settings: Mapping[str, object] | None = None,
         tenants: GivenTenants = (),
+        config: Mapping[str, Any] | None = None,
+        plugins: GivenPlugins | None = None,
     ) -> None:
+        self._config, self._plugins = config or {}, plugins
+        for key in ("data_dir", "listeners"):
+            if key in self._config:
+                raise ValueError(f"the test broker sets {key} itself: leave it out of `config`")
+        if self._config.get("auth", {}).keys() & {"password_provider", "mechanism"}:
+            tls, users = True, users or {}
         if allow is not None and users is None:
             raise ValueError("`allow` needs `users`: give the users with their passwords")
         if users is not None and ADMINISTRATOR in users:
@@ -119,6 +133,8 @@ class Broker(FaultsOnDemand):
         self._directory = Path(tempfile.mkdtemp(prefix="rivven-testing-"))
         self._end = weakref.finalize(self, shutil.rmtree, self._directory, ignore_errors=True)
         try:
+            if self._plugins:
+                register_plugins(self._plugins, self._directory)
             self._run()
             self._create_tenants()
             self._create_topics()
@@ -136,7 +152,7 @@ class Broker(FaultsOnDemand):
         assert self._end is not None
         self._end.detach()
         self._end = weakref.finalize(self, _end, process, self._directory)
-        config.write_text(json.dumps(self._configuration()))
+        config.write_text(json.dumps(self._with_given_config(self._configuration()), default=os.fspath))
         if self.topics or self.queues:  # Import the client for them while the launcher imports the broker.
             import_module("confluent_kafka.admin")
         process.start()
@@ -155,6 +171,13 @@ class Broker(FaultsOnDemand):
         if self._process is None:
             raise RuntimeError("the broker does not run")
         return f"{self._admin_url}/registry"
+
+    @property
+    def log(self) -> str:
+        """The broker's log so far."""
+        if self._process is None:
+            raise RuntimeError("the broker does not run")
+        return (self._directory / LOG_NAME).read_text(errors="replace")
 
     def _log(self) -> str:
         """Returns the last 4,000 characters of the broker's log."""
@@ -205,15 +228,17 @@ class Broker(FaultsOnDemand):
         expires_in: float | None = None,
         *,
         namespace: str | None = None,
+        password: str | None = None,
     ) -> dict[str, Any]:
         """The settings with which confluent, aiokafka, kafka-python, java, faststream or faststream-confluent
         connects as `user`, by default as the first one; with `expires_in` by a token that ends after so many
         seconds. A tenant's user is `alice@acme/prod`, or `alice` with `namespace="acme/prod"`.
 
+        With `password`, the client sends that by PLAIN, as a user of a password provider does.
         confluent-registry is for confluent-kafka's `SchemaRegistryClient`."""
         from rivven_client.other_clients import settings_for
 
-        profile = self._profile(self._login(user, namespace))
+        profile = self._profile(self._login(user, namespace), password)
         if expires_in is not None:
             profile = self._with_token(profile, expires_in)
         found = settings_for(client, profile)
@@ -347,13 +372,19 @@ class Broker(FaultsOnDemand):
     def _protocol(self) -> str:
         return ("sasl_" if self._users is not None else "") + ("ssl" if self._tls else "plaintext")
 
-    def _profile(self, user: str | None) -> Profile:
+    def _profile(self, user: str | None, plain_password: str | None = None) -> Profile:
         from rivven_client.profile import Profile
 
         settings = {"bootstrap.servers": self.bootstrap_servers, "security.protocol": self._protocol}
         if self._tls:
             settings["ssl.ca.location"] = str(self._directory / "pki" / "ca.crt")
-        if user is not None:
+        if plain_password is not None:
+            if user is None or self._users is None or not self._tls:
+                raise ValueError(
+                    "`password` needs a broker with TLS and a login, because it is sent by PLAIN"
+                )
+            settings |= {"sasl.mechanism": "PLAIN", "sasl.username": user, "sasl.password": plain_password}
+        elif user is not None:
             settings |= {
                 "sasl.mechanism": "SCRAM-SHA-256",
                 "sasl.username": user,
@@ -394,6 +425,17 @@ class Broker(FaultsOnDemand):
             found["authorization"]["rbac"] = {"file": self._write("roles.json", _roles(self._allow))}
         return found
 
+    def _with_given_config(self, own: dict[str, Any]) -> dict[str, Any]:
+        """Adds `config`, and keeps the fixture's own login and rights."""
+        found = _merged(own, self._config)
+        if mechanisms := found.get("auth", {}).pop("mechanism", None):
+            clients = found["listeners"][0]
+            clients["sasl"] += as_name_list(mechanisms)
+        if super_users := own.get("authorization", {}).get("super_users"):
+            rules = found["authorization"]
+            rules["super_users"] = list(dict.fromkeys([*super_users, *rules["super_users"]]))
+        return found
+
     def _write(self, name: str, content: object) -> str:
         path = self._directory / name
         path.touch(mode=0o600)
@@ -429,6 +471,14 @@ class Broker(FaultsOnDemand):
             }
             for name, password in (self._users or {}).items()
         }
+
+
+def _merged(own: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
+    """Merges two configurations section by section. The result shares no mapping with `given`."""
+    found = dict(own)
+    for key, value in given.items():
+        found[key] = _merged(own.get(key) or {}, value) if isinstance(value, Mapping) else value
+    return found
 
 
 def _roles(allow: Mapping[str, Mapping[str, Sequence[str]]]) -> dict[str, Any]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import gc
 import shutil
+import site
 import socket
 import sys
 from functools import partial
@@ -34,10 +35,13 @@ def main() -> int | str:
     from rivven.testing.active_faults import FaultsInForce
     from rivven.testing.controlled_broker import CLIENTS, SteeredBroker
     from rivven.testing.fault_injection import FaultyListener, FillableFiles
+    from rivven.testing.given_plugins import SITE_NAME
     from rivven.testing.processes import fork_on_request
     from rivven_cli.main import run
 
     directory, orders = fork_on_request(requests)
+    if (directory / SITE_NAME).exists():
+        site.addsitedir(str(directory / SITE_NAME))
     faults = FaultsInForce()
     brokers: list[SteeredBroker] = []
 

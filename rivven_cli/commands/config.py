@@ -34,8 +34,8 @@ def config() -> None:
 def check(file: Path | None, dev: bool, keys_only: bool, output: str) -> None:
     """Check FILE with the RIVVEN_* variables as `rivven server` would, without starting anything.
 
-    Certificates, users, roles, policies and all other files that it names are read too. For Kafka's
-    server.properties, it says what to write for each line.
+    Certificates, users, roles, policies and all other files that it names are read too, and its plug-ins are
+    loaded. For Kafka's server.properties, it says what to write for each line.
     """
     from rivven.config.start_warnings import start_warnings
 
@@ -45,6 +45,7 @@ def check(file: Path | None, dev: bool, keys_only: bool, output: str) -> None:
     started = loaded
     if not keys_only:
         started = loaded if has_data(loaded.data_dir) else load_config_and_data_dir(file, None, dev=dev)
+        _warn_about_plugins(started)
         _check_start(started)
     for warning in (*loaded.authorization.warnings(), *start_warnings(loaded), *_unused_values(started)):
         warn(warning)
@@ -66,8 +67,10 @@ def describe(file: Path | None, dev: bool, output: str) -> None:
 
     Secrets are shown as references. It warns of values that dynamic settings override.
     """
+    from rivven.app.plugin_uses import describe_configuration
+
     loaded = load_config(file, dev)
-    data: dict[str, Any] = loaded.model_dump(mode="json", by_alias=True)
+    data = describe_configuration(loaded)
     if output == "table":
         for key, value in _flatten_config(data):
             click.echo(f"{key} = {value}")
@@ -144,6 +147,14 @@ def _unused_values(loaded: Config) -> list[str]:
     from rivven.config.ignored_variables import ignored_variable_warnings
 
     return [*ignored_variable_warnings(loaded, os.environ), *hidden_values_on_disk(loaded)]
+
+
+def _warn_about_plugins(loaded: Config) -> None:
+    from rivven.app.plugin_uses import plugin_warnings
+    from rivven.core.plugin_lookup import installed_plugins
+
+    for warning in plugin_warnings(loaded, installed_plugins()):
+        warn(warning)
 
 
 def _check_start(loaded: Config) -> None:

@@ -57,6 +57,7 @@ PURE = (
     "rivven.transactions.machine",
     "rivven.transactions.st*",
     "rivven.identity*",
+    "!rivven.identity.*_loader",  # read the secrets of plug-ins
     "!rivven.identity.jwks",  # waits for fetches and keeps keys fresh
     "!rivven.identity.oidc_fetch",  # fetches them
     "!rivven.identity.password_check_queue",  # derives keys on threads
@@ -76,6 +77,7 @@ PURE = (
     "!rivven.identity.token_maintenance",  # runs in a task
     "!rivven.identity.users_file_watcher",  # follows the users file
     "rivven.rights*",
+    "!rivven.rights.authorizer_loader",  # reads the secrets of plug-ins
     "!rivven.rights.policy_loader",  # follows files
     "!rivven.rights.role_loader",  # follows a file
     "!rivven.rights.shadow_rules",  # follows files too

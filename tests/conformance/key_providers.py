@@ -15,6 +15,7 @@ from uuid import UUID
 import pytest
 
 from rivven.testing.canary import leaks
+from rivven.testing.checks import check_key_provider
 from rivven_keys.provider import (
     BLOB_BYTES_MAX,
     PLAIN_BYTES_MAX,
@@ -68,6 +69,9 @@ class Subject:
 
 class Conformance:
     """Inherit, and give `subject`."""
+
+    def test_key_provider_passes_the_check_for_authors_of_plugins(self, subject: Subject) -> None:
+        check_key_provider(subject.provider)
 
     def test_key_provider_unwraps_what_it_wrapped(self, subject: Subject) -> None:
         for plain in (PLAIN, b"x", bytes(PLAIN_BYTES_MAX)):

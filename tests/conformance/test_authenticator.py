@@ -26,6 +26,7 @@ from rivven.identity.sasl import SaslExchange, SaslState
 from rivven.protocol import scram
 from rivven.protocol.scram import ScramMechanism
 from rivven.testing.canary import leaks
+from rivven.testing.checks import check_mechanism
 from rivven.types import Principal
 from tests.unit.identity.directory import Store, Stored, services
 
@@ -237,3 +238,13 @@ def test_every_mechanism_logs_in_through_the_connections_sasl_exchange(mechanism
     assert sasl.state is SaslState.AUTHENTICATED
     assert sasl.session is not None
     assert sasl.session.principal == Principal("User", USER)
+
+
+@every
+def test_built_in_mechanism_passes_the_check_for_authors_of_plugins(mechanism: Mechanism) -> None:
+    check_mechanism(
+        AUTHENTICATORS.load(mechanism.name),
+        right=mechanism.client(USER, PASSWORD).answer,
+        wrong=mechanism.client(USER, "wrong").answer,
+        credentials=CREDENTIALS,
+    )

@@ -7,6 +7,7 @@ from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+import pytest
 from hypothesis import given, note
 from hypothesis import strategies as st
 
@@ -20,6 +21,7 @@ from rivven.rights.request_access import Access
 from rivven.rights.roles import RoleDirectory
 from rivven.rights.roles_file import parse_roles
 from rivven.testing.authorizers import AllowAll, DenyAll
+from rivven.testing.checks import check_authorizer
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
 
 RULES = (
@@ -138,3 +140,9 @@ def test_denial_by_one_authorizer_in_the_chain_overrides_all_allows(
             for operation, kind, name in questions:
                 assert not access.allowed(operation, kind, name)
                 assert not access.allowed_any(operation, kind)
+
+
+@pytest.mark.parametrize("name", ["acl", "rbac", pytest.param("cedar", marks=pytest.mark.slow)])
+def test_built_in_authorizer_passes_the_check_for_authors_of_plugins(name: str) -> None:
+    known = Subject(Principal("User", "x"), "10.0.0.1", groups=("a",))
+    check_authorizer(IMPLEMENTATIONS[name](), subjects=[known], names=["abc", "g"])

@@ -46,7 +46,7 @@ class Remembering:
 @pytest.fixture
 def installed(monkeypatch: pytest.MonkeyPatch) -> None:
     known = Extensions("rivven.audit_sinks", {"remember": f"{__name__}:Remembering"})
-    monkeypatch.setattr(auditing, "_SINKS", known)
+    monkeypatch.setattr(auditing, "AUDIT_SINKS", known)
 
 
 @pytest.mark.usefixtures("installed")
