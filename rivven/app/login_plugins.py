@@ -24,7 +24,7 @@ from rivven.identity.installed_mechanisms import (
 )
 from rivven.identity.plugin_threads import PluginThreads
 from rivven.identity.provider_calls import ProviderCalls
-from rivven.identity.provider_loader import load_password_provider
+from rivven.identity.provider_loader import load_password_provider, no_lookup_warning
 from rivven.identity.provider_logins import ProviderLogins
 from rivven.identity.provider_rechecks import ProviderRechecks
 from rivven.identity.token_service import TokenService
@@ -59,12 +59,7 @@ def start_password_provider(s: Services, section: PasswordProviderConfig) -> Non
 
     _in_root_and_tenants(s, accept_tokens)
     if calls.lookup_problem:
-        _log.warning(
-            "the password provider %s cannot look users up (%s): whoever is disabled, deleted or moved keeps"
-            " open sessions and API tokens until you end them",
-            section.name,
-            calls.lookup_problem,
-        )
+        _log.warning("%s", no_lookup_warning(section.name, calls.lookup_problem))
         return
     services, writers = partial(_token_services, s), partial(_dead_letter_writers, s, logins)
     rechecks = ProviderRechecks(logins, s.sessions, services, writers, s.clock, s.metrics)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import difflib
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 from rivven.app.auditing import AUDIT_SINKS
@@ -14,7 +15,8 @@ from rivven.config.models import Config
 from rivven.config.plugin_settings import settings_model_of, validate_settings
 from rivven.core.plugin_lookup import Extensions, InstalledPlugin, UnknownExtension
 from rivven.identity.mechanism_loader import AUTHENTICATORS
-from rivven.identity.provider_loader import PASSWORD_PROVIDERS
+from rivven.identity.password_provider import why_no_lookup
+from rivven.identity.provider_loader import PASSWORD_PROVIDERS, load_password_provider, no_lookup_warning
 from rivven.keys.loader import PROVIDERS, check_providers
 from rivven.rights.authorizer_loader import AUTHORIZERS
 from rivven.telemetry.redaction import redact_settings
@@ -90,6 +92,15 @@ def _key_provider_problem(config: Config, name: str) -> str:
     except UnknownExtension as error:
         return str(error)
     return ""
+
+
+def lookup_warnings(config: Config) -> Iterator[str]:
+    """Yields the start's warning for a password provider that cannot look users up."""
+    section = config.auth.password_provider
+    if section is not None:
+        with suppress(UnknownExtension):  # That is an error of the check, not a warning.
+            if problem := why_no_lookup(load_password_provider(section)):
+                yield no_lookup_warning(section.name, problem)
 
 
 def describe_configuration(config: Config) -> dict[str, Any]:

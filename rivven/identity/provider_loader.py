@@ -22,3 +22,11 @@ def load_password_provider(section: PasswordProviderConfig) -> PasswordProvider:
     create = factory if settings is None else partial(factory, settings)
     provider: PasswordProvider = build(section.name, key, create, ("check_password",))
     return provider
+
+
+def no_lookup_warning(name: str, problem: str) -> str:
+    """Says what it means that a provider cannot look users up."""
+    return (
+        f"the password provider {name} cannot look users up ({problem}): whoever is disabled, deleted or"
+        " moved keeps open sessions and API tokens until you end them"
+    )

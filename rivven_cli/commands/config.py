@@ -150,10 +150,10 @@ def _unused_values(loaded: Config) -> list[str]:
 
 
 def _warn_about_plugins(loaded: Config) -> None:
-    from rivven.app.plugin_uses import plugin_warnings
+    from rivven.app.plugin_uses import lookup_warnings, plugin_warnings
     from rivven.core.plugin_lookup import installed_plugins
 
-    for warning in plugin_warnings(loaded, installed_plugins()):
+    for warning in (*plugin_warnings(loaded, installed_plugins()), *lookup_warnings(loaded)):
         warn(warning)
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from rivven import text
-from rivven.app.plugin_uses import describe_configuration, plugin_warnings
+from rivven.app.plugin_uses import describe_configuration, lookup_warnings, plugin_warnings
 from rivven.app.start_check import start_problems
 from rivven.config.errors import ConfigError
 from rivven.config.load import validate
@@ -188,3 +188,8 @@ def test_selected_plugin_of_a_section_that_is_off_is_reported() -> None:
     assert any("audit.enabled" in line for line in warnings_about("ours", silent))
     later = configured(storage={"encryption": {"enabled": False, "key_source": "ours"}})
     assert any("options.login: is required" in line for line in warnings_about("ours", later))
+
+
+def test_check_warns_of_a_password_provider_that_cannot_look_users_up() -> None:
+    (line,) = lookup_warnings(using("password_providers", {"login": {"word": "file:word"}}))
+    assert "no method look_up" in line
