@@ -60,7 +60,8 @@ class _Demand:
         self.rule = rule
         self.ids = own if keys else own | _subject_ids(plan, plan.namesakes, deleted)
         self.warns = isinstance(config, Validate) and config.action == "warn"
-        self._takes_json = not own
+        # JSON has no tags, so a mask would pass in clear what the schema in another context tags.
+        self._takes_json = not (own if isinstance(config, Validate) else self.ids)
         self._deleted = frozenset(
             [each for name in [*names, *plan.namesakes] for each in deleted.get(name, ())]
         )

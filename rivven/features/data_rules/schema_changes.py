@@ -133,7 +133,9 @@ class TopicChange:
             if not config.tags or config.when != "read":
                 continue
             own = set(self._subjects(config, keys=False))
-            if own.isdisjoint(self._old.subjects) and not own.isdisjoint(self._new.subjects):
+            had_schemas = bool(self._old.namesakes) or not own.isdisjoint(self._old.subjects)
+            has_schemas = bool(self._new.namesakes) or not own.isdisjoint(self._new.subjects)
+            if has_schemas and not had_schemas:
                 yield name, "have no schema id"
             for subject in sorted(set(self._old.namesakes) - set(self._new.namesakes) - own):
                 yield name, f"have a schema of {subject}"

@@ -209,6 +209,7 @@ def test_first_schema_says_that_it_hides_the_old_records(broker, admin, tmp_path
     rivven, said = Terminal(broker), "withholds the records of {} that have no schema id"
     (file := tmp_path / "value.avsc").write_text(record(TAGGED))
     assert said.format(ours) in rivven(f"schema check {ours}-value {file}").err
+    assert said.format(ours) in rivven(f"schema check :.{fresh()}:{ours}-value {file}").err
     assert said.format(ours) in rivven(f"schema create {ours}-value {file}").err
     assert "withholds" not in rivven(f"schema create {empty}-value {file}").err
 

@@ -182,6 +182,15 @@ def test_topic_in_another_context_is_validated_and_masked_by_that_contexts_refer
     assert site.refusals(Validate(), prefixed(order, ANN))
 
 
+def test_mask_with_tags_passes_no_plain_json_once_any_context_has_the_topics_schema(site):
+    plain = b'{"email": "ann"}'
+    site.register(":.a:t-value", avro({"name": "email", **TAGGED}))
+    assert site.read(PII, plain) is None
+    assert site.refusals(MaskField(when="write", tags=("PII",)), plain)
+    assert json.loads(site.read(EMAIL, plain)) == {"email": "****"}
+    assert site.read(MaskField(tags=("PII",), subjects=(":.:",)), plain) == plain
+
+
 def test_tag_counts_although_only_a_later_version_references_its_subject(site):
     contact = avro("email", name="Contact")
     old = site.register("t-value", avro({"name": "to", "type": contact}))
