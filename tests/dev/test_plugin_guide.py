@@ -116,3 +116,17 @@ def test_installed_package_serves_a_client_and_the_start_reports_an_unused_one(
                 producer.flush(100)
         assert [error and error.code() for error in errors] == [None, KafkaError.TOPIC_AUTHORIZATION_FAILED]
         assert (folder / "pepper").read_text() not in broker.logged() + str(bundle_of(broker))
+
+
+@pytest.mark.slow
+def test_broker_without_plugins_imports_none_of_their_machinery(tmp_path: Path) -> None:
+    on_import = (
+        "import sys\n"
+        f"seen = open({str(tmp_path / 'imports')!r}, 'a', buffering=1)\n"
+        "sys.addaudithook(lambda event, given: event == 'import' and print(given[0], file=seen))"
+    )
+    with ShippedBroker(tmp_path / "broker").patch(on_import):
+        imported = set((tmp_path / "imports").read_text().split())
+    assert {name for name in imported if "plugin" in name and name.startswith("rivven")} == {
+        "rivven.core.plugin_lookup"
+    }
