@@ -25,16 +25,20 @@ COPY LICENSE /
 
 FROM ${BASE} AS build
 # With a compiler the checks of produced records and the engine of rules are compiled; without one they run in Python.
-# Debian's own Python has its headers in a separate package.
-RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev \
+# Debian's own Python has its headers in a separate package. python-ldap has no wheels, and needs OpenLDAP's.
+RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev libldap-dev libsasl2-dev \
     $(test -x /usr/bin/python3 && echo libpython3-dev)
 WORKDIR /source
-COPY requirements/all.lock requirements/build.lock requirements/compiler.lock requirements/
+COPY requirements/all.lock requirements/build.lock requirements/compiler.lock requirements/ldap.lock requirements/
 COPY pyproject.toml README.md LICENSE ./
-# all.lock has every extra, because nobody can install one into a running container.
+# all.lock and ldap.lock have every extra, because nobody can install one into a running container.
 RUN python3 -m venv /opt/rivven \
     && /opt/rivven/bin/python -m pip install --no-cache-dir --require-hashes --no-deps -r requirements/build.lock \
     && /opt/rivven/bin/python -m pip install --no-cache-dir --require-hashes --no-deps -r requirements/all.lock
+# The build takes setuptools from its lock, and leaves it out of the image.
+RUN /opt/rivven/bin/python -m pip install --no-cache-dir --require-hashes --no-deps --target /opt/compiler -r requirements/compiler.lock \
+    && PYTHONPATH=/opt/compiler /opt/rivven/bin/python -m pip install --no-cache-dir --require-hashes --no-deps \
+        --no-build-isolation -r requirements/ldap.lock
 COPY tools/native.py tools/compile_rules.py tools/
 COPY config/production.yaml config/
 COPY deploy/rivven.service deploy/
@@ -55,6 +59,10 @@ FROM build AS without-query
 RUN /opt/rivven/bin/python -m pip uninstall --yes duckdb pyarrow && cd /opt/rivven/lib/*/site-packages && touch rivven_slim_image.py
 
 FROM ${BASE} AS runtime
+# What python-ldap is linked with. Debian 12 has it under another name.
+RUN apt-get update && apt-get install -y --no-install-recommends \
+    "$(grep -q bookworm /etc/os-release && echo libldap-2.5-0 || echo libldap2)" \
+    && rm -rf /var/lib/apt/lists/*
 ENV PATH=/opt/rivven/bin:$PATH PYTHONDONTWRITEBYTECODE=1 HOME=/var/lib/rivven
 # /dev/shm is writable under --read-only, and empty after each start.
 ENV RIVVEN_HEALTH_FILE=/dev/shm/rivven-ready.json RIVVEN_DEV_CLIENTS=/clients

@@ -13,6 +13,7 @@ PACKAGES: Final = {
     "aws": ("boto3",),
     "cedar": ("cedarpy",),
     "gcp": ("google-auth", "requests"),
+    "ldap": ("python-ldap",),
     "oidc": ("PyJWT", "httpx"),
     "pkcs11": ("python-pkcs11",),
     "postgres": ("psycopg2-binary",),

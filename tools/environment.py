@@ -44,6 +44,12 @@ OPTIONAL = {
     "dev": ["requirements/oracle.lock", "requirements/fuzz.lock"],
     "docs": [],
 }
+# Lock files with a package that has no wheels. They install where it compiles.
+COMPILED = {
+    "run": [],
+    "dev": ["requirements/ldap.lock"],
+    "docs": [],
+}
 # Each set includes the ones after it: a development environment can run the broker.
 INCLUDES = {
     "run": ["run"],
@@ -119,6 +125,10 @@ def digest(names):
         with open(os.path.join(ROOT, name), "rb") as stream:
             hashed.update(stream.read())
     return hashed.hexdigest()
+
+
+def target_digest(target):
+    return digest(REQUIRED[target] + OPTIONAL[target] + COMPILED[target])
 
 
 def engine_digest():
@@ -244,6 +254,10 @@ class Environment(object):
                 print(
                     "rivven: found no wheel of %s for this Python; going on without it" % package, flush=True
                 )
+        for name in COMPILED[target]:
+            # Without isolation, the build uses the locked setuptools and downloads none.
+            if self._install_lock(name, "--no-build-isolation", *options, said=subprocess.DEVNULL):
+                print("rivven: %s does not compile here; going on without it" % name, flush=True)
         if "run" not in INCLUDES[target]:
             return
         self.remove_former()
@@ -392,7 +406,7 @@ def alone():
 
 def prepare(target, environment):
     """Bring the environment to what the target needs now."""
-    wanted = digest(REQUIRED[target] + OPTIONAL[target])
+    wanted = target_digest(target)
     if environment.usable() and environment.is_current(target, wanted):
         return
     check_python()
@@ -406,7 +420,7 @@ def prepare(target, environment):
         with environment.unfinished():
             environment.install(target)
         for included in INCLUDES[target]:
-            environment.stamp(included, digest(REQUIRED[included] + OPTIONAL[included]))
+            environment.stamp(included, target_digest(included))
 
 
 def prepare_engine(target, environment):

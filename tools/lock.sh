@@ -12,6 +12,7 @@ compile requirements.lock pyproject.toml
 compile requirements/build.lock --group build -c requirements.lock
 compile requirements/all.lock pyproject.toml --extra all -c requirements.lock
 compile requirements/run.lock pyproject.toml --extra cedar --extra oidc --extra registry --extra vault -c requirements/all.lock
+compile requirements/ldap.lock pyproject.toml --extra ldap -c requirements/all.lock
 compile requirements/dev.lock pyproject.toml --extra all --group dev -c requirements/all.lock -c requirements/build.lock
 compile requirements/compiler.lock --group compiler -c requirements/dev.lock
 compile requirements/engine.lock --group engine
@@ -19,7 +20,7 @@ compile requirements/docs.lock --group docs --only-binary :all:
 compile requirements/oracle.lock --group oracle -c requirements/dev.lock
 compile requirements/fuzz.lock --group fuzz -c requirements/dev.lock
 # Without --upgrade, uv would keep a pin whose floor was lowered.
-compile requirements/lowest.lock pyproject.toml --extra all --group lowest --resolution lowest-direct --upgrade
+compile requirements/lowest.lock pyproject.toml --extra all --extra ldap --group lowest --resolution lowest-direct --upgrade
 for tool in bytewax clickhouse quix; do
     compile "tests/ecosystem/tools/$tool/requirements.lock" "tests/ecosystem/tools/$tool/requirements.in"
 done

@@ -16,6 +16,7 @@ FAST = (
     "tests/unit/config",
     "tests/unit/connect",
     "tests/unit/http",
+    "tests/unit/ldap",
     "tests/unit/schemas",
     "tests/unit/telemetry",
     "tests/unit/testing",

@@ -85,6 +85,13 @@ def test_nightly_stage_installs_what_builds_the_image(ci, tmp_path):
     assert not builders & set((tmp_path / "installed").read_text().split())
 
 
+def test_ci_installs_samba_only_for_nightly_runs(ci, tmp_path):
+    ci("clients", CI_MARKS="nightly")
+    assert "samba" in (tmp_path / "installed").read_text().split()
+    ci("clients")
+    assert "samba" not in (tmp_path / "installed").read_text().split()
+
+
 @pytest.mark.parametrize(("version", "fetched"), [("1.19.8", True), ("1.21.0", False), ("1.26.8", False)])
 def test_ci_fetches_go_only_if_the_installed_one_is_too_old(ci, tmp_path, version, fetched):
     assert ci("features", GO=version)[0] == 0
