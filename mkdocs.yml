@@ -105,6 +105,7 @@ nav:
           - secure/api-tokens.md
           - secure/client-certificates.md
           - secure/identity-providers.md
+          - secure/ldap.md
           - secure/sessions.md
           - secure/authentication-runbooks.md
       - Authorization:
@@ -164,6 +165,7 @@ nav:
       - reference/tool-rights.md
       - reference/authentication.md
       - reference/users-and-tokens.md
+      - reference/ldap.md
       - reference/authorization.md
       - reference/plugins.md
       - reference/quotas.md

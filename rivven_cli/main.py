@@ -98,7 +98,7 @@ SECTIONS = {
         "whoami": LazyCommand("rivven_cli.commands.rbac", "whoami", "Show your authenticated principal."),
         "user": LazyCommand("rivven_cli.commands.user", "user", "Create, change, list and delete users."),
         "auth": LazyCommand(
-            "rivven_cli.auth.commands", "auth", "Hash passwords; create, list and revoke API tokens."
+            "rivven_cli.auth.commands", "auth", "Hash passwords, try logins, and manage API tokens."
         ),
         "session": LazyCommand(
             "rivven_cli.commands.sessions", "session", "List and close the sessions of clients."

@@ -34,6 +34,7 @@ from benches.scenarios import (
     erasure,
     fixture,
     growth,
+    ldap_logins,
     postgres,
     processes,
     record_checks,
@@ -130,6 +131,10 @@ class Scenarios:
     def erasure(self) -> None:
         """A live load's delay while an erasure rewrites another topic's segments."""
         erasure.measure(self._report, self._directory / "erasure")
+
+    def ldap(self) -> None:
+        """The binds that reconnects cost, and a live load's delay while the directory hangs."""
+        ldap_logins.measure(self._report, self._directory / "ldap", self._seconds)
 
     def transactions(self) -> None:
         """Short and long transactions beside Apache Kafka, and the cost of read_committed."""

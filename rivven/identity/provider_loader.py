@@ -9,7 +9,9 @@ from rivven.core.plugin_lookup import Extensions
 from rivven.core.plugin_setup import build, load_settings, require_no_settings
 from rivven.identity.password_provider import PasswordProvider
 
-PASSWORD_PROVIDERS = Extensions("rivven.password_providers", {})
+PASSWORD_PROVIDERS = Extensions(
+    "rivven.password_providers", {"ldap": "rivven.ldap.provider:LdapProvider"}, extras={"ldap": "ldap"}
+)
 
 
 def load_password_provider(section: PasswordProviderConfig) -> PasswordProvider:

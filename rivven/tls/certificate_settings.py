@@ -39,6 +39,7 @@ NODES: Final = FileUse("authority", "the nodes whose certificates it issued get 
 
 _KEYS: Final = FileUse("authority", "the key provider is not trusted, so no key can be opened or made")
 _ISSUER: Final = FileUse("authority", "the identity provider is not trusted, so its logins fail")
+_DIRECTORY: Final = FileUse("authority", "the directory is not trusted, so its users cannot log in")
 
 _OF_A_SECTION: Final = {
     "cert_path": SERVER,
@@ -88,6 +89,9 @@ def outgoing_files(config: Config) -> list[NamedFile]:
         for setting, use in OUTGOING.items()
         for key, path in _paths_at_key(config, "", setting.split("."))
     ]
+    provider = config.auth.password_provider
+    if provider and provider.name == "ldap" and isinstance(ca := provider.settings.get("ca_path"), str):
+        found.append(NamedFile("auth.password_provider.settings.ca_path", Path(ca), _DIRECTORY))
     if config.tracing.endpoint is not None:
         found += _tracing_files(os.environ)
     return found

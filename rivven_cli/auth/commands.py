@@ -1,4 +1,4 @@
-"""`rivven auth`: hash-password, which needs no server, and API tokens."""
+"""`rivven auth`: hash-password and try-login, which need no server, and API tokens."""
 
 from __future__ import annotations
 
@@ -8,13 +8,14 @@ from pathlib import Path
 import click
 
 from rivven_cli.auth.token import token
+from rivven_cli.auth.try_login import try_login
 from rivven_cli.output import output_option, show_one
 from rivven_cli.passwords import password_file_option, typed_password
 
 
 @click.group()
 def auth() -> None:
-    """Hash passwords, and manage API tokens."""
+    """Hash passwords, try logins, and manage API tokens."""
 
 
 @auth.command("hash-password")
@@ -55,3 +56,4 @@ def hash_password(
 
 
 auth.add_command(token)
+auth.add_command(try_login)

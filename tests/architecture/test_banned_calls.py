@@ -72,6 +72,7 @@ RULES = (
         "time comes from a Clock, so that tests own it",
         {
             "rivven_shared.clock": "is the place",
+            "rivven.ldap.provider": "a plug-in gets no Clock; it only passes the date to a pure function",
             "rivven.telemetry.loop_stalls": "its thread measures the loop itself",
             "rivven.testing.broker": "waits for another process, in tests",
             "rivven_cli.*": "a process of seconds, driven by its user",

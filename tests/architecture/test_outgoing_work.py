@@ -10,6 +10,7 @@ from tests.features.tenants.isolation.routes import catalogue
 
 LIBRARIES = {"boto3", "botocore", "confluent_kafka", "google.auth", "http.client", "httpx", "hvac", "pkcs11"}
 LIBRARIES |= {"opentelemetry.exporter", "psycopg2", "requests", "smtplib", "urllib.request", "urllib3"}
+LIBRARIES |= {"ldap"}
 CALLS = r".*\.(create_connection|open_connection|sock_connect|create_datagram_endpoint)"
 
 CONNECTING = {
@@ -22,6 +23,7 @@ CONNECTING = {
     "rivven.features.bridges.connection": "Work.BRIDGES",
     "rivven.http.base_listener": "it only listens",
     "rivven.identity.oidc_fetch": "kept: it only reads, and logins need it",
+    "rivven.ldap": "kept: it only reads, and logins need it",
     "rivven.peers.outgoing_connections": "taken out of the configuration",
     "rivven.remote.s3_worker": "Work.BUCKET_WRITES",
     "rivven.server.listener": "it only listens",

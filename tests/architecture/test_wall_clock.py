@@ -23,6 +23,7 @@ READ_THE_MACHINE = {
         features.tiered_storage.backup.restore features.tiered_storage.backup.restored_directory
         features.tiered_storage.rehearsal.preparation testing.*""",
     "judges a certificate, as OpenSSL does": "peers.tls_setup",
+    "judges the end of an account, which is a date in the directory": "ldap.provider",
     "date a figure": "http.metrics_exposition telemetry.loop_stalls",
     "use only the monotonic clock": "api.advertised_topology features.registry.record_codec",
     "notices that a file has changed": "core.watched_files",

@@ -36,7 +36,8 @@ producer.flush(90)
 # The modules that import the libraries of the other extras.
 OPTIONAL = (
     "uvloop, avro, fastavro, grpc_tools, jsonschema_rs, rivven.telemetry.spans, rivven_connect.wasm_guest, "
-    "rivven_connect.postgres.source, rivven_keys.gcp_kms, rivven_keys.kms, rivven_keys.pkcs11"
+    "rivven_connect.postgres.source, rivven_keys.gcp_kms, rivven_keys.kms, rivven_keys.pkcs11, "
+    "rivven.ldap.provider"
 )
 
 

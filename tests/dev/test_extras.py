@@ -59,6 +59,7 @@ USES = {
             command("policy", "check", "."),
         ],
         "gcp": [key_source("kms", provider="gcp", key_id=GOOGLE_KEY)],
+        "ldap": [config_check(auth={"password_provider": {"name": "ldap"}})],
         "oidc": [
             config_check(
                 listeners=[LISTENER | {"protocol": "sasl_ssl", "sasl": ["OAUTHBEARER"]}],
@@ -119,7 +120,7 @@ print(json.dumps(said))
 
 def without_extras(project, program):
     """The command that runs `program` in a Python that can import no package of any extra."""
-    names = {canonicalize_name(wanted.name) for wanted in EXTRAS[project]["all"]}
+    names = {canonicalize_name(wanted.name) for extra in EXTRAS[project].values() for wanted in extra}
     modules = [
         module
         for module, owners in packages_distributions().items()
@@ -129,10 +130,11 @@ def without_extras(project, program):
 
 
 @pytest.mark.parametrize("project", EXTRAS)
-def test_extra_named_all_includes_every_other_extra(project):
+def test_extra_named_all_includes_every_other_extra_that_needs_no_compiler(project):
     others = dict(EXTRAS[project])
     everything = {(each.name, each.specifier) for each in others.pop("all")}
-    assert everything == {(each.name, each.specifier) for wanted in others.values() for each in wanted}
+    with_wheels = [wanted for extra, wanted in others.items() if extra != "ldap"]
+    assert everything == {(each.name, each.specifier) for wanted in with_wheels for each in wanted}
     assert set(USES[project]) == set(others)
 
 
@@ -189,7 +191,8 @@ def test_uvloop_is_required_only_on_platforms_that_have_its_wheel(system, machin
 
 
 @pytest.mark.parametrize(
-    ("lock", "wanted"), [("run", ["cedar", "oidc", "registry", "vault"]), ("all", ["all"]), ("dev", ["all"])]
+    ("lock", "wanted"),
+    [("run", ["cedar", "oidc", "registry", "vault"]), ("all", ["all"]), ("dev", ["all"]), ("ldap", ["ldap"])],
 )
 def test_lock_files_contain_the_packages_of_their_extras(lock, wanted):
     locked = set(re.findall(r"(?m)^(\S+)==", (ROOT / f"requirements/{lock}.lock").read_text()))

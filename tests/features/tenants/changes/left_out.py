@@ -46,7 +46,7 @@ ONLY_LOCAL_FILES = {
     "log": "dump repair verify",
     "transform": "test",
     "wasm": "keygen sign",
-    "auth": "hash-password",
+    "auth": "hash-password try-login",
     "authz": "test",
     "policy": "schema",
     "cluster": "dev join prepare-secret recover restore secret",

@@ -1,0 +1,89 @@
+"""What an entry of the directory says: the spelling of its name, and whether its account is disabled."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+import ldap.dn
+
+STATE_ATTRIBUTES: Final = (
+    "accountExpires",
+    "nsAccountLock",
+    "objectCategory",
+    "pwdAccountLockedTime",
+    "shadowExpire",
+    "userAccountControl",
+)
+"""What `why_disabled` reads."""
+
+_ACCOUNT_DISABLED: Final = 0x2
+_LOCKED_BY_AN_ADMINISTRATOR: Final = "000001010000Z"
+_SECONDS_FROM_1601_TO_1970: Final = 11_644_473_600
+
+DnParts = tuple[frozenset[tuple[str, str]], ...]
+
+
+class NoAnswer(Exception):
+    """This server cannot tell. The text says why."""
+
+
+class Entry:
+    def __init__(self, dn: str, attributes: Mapping[str, Sequence[bytes]]) -> None:
+        self.dn = dn
+        self._attributes = {name.lower(): values for name, values in attributes.items()}
+
+    def values(self, attribute: str) -> list[str]:
+        wanted = attribute.lower()
+        if any(name.startswith(f"{wanted};range=") for name in self._attributes):
+            raise NoAnswer(f"the server sent only a part of {attribute} of {self.dn}")
+        return [value.decode() for value in self._attributes.get(wanted, ())]
+
+
+def first_value(dn: str) -> str:
+    """Returns `staff` for `cn=staff,dc=example,dc=com`."""
+    return str(ldap.dn.str2dn(dn)[0][0][1])
+
+
+def comparable(dn: str) -> DnParts:
+    """Returns the parts of a DN, in a form that is equal for all of its spellings."""
+    parts = ldap.dn.str2dn(dn)
+    return tuple(frozenset((name.lower(), value.lower()) for name, value, _ in part) for part in parts)
+
+
+def is_below(dn: str, base: str) -> bool:
+    """Whether a DN is the base, or lies at any depth below it."""
+    end = comparable(base)
+    return comparable(dn)[-len(end) :] == end
+
+
+def own_name(entry: Entry, attribute: str) -> str | None:
+    """Returns the user's one name, whichever of several was typed, or None if no rule chooses it."""
+    names = entry.values(attribute)
+    if not names:
+        raise NoAnswer(f"the attribute {attribute} of {entry.dn} cannot be read")
+    if len(names) > 1:
+        names = [name for name in names if name.lower() == first_value(entry.dn).lower()]
+    return names[0] if len(names) == 1 else None
+
+
+def why_disabled(entry: Entry, now_secs: float) -> str:
+    """Returns why the account is disabled, or "" if it is not.
+
+    A lock after wrong passwords does not count. Otherwise anybody could revoke a user's tokens by guessing.
+    """
+    flags = entry.values("userAccountControl")
+    if entry.values("objectCategory") and not flags:  # Every account of Active Directory has both.
+        raise NoAnswer(f"the attribute userAccountControl of {entry.dn} cannot be read")
+    if any(int(each) & _ACCOUNT_DISABLED for each in flags):
+        return "disabled (userAccountControl)"
+    if _LOCKED_BY_AN_ADMINISTRATOR in entry.values("pwdAccountLockedTime"):
+        return "disabled (pwdAccountLockedTime)"
+    if "true" in map(str.lower, entry.values("nsAccountLock")):
+        return "disabled (nsAccountLock)"
+    now_ticks = (now_secs + _SECONDS_FROM_1601_TO_1970) * 10**7
+    if any(0 < int(ticks) <= now_ticks for ticks in entry.values("accountExpires")):
+        return "expired (accountExpires)"
+    if any(0 < int(day) <= now_secs / 86_400 for day in entry.values("shadowExpire")):
+        return "expired (shadowExpire)"
+    return ""

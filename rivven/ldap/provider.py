@@ -1,0 +1,166 @@
+"""Checks passwords and looks users up, on the first server that answers.
+
+A call opens its own connections and closes them, so threads share none, and a renewed authority or password
+counts at once. Only the directory's clear word becomes `Refused`, because a refused lookup revokes tokens.
+A refusal is final: a wrong password is not tried on the next server, where it would count again.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+
+from cryptography import x509
+from ldap.dn import escape_dn_chars
+from ldap.filter import escape_filter_chars
+
+from rivven.ldap.connection import Connection
+from rivven.ldap.entries import STATE_ATTRIBUTES, Entry, NoAnswer, own_name, why_disabled
+from rivven.ldap.groups import find_groups
+from rivven.ldap.settings import LdapSettings
+from rivven.plugins import Identity, ProviderAnswer, Refused, Unavailable, report_step
+
+
+class _Ambiguous(Exception):
+    """Names and entries do not match one to one. That allows no login, and proves no removal."""
+
+
+class LdapProvider:
+    Settings = LdapSettings
+
+    def __init__(self, settings: LdapSettings) -> None:
+        self._settings = settings
+        self._first_server = 0
+        """The index of the server that answered last, so that a dead one delays only few calls."""
+        self.lookup_problem = "" if settings.bind_dn else "it has no bind_dn with which to read the directory"
+        if settings.ca_path is not None:
+            try:
+                x509.load_pem_x509_certificates(settings.ca_path.read_bytes())
+            except ValueError:
+                raise ValueError(f"ca_path: {settings.ca_path} holds no certificate in PEM") from None
+            except OSError as error:
+                raise ValueError(f"ca_path: {settings.ca_path}: {error.strerror}") from None
+
+    def check_password(self, name: str, password: str) -> ProviderAnswer:
+        if not name.strip() or not name.isprintable() or not password:
+            return Refused("the name or the password is empty, or the name is not printable")
+        log_in = self._find_then_bind if self._settings.bind_dn else self._bind_then_read
+        try:
+            return self._ask_servers(lambda url: log_in(url, name, password))
+        except _Ambiguous as error:
+            return Refused(str(error))
+
+    def look_up(self, name: str) -> ProviderAnswer:
+        if self.lookup_problem:
+            return Unavailable(self.lookup_problem)
+        try:
+            return self._ask_servers(lambda url: self._look_up_on(url, name))
+        except _Ambiguous as error:
+            return Unavailable(str(error))
+
+    def _ask_servers(self, ask: Callable[[str], Identity | Refused]) -> ProviderAnswer:
+        urls, first, problems = self._settings.urls, self._first_server, []
+        for index in (*range(first, len(urls)), *range(first)):
+            url = urls[index]
+            report_step(f"asking {url}" + (" with StartTLS" if url.startswith("ldap://") else ""))
+            try:
+                answer = ask(url)
+            except NoAnswer as error:
+                report_step(str(error))
+                problems.append(f"{url}: {error}")
+            else:
+                self._first_server = index
+                return answer
+        return Unavailable("; ".join(problems))
+
+    def _find_then_bind(self, url: str, typed: str, password: str) -> Identity | Refused:
+        with Connection(url, self._settings) as service:
+            self._bind_service(service)
+            found = self._find_user(service, typed)
+            if isinstance(found, Refused):
+                return found
+            user, name = found
+            with Connection(url, self._settings) as own:
+                if refusal := _bind_user(own, user.dn, password):
+                    return refusal
+            return Identity(name, find_groups(service, self._settings, user, name))
+
+    def _bind_then_read(self, url: str, typed: str, password: str) -> Identity | Refused:
+        with Connection(url, self._settings) as own:
+            return _bind_user(own, self._dn_of(typed), password) or self._identify(own, typed)
+
+    def _look_up_on(self, url: str, name: str) -> Identity | Refused:
+        with Connection(url, self._settings) as service:
+            self._bind_service(service)
+            answer = self._identify(service, name)
+            if isinstance(answer, Refused):
+                self._require_sight_of_users(service)
+            return answer
+
+    def _require_sight_of_users(self, service: Connection) -> None:
+        """A server hides what an account may not read. A lost right must not look like a removal of all."""
+        folder = self._settings.user_folder
+        if service.finds_any(folder, f"({self._settings.user_attribute}=*)"):
+            return
+        entry = service.read(folder, "(objectClass=*)", ["hasSubordinates"])
+        if entry is None or entry.values("hasSubordinates") != ["FALSE"]:
+            raise NoAnswer(f"{self._settings.bind_dn} sees no user at all in {folder}")
+
+    def _bind_service(self, connection: Connection) -> None:
+        dn, secret = self._settings.bind_dn, self._settings.bind_password
+        assert dn is not None and secret is not None
+        if refusal := connection.bind(dn, secret.read()):
+            raise NoAnswer(f"the bind as {dn} (bind_dn) was refused: {refusal}")
+        report_step(f"verified the server's certificate, and bound as {dn}")
+
+    def _identify(self, connection: Connection, typed: str) -> Identity | Refused:
+        found = self._find_user(connection, typed)
+        if isinstance(found, Refused):
+            return found
+        user, name = found
+        return Identity(name, find_groups(connection, self._settings, user, name))
+
+    def _find_user(self, connection: Connection, typed: str) -> tuple[Entry, str] | Refused:
+        """Returns the entry of an enabled user, and the directory's spelling of the name."""
+        user = self._find_entry(connection, typed)
+        if user is None:
+            return Refused(f"no entry in {self._settings.user_folder} has this name and matches user_filter")
+        report_step(f"found {user.dn}")
+        if state := why_disabled(user, time.time()):
+            return Refused(f"{user.dn} is {state}")
+        attribute = self._settings.user_attribute
+        name = own_name(user, attribute)
+        if name is None:
+            raise _Ambiguous(f"{user.dn} has several values of {attribute}, and its DN begins with none")
+        # Through a second name, an entry could otherwise become the principal of another entry.
+        if len(user.values(attribute)) > 1:
+            namesake = self._find_entry(connection, name)
+            if namesake is None or namesake.dn != user.dn:
+                raise _Ambiguous(f"the name {name} does not lead back to {user.dn}")
+        return user, name
+
+    def _find_entry(self, connection: Connection, name: str) -> Entry | None:
+        settings = self._settings
+        attributes = [settings.user_attribute, *STATE_ATTRIBUTES]
+        if settings.groups_by == "memberOf":
+            attributes.append("memberOf")
+        if settings.user_dn:
+            dn = self._dn_of(name)
+            report_step(f"reading {dn}")
+            return connection.read(dn, settings.user_filter, attributes)
+        condition = f"(&({settings.user_attribute}={escape_filter_chars(name)}){settings.user_filter})"
+        report_step(f"searching {settings.user_folder} for {condition}")
+        found = connection.search(settings.user_folder, condition, attributes)
+        if len(found) > 1:
+            raise _Ambiguous(f"{len(found)} entries have this name, such as {found[0].dn} and {found[1].dn}")
+        return found[0] if found else None
+
+    def _dn_of(self, name: str) -> str:
+        return f"{self._settings.user_attribute}={escape_dn_chars(name)},{self._settings.user_folder}"
+
+
+def _bind_user(connection: Connection, dn: str, password: str) -> Refused | None:
+    if refusal := connection.bind(dn, password):
+        return Refused(f"the directory refused the password: {refusal}")
+    report_step(f"the directory accepted the password of {dn}")
+    return None

@@ -1,0 +1,185 @@
+"""The provider `ldap` against Debian's slapd, without a broker."""
+
+import socket
+
+import pytest
+
+from rivven.plugins import Identity, Refused, Unavailable
+from rivven.testing.checks import check_password_provider
+from tests.shipped.authority import Authority
+from tests.shipped.pki import Pki, make_pki
+from tests.shipped.slapd import GROUPS, PEOPLE, SERVICE, SUFFIX, Slapd, account, dn_of, provider_with
+
+ANN = Identity("ann", ["analysts", "staff"])
+PASSWORD = account("ann").password
+TEMPLATE = {"user_base": None, "user_dn": dn_of("{name}")}
+WITHOUT_ACCOUNT = TEMPLATE | {"bind_dn": None, "bind_password": None}
+WAYS = pytest.mark.parametrize("way", [{}, TEMPLATE, WITHOUT_ACCOUNT], ids=["search", "template", "alone"])
+
+
+@pytest.fixture(scope="module")
+def slapd(tmp_path_factory):
+    with Slapd(tmp_path_factory.mktemp("slapd")) as running:
+        yield running
+
+
+def log_in(slapd, name, **changes):
+    return provider_with(slapd.settings(**changes)).check_password(name, account(name).password)
+
+
+@WAYS
+def test_every_spelling_of_a_name_logs_in_as_the_directorys_own(slapd, way):
+    for url in (slapd.ldaps, slapd.starttls):
+        provider = provider_with(slapd.settings(urls=[url], **way))
+        for typed in ("ann", "ANN", " Ann ", "\uff41nn"):
+            assert provider.check_password(typed, PASSWORD) == ANN
+        assert isinstance(provider.check_password("ann", "wrong"), Refused)
+        assert isinstance(provider.check_password("nobody", PASSWORD), Refused)
+    assert bool(provider.lookup_problem) == (way is WITHOUT_ACCOUNT)
+
+
+@WAYS
+def test_ldap_provider_passes_the_checks_for_plug_ins(slapd, way):
+    check_password_provider(provider_with(slapd.settings(**way)), "ann", PASSWORD, groups=ANN.groups)
+
+
+@WAYS
+def test_empty_password_never_binds(slapd, way):
+    before = slapd.binds(dn_of("ann"))
+    assert isinstance(provider_with(slapd.settings(**way)).check_password("ann", ""), Refused)
+    assert log_in(slapd, "ann", **way) == ANN
+    assert slapd.binds(dn_of("ann")) == before + 1
+
+
+def test_names_stay_text_in_filters_and_dns(slapd):
+    odd = r"o'n*(e)\, +x"
+    dn = rf"uid=o'n*(e)\\\, \+x,{PEOPLE}"
+    slapd.add_user(odd, dn)
+    slapd.add_group("odd", dn)
+    slapd.add(f"ou=guests,{PEOPLE}", objectClass="organizationalUnit", ou="guests")
+    slapd.add_user("guest", f"uid=guest,ou=guests,{PEOPLE}", userPassword=PASSWORD)
+    for way in ({}, TEMPLATE, WITHOUT_ACCOUNT):
+        assert log_in(slapd, odd, **way) == Identity(odd, ["odd"])
+        provider = provider_with(slapd.settings(**way))
+        for typed in ("an*", "*", "ann)(uid=ann", r"\61nn", "guest,ou=guests", "ann\0", " ", "#04"):
+            assert isinstance(provider.check_password(typed, PASSWORD), Refused), typed
+
+
+def test_groups_come_from_member_of_or_a_search_and_are_nested(slapd):
+    assert log_in(slapd, "ann", groups_by="memberOf") == ANN
+    assert log_in(slapd, "bob", groups_by="memberOf").groups == ["on-call", "operators"]
+    assert log_in(slapd, "bob").groups == ["operators"]
+    for way in ("search", "memberOf"):
+        assert log_in(slapd, "ann", groups_by=way, nested_groups=False).groups == ["analysts"]
+        assert isinstance(log_in(slapd, "ann", groups_by=way, group_base=f"ou=typo,{SUFFIX}"), Unavailable)
+    assert log_in(slapd, "ann", group_base=None).groups == []
+    slapd.add(f"cn=unix,{GROUPS}", objectClass="posixGroup", cn="unix", gidNumber="7", memberUid="ann")
+    posix = provider_with(slapd.settings(member_attribute="memberUid"))
+    assert posix.check_password("ANN", PASSWORD).groups == ["unix"]
+
+
+def test_groups_that_cannot_all_be_found_allow_no_login(slapd, monkeypatch):
+    slapd.add_user("hal")
+    slapd.add_group("unseen", dn_of("hal"), folder=f"ou=hidden,{SUFFIX}")
+    assert isinstance(log_in(slapd, "hal", groups_by="memberOf"), Unavailable)
+    monkeypatch.setattr("rivven.ldap.groups.VISITED_GROUPS_MAX", 1)
+    assert isinstance(log_in(slapd, "ann"), Unavailable)
+
+
+def test_no_entry_logs_in_under_the_name_of_another(slapd):
+    slapd.add_user("cy", uid=["cy", "cyrus"])
+    provider = provider_with(slapd.settings())
+    assert provider.check_password("cyrus", account("cy").password) == Identity("cy", [])
+    slapd.add_user("twin", f"cn=twin,{PEOPLE}", uid="cy")
+    for typed, owner in (("cy", "cy"), ("cy", "twin"), ("cyrus", "cy")):
+        assert isinstance(provider.check_password(typed, account(owner).password), Refused)
+    assert isinstance(provider.look_up("cy"), Unavailable)
+
+
+@pytest.mark.parametrize("change", ["disable", "delete", "move_away"])
+def test_lookup_refuses_whoever_is_disabled_deleted_or_moved(slapd, change):
+    slapd.add_user(change)
+    providers = [provider_with(slapd.settings(**way)) for way in ({}, TEMPLATE)]
+    assert [each.look_up(change) for each in providers] == [Identity(change, [])] * 2
+    getattr(slapd, change)(change)
+    for provider in providers:
+        assert isinstance(provider.look_up(change), Refused)
+        assert isinstance(provider.check_password(change, account(change).password), Refused)
+
+
+@WAYS
+def test_user_filter_decides_who_may_log_in(slapd, way):
+    only = f"(memberOf=cn=analysts,{GROUPS})"
+    assert log_in(slapd, "ann", user_filter=only, **way) == ANN
+    assert isinstance(log_in(slapd, "bob", user_filter=only, **way), Refused)
+
+
+def test_fault_of_the_set_up_is_not_taken_for_a_removed_user(slapd, tmp_path):
+    hidden, empty = f"ou=hidden,{SUFFIX}", f"ou=empty,{SUFFIX}"
+    slapd.add_user("unseen", f"uid=unseen,{hidden}")
+    (tmp_path / "old").write_text("an earlier password")
+    for fault in (
+        {"user_base": hidden},
+        {"user_base": f"ou=typo,{SUFFIX}"},
+        TEMPLATE | {"user_dn": f"uid={{name}},ou=typo,{SUFFIX}"},
+        {"bind_password": f"file:{tmp_path}/old"},
+    ):
+        assert isinstance(provider_with(slapd.settings(**fault)).look_up("unseen"), Unavailable), fault
+    slapd.add(empty, objectClass="organizationalUnit", ou="empty")
+    assert isinstance(provider_with(slapd.settings(user_base=empty)).look_up("last"), Refused)
+
+
+def test_referrals_are_not_followed(slapd):
+    with socket.create_server(("127.0.0.1", 0)) as elsewhere:
+        target = f"ldap://127.0.0.1:{elsewhere.getsockname()[1]}/{PEOPLE}"
+        abroad = f"ou=abroad,{PEOPLE}"
+        slapd.add(abroad, objectClass=["referral", "extensibleObject"], ou="abroad", ref=target)
+        assert log_in(slapd, "ann") == ANN
+        assert "referrals are not followed" in log_in(slapd, "ann", user_base=abroad).reason
+        elsewhere.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            elsewhere.accept()
+
+
+@pytest.fixture
+def careless_machine():
+    """Has the effect of `TLS_REQCERT never` in ldap.conf."""
+    import ldap
+
+    before = ldap.get_option(ldap.OPT_X_TLS_REQUIRE_CERT)
+    ldap.set_option(ldap.OPT_X_TLS_REQUIRE_CERT, ldap.OPT_X_TLS_NEVER)
+    yield
+    ldap.set_option(ldap.OPT_X_TLS_REQUIRE_CERT, before)
+
+
+def test_untrusted_or_misnamed_server_gets_no_password(slapd, careless_machine, tmp_path):
+    authority = Authority()
+    (tmp_path / "ca.pem").write_bytes(authority.pem)
+    misnamed = authority.issue("other.example.com", dns=["other.example.com"], addresses=[])
+    with Slapd(tmp_path / "misnamed", Pki(tmp_path / "ca.pem", *misnamed.write(tmp_path, "other"))) as other:
+        foreign = str(make_pki(tmp_path / "foreign").ca)
+        for server, ca in ((slapd, foreign), (slapd, None), (other, str(other.pki.ca))):
+            before = server.binds()
+            answer = log_in(server, "ann", urls=[server.ldaps, server.starttls], ca_path=ca)
+            assert isinstance(answer, Unavailable) and "certificate" in answer.reason
+            assert server.binds() == before
+
+
+def test_next_server_is_asked_after_an_outage_but_not_after_a_refusal(slapd, tmp_path):
+    with Slapd(tmp_path, slapd.pki) as first:
+        provider = provider_with(slapd.settings(urls=[first.ldaps, slapd.ldaps]))
+        before = slapd.binds()
+        assert isinstance(provider.check_password("ann", "wrong"), Refused)
+        assert slapd.binds() == before
+        first.stop()
+        assert provider.check_password("ann", PASSWORD) == ANN
+        first.start()
+        before = first.binds(SERVICE.user)
+        assert provider.look_up("ann") == ANN
+        assert first.binds(SERVICE.user) == before, "the server that answered last is asked first"
+
+
+def test_hung_server_frees_the_thread(slapd):
+    provider = provider_with(slapd.settings(urls=[slapd.ldaps, slapd.starttls], server_timeout_secs=0.1))
+    with slapd.hung():
+        assert isinstance(provider.check_password("ann", PASSWORD), Unavailable)
