@@ -11,6 +11,7 @@ from functools import partial
 from rivven.api.realm_security import Realm
 from rivven.app.services import Services, Stage
 from rivven.cluster.metadata.group_configs import GroupConfigs
+from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.config.password_provider import PasswordProviderConfig
 from rivven.core.plugin_lookup import UnknownExtension
@@ -25,11 +26,12 @@ from rivven.identity.installed_mechanisms import (
 from rivven.identity.plugin_threads import PluginThreads
 from rivven.identity.provider_calls import ProviderCalls
 from rivven.identity.provider_loader import load_password_provider, no_lookup_warning
-from rivven.identity.provider_logins import ProviderLogins
+from rivven.identity.provider_logins import ClusterView, ProviderLogins
 from rivven.identity.provider_rechecks import ProviderRechecks
 from rivven.identity.token_service import TokenService
 from rivven.protocol.namespaces import realm_of
 from rivven.rights.authorizer import Subject
+from rivven_shared.token_text import is_token_id
 
 _log = logging.getLogger("rivven.auth")
 
@@ -43,8 +45,9 @@ def start_password_provider(s: Services, section: PasswordProviderConfig) -> Non
     calls = ProviderCalls(provider, threads=section.threads, timeout_secs=section.timeout_secs)
     s.on_stop(Stage.REQUESTS, calls.close)
     own = s.authentication
+    cluster = ClusterView(CatchUp(s.metadata).wait, partial(_has_token, s))
     logins = ProviderLogins(
-        section, calls, own.services, own.external_names, s.clock, s.metrics, s.tasks, os.urandom(32)
+        section, calls, own.services, cluster, own.external_names, s.clock, s.metrics, s.tasks, os.urandom(32)
     )
     own.provider = own.passwords.provider = logins
     logins.on_groups.append(s.tokens.owners.logged_in)
@@ -64,6 +67,14 @@ def start_password_provider(s: Services, section: PasswordProviderConfig) -> Non
     services, writers = partial(_token_services, s), partial(_dead_letter_writers, s, logins)
     rechecks = ProviderRechecks(logins, s.sessions, services, writers, s.clock, s.metrics)
     s.tasks.spawn(rechecks.run(), "users of the password provider")
+
+
+def _has_token(s: Services, text: str) -> bool:
+    if not is_token_id(text):
+        return False
+    root = s.metadata.image
+    images = root, *(root.realms.images[tenant] for tenant in root.realms.tenants)
+    return any(image.of(Tokens).find(text) is not None for image in images)
 
 
 def _token_services(s: Services) -> Iterator[TokenService]:

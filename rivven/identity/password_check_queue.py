@@ -209,7 +209,11 @@ class PasswordVerifications:
             return self.tokens.verify(password, host=host, now_ms=self._clock.now_ms())
         provider = self.provider
         if provider and _is_plausible_login(user, password) and not provider.why_kept_local(user, password):
-            return await provider.verify(user, password, host)
+            step = await provider.verify(user, password, host)
+            if not provider.why_kept_local(
+                user, password
+            ):  # This node may have learnt of the user meanwhile.
+                return step
         return await self.verify_user_password(self._users, user, password, host)
 
     async def verify_user_password(

@@ -5,8 +5,9 @@ A login passes these steps:
 1. What may be a secret of this broker never leaves it: see `why_kept_local`.
 2. A password that was correct a moment ago needs no call. It is remembered as a keyed hash, whose key only
    this process has. Logins with the same name and password share one call.
-3. Calls wait in bounded numbers, and addresses take turns.
-4. The identity is made from the `Standing` of its user, and its names must not be local ones.
+3. The node catches up with the cluster's metadata and repeats step 1, because the name may be a new user's.
+4. Calls wait in bounded numbers, and addresses take turns.
+5. The identity is made from the `Standing` of its user, and its names must not be local ones.
 
 A standing is the answer to the newest question about a user, whether a login or a lookup has asked it. Cached
 passwords, sessions and tokens are all judged by it, so a slow answer cannot undo a later refusal.
@@ -18,7 +19,7 @@ import asyncio
 import hmac
 import unicodedata
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 from weakref import WeakValueDictionary
 
@@ -26,7 +27,7 @@ from rivven.clock import Clock
 from rivven.cluster.metadata.group_configs import DeadLetterWriter
 from rivven.config.password_provider import PasswordProviderConfig
 from rivven.core.tasks import Tasks
-from rivven.errors import ErrorCode
+from rivven.errors import ErrorCode, RivvenError
 from rivven.identity.authenticator import PROVIDER, Authenticated, Credential, LoginObserver, Rejected
 from rivven.identity.authenticator_services import AuthenticationServices
 from rivven.identity.bearer import OWN_PREFIX
@@ -70,6 +71,15 @@ class Standing(NamedTuple):
     asked_at_ms: int
 
 
+class ClusterView(NamedTuple):
+    """What the logins need of the metadata, beside the local users."""
+
+    catch_up: Callable[[float], Awaitable[None]]
+    """Waits so many seconds for all committed changes. Raises RivvenError or TimeoutError."""
+    has_token: Callable[[str], bool]
+    """Whether a text is the id of an API token, also of a tenant's."""
+
+
 class ProviderLogins:
     """The logins and the standings of the provider's users on this node. It runs on the event loop."""
 
@@ -78,6 +88,7 @@ class ProviderLogins:
         section: PasswordProviderConfig,
         calls: ProviderCalls,
         local: AuthenticationServices,
+        cluster: ClusterView,
         names: ExternalNames,
         clock: Clock,
         metrics: Metrics,
@@ -87,6 +98,7 @@ class ProviderLogins:
         self.section = section
         self.calls = calls
         self._local = local
+        self._cluster = cluster
         self._names = names
         self._clock = clock
         self._metrics = metrics
@@ -113,14 +125,14 @@ class ProviderLogins:
 
         A slip such as `Admin` for `admin` must not send a local password away either.
         """
-        folded, text, tokens = _fold(user), password.strip(), self._local.tokens
+        folded, text = _fold(user), password.strip()
         if folded in self._folded_local_names():
             return "the name is that of a local user"
         if split_login(folded)[1]:
             return "the name has the form of a tenant's user"
         is_token = any(each.startswith(OWN_PREFIX) for each in (text, folded))
         is_jwt = text.startswith("eyJ") and text.count(".") == 2
-        if is_token or is_jwt or (tokens is not None and tokens.lookup(user) is not None):
+        if is_token or is_jwt or self._cluster.has_token(folded):
             return "the name or the password is a token"
         return None
 
@@ -142,9 +154,20 @@ class ProviderLogins:
 
     async def try_login(self, user: str, password: str, on_step: StepObserver) -> Authenticated | Rejected:
         """Checks a login for an operator, without the cache. `on_step` runs on the provider's threads."""
-        if reason := self.why_kept_local(user, password):
-            return Rejected(f"the password provider is not asked: {reason}")
-        return self._conclude(user, await self._ask(user, password, on_step))
+        answer = await self._answer_without_asking(user, password) or await self._ask(user, password, on_step)
+        return self._conclude(user, answer)
+
+    async def _answer_without_asking(self, user: str, password: str) -> Refused | Unavailable | None:
+        """Returns None once it is certain that the provider may see this login."""
+        try:
+            await self._cluster.catch_up(self.section.timeout_secs)
+        except (RivvenError, TimeoutError):
+            self._metrics.password_provider_answered("login", "unavailable")
+            return Unavailable(
+                "it is not asked: without the controller, this node may not know all local users"
+            )
+        reason = self.why_kept_local(user, password)
+        return None if reason is None else Refused(f"it is not asked: {reason}")
 
     def _folded_local_names(self) -> frozenset[str]:
         users = self._local.users
@@ -165,6 +188,8 @@ class ProviderLogins:
         turns = self._turns.setdefault(peer, asyncio.Semaphore(self.section.threads))
         asked_at = self._clock.monotonic()
         try:
+            if own_answer := await self._answer_without_asking(user, password):
+                return own_answer
             async with asyncio.timeout(self.section.timeout_secs), turns:
                 answer = await self._ask(user, password)
         except TimeoutError:

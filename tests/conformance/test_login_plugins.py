@@ -132,7 +132,10 @@ def test_directory_user_logs_in_everywhere_with_the_rights_of_its_groups(node, f
 def test_local_secrets_stay_local_and_local_names_are_not_taken(node, folder):
     folder.set(admin=[], carl=[], gail=["locals"])
     tenant, token = make_tenant(node, "acme"), make_token(web_of(node))
+    of_tenant = tenant.api(None).post("/v1/tenants/acme/tokens", {"name": "test"})
     before = folder.asked()
+    by_id = Account(of_tenant["info"]["id"], of_tenant["kafka_password"])
+    assert refusal_of(node, by_id) == ErrorCode.SASL_AUTHENTICATION_FAILED
     for who in (node.admin, tenant.account(), Account("anybody", token)):
         Wire(plain(node, who)).close()
     for name in ("admin", "Admin", "carl", "alice@acme/prod", "alice@ACME"):
@@ -208,6 +211,38 @@ def test_provider_that_cannot_look_users_up_is_named_at_the_start(tmp_path, fold
     extra = {"auth": {"password_provider": {"name": "folder", "settings": settings}}}
     with ShippedBroker(tmp_path, extra=extra).patch(folder.installation).unharmed() as started:
         assert started.logs("folder cannot look users up (it has no service account)")
+
+
+LAGGING = """
+import pathlib
+from rivven.cluster.membership.metadata_log import MetadataLog
+from rivven.cluster.metadata.read_barrier import CatchUp
+lag, receive, wait = pathlib.Path({!r}), MetadataLog._on_raft_message, CatchUp.wait
+MetadataLog._on_raft_message = lambda *given: None if lag.exists() else receive(*given)
+CatchUp.wait = lambda *given: lag.unlink(missing_ok=True) or wait(*given)
+"""
+"""While the file exists, a node gets no metadata. That ends when it tries to catch up."""
+
+
+@pytest.mark.nightly
+def test_node_that_lags_keeps_the_password_of_a_new_local_user(tmp_path):
+    folder = Folder(tmp_path / "directory")
+    auth = {"mechanism": ["SCRAM-SHA-256", "PLAIN"], "password_provider": folder.section}
+    cluster = ShippedCluster(tmp_path / "cluster", extra={"auth": auth})
+    for node_id in cluster.nodes:
+        cluster.patch(node_id, folder.installation + LAGGING.format(str(tmp_path / f"lag-{node_id}")))
+    with cluster:
+        cluster.until(lambda: len(cluster.voters()) == 3)
+        (tmp_path / "lag-3").touch()
+        new = Account("new", "Local password 42!")
+
+        def create():
+            status = web_of(cluster[1]).post("/v1/users", {"name": new.user, "password": new.password}).status
+            return status in (201, 409)
+
+        cluster.until(create)
+        status = cluster.until(lambda: {web_of(cluster[3]).as_user(new).get("/v1/whoami").status} - {503})
+        assert (status, folder.asked()) == ({200}, [])
 
 
 @pytest.mark.nightly

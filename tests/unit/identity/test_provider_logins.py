@@ -16,7 +16,7 @@ from rivven.identity.authenticator import Authenticated, Rejected
 from rivven.identity.external_principal_names import ExternalNames, OwnNames
 from rivven.identity.password_provider import Identity, Refused, Unavailable, report_step
 from rivven.identity.provider_calls import ProviderCalls
-from rivven.identity.provider_logins import CALLS_PER_ADDRESS_MAX, ProviderLogins
+from rivven.identity.provider_logins import CALLS_PER_ADDRESS_MAX, ClusterView, ProviderLogins
 from rivven.telemetry import Metrics
 from tests.unit.clock import ManualClock
 from tests.unit.waiting import until
@@ -41,14 +41,20 @@ class Calls:
         return self.answer
 
 
-def make_logins(**settings):
+async def is_current(_seconds):
+    pass
+
+
+def make_logins(catch_up=is_current, **settings):
     users = SimpleNamespace(
         version=1, names=lambda: ["admin"], find={"admin": object()}.get, known_groups=frozenset
     )
-    local = SimpleNamespace(users=users, tokens=None, shown=lambda _name: "(unknown)")
+    local = SimpleNamespace(users=users, shown=lambda _name: "(unknown)")
     section = PasswordProviderConfig(name="test", timeout_secs=60, **settings)
     calls, clock, names = Calls(), ManualClock(), ExternalNames(OwnNames(users, frozenset()))
-    return ProviderLogins(section, calls, local, names, clock, Metrics(), Tasks(), b"key"), calls, clock
+    cluster = ClusterView(catch_up, lambda _text: False)
+    logins = ProviderLogins(section, calls, local, cluster, names, clock, Metrics(), Tasks(), b"key")
+    return logins, calls, clock
 
 
 async def settle():
@@ -108,6 +114,15 @@ async def test_flood_from_one_address_is_bounded_and_leaves_room_for_others():
     assert calls.asked == ["bob", "bob", "ann"]
     calls.open.set()
     assert [each.unavailable for each in (await waiting)[:-1]].count(True) == 1
+
+
+async def test_node_that_cannot_catch_up_sends_no_password():
+    async def time_out(_seconds):
+        raise TimeoutError
+
+    logins, calls, _ = make_logins(time_out)
+    assert (await logins.verify("ann", "right", HERE)).unavailable
+    assert calls.asked == []
 
 
 async def test_provider_cannot_answer_with_a_local_name():
