@@ -28,7 +28,6 @@ from rivven.identity.provider_calls import ProviderCalls
 from rivven.identity.provider_loader import load_password_provider, no_lookup_warning
 from rivven.identity.provider_logins import ClusterView, ProviderLogins
 from rivven.identity.provider_rechecks import ProviderRechecks
-from rivven.identity.token_service import TokenService
 from rivven.protocol.namespaces import realm_of
 from rivven.rights.authorizer import Subject
 from rivven_shared.token_text import is_token_id
@@ -55,17 +54,13 @@ def start_password_provider(s: Services, section: PasswordProviderConfig) -> Non
     s.sessions.validators.append(
         lambda subject, credential: logins.no_longer_valid(credential, subject.groups)
     )
-
-    def accept_tokens(realm: Realm | None) -> None:
-        if (tokens := own.services.tokens if realm is None else realm.authentication.tokens) is not None:
-            tokens.origins[PROVIDER] = logins.no_longer_valid
-
-    _in_root_and_tenants(s, accept_tokens)
+    assert own.services.tokens is not None
+    own.services.tokens.origins[PROVIDER] = logins.no_longer_valid
     if calls.lookup_problem:
         _log.warning("%s", no_lookup_warning(section.name, calls.lookup_problem))
         return
-    services, writers = partial(_token_services, s), partial(_dead_letter_writers, s, logins)
-    rechecks = ProviderRechecks(logins, s.sessions, services, writers, s.clock, s.metrics)
+    writers = partial(_dead_letter_writers, s, logins)
+    rechecks = ProviderRechecks(logins, s.sessions, s.tokens, writers, s.clock, s.metrics)
     s.tasks.spawn(rechecks.run(), "users of the password provider")
 
 
@@ -75,16 +70,6 @@ def _has_token(s: Services, text: str) -> bool:
     root = s.metadata.image
     images = root, *(root.realms.images[tenant] for tenant in root.realms.tenants)
     return any(image.of(Tokens).find(text) is not None for image in images)
-
-
-def _token_services(s: Services) -> Iterator[TokenService]:
-    """Yields the root's tokens, and those of each tenant in which a user of the provider has made one."""
-    yield s.tokens
-    realms = s.metadata.image.realms
-    for tenant in realms.tenants:
-        origins = (token.origin for token in realms.images[tenant].of(Tokens))
-        if any(origin and origin.kind == PROVIDER for origin in origins) and (realm := s.realms.of(tenant)):
-            yield realm.tokens
 
 
 def _dead_letter_writers(s: Services, logins: ProviderLogins) -> Iterator[str]:

@@ -27,24 +27,22 @@ from rivven.telemetry import Metrics
 
 _log = logging.getLogger("rivven.auth")
 
-_Tokens = list[tuple[TokenService, str]]
-
 
 class ProviderRechecks:
-    """Looks users up on the event loop. `token_services` yields that of the root first, then tenants'."""
+    """Looks users up on the event loop. Only the root has their tokens: no right there acts in a tenant."""
 
     def __init__(
         self,
         logins: ProviderLogins,
         sessions: Sessions,
-        token_services: Callable[[], Iterable[TokenService]],
+        tokens: TokenService,
         stored_logins: Callable[[], Iterable[str]],
         clock: Clock,
         metrics: Metrics,
     ) -> None:
         self._logins = logins
         self._sessions = sessions
-        self._token_services = token_services
+        self._tokens = tokens
         self._stored_logins = stored_logins
         self._clock = clock
         self._unchecked = 0
@@ -89,41 +87,40 @@ class ProviderRechecks:
         # A change is announced at once, unless the former standing was forgotten.
         self._sessions.recheck_soon("")
 
-    def _find_users(self) -> dict[str, _Tokens]:
-        """Returns the users to look up, each with the tokens that a refusal revokes."""
-        users: dict[str, _Tokens] = {name: [] for name in self._stored_logins()}
+    def _find_users(self) -> dict[str, set[str]]:
+        """Returns the users to look up, each with the ids of the tokens that a refusal revokes."""
+        users = {name: set[str]() for name in self._stored_logins()}
         for session in self._sessions.all():
             for credential in session.credentials:
                 if credential.kind == PROVIDER:
-                    users.setdefault(credential.subject, [])
+                    users.setdefault(credential.subject, set())
         now_ms = self._clock.now_ms()
-        for position, service in enumerate(self._token_services()):
-            for token in service.all():
-                if token.state(now_ms) != "active":
-                    continue
-                for name, is_certain in self._users_of(token, in_root=position == 0):
-                    tokens = users.setdefault(name, [])
-                    if is_certain:
-                        tokens.append((service, token.token_id))
+        for token in self._tokens.all():
+            if token.state(now_ms) != "active":
+                continue
+            for name, is_certain in self._users_of(token):
+                tokens = users.setdefault(name, set())
+                if is_certain:
+                    tokens.add(token.token_id)
         return users
 
-    def _users_of(self, token: Token, *, in_root: bool) -> Iterator[tuple[str, bool]]:
+    def _users_of(self, token: Token) -> Iterator[tuple[str, bool]]:
         """Yields the users on whom a token depends, and whether each is known to be the provider's."""
         origin = token.origin
         if origin is not None and origin.kind == PROVIDER and origin.issuer == self._logins.section.name:
             yield origin.subject, True
         # Anybody may be given a token, also a name that no directory has. It is the provider's user once the
         # provider has stated its groups.
-        is_given = in_root and not token.local_owner and token.creator != token.owner
+        is_given = not token.local_owner and token.creator != token.owner
         if is_given and (name := self._logins.name_of(token.owner)):
             yield name, token.owner_groups is not None
 
-    def _revoke_tokens(self, name: str, tokens: _Tokens, reason: str) -> None:
+    def _revoke_tokens(self, name: str, tokens: set[str], reason: str) -> None:
         standing = self._logins.standing_of(name)
         if standing is None or standing.groups is not None:  # A later login has succeeded.
             return
-        for service, token_id in dict.fromkeys(tokens):
-            service.owners.revoke_soon(token_id)
+        for token_id in sorted(tokens):
+            self._tokens.owners.revoke_soon(token_id)
             _log.warning(
                 "the API token %s is revoked, as the password provider refuses %r: %s", token_id, name, reason
             )

@@ -145,6 +145,19 @@ def test_local_secrets_stay_local_and_local_names_are_not_taken(node, folder):
     assert is_audited(node, "is that of a local group")
 
 
+def test_directory_user_gets_neither_a_token_in_a_tenant_nor_a_namesake_there(node, folder):
+    folder.set(otto=["staff"])
+    operator, tenant = web_as(node, "otto"), make_tenant(node, "zeta", admin="otto")
+    assert operator.get("/v1/tenants/zeta").status == 200
+    assert operator.post("/v1/tenants/zeta/tokens", {"name": "test"}).status == 403
+    of_root = web_of(node).with_token(make_token(operator))
+    of_tenant = tenant.api(None).post("/v1/tenants/zeta/tokens", {"name": "test"})["token"]
+    assert of_root.get("/v1/tenants/zeta/tokens").status == 403
+    folder.set(otto=None)
+    node.until(lambda: of_root.get("/v1/whoami").status == 401)
+    assert web_of(node).with_token(of_tenant).get("/v1/whoami").status == 200
+
+
 def test_outage_revokes_nothing_but_a_leaver_loses_sessions_and_tokens(node, folder):
     folder.set(lea=["staff"], mo=["staff"], newcomer=[])
     tokens = [make_token(web_as(node, "lea")), make_token(web_of(node), owner="User:lea")]
