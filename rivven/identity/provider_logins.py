@@ -17,10 +17,12 @@ from __future__ import annotations
 
 import asyncio
 import hmac
+import math
 import unicodedata
 from collections import Counter, OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
-from typing import NamedTuple
+from dataclasses import replace
+from typing import NamedTuple, TypeVar
 from weakref import WeakValueDictionary
 
 from rivven.clock import Clock
@@ -61,6 +63,9 @@ ROUNDS_PER_RECHECK = 3
 """Divides `recheck_secs` among the cache, the pause between lookups, and the lookups themselves."""
 
 UNAVAILABLE_TEXT = "the password cannot be checked now; try again"
+
+Key = TypeVar("Key")
+Value = TypeVar("Value")
 
 
 class Standing(NamedTuple):
@@ -107,6 +112,8 @@ class ProviderLogins:
         self._cache_secs = min(section.cache_secs, section.recheck_secs / ROUNDS_PER_RECHECK)
         self._correct: OrderedDict[bytes, tuple[str, float]] = OrderedDict()
         """By the hash of name and password: the provider's spelling of the name, and when it was asked."""
+        self._accepted_at: OrderedDict[str, float] = OrderedDict()
+        """By the name as it was typed: when its newest password in `_correct` was asked about."""
         self._standings: OrderedDict[str, Standing] = OrderedDict()
         self._asking: dict[bytes, asyncio.Task[ProviderAnswer]] = {}
         self._asking_from = Counter[str]()
@@ -142,15 +149,22 @@ class ProviderLogins:
         if (name := self._find_cached_name(digest)) is not None:
             self._metrics.password_provider_cache_hit()
             return self._admit(name)
+        # The cache has just told that this is not the password which it remembers. Unless that counts as a
+        # failure, whoever fills the queue or finds an outage could guess at it without any limit.
+        is_guess = digest not in self._correct and self._is_fresh(self._accepted_at.get(user, -math.inf))
+        step = self._conclude(user, await self._share_call(digest, user, password, host))
+        return replace(step, unavailable=False) if is_guess and isinstance(step, Rejected) else step
+
+    async def _share_call(self, digest: bytes, user: str, password: str, host: str) -> ProviderAnswer:
         if digest not in self._asking:
             peer = peer_of(host)
             if len(self._asking) >= CALLS_MAX or self._asking_from[peer] >= CALLS_PER_ADDRESS_MAX:
                 self._metrics.password_provider_answered("login", "unavailable")
-                return self._conclude(user, Unavailable("too many logins wait for it"))
+                return Unavailable("too many logins wait for it")
             self._asking_from[peer] += 1
             asking = self._ask_in_turn(digest, user, password, peer)
             self._asking[digest] = self._tasks.spawn(asking, "password provider")
-        return self._conclude(user, await asyncio.shield(self._asking[digest]))
+        return await asyncio.shield(self._asking[digest])
 
     async def try_login(self, user: str, password: str, on_step: StepObserver) -> Authenticated | Rejected:
         """Checks a login for an operator, without the cache. `on_step` runs on the provider's threads."""
@@ -180,8 +194,11 @@ class ProviderLogins:
             return None
         name, asked_at = self._correct[digest]
         standing = self._standings.get(name)
-        is_fresh = self._clock.monotonic() - asked_at < self._cache_secs
-        return name if is_fresh and standing is not None and standing.groups is not None else None
+        may_log_in = standing is not None and standing.groups is not None
+        return name if may_log_in and self._is_fresh(asked_at) else None
+
+    def _is_fresh(self, asked_at: float) -> bool:
+        return self._clock.monotonic() - asked_at < self._cache_secs
 
     async def _ask_in_turn(self, digest: bytes, user: str, password: str, peer: str) -> ProviderAnswer:
         # An address fills the provider's queue only as far as its threads, so others wait one round at most.
@@ -200,9 +217,8 @@ class ProviderLogins:
             self._asking_from -= Counter([peer])
         self._correct.pop(digest, None)
         if isinstance(answer, Identity) and self._cache_secs:
-            self._correct[digest] = answer.name, asked_at
-            if len(self._correct) > REMEMBERED:
-                self._correct.popitem(last=False)
+            _remember(self._correct, digest, (answer.name, asked_at))
+            _remember(self._accepted_at, user, asked_at)
         return answer
 
     async def _ask(self, user: str, password: str, on_step: StepObserver | None = None) -> ProviderAnswer:
@@ -280,10 +296,7 @@ class ProviderLogins:
         before = self._standings.get(name)
         if before is not None and before.asked_at > standing.asked_at:
             return
-        self._standings[name] = standing
-        self._standings.move_to_end(name)
-        if len(self._standings) > REMEMBERED:
-            self._standings.popitem(last=False)
+        _remember(self._standings, name, standing)
         credential, groups = self._credential_of(name, standing), standing.groups
         if groups is not None and len(groups) <= GROUPS_MAX and not self._names.problem(credential.id):
             for observer in self.on_groups:
@@ -307,6 +320,13 @@ class ProviderLogins:
         if change := group_change(groups, standing.groups):
             return f"the user {change}"
         return self._names.problem(credential.id, standing.groups)
+
+
+def _remember(kept: OrderedDict[Key, Value], key: Key, value: Value) -> None:
+    kept[key] = value
+    kept.move_to_end(key)
+    if len(kept) > REMEMBERED:
+        kept.popitem(last=False)
 
 
 def _fold(name: str) -> str:

@@ -12,6 +12,7 @@ import pytest
 from rivven.config.oidc import OidcIssuerConfig, issuers_problem
 from rivven.config.password_provider import PasswordProviderConfig
 from rivven.core.tasks import Tasks
+from rivven.errors import ErrorCode
 from rivven.identity.authenticator import Authenticated, Rejected
 from rivven.identity.external_principal_names import ExternalNames, OwnNames
 from rivven.identity.password_provider import Identity, Refused, Unavailable, report_step
@@ -114,6 +115,21 @@ async def test_flood_from_one_address_is_bounded_and_leaves_room_for_others():
     assert calls.asked == ["bob", "bob", "ann"]
     calls.open.set()
     assert [each.unavailable for each in (await waiting)[:-1]].count(True) == 1
+
+
+async def test_guess_at_a_remembered_password_counts_as_a_failure_in_an_outage():
+    logins, calls, clock = make_logins()
+    await logins.verify("ann", "right", HERE)
+
+    async def fail(*_login):
+        return Unavailable("down")
+
+    calls.check_password = fail
+    guess = await logins.verify("ann", "a guess", THERE)
+    assert (guess.code, guess.unavailable) == (ErrorCode.REQUEST_TIMED_OUT, False)
+    assert (await logins.verify("bob", "a guess", THERE)).unavailable
+    clock.ms += 61_000
+    assert (await logins.verify("ann", "right", HERE)).unavailable
 
 
 async def test_node_that_cannot_catch_up_sends_no_password():
