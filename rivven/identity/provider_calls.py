@@ -14,7 +14,7 @@ import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any
+from typing import Any, cast
 
 from rivven.identity.password_provider import (
     STEP_OBSERVER,
@@ -109,7 +109,7 @@ class ProviderCalls:
                     )
         except TimeoutError:
             return Unavailable(f"no answer within {self._timeout_secs:g} s")
-        return _check_answer(answer)
+        return cast(ProviderAnswer, answer)
 
     def _own_loop(self) -> asyncio.AbstractEventLoop:
         if self._loop is None:
@@ -137,7 +137,8 @@ async def _close_provider(closing: Callable[[], Any] | None) -> None:
 
 def _call_guarded(method: Callable[..., Any], *arguments: str) -> Any:
     try:
-        return method(*arguments)
+        answer = method(*arguments)
+        return answer if inspect.isawaitable(answer) else _check_answer(answer)
     except BaseException as error:  # noqa: BLE001 - not even SystemExit may reach the broker
         return Unavailable(f"it raised {type(error).__name__}: {error}")
 
@@ -145,12 +146,13 @@ def _call_guarded(method: Callable[..., Any], *arguments: str) -> Any:
 async def _await_guarded(answer: Awaitable[Any], on_step: StepObserver | None) -> Any:
     STEP_OBSERVER.set(on_step)
     try:
-        return await answer
+        return _check_answer(await answer)
     except BaseException as error:  # noqa: BLE001 - a cancellation too: this task ends here anyway
         return Unavailable(f"it raised {type(error).__name__}: {error}")
 
 
 def _check_answer(answer: object) -> ProviderAnswer:
+    """Runs on the provider's threads, because the groups may be an iterator that blocks or raises."""
     if isinstance(answer, Refused | Unavailable):
         return answer
     if not isinstance(answer, Identity):

@@ -173,9 +173,23 @@ def raise_with_password(name, password):
     raise SystemExit(f"cannot bind with\n{password}")
 
 
+def raise_among_groups(name, password):
+    def fetch_groups():
+        yield "staff"
+        raise ConnectionError("the second page is missing")
+
+    return Identity(name, fetch_groups())
+
+
 @pytest.mark.parametrize(
     "check",
-    [raise_with_password, lambda *_: True, lambda *_: Identity("ann", "staff"), lambda *_: Identity("")],
+    [
+        raise_with_password,
+        raise_among_groups,
+        lambda *_: True,
+        lambda *_: Identity("ann", "staff"),
+        lambda *_: Identity(""),
+    ],
 )
 async def test_exception_or_malformed_answer_is_an_outage_without_the_password(check):
     async with calling(check) as calls:
