@@ -28,8 +28,8 @@ from rivven.identity.provider_calls import ProviderCalls
 from rivven.identity.provider_loader import load_password_provider, no_lookup_warning
 from rivven.identity.provider_logins import ClusterView, ProviderLogins
 from rivven.identity.provider_rechecks import ProviderRechecks
-from rivven.protocol.namespaces import realm_of
 from rivven.rights.authorizer import Subject
+from rivven.types import Principal
 from rivven_shared.token_text import is_token_id
 
 _log = logging.getLogger("rivven.auth")
@@ -73,8 +73,8 @@ def _has_token(s: Services, text: str) -> bool:
 
 
 def _dead_letter_writers(s: Services, logins: ProviderLogins) -> Iterator[str]:
-    for group_id, writer in s.metadata.image.of(GroupConfigs).writers.items():
-        if not realm_of(group_id) and (name := logins.name_of_writer(writer)):
+    for writer in s.metadata.image.of(GroupConfigs).writers.values():
+        if writer.is_provided and (name := logins.name_of(Principal.parse(writer.principal))):
             yield name
 
 

@@ -26,7 +26,7 @@ from typing import NamedTuple, TypeVar
 from weakref import WeakValueDictionary
 
 from rivven.clock import Clock
-from rivven.cluster.metadata.group_configs import DeadLetterWriter
+from rivven.cluster.metadata.token_records import Token
 from rivven.config.password_provider import PasswordProviderConfig
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError
@@ -272,13 +272,36 @@ class ProviderLogins:
             return None
         return None if self._names.problem(principal.name) else principal.name.removeprefix(prefix) or None
 
-    def name_of_writer(self, writer: DeadLetterWriter) -> str | None:
-        """Returns the provider's user whose groups are stored for writing dead letters, if there is one.
+    def is_owner_of(self, token: Token) -> bool:
+        """Whether a token is known to belong to a user of the provider."""
+        if token.local_owner or self.name_of(token.owner) is None:
+            return False
+        if token.creator == token.owner:
+            return token.origin is not None and token.origin.kind == PROVIDER
+        return token.owner_groups is not None
 
-        Among logins with a password or a token, only the provider's have their groups stored.
-        """
-        is_provided = writer.groups and writer.mechanism in ("PLAIN", "BASIC")
-        return self.name_of(Principal.parse(writer.principal)) if is_provided else None
+    def groups_left(self, principal: Principal, stored: tuple[str, ...]) -> tuple[str, ...] | str:
+        """Returns the groups that a stored login still has, or a text that says why it cannot act."""
+        if (name := self.name_of(principal)) is None:
+            return "is no name of the password provider any more"
+        if (standing := self._standings.get(name)) is None:
+            if not self.calls.lookup_problem:
+                return "could not be looked up at the password provider"
+        elif standing.groups is None:
+            return "is disabled or deleted"
+        else:
+            stored = tuple(group for group in stored if group in standing.groups)
+        problem = self._names.problem(principal.name, stored)
+        return stored if problem is None else f"cannot act: {problem}"
+
+    async def look_up_if_unknown(self, principal: Principal) -> None:
+        """Asks about a user of whom this node has heard nothing yet, as after its start."""
+        if (
+            (name := self.name_of(principal))
+            and name not in self._standings
+            and not self.calls.lookup_problem
+        ):
+            await self.look_up(name)
 
     async def look_up(self, name: str) -> ProviderAnswer:
         """Asks about a user without a password, and notes the standing."""

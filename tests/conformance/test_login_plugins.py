@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 
 import pytest
 from confluent_kafka import Producer
@@ -12,10 +14,15 @@ from rivven.errors import ErrorCode
 from rivven.identity.installed_mechanisms import THREADS
 from rivven.protocol.api import ApiKey
 from rivven.protocol.messages import SaslAuthenticateRequest, SaslHandshakeRequest
+from rivven.types import Operation, ResourceType
+from tests.cluster.processes import Machine
+from tests.conformance.client import Client
 from tests.conformance.file_directory import Folder
+from tests.conformance.sharing import send_dead_letters
 from tests.conformance.web import web_of
 from tests.conformance.wire import Refused, Wire
 from tests.console.visitor import Visitor
+from tests.features.dead_letters.queues import copies, letters, queue, reject_all
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.connection import Account
@@ -188,6 +195,26 @@ def test_outage_revokes_nothing_but_a_leaver_loses_sessions_and_tokens(node, fol
     assert web_of(node).with_token(of_a_service).get("/v1/whoami").status == 200
 
 
+@pytest.mark.parametrize(("user", "by_token"), [("walt", False), ("wanda", True)])
+def test_dead_letters_wait_for_a_leaver_and_do_not_pass_to_a_local_namesake(node, folder, user, by_token):
+    folder.set(**{user: []})
+    who = Account("anybody", make_token(web_as(node, user))) if by_token else account(user)
+    with Client(node.connection()) as admin:
+        served, held = queue(admin, b"a"), queue(admin, b"b")
+        for kind in ResourceType.GROUP, ResourceType.TOPIC:
+            admin.allow(user, Operation.ALL, kind, "*")
+        with Client(plain(node, who)) as writer:
+            assert [send_dead_letters(writer, name, f"dlq.{name}") for name in (served, held)] == [0, 0]
+            assert copies(reject_all(admin, served)) == [b"a"]
+            folder.set(**{user: None})
+            assert writer.is_closed(90)
+        reject_all(admin, held)
+        assert node.logs(f"{held}' wait: User:{user} is disabled or deleted")
+        assert web_of(node).post("/v1/users", {"name": user}).status == 201
+        assert node.logs(f"{held}' wait: User:{user} is no name of the password provider")
+        assert letters(admin, held) == []
+
+
 def test_installed_mechanism_takes_no_local_name_and_its_exception_is_audited(node):
     for token in (b"admin", b"carl", b"zoe locals", b"raise with-a-secret"):
         with mechanism_chosen(node) as wire, pytest.raises(Refused) as refused:
@@ -224,6 +251,29 @@ def test_provider_that_cannot_look_users_up_is_named_at_the_start(tmp_path, fold
     extra = {"auth": {"password_provider": {"name": "folder", "settings": settings}}}
     with ShippedBroker(tmp_path, extra=extra).patch(folder.installation).unharmed() as started:
         assert started.logs("folder cannot look users up (it has no service account)")
+
+
+@pytest.mark.nightly
+def test_each_process_of_a_broker_asks_the_provider_and_ends_a_leaver(tmp_path, monkeypatch):
+    folder = Folder(tmp_path / "directory")
+    folder.set(lea=[])
+    monkeypatch.setenv("PYTHONPATH", str(folder.path), prepend=os.pathsep)
+    auth = {
+        "mechanism": ["SCRAM-SHA-256", "PLAIN"],
+        "password_provider": folder.section | {"recheck_secs": 1},
+    }
+    machine = Machine(ShippedBroker(tmp_path / "broker", extra={"auth": auth}))
+    with machine.with_count(2).unharmed() as broker, ExitStack() as stack:
+        by_token = Account("anybody", make_token(web_as(broker, "lea")))
+        sessions = [
+            stack.enter_context(
+                Wire(replace(plain(broker, who), bootstrap=f"127.0.0.1:{machine.port + step}"))
+            )
+            for who in (account("lea"), by_token)
+            for step in (0, machine.section["port_step"])
+        ]
+        folder.set(lea=None)
+        assert [session.is_closed(90) for session in sessions] == [True] * 4
 
 
 LAGGING = """

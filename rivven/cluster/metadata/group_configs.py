@@ -166,6 +166,8 @@ class DeadLetterWriter(Struct, frozen=True):
     """The groups that a JWT or a certificate stated. None for a local user, whose groups are looked up."""
     owner_groups: tuple[tuple[str, ...], ...] = ()
     """For a token of an external user: the owner's groups, which only limit it."""
+    is_provided: bool = False
+    """Whether this is a user of the password provider, who logged in with a password or a token."""
 
 
 class AlterGroupConfigs(Command[None], frozen=True, omit_defaults=True):

@@ -5,7 +5,6 @@ be copied.
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -25,14 +24,12 @@ from rivven.cluster.metadata.topic_state import Topic
 from rivven.config.broker_settings import DEAD_LETTER_AUTO_CREATE, DEAD_LETTER_PREFIX
 from rivven.config.topic_settings import TopicConfig
 from rivven.errors import ErrorCode, InvalidConfig, RivvenError
+from rivven.identity.authenticator import PROVIDER
 from rivven.identity.users import User
 from rivven.protocol.namespaces import realm_of, strip_namespace_prefix
 from rivven.rights.authorizer import Subject
 from rivven.rights.request_access import Access
 from rivven.types import Operation, Principal, ResourceType
-
-if TYPE_CHECKING:
-    from rivven.identity.provider_logins import Standing
 
 _log = logging.getLogger("rivven.coordinator")
 
@@ -66,11 +63,26 @@ def writer_from_login(s: Services, who: Subject, credential_kind: str) -> DeadLe
     """Returns what is stored of a login in whose name dead letters are written."""
     user = _local_user(s, who.principal)
     groups = None if user and user.enabled and set(who.groups) <= set(user.groups) else who.groups
-    if credential_kind in ("jwt", "certificate", "provider"):
+    if credential_kind in ("jwt", "certificate", PROVIDER):
         groups = who.groups  # Such a login must not gain the groups of a local user with its name.
     login = who.host, who.listener, who.mechanism, who.tls, who.scope
     owner_groups = () if groups is None else who.owner_groups
-    return DeadLetterWriter(str(who.principal), *login, groups, owner_groups)
+    is_provided = credential_kind == PROVIDER or _has_token_of_provided_user(s, who)
+    return DeadLetterWriter(str(who.principal), *login, groups, owner_groups, is_provided)
+
+
+def _has_token_of_provided_user(s: Services, who: Subject) -> bool:
+    provider = s.authentication.provider
+    if provider is None or who.principal.realm or (token := s.tokens.find(who.token_id)) is None:
+        return False
+    return provider.is_owner_of(token)
+
+
+async def look_up_writer(s: Services, group_id: str) -> None:
+    """Asks the password provider about a group's writer, if `writer_access` lacks its answer."""
+    writer, provider = s.metadata.image.of(GroupConfigs).writers.get(group_id), s.authentication.provider
+    if writer is not None and writer.is_provided and provider is not None:
+        await provider.look_up_if_unknown(Principal.parse(writer.principal))
 
 
 def writer_access(s: Services, group_id: str, writer: DeadLetterWriter) -> Access:
@@ -86,22 +98,18 @@ def writer_access(s: Services, group_id: str, writer: DeadLetterWriter) -> Acces
         if (user := _local_user(s, principal)) is None or not user.enabled:
             raise InvalidConfig(f"{plain} is disabled or deleted; let another user set {DEAD_LETTER_TOPIC}")
         groups = user.groups
-    elif realm is None and (standing := _standing_at_provider(s, writer)):
-        if standing.groups is None:
-            raise InvalidConfig(f"{plain} is disabled or deleted; let another user set {DEAD_LETTER_TOPIC}")
-        groups = tuple(group for group in groups if group in standing.groups)
+    elif writer.is_provided:
+        provider = s.authentication.provider
+        left = provider.groups_left(principal, groups) if provider else "needs a password provider"
+        if isinstance(left, str):
+            raise InvalidConfig(f"{plain} {left}; let another user set {DEAD_LETTER_TOPIC}")
+        groups = left
     login = writer.mechanism, writer.tls, CLIENT_ID, writer.scope
     owner_groups = writer.owner_groups
     if writer.groups is not None and (newest := (realm or s).tokens.owners.newest_login(principal)):
         owner_groups += (newest.latest,)
     subject = Subject(principal, writer.host, writer.listener, groups, *login, owner_groups=owner_groups)
     return Access(subject, s.chain) if realm is None else realm.gate.access(Filter(), subject, CLIENT_ID)
-
-
-def _standing_at_provider(s: Services, writer: DeadLetterWriter) -> Standing | None:
-    provider = s.authentication.provider
-    name = provider and provider.name_of_writer(writer)
-    return provider.standing_of(name) if provider and name else None
 
 
 def _local_user(s: Services, principal: Principal) -> User | None:

@@ -32,6 +32,7 @@ from rivven.core.time_slices import Scheduler, iterate_with_pauses
 from rivven.errors import RivvenError
 from rivven.features.dead_letters.batch_builder import GONE_ERROR, Failed
 from rivven.features.dead_letters.erasure_guard import ErasureGuard
+from rivven.features.dead_letters.rights import look_up_writer
 from rivven.features.dead_letters.sender import LetterSender
 from rivven.groups.share.commands import FindArchiving, FindCauses, FinishArchiving
 from rivven.groups.share.delivery import GONE, INVALID_DELAY, REJECTED, TOO_LATE, Run, Span, in_flight_count
@@ -172,6 +173,7 @@ class DeadLetterService:
         """Sends one batch of dead letters for a share group's partition, and returns how many it held. Raises
         RivvenError.
         """
+        await look_up_writer(self._s, group_id)
         # The machine answers only once the state that it has read is durable.
         window = await self._coordinator.submit_locally(group_id, FindArchiving(partition))
         causes = await self._coordinator.submit_locally(group_id, FindCauses(partition))

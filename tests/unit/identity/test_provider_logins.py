@@ -19,6 +19,7 @@ from rivven.identity.password_provider import Identity, Refused, Unavailable, re
 from rivven.identity.provider_calls import ProviderCalls
 from rivven.identity.provider_logins import CALLS_PER_ADDRESS_MAX, ClusterView, ProviderLogins
 from rivven.telemetry import Metrics
+from rivven.types import Principal
 from tests.unit.clock import ManualClock
 from tests.unit.waiting import until
 
@@ -27,6 +28,8 @@ HERE, THERE = "10.0.0.1", "10.0.0.2"
 
 class Calls:
     """Stands for `ProviderCalls`. A login's answer is fixed at once, and comes when `open` is set."""
+
+    lookup_problem = ""
 
     def __init__(self):
         self.asked, self.answer, self.open = [], Identity("ann", ["staff"]), asyncio.Event()
@@ -130,6 +133,16 @@ async def test_guess_at_a_remembered_password_counts_as_a_failure_in_an_outage()
     assert (await logins.verify("bob", "a guess", THERE)).unavailable
     clock.ms += 61_000
     assert (await logins.verify("ann", "right", HERE)).unavailable
+
+
+async def test_stored_login_waits_for_the_first_answer_and_keeps_only_present_groups():
+    logins, calls, _ = make_logins()
+    ann, calls.answer = Principal("User", "ann"), Unavailable("down")
+    await logins.look_up_if_unknown(ann)
+    assert "could not be looked up" in logins.groups_left(ann, ("staff", "sales"))
+    calls.answer = Identity("ann", ["staff", "new"])
+    await logins.look_up_if_unknown(ann)
+    assert logins.groups_left(ann, ("staff", "sales")) == ("staff",)
 
 
 async def test_node_that_cannot_catch_up_sends_no_password():
