@@ -35,7 +35,7 @@ from rivven.identity.authenticator_services import AuthenticationServices
 from rivven.identity.bearer import OWN_PREFIX
 from rivven.identity.connection_admission import peer_of
 from rivven.identity.external_principal_names import GROUPS_MAX, ExternalNames
-from rivven.identity.password_provider import Identity, ProviderAnswer, Refused, StepObserver, Unavailable
+from rivven.identity.password_provider import Identity, ProviderAnswer, Refused, Unavailable
 from rivven.identity.passwords import PASSWORD_LENGTH_MIN
 from rivven.identity.provider_calls import ProviderCalls
 from rivven.identity.users import group_change
@@ -166,11 +166,6 @@ class ProviderLogins:
             self._asking[digest] = self._tasks.spawn(asking, "password provider")
         return await asyncio.shield(self._asking[digest])
 
-    async def try_login(self, user: str, password: str, on_step: StepObserver) -> Authenticated | Rejected:
-        """Checks a login for an operator, without the cache. `on_step` runs on the provider's threads."""
-        answer = await self._answer_without_asking(user, password) or await self._ask(user, password, on_step)
-        return self._conclude(user, answer)
-
     async def _answer_without_asking(self, user: str, password: str) -> Refused | Unavailable | None:
         """Returns None once it is certain that the provider may see this login."""
         try:
@@ -221,9 +216,9 @@ class ProviderLogins:
             _remember(self._accepted_at, user, asked_at)
         return answer
 
-    async def _ask(self, user: str, password: str, on_step: StepObserver | None = None) -> ProviderAnswer:
+    async def _ask(self, user: str, password: str) -> ProviderAnswer:
         asked = self._clock.monotonic(), self._clock.now_ms()
-        answer = await self.calls.check_password(user, password, on_step)
+        answer = await self.calls.check_password(user, password)
         self._metrics.password_provider_answered("login", _outcome_of(answer))
         if isinstance(answer, Identity):
             self._note(answer.name, Standing(self.section.group_names(answer.groups), *asked))

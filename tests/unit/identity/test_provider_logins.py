@@ -35,7 +35,7 @@ class Calls:
         self.asked, self.answer, self.open = [], Identity("ann", ["staff"]), asyncio.Event()
         self.open.set()
 
-    async def check_password(self, name, password, on_step):
+    async def check_password(self, name, password):
         self.asked.append(name)
         answer = self.answer
         await self.open.wait()
