@@ -17,6 +17,7 @@ CLI_MAY_IMPORT = {
     "rivven_cli.audit.follow": "reads audit logs while they grow",
     "rivven_cli.audit.tenant": "checks a tenant's trail with the broker's own verifier",
     "rivven_cli.auth.commands": "makes verifiers offline with the broker's own arithmetic",
+    "rivven_cli.auth.try_login": "asks the password provider without a broker, with the broker's own code",
     "rivven_cli.audit.missing_trails": "reads the list of trails beside audit files",
     "rivven_cli.audit.save_trail": "copies and verifies audit files",
     "rivven_cli.authz.dry_run": "tries rules offline",
