@@ -57,7 +57,9 @@ CALLS_PER_ADDRESS_MAX = 64
 `REQUEST_TIMED_OUT` (7); 503."""
 
 REMEMBERED = 10_000
-"""The number of correct passwords, and of standings, that are kept. The oldest are forgotten first."""
+"""The number of correct passwords that are kept, and of standings beside those of the users who are looked
+up. The oldest are forgotten first.
+"""
 
 ROUNDS_PER_RECHECK = 3
 """Divides `recheck_secs` among the cache, the pause between lookups, and the lookups themselves."""
@@ -115,6 +117,8 @@ class ProviderLogins:
         self._accepted_at: OrderedDict[str, float] = OrderedDict()
         """By the name as it was typed: when its newest password in `_correct` was asked about."""
         self._standings: OrderedDict[str, Standing] = OrderedDict()
+        self.users_looked_up = 0
+        """How many users the rechecks ask about. A refusal that is forgotten would end no session."""
         self._asking: dict[bytes, asyncio.Task[ProviderAnswer]] = {}
         self._asking_from = Counter[str]()
         self._turns = WeakValueDictionary[str, asyncio.Semaphore]()
@@ -314,7 +318,7 @@ class ProviderLogins:
         before = self._standings.get(name)
         if before is not None and before.asked_at > standing.asked_at:
             return
-        _remember(self._standings, name, standing)
+        _remember(self._standings, name, standing, self.users_looked_up)
         credential, groups = self._credential_of(name, standing), standing.groups
         if groups is not None and len(groups) <= GROUPS_MAX and not self._names.problem(credential.id):
             for observer in self.on_groups:
@@ -340,10 +344,10 @@ class ProviderLogins:
         return self._names.problem(credential.id, standing.groups)
 
 
-def _remember(kept: OrderedDict[Key, Value], key: Key, value: Value) -> None:
+def _remember(kept: OrderedDict[Key, Value], key: Key, value: Value, extra_room: int = 0) -> None:
     kept[key] = value
     kept.move_to_end(key)
-    if len(kept) > REMEMBERED:
+    while len(kept) > REMEMBERED + extra_room:
         kept.popitem(last=False)
 
 

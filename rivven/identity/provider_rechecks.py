@@ -65,7 +65,9 @@ class ProviderRechecks:
 
     async def check_all(self) -> None:
         """Looks up each user once."""
-        waiting, failures = iter(self._find_users().items()), list[str]()
+        users = self._find_users()
+        self._logins.users_looked_up = len(users)
+        waiting, failures = iter(users.items()), list[str]()
 
         async def check_next_users() -> None:
             for name, tokens in waiting:

@@ -18,6 +18,7 @@ from rivven.identity.external_principal_names import ExternalNames, OwnNames
 from rivven.identity.password_provider import Identity, Refused, Unavailable, report_step
 from rivven.identity.provider_calls import ProviderCalls
 from rivven.identity.provider_logins import CALLS_PER_ADDRESS_MAX, ClusterView, ProviderLogins
+from rivven.identity.provider_rechecks import ProviderRechecks
 from rivven.telemetry import Metrics
 from rivven.types import Principal
 from tests.unit.clock import ManualClock
@@ -107,6 +108,19 @@ async def test_lookup_decides_whether_a_session_goes_on(answer, ends):
     calls.answer = answer
     await logins.look_up("ann")
     assert bool(logins.no_longer_valid(login.credential, login.groups)) is ends
+
+
+async def test_leavers_lose_their_sessions_although_there_are_more_than_the_cache_holds(monkeypatch):
+    monkeypatch.setattr("rivven.identity.provider_logins.REMEMBERED", 2)
+    logins, calls, clock = make_logins()
+    credentials = []
+    for name in "abcde":
+        calls.answer = Identity(name)
+        credentials.append((await logins.verify(name, "right", HERE)).credential)
+    calls.answer = Refused("gone")
+    sessions = SimpleNamespace(all=lambda: [SimpleNamespace(credentials=credentials)], recheck_soon=str)
+    await ProviderRechecks(logins, sessions, SimpleNamespace(all=list), list, clock, Metrics()).check_all()
+    assert all(map(logins.no_longer_valid, credentials))
 
 
 async def test_flood_from_one_address_is_bounded_and_leaves_room_for_others():
