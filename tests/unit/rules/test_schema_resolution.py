@@ -143,6 +143,28 @@ def test_same_schema_in_two_contexts_is_no_doubt_but_a_deleted_other_one_is(site
     assert site.read(EMAIL, prefixed(3, ANN)) is None
 
 
+@pytest.mark.parametrize(
+    ("staying", "going", "listed", "in_doubt"),
+    [
+        ("t-value", ":.a:t-value", [], True),
+        (":.a:t-value", "t-value", [], True),
+        ("shop.Row", ":.a:t-value", [], True),
+        ("shop.Row", ":.a:shop.Row", [], True),
+        ("t-value", ":.a:t-value", [":.:"], False),
+        ("t-value", ":.a:other-value", [], False),
+        ("shop.Row", ":.a:other-value", [], False),
+    ],
+)
+def test_permanent_deletion_neither_ends_nor_begins_a_doubt(site, staying, going, listed, in_doubt):
+    site.register(staying, avro("title"))
+    site.register(going, avro("email"))
+    assert IdResolver(site.registry, "t", listed).resolve(1).in_doubt == in_doubt
+    for event in site.registry._removal_events(site.registry.versions(going)):
+        site.apply(event)
+    seen = site.read(MaskField(fields=("email",), subjects=tuple(listed)), prefixed(1, ANN))
+    assert (seen is None) == in_doubt
+
+
 def test_alias_of_the_topics_subject_leads_the_mask_into_another_context(site):
     site.register("other-value", avro("title"))
     site.register(":.a:people-value", avro("email"))

@@ -14,7 +14,7 @@ Every context counts its ids from 1, and a record names no context. So the subje
 | record or RecordNameStrategy         | context's schema    | as likely                                     |
 
 A record type is a schema that any topic may hold: its subject is named after no topic, and no schema refers
-to it. Soft-deleted versions count, because their records remain.
+to it. Deleted versions count, because their records remain: even a permanent deletion ends no doubt.
 
 A reader that only decodes may take the likelier schema. A mask must not: a field that it reads under a wrong
 name stays clear. A rule ends the doubt by listing a bare context, such as `:.eu:`, among its subjects.
@@ -28,6 +28,7 @@ from typing import NamedTuple
 
 from rivven.cluster.metadata.registry.index import SubjectIndex
 from rivven.cluster.metadata.registry.records import (
+    SchemaRetired,
     StoredSchema,
     in_context,
     split_subject,
@@ -82,18 +83,25 @@ class IdResolver:
         index = self._index
         if not self._contexts and index.last_ids.keys() <= {""}:
             return Resolution(index.by_id(schema_id))
-        schemas = index.with_id(schema_id)
+        found = self._resolve_stored(index.with_id(schema_id), subject)
+        if found.schema is None or found.in_doubt:
+            return found
+        was_own = any(self.counts(each.subject) for each in self._retired_rivals(found.schema))
+        return Resolution(found.schema, was_own)
+
+    def resolve_for_readers(self, schema_id: int) -> list[StoredSchema]:
+        """Returns what readers of keys and of values get for an id: one schema, or two if they differ."""
+        found = (self.resolve(schema_id, part).schema for part in self._parts)
+        return list({schema.digest: schema for schema in found if schema is not None}.values())
+
+    def _resolve_stored(self, schemas: Sequence[StoredSchema], subject: str) -> Resolution:
+        """Resolves an id among the schemas that have it now."""
         exact = [schema for schema in schemas if subject and self._has_subject(schema, subject)]
         if own := exact or [schema for schema in schemas if self._is_own(schema)]:
             return self._resolve_own(own)
         if self._contexts:
             return _resolve_among([schema for schema in schemas if schema.context in self._contexts])
         return self._resolve_foreign(schemas)
-
-    def resolve_for_readers(self, schema_id: int) -> list[StoredSchema]:
-        """Returns what readers of keys and of values get for an id: one schema, or two if they differ."""
-        found = (self.resolve(schema_id, part).schema for part in self._parts)
-        return list({schema.digest: schema for schema in found if schema is not None}.values())
 
     def _resolve_own(self, own: Sequence[StoredSchema]) -> Resolution:
         """Resolves an id that the topic's subjects have. In `own`, the default context comes first."""
@@ -111,17 +119,21 @@ class IdResolver:
             return Resolution(None)
         default = schemas[0]
         rivals = [schema for schema in schemas if schema.digest != default.digest]
+        retired = self._retired_rivals(default)
         if self._is_record_type(default):
-            return Resolution(default, any(map(self._has_subject_of_no_topic, rivals)))
-        retired = self._retired_digests.get(default.id, set()) - {default.digest}
+            was_record_type = any(each.subject and _names_no_topic(each.subject) for each in retired)
+            return Resolution(default, was_record_type or any(map(self._has_subject_of_no_topic, rivals)))
         return Resolution(default, bool(rivals or retired))
 
+    def _retired_rivals(self, schema: StoredSchema) -> list[SchemaRetired]:
+        """Returns the other schemas that had this one's id until they were deleted permanently."""
+        return [each for each in self._retired_by_id.get(schema.id, ()) if each.digest != schema.digest]
+
     @cached_property
-    def _retired_digests(self) -> dict[int, set[str]]:
-        """The permanently deleted schemas by id. Records that were written with them may remain."""
-        found: dict[int, set[str]] = {}
+    def _retired_by_id(self) -> dict[int, list[SchemaRetired]]:
+        found: dict[int, list[SchemaRetired]] = {}
         for each in self._index.retired.values():
-            found.setdefault(each.id, set()).add(each.digest)
+            found.setdefault(each.id, []).append(each)
         return found
 
     def _is_own(self, schema: StoredSchema) -> bool:
@@ -134,12 +146,15 @@ class IdResolver:
         return any(split_subject(use.subject)[1] == name for use in self._index.uses(schema))
 
     def _has_subject_of_no_topic(self, schema: StoredSchema) -> bool:
-        subjects = (use.subject for use in self._index.uses(schema))
-        return any(topic_of_subject(subject) == split_subject(subject)[1] for subject in subjects)
+        return any(_names_no_topic(use.subject) for use in self._index.uses(schema))
 
     def _is_record_type(self, schema: StoredSchema) -> bool:
         is_part = any(map(self._index.referrers, self._index.uses(schema)))
         return self._has_subject_of_no_topic(schema) and not is_part
+
+
+def _names_no_topic(subject: str) -> bool:
+    return topic_of_subject(subject) == split_subject(subject)[1]
 
 
 def _differ(schemas: Iterable[StoredSchema]) -> bool:

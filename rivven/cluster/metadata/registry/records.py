@@ -69,12 +69,14 @@ class VersionRemoved(Struct, frozen=True):
     version: int
 
 
-class SchemaRetired(Struct, frozen=True):
+class SchemaRetired(Struct, frozen=True, omit_defaults=True):
     """Event: a schema's last version was permanently deleted. Only the same schema may reuse its id."""
 
     context: str
     id: int
     digest: str
+    subject: str = ""
+    """The subject of that version, whose topic may still hold its records. 0.6.0 did not keep it."""
 
 
 class ContextCounted(Struct, frozen=True, omit_defaults=True):

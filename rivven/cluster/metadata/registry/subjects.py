@@ -276,9 +276,10 @@ class Subjects(SubjectIndex):
     def _removal_events(self, versions: Sequence[SubjectVersion]) -> list[Any]:
         events: list[Any] = [VersionRemoved(each.subject, each.version) for each in versions]
         going = set(versions)
-        for schema in {each.id: self.schema_of(each) for each in versions}.values():
+        for version in {each.id: each for each in versions}.values():
+            schema = self.schema_of(version)
             if going.issuperset(self.uses(schema)):
-                events.append(SchemaRetired(schema.context, schema.id, schema.digest))
+                events.append(SchemaRetired(schema.context, schema.id, schema.digest, version.subject))
         return events
 
     def _configure(self, command: ConfigureSubject) -> Decided:
