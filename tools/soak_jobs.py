@@ -122,6 +122,12 @@ SERIES = [
     ("cli/test_audit_report_revoking.py", ACCESS_REPORT, 8, 80),
     ("generated/test_access.py", "api http identity rights features/tenants rivven_cli/", 3, 150),
     ("generated/bridge/test_bridge.py", "features/bridges features/registry cluster/metadata/mirrors", 2, 60),
+    (
+        "generated/canaries/test_canaries.py",
+        "rules schemas features/data_rules cluster/metadata/registry",
+        2,
+        40,
+    ),
     ("generated/test_keys.py", "keys app rivven_keys/", 1, 40),
     ("generated/backup/test_backup.py", "features/tiered_storage remote keys groups transactions", 1, 60),
     ("generated/endings/test_endings.py", "rivven_client/ rivven_cli/consume/ groups server", 1, 40),

@@ -11,8 +11,8 @@ from __future__ import annotations
 
 import inspect
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, contextmanager
 from random import Random
 from typing import TypeVar
 
@@ -21,6 +21,8 @@ from hypothesis import strategies as st
 
 _Item = TypeVar("_Item")
 _NUMBERS = 1 << 32
+_LENGTHS_MAX = 10
+"""How many times its usual length a history may have before it counts as incomplete."""
 
 
 class Impossible(Exception):
@@ -43,6 +45,7 @@ class Scenario(ABC):
     def __init__(self) -> None:
         self.random = Random(0)
         self.history: list[str] = []
+        self.taken: set[str] = set()
 
     @abstractmethod
     def check(self) -> None:
@@ -50,6 +53,10 @@ class Scenario(ABC):
 
     def finish(self) -> None:  # noqa: B027 - a scenario may need none
         """Runs after the last step, for what can be checked only once, such as a restore."""
+
+    def lacking(self) -> set[str]:
+        """What has yet to happen for `play_until_complete`. By default, these are the steps not taken."""
+        return _weights(self).keys() - self.taken
 
     def note(self, text: str) -> None:
         """Adds to the history. Call it before acting, so that the history has an action that fails."""
@@ -75,9 +82,29 @@ class Scenario(ABC):
 def play(scenario: Scenario, seed: int, steps: int) -> None:
     """Plays the history of a seed, which should come from tests/seeds.py."""
     random = Random(seed)
-    numbers = [random.randrange(_NUMBERS) for _ in range(steps)]
+    with _naming(seed):
+        replay(scenario, [random.randrange(_NUMBERS) for _ in range(steps)])
+
+
+def play_until_complete(scenario: Scenario, seed: int, steps: int) -> None:
+    """Like `play`, but goes on while the scenario lacks something. So no seed can pass on nothing."""
+
+    def numbers() -> Iterator[int]:
+        random = Random(seed)
+        for position in range(steps * _LENGTHS_MAX):
+            if position >= steps and not scenario.lacking():
+                return
+            yield random.randrange(_NUMBERS)
+        assert not scenario.lacking(), f"the history lacks {sorted(scenario.lacking())}"
+
+    with _naming(seed):
+        replay(scenario, numbers())
+
+
+@contextmanager
+def _naming(seed: int) -> Iterator[None]:
     try:
-        replay(scenario, numbers)
+        yield
     except BaseException as failure:
         failure.add_note(f"To play it again: RIVVEN_SEEDS={seed}+1")
         raise
@@ -101,7 +128,7 @@ def search(opened: Callable[[], AbstractContextManager[Scenario]], steps: int, h
     holds()
 
 
-def replay(scenario: Scenario, numbers: list[int]) -> None:
+def replay(scenario: Scenario, numbers: Iterable[int]) -> None:
     """Takes a step for each number but 0, to which Hypothesis shrinks a needless one."""
     try:
         scenario.check()
@@ -116,9 +143,13 @@ def replay(scenario: Scenario, numbers: list[int]) -> None:
         raise
 
 
-def _take_step(scenario: Scenario, position: int) -> None:
+def _weights(scenario: Scenario) -> dict[str, float]:
     members = inspect.getmembers(type(scenario), lambda member: getattr(member, "step_weight", 0))
-    weights = {name: member.step_weight for name, member in members}
+    return {name: member.step_weight for name, member in members}
+
+
+def _take_step(scenario: Scenario, position: int) -> None:
+    weights = _weights(scenario)
     while weights:
         [name] = scenario.random.choices(list(weights), list(weights.values()))
         heading = f"{position:3} {name}"
@@ -130,5 +161,6 @@ def _take_step(scenario: Scenario, position: int) -> None:
             scenario.history.pop()
             del weights[name]
         else:
+            scenario.taken.add(name)
             return
     raise AssertionError("no step is possible")

@@ -5,7 +5,7 @@ from contextlib import nullcontext
 
 import pytest
 
-from tests.generated.driver import Scenario, play, search, step
+from tests.generated.driver import Scenario, play, play_until_complete, search, step
 
 
 class Stacking(Scenario):
@@ -58,6 +58,19 @@ def test_failure_ends_the_history_at_once_and_names_it_with_its_seed():
     assert history.count("push") - history.count("pop") == 3
     assert seed.endswith("RIVVEN_SEEDS=7+1")
     assert not scenario.finished
+
+
+def test_history_goes_on_until_each_step_has_run_and_fails_if_one_never_can():
+    class Stuck(Stacking):
+        @step()
+        def pop(self):
+            self.require(False)
+
+    scenario = Stacking()
+    play_until_complete(scenario, 0, 1)
+    assert scenario.taken == {"push", "pop"} and scenario.finished
+    with pytest.raises(AssertionError, match=r"lacks \['pop'\]"):
+        play_until_complete(Stuck(), 0, 1)
 
 
 def test_step_may_not_give_up_after_it_has_acted():
