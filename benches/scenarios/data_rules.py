@@ -83,7 +83,7 @@ def _orders(clean: bool = False) -> list[dict[str, Any]]:
     ]
 
 
-def _batch(values: list[bytes], codec: int = 0) -> bytes:
+def batch_of(values: list[bytes], codec: int = 0) -> bytes:
     now = int(time.time() * 1000)
     return bytes(build_batch([Record(at, now, None, value) for at, value in enumerate(values)], codec=codec))
 
@@ -148,6 +148,10 @@ def _protobuf() -> Format:
     return SchemaSource("PROTOBUF", text, ()), values, mask
 
 
+FORMATS = {"orjson": _json, "fastavro": _avro, "protobuf": _protobuf}
+"""By the library that the engine is compared with."""
+
+
 def _seconds(work: Callable[[], object]) -> float:
     """Of the fastest of several calls, which the machine has disturbed least."""
     times = []
@@ -165,7 +169,7 @@ def _masking(
         records = read_records(batch, 0, parse_header(batch))
         return build_batch([Record(each[0], each[1], None, mask(each.value)) for each in records])
 
-    batch = _batch(values)
+    batch = batch_of(values)
     rule = DataRule("cards", ("t",), MaskField(fields=tuple(PATTERNS), mask_patterns=PATTERNS))
     engine = RuleEngine(RulePlan("t", (rule,), b"key", {"t-value": (1,)} if source else {}))
     if source:
@@ -181,7 +185,7 @@ def _masking(
 
 
 def _detection(report: Report) -> None:
-    batch = _batch(list(map(orjson.dumps, _orders(clean=True))))
+    batch = batch_of(list(map(orjson.dumps, _orders(clean=True))))
     config = DetectPii(tuple(map(TextPattern, BUILTIN_PATTERNS)), (SeverityAction("mask", "high"),))
     engine = RuleEngine(RulePlan("t", (DataRule("pii", ("t",), config),)))
     matcher = Matcher([(name, "", True) for name in BUILTIN_PATTERNS])
@@ -198,7 +202,7 @@ def _detection(report: Report) -> None:
 def engine_alone(report: Report) -> None:
     if not COMPILED:
         report.note("rules: the engine is not compiled (`make compile`), and its targets are for one that is")
-    for library, made in ("orjson", _json), ("fastavro", _avro), ("protobuf", _protobuf):
+    for library, made in FORMATS.items():
         _masking(report, library, *made())
     _detection(report)
 
@@ -207,7 +211,7 @@ def _rule(kind: str, topic: str, config: dict[str, Any]) -> dict[str, Any]:
     return {"name": f"{kind}-{topic}".lower(), "topics": [topic], "type": kind, "config": config}
 
 
-def _produce(client: Client, topic: str, batch: bytes) -> None:
+def produce_to(client: Client, topic: str, batch: bytes) -> None:
     partition = m.ProduceRequest.PartitionProduceData(index=0, records=batch)
     topics = [m.ProduceRequest.TopicProduceData(name=topic, partition_data=[partition])]
     request = m.ProduceRequest(acks=1, timeout_ms=30_000, topic_data=topics)
@@ -215,7 +219,7 @@ def _produce(client: Client, topic: str, batch: bytes) -> None:
     assert not answer.error_code, answer
 
 
-def _fetch(client: Client, topic: str, size: int = 1 << 20) -> bytes:
+def fetch_from(client: Client, topic: str, size: int = 1 << 20) -> bytes:
     partition = m.FetchRequest.FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=size)
     request = m.FetchRequest(
         max_bytes=size, topics=[m.FetchRequest.FetchTopic(topic=topic, partitions=[partition])]
@@ -236,14 +240,14 @@ def _untouched(report: Report, directory: Path) -> None:
 
     def fetch(topic: str, client: Client) -> None:
         for _ in range(150):
-            assert b"****" not in _fetch(client, topic, 16 << 10)
+            assert b"****" not in fetch_from(client, topic, 16 << 10)
 
     def cost(pid: int, client: Client, work: Callable[[Client], None]) -> float:
         before = measures.family_seconds(pid)
         work(client)
         return measures.family_seconds(pid) - before
 
-    request, batch = produce_request("plain", 1, bytes(100), acks=1), _batch(_json()[1][:40])
+    request, batch = produce_request("plain", 1, bytes(100), acks=1), batch_of(_json()[1][:40])
     with ExitStack() as stack:
         costs = []
         for name in "without", "with":
@@ -251,7 +255,7 @@ def _untouched(report: Report, directory: Path) -> None:
             client = stack.enter_context(Client(broker.connection(PROTOCOL)))
             for topic in "plain", "masked":
                 client.create_topic(topic, **RELAXED)
-                _produce(client, topic, batch)
+                produce_to(client, topic, batch)
             if name == "with":
                 admin_of(broker).apply_data_rules([_rule("MaskField", "masked", MASK)])
             costs.append(partial(cost, broker.pid, client))
@@ -274,8 +278,8 @@ def _compared(report: Report, case: str, found: measures.Pair) -> None:
 def _turns(report: Report, directory: Path) -> None:
     """Batches of every size, also of what costs most: short texts that become tokens, and findings."""
     orders, dense = _json()[1], orjson.dumps({"card": [""] * 300, "more": ["a@example.com"] * 60})
-    batches = [_batch([dense] * count) for count in (1, 2, 8, 16, 100)]
-    batches += [_batch(orders[:count], codec) for count in (1, 8, 64, RECORDS) for codec in (0, LZ4)]
+    batches = [batch_of([dense] * count) for count in (1, 2, 8, 16, 100)]
+    batches += [batch_of(orders[:count], codec) for count in (1, 8, 64, RECORDS) for codec in (0, LZ4)]
     tokens = {"fields": ["card"], "mask_patterns": {"card": "{token}"}}
     rules = [_rule("Validate", "in", {}), _rule("MaskField", "in", tokens | {"when": "write"})]
     rules += [_rule("DetectPii", "in", DETECTION), _rule("MaskField", "out-*", tokens) | {"name": "out"}]
@@ -286,15 +290,15 @@ def _turns(report: Report, directory: Path) -> None:
             for number, batch in enumerate(batches):
                 admin.create_topic(f"out-{number}", **RELAXED)
                 admin.allow(user.user, Operation.READ, ResourceType.TOPIC, f"out-{number}")
-                _produce(admin, f"out-{number}", batch)
+                produce_to(admin, f"out-{number}", batch)
             admin_of(broker).apply_data_rules(rules)
             longest_turn(broker)
             for batch in batches * 3:
-                _produce(admin, "in", batch)
+                produce_to(admin, "in", batch)
         report.add(GROUP, "Rivven", "longest turn, rules on write", longest_turn(broker), "ms", TURN)
         with Client(broker.connection(PROTOCOL, user)) as reader:
             for number in list(range(len(batches))) * 3:
-                assert _fetch(reader, f"out-{number}") != batches[number]
+                assert fetch_from(reader, f"out-{number}") != batches[number]
         report.add(GROUP, "Rivven", "longest turn, masks on read", longest_turn(broker), "ms", TURN)
 
 
