@@ -478,6 +478,7 @@ def test_console_shows_resets_and_deletes_a_share_group(console, kafka):
     console.sees("reads 4 again", "also finished ones")
     console.submit("Reset")
     assert members[0].progress() == (6, 34)
+    console.sees("thumbnails 0 6 40 34")
     console.click("Delete group")
     console.sees("share.auto.offset.reset", "may skip 34 unread records")
     console.submit("Delete")

@@ -100,7 +100,7 @@ def test_tenant_audit_export_fetches_the_tenants_trail_even_if_local_broker_audi
     assert (tmp_path / "data/audit/audit.log").exists()
     shown = acme.rivven("audit", "export", cwd=tmp_path).stdout.splitlines()
     assert {json.loads(line)["tenant"] for line in shown} == {"acme"}
-    stranger = Account("ann@example.com", "Canary-pass 71!")
+    stranger = Account("ann@example", "Canary-pass 71!")  # It has the form of a tenant's login.
     offline = rivven_as(broker, stranger, "audit", "tail", cwd=tmp_path)
     assert offline.returncode == 0 and offline.stdout and "data/audit/audit.log" in offline.stderr
 

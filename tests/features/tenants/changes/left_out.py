@@ -14,7 +14,7 @@ ONLY_READ = {
     "rules": "history list scan test",
     "cache": "get list",
     "transaction": "describe list",
-    "transform": "list logs",
+    "transform": "describe list logs",
     "wasm": "key list vendors",
     "source": "list",
     "user": "describe list",

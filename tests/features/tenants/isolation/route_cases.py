@@ -33,6 +33,7 @@ VALUES = {
 
 LEFT_OUT = {
     "tls_ends_at_ms",  # Its keys are names of a runner's own settings.
+    "input_id",  # It is only compared with the id of the transform's own input.
     *("algorithms", "ca_pem", "claim_mappings", "discovery_url", "group_prefix", "group_roles"),
     *(
         "groups_claim",
