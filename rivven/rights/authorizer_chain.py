@@ -338,12 +338,11 @@ class AuthorizerChain:
                 answer = engine.authorize(subject, actions)
                 if len(answer) != 1:
                     return _no_answer_denial(name)
+                if answer[0].verdict is _DENY:
+                    return _with_engine(name, answer[0])
             except Exception as error:  # noqa: BLE001 - an engine, ours or theirs, must fail closed
                 self._engine_failed(name, error)
                 return _engine_failure_denial(name, error)
-            decision = answer[0]
-            if decision.verdict is _DENY:
-                return decision
         return granted
 
     def _ask_and_combine(
@@ -404,12 +403,11 @@ class AuthorizerChain:
     ) -> list[Decision]:
         """Ask one engine about `actions`. If it raises or miscounts its answers, every action is denied."""
         try:
-            answer = engine.authorize(subject, actions)
-            complete = len(answer) == len(actions)
+            answer = [_with_engine(name, decision) for decision in engine.authorize(subject, actions)]
         except Exception as error:  # noqa: BLE001 - an engine, ours or theirs, must fail closed
             self._engine_failed(name, error)
             return [_engine_failure_denial(name, error)] * len(actions)
-        if not complete:
+        if len(answer) != len(actions):
             return [_no_answer_denial(name)] * len(actions)
         for limiting in self._limiting_subjects(subject):
             answer = list(map(_stricter, answer, self._ask_engine(name, engine, limiting, actions)))
@@ -443,7 +441,7 @@ class AuthorizerChain:
             return _no_answer_denial(name)
         for limiting in self._limiting_subjects(subject):
             answer = _stricter(answer, self._ask_any(name, engine, limiting, operation, resource_type))
-        return answer
+        return _with_engine(name, answer)
 
     def within_scope(self, subject: Subject, action: Action, decision: Decision) -> Decision:
         """Turns a grant into a denial if the scope of the subject's token does not include the action."""
@@ -474,6 +472,13 @@ def combine(decisions: Sequence[Decision]) -> Decision:
         return decisions[0]
     reasons = "; ".join(dict.fromkeys(decision.reason for decision in decisions))
     return replace(decisions[0], reason=reasons, engine="", rule="")
+
+
+def _with_engine(name: str, decision: Decision) -> Decision:
+    """Names the engine in its grant or denial. A plug-in does not know its configured name."""
+    if decision.engine or decision.verdict is Verdict.NO_OPINION:
+        return decision
+    return Decision(decision.allowed, decision.reason, decision.verdict, name, decision.rule)
 
 
 def _stricter(own: Decision, limit: Decision) -> Decision:

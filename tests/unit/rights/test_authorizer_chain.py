@@ -83,7 +83,7 @@ def test_authorizer_chain_allows_if_one_engine_allows_and_none_denies(
 
 def test_authorizer_chain_keeps_the_reason_of_the_deciding_engine() -> None:
     chain = AuthorizerChain({"silent": Silent(), "allow": AllowAll(), "deny": DenyAll()})
-    assert chain.decide(ALICE, ORDERS) == Decision.deny("DenyAll")
+    assert chain.decide(ALICE, ORDERS) == Decision.deny("DenyAll", engine="deny")
     assert AuthorizerChain({"s": Silent(), "a": AllowAll()}).decide(ALICE, ORDERS).reason == "AllowAll"
     assert AuthorizerChain({}).decide(ALICE, ORDERS).reason == "no authorizer is configured"
     assert AuthorizerChain({"a": Silent(), "b": Silent()}).decide(ALICE, ORDERS).reason == "silent"
@@ -339,3 +339,39 @@ def test_token_scope_also_limits_cached_decisions(scope: tuple[str, ...] | None)
     chain = AuthorizerChain({"it": Steady()}, (), OneTopic(), stamp=lambda: 0)
     assert chain.decide(ALICE, ORDERS).allowed
     assert chain.decide(replace(ALICE, scope=scope), ORDERS).allowed is (scope != ("invoices",))
+
+
+class Answering:
+    """A plug-in that gives one answer to every question."""
+
+    def __init__(self, answer) -> None:
+        self.answer = answer
+
+    def authorize(self, subject, actions):
+        return [self.answer] * len(actions)
+
+    def authorize_any(self, subject, operation, resource_type):
+        return self.answer
+
+
+def decisions_of_every_path(chain: AuthorizerChain) -> list[Decision]:
+    return [
+        chain.decide(ALICE, ORDERS),
+        *chain.authorize(ALICE, [ORDERS, ORDERS]),
+        chain.authorize_any(ALICE, READ, TOPIC),
+    ]
+
+
+@pytest.mark.parametrize("answer", [Decision.allow("open", rule="r"), Decision.deny("frozen", rule="r")])
+def test_decision_of_a_plugin_carries_its_configured_name(answer: Decision) -> None:
+    chain = AuthorizerChain({"ours": Answering(answer)})
+    assert set(decisions_of_every_path(chain)) == {replace(answer, engine="ours")}
+
+
+@pytest.mark.parametrize("answer", [Decision.deny("frozen"), True, None])
+@pytest.mark.parametrize("stamp", [None, tuple], ids=["uncached", "cached"])
+def test_plugin_that_denies_or_gives_no_decision_overrides_a_grant_by_name(answer, stamp) -> None:
+    granting = Answering(Decision.allow("open"))
+    granting.steady = True
+    chain = AuthorizerChain({"acl": granting, "ours": Answering(answer)}, stamp=stamp)
+    assert {(each.allowed, each.engine) for each in decisions_of_every_path(chain)} == {(False, "ours")}
