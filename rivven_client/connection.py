@@ -20,6 +20,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from rivven_client.broker_probe import PROBE_AFTER_S, BrokerProbe
+from rivven_client.error_texts import is_password_provider_down
 from rivven_client.error_wording import from_librdkafka
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, WrongArgument, from_kafka_error
@@ -585,6 +586,10 @@ class Connection:
         if url := re.match(r"(?i)https?://", self.profile.servers):  # librdkafka ignores such an address.
             cause = f"a broker's address is HOST:PORT, without {url[0]}"
         cause = cause or "no answer"
+        if is_password_provider_down(cause):
+            hint = "the broker runs, but its password provider is unavailable; the broker's log says why"
+            reason = f"cannot connect to {self.profile.servers} ({cause})"
+            return ClientFailed(reason, FailureKind.UNREACHABLE, hint=hint)
         addresses = self._unreachable_advertised()
         # A broker that has stopped fails at its advertised address too, but then the first one is silent.
         if addresses and (answering := self._broker_probe.answering_addresses()):

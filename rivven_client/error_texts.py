@@ -113,6 +113,11 @@ def is_interrupted_login(librdkafka_text: str) -> bool:
     return any(cause in librdkafka_text for cause in _LOGIN_INTERRUPTED)
 
 
+def is_password_provider_down(librdkafka_text: str) -> bool:
+    """Whether a login has failed because the broker's password provider gave no answer."""
+    return "the password cannot be checked now" in librdkafka_text
+
+
 def is_over_connection_quota(librdkafka_text: str) -> bool:
     """Whether a login was refused only because the quota `connections` is used up.
 

@@ -10,6 +10,7 @@ from rivven_client.error_texts import (
     code_of_kafka_message,
     is_interrupted_login,
     is_over_connection_quota,
+    is_password_provider_down,
     is_tls_alert,
 )
 from rivven_client.error_wording import from_librdkafka
@@ -209,6 +210,8 @@ def _classify_error(error: KafkaError, about: str) -> ClientFailed:
     if is_tls_alert(original):
         return ClientFailed(reason, FailureKind.CERTIFICATE)
     if code == KafkaError._AUTHENTICATION and is_interrupted_login(original):
+        return ClientFailed(reason, FailureKind.UNREACHABLE)
+    if is_password_provider_down(original):
         return ClientFailed(reason, FailureKind.UNREACHABLE)
     if is_over_connection_quota(original):
         hint = "the login is right; end other connections with `rivven session delete`, or raise the quota"
