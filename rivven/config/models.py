@@ -390,7 +390,8 @@ class Config(Strict):
         for name in self.auth.mechanism_settings:
             if name not in self.offered_mechanisms:
                 raise ValueError(
-                    f"auth.mechanism_settings.{name}: the setting has no effect: no listener offers {name}"
+                    f"auth.mechanism_settings.{name}: the setting has no effect: no listener offers {name};"
+                    " add it to a listener's sasl, which overrides auth.mechanism"
                 )
 
     def _check_issuers(self) -> None:

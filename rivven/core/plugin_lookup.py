@@ -51,7 +51,8 @@ class InstalledPlugin(NamedTuple):
     target: str
 
     def __str__(self) -> str:
-        return f"{self.name} = {self.target} in {self.group}"
+        # The log would take `API-KEY = ...` and `api_key:ApiKey` for secrets, and hide what follows.
+        return f"{self.name} ({self.target.replace(':', '.')}) in {self.group}"
 
 
 def installed_plugins() -> list[InstalledPlugin]:

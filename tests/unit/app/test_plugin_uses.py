@@ -97,7 +97,7 @@ def problems(config) -> str:
 
 
 def warnings_about(name: str, config) -> list[str]:
-    return [line for line in plugin_warnings(config, installed_plugins()) if f" {name} = " in line]
+    return [line for line in plugin_warnings(config, installed_plugins()) if f" {name} (" in line]
 
 
 @every_kind
@@ -151,7 +151,7 @@ def test_plugin_without_our_settings_is_called_as_released() -> None:
 def test_settings_that_nobody_would_get_are_refused() -> None:
     for kind, name in (("authorizers", "old"), ("authorizers", "acl"), ("authenticators", "SCRAM-SHA-256")):
         assert f"{name} takes no settings" in problems(using(kind, {"a": "1"}, name))
-    with pytest.raises(ConfigError, match=r"auth\.mechanism_settings\.OURS: .*no effect"):
+    with pytest.raises(ConfigError, match=r"auth\.mechanism_settings\.OURS: .*no effect.*a listener's sasl"):
         configured(auth={"mechanism_settings": {"ours": {}}})
     with pytest.raises(ConfigError, match=r"authorizer_settings\.ours: .*no effect"):
         configured(authorization={"authorizer_settings": {"ours": {}}})
@@ -180,7 +180,13 @@ def test_plugin_that_can_never_be_selected_is_reported(
 ) -> None:
     write_package(site, "another", "", f"[rivven.{group}]\n{name} = another:make\n")
     (line,) = warnings_about(name, configured())
-    assert "another:make" in line and reason in line
+    assert "another.make" in line and reason in line
+
+
+def test_log_hides_no_part_of_a_report(site: Path) -> None:
+    write_package(site, "api_key", "", "[rivven.authenticators]\nAPI-KEY = api_key:ApiKey\n")
+    (line,) = warnings_about("API-KEY", configured())
+    assert "API-KEY (api_key.ApiKey)" in redact_text(line)
 
 
 def test_selected_plugin_of_a_section_that_is_off_is_reported() -> None:
