@@ -64,7 +64,7 @@ def test_example_package_is_the_guides_and_plugins_import_only_the_public_module
     }
     assert len(example) == 4
     assert example == {name: FILES[name] for name in example}
-    assert len(FILES) == len(re.findall(r"(?m)^```(?:python|toml|yaml)$", GUIDE))
+    assert len(FILES) == len(re.findall(r"(?m)^```(?:python|toml|yaml|properties)$", GUIDE))
     plugins = "".join(text for name, text in FILES.items() if not name.startswith("test_"))
     assert set(re.findall(r"(?m)^(?:from|import) (rivven\S*)", plugins)) == {"rivven.plugins"}
 
@@ -98,7 +98,7 @@ def test_installed_package_serves_a_client_and_the_start_reports_an_unused_one(
     sections["authorization"]["authorizers"].append("talks")
     sections["authorization"]["authorizer_settings"]["talks"] = {"word": pepper}
     with ShippedBroker(tmp_path / "broker", extra=sections) as broker:
-        assert broker.logs("PLAIN = other:Talkative in rivven.authenticators has no effect")
+        assert broker.logs("PLAIN (other.Talkative) in rivven.authenticators has no effect")
         assert broker.logs("I have read '[hidden]'")
         assert broker.logged().count("the plug-in ") == 1
         for words in (
@@ -116,6 +116,20 @@ def test_installed_package_serves_a_client_and_the_start_reports_an_unused_one(
                 producer.flush(100)
         assert [error and error.code() for error in errors] == [None, KafkaError.TOPIC_AUTHORIZATION_FAILED]
         assert (folder / "pepper").read_text() not in broker.logged() + str(bundle_of(broker))
+
+        question = (
+            "authz explain --principal user:ann --group sales --action produce --resource topic:payroll"
+        )
+        assert "in the way: reserved: only the group" in rivven_as(broker, None, *question.split()).stdout
+
+        (folder / "staff.json").unlink()
+        newcomer = broker.connection(account=Account("bob", "bob-secret")).with_mechanism("PLAIN")
+        (folder / "bob").write_text(
+            "".join(f"{key}={value}\n" for key, value in newcomer.librdkafka().items())
+        )
+        failed = execute([RIVVEN, "--command-config", str(folder / "bob"), "topic", "list"])
+        assert failed.returncode == 10
+        assert "its password provider is unavailable" in failed.stderr
 
 
 @pytest.mark.slow
