@@ -30,6 +30,7 @@ class Folder:
         (info / "entry_points.txt").write_text(ENTRY_POINTS)
         shutil.copy(__file__, path)
         (path / "asked").touch()
+        (path / "looked-up").touch()
         self.installation = f"import sys; sys.path.insert(0, {str(path)!r})"
         self.section = {"name": "folder", "settings": {"path": str(path)}, "timeout_secs": 60}
         self._users: dict[str, list[str] | None] = {}
@@ -40,6 +41,14 @@ class Folder:
         self._users |= groups_by_user
         (self.path / "new").write_text(json.dumps(self._users))
         (self.path / "new").replace(self.path / "users")
+
+    def delete(self, name: str) -> None:
+        del self._users[name]
+        self.set()
+
+    def count_lookups(self, name: str) -> int:
+        """Those in an outage count too, and so does the one in each login."""
+        return (self.path / "looked-up").read_text().splitlines().count(name)
 
     def asked(self) -> list[str]:
         """The names whose passwords the plug-ins have seen."""
@@ -68,6 +77,8 @@ class Provider:
         return answer if password == f"{name.lower()}-secret" else Refused("not the password")
 
     def look_up(self, name):
+        with (self._path / "looked-up").open("a") as looked_up:
+            looked_up.write(f"{name}\n")
         if (self._path / "down").exists():
             raise ConnectionError("the directory is down")
         groups = json.loads((self._path / "users").read_text()).get(name)

@@ -20,6 +20,8 @@ from tests.shipped.earlier import program_of
 
 SEEDS = seeds(3)
 STEPS = 60
+STEPS_WITH_DIRECTORY = 50
+"""Such a history ends with further, chosen steps."""
 
 
 @pytest.mark.slow
@@ -27,7 +29,7 @@ STEPS = 60
 @pytest.mark.parametrize("seed", SEEDS)
 def test_requests_and_explain_agree_with_the_model(tmp_path, seed):
     with access_scenario(tmp_path, in_tenant=seed % 3 == 2) as scenario:
-        play(scenario, seed, STEPS)
+        play(scenario, seed, STEPS_WITH_DIRECTORY if scenario.site.has_directory_users else STEPS)
 
 
 @pytest.mark.nightly

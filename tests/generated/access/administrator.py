@@ -9,10 +9,11 @@ from tests.conformance.scram import scram_hash
 from tests.generated.access.inspector import Holder, Inspector
 from tests.generated.access.model import ACTIONS, Model, Permission, kind_of
 from tests.generated.access.sessions import Session
-from tests.generated.access.site import OF_CERTIFICATES, OF_PROVIDER, Site
+from tests.generated.access.site import OF_CERTIFICATES, OF_DIRECTORY, OF_PROVIDER, Site
 from tests.generated.driver import Scenario
 
 USERS = ("ann", "bob", "sue")
+DIRECTORY_USERS = ("dan", "dee")
 GROUPS = ("ops", "dev")
 ROLES = ("shipping", "billing")
 SUBJECT, COMMON_NAME = "eve", "till"
@@ -97,6 +98,9 @@ class Administrator(Scenario):
         return {group for group in GROUPS if self.chance(0.5)}
 
     def some_member(self):
+        if self.model.directory and self.chance(0.35):
+            groups = [f"group:{OF_DIRECTORY}{group}" for group in GROUPS]
+            return self.pick([*groups, *(f"user:{name}" for name in sorted(self.model.directory))])
         if self.chance(0.4):
             return f"group:{self.pick(['', OF_PROVIDER])}{self.pick(GROUPS)}"
         external = [OF_PROVIDER + SUBJECT] + ([] if self.site.in_tenant else [OF_CERTIFICATES + COMMON_NAME])

@@ -17,7 +17,7 @@ from tests.generated.access.site import NAMES, OF_CERTIFICATES, OF_PROVIDER
 from tests.generated.driver import step
 from tests.shipped.connection import Account
 
-_LOGINS = ("password", "jwt", "certificate")
+_LOGINS = ("password", "directory", "jwt", "certificate")
 
 
 class TokenSteps(Administrator):
@@ -31,27 +31,31 @@ class TokenSteps(Administrator):
         spelling = owner if self.current and self.chance(0.3) else self.spelled(f"user:{owner}")
         made = self.run(f"auth token create --name played --owner {spelling}{options}")
         token = Credential("api-token", owner, local=owner in users, early=owner not in users, scope=scope)
-        self._hand_out_api_token(token, made)
+        self.hand_out_api_token(token, made)
 
     @step(4)
     def make_own_api_token(self):
         self.require_room()
-        maker, scope = self._some_maker(), self._some_scope()
+        self.make_api_token_as(self._some_maker(), self._some_scope())
+
+    def make_api_token_as(self, maker, scope):
         body = {"name": "played"} | ({"scope": _written(scope)} if scope else {})
         self.note(f"{maker.label} makes {body}")
         made = maker.session.must("POST", "/v1/tokens", body)
-        self._hand_out_api_token(_token_of(maker.credential, "api-token", scope), made | made["info"])
+        self.hand_out_api_token(self._token_of(maker.credential, "api-token", scope), made | made["info"])
 
     @step(2)
     def make_delegation_token(self):
         self.require_room()
-        maker = self._some_maker()
+        self.make_delegation_token_as(self._some_maker())
+
+    def make_delegation_token_as(self, maker):
         self.note(f"by {maker.label}")
         with closing(Session(self.site.broker, maker.session.secret)) as session:
             assert session.connect(session.secret.mechanisms[0])
             made = delegation.made(session.kafka)
         secret = Secret(SCRAM, delegation.account_of(made), delegated=True)
-        self.hand_out(_token_of(maker.credential, "delegation-token", None), secret, made.token_id)
+        self.hand_out(self._token_of(maker.credential, "delegation-token", None), secret, made.token_id)
 
     @step(8)
     def exchange_token(self):
@@ -80,7 +84,7 @@ class TokenSteps(Administrator):
     def rotate_token(self):
         holder = self.pick(self.working("api-token"))
         made = self.run(f"auth token rotate {holder.handle}")
-        self._hand_out_api_token(replace(holder.credential), made)
+        self.hand_out_api_token(replace(holder.credential), made)
         holder.credential.ended = True
 
     @step(2)
@@ -103,17 +107,18 @@ class TokenSteps(Administrator):
             return None
         return [self.some_permission(), self.pick([self.some_permission(), self.pick(self.model.roles)])]
 
-    def _hand_out_api_token(self, token, made):
+    def hand_out_api_token(self, token, made):
         by_scram = Secret(
             (*SCRAM, "OAUTHBEARER"), Account(f"rivven-token:{made['id']}", made["kafka_password"])
         )
         by_plain = Secret(("PLAIN",), Account("token", made["token"]))
         self.hand_out(token, replace(self.pick([by_scram, by_plain]), bearer=made["token"]), made["id"])
 
-
-def _token_of(login, kind, scope):
-    """Only the token of an external user is tied to the login that made it."""
-    return Credential(kind, login.user, login.local, scope=scope, origin=None if login.local else login)
+    def _token_of(self, login, kind, scope):
+        """Only a JWT or a certificate ties a token to the very login that made it."""
+        if login.of_directory:
+            return self.model.new_directory_token(kind, login.user, scope)
+        return Credential(kind, login.user, login.local, scope=scope, origin=None if login.local else login)
 
 
 def _written(scope):

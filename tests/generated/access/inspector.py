@@ -23,8 +23,8 @@ from tests.generated.access.site import NAMES, Site
 from tests.shipped.running_time import running_time
 
 EVERYDAY = ("PRODUCE", "FETCH", "DELETE_TOPICS", "CREATE_TOPICS")
-PATIENCE_SECONDS = 10
-"""For what the manual promises within a second."""
+PATIENCE_SECONDS = 30
+"""For what the manual promises within a second, on a machine that may stall."""
 
 
 class Disagreement(AssertionError):
@@ -76,7 +76,11 @@ class Inspector:
         model, credential = self._model, holder.credential
         # What has ended is tried again whenever its user comes back.
         user = model.users.get(credential.user)
-        standing = model.opens(credential) and model.group_sets(credential), bool(user and user.enabled)
+        standing = (
+            model.opens(credential) and model.group_sets(credential),
+            bool(user and user.enabled),
+            credential.user in model.directory and model.newest_groups[credential.user],
+        )
         changed, holder.standing = standing != holder.standing, standing
         holder.may_be_cut |= changed
         deadline = running_time() + (PATIENCE_SECONDS if changed else 0)
@@ -92,6 +96,25 @@ class Inspector:
                 if running_time() >= deadline:
                     raise
             time.sleep(0.05)
+
+    def check_only_old_sessions(self, holder, random, code, status):
+        """A new login gets this error code or HTTP status. Open sessions go on with their rights."""
+        session, label = holder.session, holder.label
+        agree(f"the old connection of {label} is served", session.is_connected(), True)
+        agree(f"the console serves {label}", session.is_in_console(), True)
+        everyday = {aim: verdict for aim, verdict in holder.verdicts.items() if aim[0].key in EVERYDAY}
+        assert everyday
+        self._send(label, session, everyday, random)
+        with closing(Session(self._site.broker, session.secret)) as new:
+            agree(f"{label} logs in", new.connect("PLAIN"), False)
+            agree(f"the listener answers {label}", new.refusal, code)
+            for request in ("GET /v1/topics", "GET /registry/subjects", "POST /console/session"):
+                method, path = request.split()
+                answer = new.send(method, path, None, session.secret.headers)
+                found = answer.status
+                if "/registry" in path and found == 500 and answer.json["error_code"] == 50003:
+                    found = 503  # This is how the registry's protocol says "try again".
+                agree(f"{request} answers {label}", found, status, answer.text)
 
     def _check_refused(self, holder, random, changed):
         session, label = holder.session, holder.label

@@ -84,7 +84,7 @@ class User:
 @dataclass(eq=False)
 class Credential:
     kind: str
-    """One of password, jwt, certificate, api-token, delegation-token and exchanged-token."""
+    """One of password, directory, jwt, certificate, api-token, delegation-token and exchanged-token."""
     user: str
     local: bool
     """Whether it depends on a user of the broker."""
@@ -97,6 +97,10 @@ class Credential:
     """It was made before its owner."""
     fixed_groups: frozenset[str] | None = None
     """An exchanged token of a local user states these, and is refused while the user has others."""
+    of_directory: bool = False
+    """Whether its user is the directory's. A local user of that name is somebody else."""
+    first_groups: frozenset[str] = frozenset()
+    """Those that a directory user had when this token was made."""
     ended: bool = False
 
     @property
@@ -150,7 +154,9 @@ class Model:
         self.revocations: dict[str, list[Credential]] = {}
         self.denied_lines: dict[str, list[Credential]] = {}
         self.newest_groups: dict[str, frozenset[str]] = {}
-        """What the newest JWT of each external user claims."""
+        """What the newest JWT, or the directory, says of each external user."""
+        self.directory: set[str] = set()
+        """The users whom the directory accepts, with their prefix."""
         self.second = NamespaceRights()
         if in_tenant:
             self.roles["managers"] = BUILT_IN["admin"]
@@ -169,7 +175,7 @@ class Model:
     def add_user(self, name, user):
         self.users[name] = user
         for credential in self.owned_by(name):
-            credential.local = True
+            credential.local = not credential.of_directory
 
     def delete_user(self, name):
         """ACLs, policies and the roles file still name it."""
@@ -177,7 +183,25 @@ class Model:
         for rights in (self, self.second):
             rights.grants = {(role, member) for role, member in rights.grants if member != f"user:{name}"}
         for credential in self.owned_by(name):
-            credential.ended = True
+            credential.ended |= credential.kind != "directory"
+
+    def put_in_directory(self, name, groups):
+        """Adds, enables or moves a user."""
+        self.directory.add(name)
+        self.newest_groups[name] = groups
+        for credential in self.owned_by(name):
+            if credential.kind == "directory":
+                credential.claimed_groups = groups
+
+    def remove_from_directory(self, name):
+        """Disables or deletes a user. Its password works again if it returns, but no token does."""
+        self.directory.remove(name)
+        for credential in self.owned_by(name):
+            credential.ended |= credential.of_directory and credential.is_token
+
+    def new_directory_token(self, kind, name, scope):
+        groups = self.newest_groups[name]
+        return Credential(kind, name, local=False, scope=scope, of_directory=True, first_groups=groups)
 
     def change_password(self, name, password):
         self.users[name].password = password
@@ -203,6 +227,8 @@ class Model:
         if credential.origin and not self.opens(credential.origin):
             return False
         user = self.users.get(credential.user)
+        if credential.of_directory:
+            return user is None and credential.user in self.directory
         if user is not None and credential.fixed_groups not in (None, user.groups):
             return False
         return not credential.local or (user is not None and user.enabled)
@@ -215,6 +241,7 @@ class Model:
         if not credential.is_token:
             return {credential.claimed_groups}
         sets = {credential.claimed_groups, self.newest_groups.get(credential.user, frozenset())}
+        sets.add(credential.first_groups)
         return sets | (self.group_sets(credential.origin) if credential.origin else set())
 
     def holds(self, credential, condition):

@@ -125,7 +125,7 @@ class RuleSteps(Administrator):
 
     @step(10)
     def add_acl(self):
-        self._add_acl(self.chance(0.5), self._some_principal(), self.some_permission())
+        self.create_acl(self.chance(0.5), self._some_principal(), self.some_permission())
 
     @step(4)
     def deny_somebody_with_rights(self):
@@ -135,10 +135,10 @@ class RuleSteps(Administrator):
         self.require(self.model.holds(credential, "describe topic:orders"))
         groups = frozenset().union(*self.model.group_sets(credential))
         principal = self.pick({f"user:{credential.user}", *(f"group:{group}" for group in groups)})
-        self._add_acl(False, principal, permission)
+        self.create_acl(False, principal, permission)
 
-    def _add_acl(self, allow, principal, permission):
-        host = self._some_host(self.current)
+    def create_acl(self, allow, principal, permission, host=None):
+        host = host or self._some_host(self.current)
         operations = permission.operations(kind_of(permission.resource))
         rules = [Rule(allow, principal, permission.resource, operation, host) for operation in operations]
         self.model.acls.update(rules)

@@ -6,6 +6,7 @@ from contextlib import closing, contextmanager
 
 from tests.generated.access.colleague_steps import FormSteps, SetSteps
 from tests.generated.access.credential_steps import RevocationSteps, TokenSteps
+from tests.generated.access.directory_steps import DirectorySteps
 from tests.generated.access.namespace_steps import NamespaceSteps
 from tests.generated.access.rule_steps import RoleSteps, RuleSteps
 from tests.generated.access.site import running_site
@@ -34,8 +35,8 @@ class AccessScenario(UserSteps, RoleSteps, RuleSteps, TokenSteps, RevocationStep
         assert not [(probe.key, allowed) for probe, allowed in inspector.unseen]
 
 
-class SharedAccessScenario(NamespaceSteps, SetSteps, FormSteps, AccessScenario):
-    """Adds the steps that are not played on 0.6.0: a second namespace, two sets and stale forms."""
+class SharedAccessScenario(DirectorySteps, NamespaceSteps, SetSteps, FormSteps, AccessScenario):
+    """Adds the steps that are not played on 0.6.0: a directory, a second namespace, sets and stale forms."""
 
 
 @contextmanager

@@ -60,6 +60,8 @@ class Session:
     def __init__(self, broker: ShippedBroker, secret: Secret) -> None:
         self.secret = secret
         self.kafka: Client | None = None
+        self.refusal: int | None = None
+        """The error code of the last refused login to a listener."""
         self._broker = broker
         self._context = broker.connection().with_certificate(secret.certificate).ssl_context()
         self._context.set_ecdh_curve("prime256v1")  # It takes a third of the default's processor time.
@@ -88,7 +90,8 @@ class Session:
                 self._show_bearer()
             elif mechanism != "SSL":
                 self.kafka.login(self.secret.account, mechanism, token_auth=self.secret.delegated)
-        except Refused:
+        except Refused as refused:
+            self.refusal = refused.code
             self._disconnect()
         return self.is_connected()
 
@@ -110,7 +113,7 @@ class Session:
             return self._ask_console(method, path, body)
         if self.secret.selects_namespace and "/v1/tenants/" not in path:
             path = path.replace("/v1/", f"/v1/tenants/{TENANT}/namespaces/prod/", 1)
-        return self._request(method, path, body, self.secret.headers | (headers or {}))
+        return self.send(method, path, body, self.secret.headers | (headers or {}))
 
     def must(self, method, path, body=None):
         answer = self.ask(method, path, body)
@@ -119,19 +122,17 @@ class Session:
 
     def is_in_console(self):
         """Whether an earlier login to the console still works."""
-        return (
-            bool(self._cookie) and self._request("GET", "/console/api/me", None, self._cookie).status != 401
-        )
+        return bool(self._cookie) and self.send("GET", "/console/api/me", None, self._cookie).status != 401
 
     def _ask_console(self, method, path, body):
         if not self.is_in_console():
-            login = self._request("POST", "/console/session", None, self.secret.headers)
+            login = self.send("POST", "/console/session", None, self.secret.headers)
             assert login.status == 201, login.text
             cookie = login.headers["set-cookie"].partition(";")[0]
             self._cookie = {"Cookie": cookie, "X-CSRF-Token": login.json["csrf_token"]}
-        return self._request(method, path, body, self._cookie)
+        return self.send(method, path, body, self._cookie)
 
-    def _request(self, method, path, body, headers):
+    def send(self, method, path, body, headers):
         if method != "GET" and not isinstance(body, bytes):
             body = json.dumps(body or {})
 

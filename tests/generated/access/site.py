@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import shlex
 from contextlib import closing, contextmanager
 from hashlib import sha256
@@ -13,10 +14,11 @@ from rivven.protocol.api import ApiKey
 from tests.cli.in_process import Terminal
 from tests.conformance.answers import Names
 from tests.conformance.calls import CALLS
+from tests.conformance.file_directory import Folder
 from tests.conformance.transactional import Transactional
 from tests.features.tenants.isolation.modules import VENDOR_PEM, module
 from tests.generated.access.sessions import NAMESPACE, SCRAM, TENANT, Secret, Session
-from tests.shipped.broker import ShippedBroker
+from tests.shipped.broker import TLS_ENGINE, ShippedBroker
 from tests.shipped.client_certificates import ClientAuthority
 from tests.shipped.command import execute
 from tests.shipped.issuer import AUDIENCE, ScriptedIssuer
@@ -25,7 +27,7 @@ from tests.shipped.tenants import make_tenant
 NAMES = ("orders", "payroll")
 """Each is the name of a topic, a group, a transactional id, a token's owner, and one of each other thing."""
 
-OF_PROVIDER, OF_CERTIFICATES = "idp-", "cert-"
+OF_PROVIDER, OF_CERTIFICATES, OF_DIRECTORY = "idp-", "cert-", "dir-"
 """The prefixes of external names."""
 
 _SETTINGS = {"connection.failed.authentication.delay.ms": 0, "delete.topic.grace.ms": 86_400_000}
@@ -47,6 +49,8 @@ class Site:
         self.broker = ShippedBroker(directory, settings=_SETTINGS)
         self.authority = ClientAuthority(directory / "clients")
         self.issuer = ScriptedIssuer(self.broker.pki)
+        self.folder = Folder(directory / "directory")
+        self.has_directory_users = program is None and not in_tenant
         self.ids: dict[str, dict[str, object]] = {}
         self.admin: Session
 
@@ -68,6 +72,7 @@ class Site:
             ],
             admin=local | {"tls": tls | {"client_auth": "optional"}},
             auth={
+                **({} if self.program else {"password_provider": self._install_provider()}),
                 "scram": {"iterations": 4096, "decoy_shapes": [{"iterations": 4096, "salt_bytes": 32}]},
                 "users_file": str(directory / "users.yaml"),
                 "oidc": {"issuers": [issuer]},
@@ -81,6 +86,12 @@ class Site:
             },
             tenants={"issuer_networks": ["127.0.0.0/8", "::1/128"], **(policies if self.in_tenant else {})},
         )
+
+    def _install_provider(self):
+        self.broker.patch(self.folder.installation)
+        if engine := os.environ.get(TLS_ENGINE):  # A patched broker does not inherit the run's choice.
+            self.broker.choose_tls_engine(engine)
+        return self.folder.section | {"prefix": OF_DIRECTORY, "recheck_secs": 1}
 
     def write(self, name, content):
         path = self.broker.directory / name
