@@ -148,6 +148,8 @@ class Model:
         """Each role that a command has given, with its member."""
         self.bindings: set[tuple[str, str]] = set()
         """The same for the roles file."""
+        self.suspended: dict[str, set[str]] = {}
+        """For each role that was deleted from its file, the members that commands had given it."""
         self.acls: set[Rule] = set()
         self.policies: set[Rule] = set()
         self.credentials: list[Credential] = []
@@ -180,6 +182,8 @@ class Model:
     def delete_user(self, name):
         """ACLs, policies and the roles file still name it."""
         del self.users[name]
+        for members in self.suspended.values():
+            members.discard(f"user:{name}")
         for rights in (self, self.second):
             rights.grants = {(role, member) for role, member in rights.grants if member != f"user:{name}"}
         for credential in self.owned_by(name):
@@ -215,6 +219,9 @@ class Model:
 
     def delete_role(self, name):
         del self.roles[name]
+        members = self.suspended.pop(name, set()) | {member for role, member in self.grants if role == name}
+        if name in self.file_roles:
+            self.suspended[name] = members
         self.file_roles.discard(name)
         self.grants = {(role, member) for role, member in self.grants if role != name}
 
@@ -256,7 +263,11 @@ class Model:
                 return self._manages_tenant(credential, operation)
             resource = "cluster"
         sets = self.group_sets(credential)
-        verdicts = {self._verdict(credential.user, groups, operation, resource) for groups in sets}
+        verdicts = {
+            self._verdict(credential.user, groups, operation, resource, with_suspended)
+            for groups in sets
+            for with_suspended in (False, True)
+        }
         if only == ["undenied"]:
             return "deny" not in verdicts
         return verdicts == {"allow"} and self._in_scope(credential, operation, resource)
@@ -268,10 +279,19 @@ class Model:
             roles |= self.users[name].roles
         return members | {f"role:{role}" for role in roles if role in self.roles}
 
-    def _verdict(self, name, groups, operation, resource):
+    def _suspended_roles(self, principals):
+        """Their denials still apply, also if the file has a namesake. One made by a command ends that."""
+        paused = {role for role, member in self.grants if member in principals and role not in self.roles}
+        deleted = {role for role, members in self.suspended.items() if members & principals}
+        stored = self.roles.keys() - self.file_roles
+        return {f"role:{role}" for role in paused | (deleted - stored)}
+
+    def _verdict(self, name, groups, operation, resource, with_suspended):
         if name in self.super_users and operation != "erase":
             return "allow"
         principals = self._principals(name, groups)
+        if with_suspended:
+            principals |= self._suspended_roles(principals)
         immune = "role:managers" in principals and resource == "cluster" and includes("alter", operation)
         rules = self.policies if immune else self.acls | self.policies
         if (operation, resource) == ("delete", "cluster"):  # No policy can permit it.

@@ -72,7 +72,7 @@ class Site:
             ],
             admin=local | {"tls": tls | {"client_auth": "optional"}},
             auth={
-                **({} if self.program else {"password_provider": self._install_provider()}),
+                **({} if self.program else self._newer_auth_settings()),
                 "scram": {"iterations": 4096, "decoy_shapes": [{"iterations": 4096, "salt_bytes": 32}]},
                 "users_file": str(directory / "users.yaml"),
                 "oidc": {"issuers": [issuer]},
@@ -86,6 +86,10 @@ class Site:
             },
             tenants={"issuer_networks": ["127.0.0.0/8", "::1/128"], **(policies if self.in_tenant else {})},
         )
+
+    def _newer_auth_settings(self):
+        """No suspension may run out during a history."""
+        return {"password_provider": self._install_provider(), "removal_grace_secs": 3600}
 
     def _install_provider(self):
         self.broker.patch(self.folder.installation)
