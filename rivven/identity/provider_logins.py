@@ -132,20 +132,8 @@ class ProviderLogins:
     # -- logins ----------------------------------------------------------------------------------------------
 
     def why_kept_local(self, user: str, password: str) -> str | None:
-        """Returns why the provider must not see this login, or None.
-
-        A slip such as `Admin` for `admin` must not send a local password away either.
-        """
-        folded, text = _fold(user), password.strip()
-        if folded in self._folded_local_names():
-            return "the name is that of a local user"
-        if split_login(folded)[1]:
-            return "the name has the form of a tenant's user"
-        is_token = any(each.startswith(OWN_PREFIX) for each in (text, folded))
-        is_jwt = text.startswith("eyJ") and text.count(".") == 2
-        if is_token or is_jwt or self._cluster.has_token(folded):
-            return "the name or the password is a token"
-        return None
+        """Returns why the provider must not see this login, or None."""
+        return why_login_is_local(user, password, self._folded_local_names(), self._cluster.has_token)
 
     async def verify(self, user: str, password: str, host: str) -> Authenticated | Rejected:
         """Checks a login for which `why_kept_local` has no reason."""
@@ -185,7 +173,7 @@ class ProviderLogins:
     def _folded_local_names(self) -> frozenset[str]:
         users = self._local.users
         if self._local_names is None or self._local_names[0] != users.version:
-            self._local_names = users.version, frozenset(map(_fold, users.names()))
+            self._local_names = users.version, frozenset(map(fold_name, users.names()))
         return self._local_names[1]
 
     def _find_cached_name(self, digest: bytes) -> str | None:
@@ -351,7 +339,26 @@ def _remember(kept: OrderedDict[Key, Value], key: Key, value: Value, extra_room:
         kept.popitem(last=False)
 
 
-def _fold(name: str) -> str:
+def why_login_is_local(
+    user: str, password: str, folded_names: frozenset[str], has_token: Callable[[str], bool]
+) -> str | None:
+    """Returns why a provider must not see this login, or None.
+
+    A slip such as `Admin` for `admin` must not send a local password away either.
+    """
+    folded, text = fold_name(user), password.strip()
+    if folded in folded_names:
+        return "the name is that of a local user"
+    if split_login(folded)[1]:
+        return "the name has the form of a tenant's user"
+    is_token = any(each.startswith(OWN_PREFIX) for each in (text, folded))
+    is_jwt = text.startswith("eyJ") and text.count(".") == 2
+    if is_token or is_jwt or has_token(folded):
+        return "the name or the password is a token"
+    return None
+
+
+def fold_name(name: str) -> str:
     return unicodedata.normalize("NFKC", name).casefold().strip()
 
 

@@ -42,6 +42,7 @@ def try_login(name: str, file: Path, password_file: Path | None, look_up: bool, 
     It needs no running broker. It exits with 11 if the login is refused, and with 10 if the provider is
     unavailable. Of the local users, it knows only those that the configuration and the users file name.
     """
+    from rivven.identity.external_principal_names import ExternalNames
     from rivven.text import visible
 
     if look_up and password_file is not None:
@@ -50,12 +51,14 @@ def try_login(name: str, file: Path, password_file: Path | None, look_up: bool, 
     section = config.auth.password_provider
     if section is None:
         raise CommandFailed(f"{file} has no auth.password_provider", "see docs/secure/ldap.md", Exit.CONFIG)
-    names = _external_names(config)
+    local = _read_local_names(config)
+    names = ExternalNames(local)
     if problem := names.problem(name):
         raise CommandFailed(f"the provider is not asked: {problem}", code=Exit.AUTHENTICATION)
     password = None
     if not look_up:
         password = ask_password(twice=False) if password_file is None else read_password(password_file)
+        _refuse_local_login(name, password, local)
     steps: list[str] = []
 
     def show_step(text: str) -> None:
@@ -65,6 +68,14 @@ def try_login(name: str, file: Path, password_file: Path | None, look_up: bool, 
     principal, groups = _admit(_ask_provider(section, name, password, show_step), section, names)
     facts = {"principal": f"User:{principal}", "groups": list(groups)}
     show_one(output, facts if output == "table" else facts | {"steps": steps})
+
+
+def _refuse_local_login(name: str, password: str, local: _ConfiguredNames) -> None:
+    from rivven.identity.provider_logins import fold_name, why_login_is_local
+
+    folded = frozenset(map(fold_name, local.users | local.super_users))
+    if reason := why_login_is_local(name, password, folded, has_token=lambda _: False):
+        raise CommandFailed(f"the provider is not asked: {reason}", code=Exit.AUTHENTICATION)
 
 
 def _ask_provider(
@@ -126,8 +137,7 @@ class _ConfiguredNames:
         return name in self.groups
 
 
-def _external_names(config: Config) -> ExternalNames:
-    from rivven.identity.external_principal_names import ExternalNames
+def _read_local_names(config: Config) -> _ConfiguredNames:
     from rivven.identity.user_files import UsersFileError
     from rivven.identity.users_file_watcher import read_users_file, users_file
     from rivven.telemetry import Metrics
@@ -139,4 +149,4 @@ def _external_names(config: Config) -> ExternalNames:
         raise CommandFailed(f"auth.users_file: {error}", "correct the users file", Exit.CONFIG) from None
     super_users = frozenset(each.partition(":")[2] for each in config.authorization.super_users)
     groups = frozenset(group for user in users.values() for group in user.groups)
-    return ExternalNames(_ConfiguredNames(frozenset(users), super_users, groups))
+    return _ConfiguredNames(frozenset(users), super_users, groups)

@@ -248,7 +248,10 @@ def test_guide_configuration_and_trial_print_what_the_guide_shows(slapd, tmp_pat
 
     assert json.loads(trial("ann", Exit.OK, "--look-up", "-o", "json").out)["groups"] == ["analysts", "staff"]
     assert "super user" in trial("BOB", Exit.AUTHENTICATION, "--look-up").err
-    assert trial("bob", Exit.AUTHENTICATION, *words[5:]).out == ""
+    for local in ("bob", "BOB", "ann@acme"):
+        assert trial(local, Exit.AUTHENTICATION, *words[5:]).out == ""
+    (tmp_path / "ann").write_text("rvn_a_token_by_mistake")
+    assert "not asked" in trial("ann", Exit.AUTHENTICATION, *words[5:]).err
     (tmp_path / "ann").write_text("another password")
     assert "refused the password" in trial("ann", Exit.AUTHENTICATION, *words[5:]).err
     slapd.stop()
