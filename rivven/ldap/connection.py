@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import ldap
 
-from rivven.ldap.entries import Entry, NoAnswer
+from rivven.ldap.entries import Entry, NoAnswer, is_same_dn
 from rivven.ldap.settings import LdapSettings
 
 NO_ATTRIBUTES: Final = ("1.1",)
@@ -74,8 +74,8 @@ class Connection:
         with _translating_errors(f"the search in {base}"):
             return _entries(self._handle.search_s(base, ldap.SCOPE_SUBTREE, condition, list(attributes)))
 
-    def finds_any(self, base: str, condition: str) -> bool:
-        """Whether a search has a result. The server sends at most one."""
+    def finds_any(self, base: str, condition: str, *, besides: str = "") -> bool:
+        """Whether a search has a result other than the entry `besides`. The server sends at most one."""
         with _translating_errors(f"the search in {base}"):
             try:
                 found = self._handle.search_ext_s(
@@ -88,7 +88,7 @@ class Connection:
                 )
             except ldap.SIZELIMIT_EXCEEDED:
                 return True
-            return bool(_entries(found))
+            return any(not is_same_dn(entry.dn, besides) for entry in _entries(found))
 
 
 def _new_handle(url: str, settings: LdapSettings) -> Any:

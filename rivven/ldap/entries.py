@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from datetime import datetime
 from typing import Final
 
 import ldap.dn
@@ -12,13 +13,15 @@ STATE_ATTRIBUTES: Final = (
     "nsAccountLock",
     "objectCategory",
     "pwdAccountLockedTime",
+    "pwdEndTime",
     "shadowExpire",
     "userAccountControl",
 )
 """What `why_disabled` reads."""
 
 _ACCOUNT_DISABLED: Final = 0x2
-_LOCKED_BY_AN_ADMINISTRATOR: Final = "000001010000Z"
+_LOCKED_BY_AN_ADMINISTRATOR: Final = "00000101"
+"""The first day of the year 0. The time of day may be written with or without seconds."""
 _SECONDS_FROM_1601_TO_1970: Final = 11_644_473_600
 
 DnParts = tuple[frozenset[tuple[str, str]], ...]
@@ -51,6 +54,11 @@ def comparable(dn: str) -> DnParts:
     return tuple(frozenset((name.lower(), value.lower()) for name, value, _ in part) for part in parts)
 
 
+def is_same_dn(dn: str, other: str) -> bool:
+    """`other` need not be a DN: Active Directory also binds names such as `rivven@example.com`."""
+    return bool(ldap.dn.is_dn(other)) and comparable(dn) == comparable(other)
+
+
 def is_below(dn: str, base: str) -> bool:
     """Whether a DN is the base, or lies at any depth below it."""
     end = comparable(base)
@@ -77,7 +85,7 @@ def why_disabled(entry: Entry, now_secs: float) -> str:
         raise NoAnswer(f"the attribute userAccountControl of {entry.dn} cannot be read")
     if any(int(each) & _ACCOUNT_DISABLED for each in flags):
         return "disabled (userAccountControl)"
-    if _LOCKED_BY_AN_ADMINISTRATOR in entry.values("pwdAccountLockedTime"):
+    if any(each.startswith(_LOCKED_BY_AN_ADMINISTRATOR) for each in entry.values("pwdAccountLockedTime")):
         return "disabled (pwdAccountLockedTime)"
     if "true" in map(str.lower, entry.values("nsAccountLock")):
         return "disabled (nsAccountLock)"
@@ -86,4 +94,11 @@ def why_disabled(entry: Entry, now_secs: float) -> str:
         return "expired (accountExpires)"
     if any(0 < int(day) <= now_secs / 86_400 for day in entry.values("shadowExpire")):
         return "expired (shadowExpire)"
+    if any(_parse_time(each) <= now_secs for each in entry.values("pwdEndTime")):
+        return "expired (pwdEndTime)"
     return ""
+
+
+def _parse_time(text: str) -> float:
+    """Returns the seconds since 1970 of a time such as `20270115080000Z`, which always names its zone."""
+    return datetime.fromisoformat(f"{text[:8]}T{text[8:]}").timestamp()

@@ -2,7 +2,7 @@
 
 A call opens its own connections and closes them, so threads share none, and a renewed authority or password
 counts at once. Only the directory's clear word becomes `Refused`, because a refused lookup revokes tokens.
-A refusal is final: a wrong password is not tried on the next server, where it would count again.
+A refused login is final: a wrong password is not tried on the next server, where it would count again.
 """
 
 from __future__ import annotations
@@ -22,7 +22,11 @@ from rivven.plugins import Identity, ProviderAnswer, Refused, Unavailable, repor
 
 
 class _Ambiguous(Exception):
-    """Names and entries do not match one to one. That allows no login, and proves no removal."""
+    """Entries or servers contradict each other. That allows no login, and proves no removal."""
+
+
+class _NoEntry(Refused):
+    """The server shows no such user. Unlike a mark on an entry, that can be a fault of the directory."""
 
 
 class LdapProvider:
@@ -93,18 +97,49 @@ class LdapProvider:
         with Connection(url, self._settings) as service:
             self._bind_service(service)
             answer = self._identify(service, name)
-            if isinstance(answer, Refused):
-                self._require_sight_of_users(service)
-            return answer
+            if not isinstance(answer, _NoEntry):
+                return answer
+            self._require_sight_of_users(service, name)
+        self._require_agreement_of_next_server(url, name)
+        return answer
 
-    def _require_sight_of_users(self, service: Connection) -> None:
+    def _require_sight_of_users(self, service: Connection, missing: str) -> None:
         """A server hides what an account may not read. A lost right must not look like a removal of all."""
-        folder = self._settings.user_folder
-        if service.finds_any(folder, f"({self._settings.user_attribute}=*)"):
+        settings = self._settings
+        folder, wanted, account = settings.user_folder, settings.user_filter, settings.bind_dn or ""
+        anybody = f"({settings.user_attribute}=*)"
+        if service.finds_any(folder, f"(&{anybody}{wanted})", besides=account):
             return
-        entry = service.read(folder, "(objectClass=*)", ["hasSubordinates"])
-        if entry is None or entry.values("hasSubordinates") != ["FALSE"]:
-            raise NoAnswer(f"{self._settings.bind_dn} sees no user at all in {folder}")
+        named = self._filter_for(missing)
+        if service.finds_any(folder, named):
+            # A condition that the server cannot judge is not met, and neither is its opposite.
+            if not service.finds_any(folder, f"(&{named}(!{wanted}))"):
+                raise NoAnswer(f"user_filter names something that is unknown, or that {account} may not read")
+        elif not service.finds_any(folder, anybody, besides=account):
+            entry = service.read(folder, "(objectClass=*)", ["hasSubordinates"])
+            if entry is None or entry.values("hasSubordinates") != ["FALSE"]:
+                raise NoAnswer(f"{account} sees no user in {folder}, except perhaps itself")
+
+    def _require_agreement_of_next_server(self, url: str, missing: str) -> None:
+        """A replica that lags, or is being filled, lacks users whom nobody has removed.
+
+        Only one more server is asked, and its silence counts as agreement, so that dead servers cannot use
+        up the time of each lookup and keep a leaver's sessions open.
+        """
+        urls = self._settings.urls
+        other = urls[(urls.index(url) + 1) % len(urls)]
+        if other == url:
+            return
+        report_step(f"asking {other} whether it agrees")
+        try:
+            with Connection(other, self._settings) as service:
+                self._bind_service(service)
+                found = self._find_user(service, missing)
+        except NoAnswer as error:
+            report_step(str(error))
+            return
+        if not isinstance(found, Refused):
+            raise _Ambiguous(f"the servers disagree: {other} has {found[0].dn}, and {url} does not")
 
     def _bind_service(self, connection: Connection) -> None:
         dn, secret = self._settings.bind_dn, self._settings.bind_password
@@ -124,7 +159,7 @@ class LdapProvider:
         """Returns the entry of an enabled user, and the directory's spelling of the name."""
         user = self._find_entry(connection, typed)
         if user is None:
-            return Refused(f"no entry in {self._settings.user_folder} has this name and matches user_filter")
+            return _NoEntry(f"no entry in {self._settings.user_folder} has this name and matches user_filter")
         report_step(f"found {user.dn}")
         if state := why_disabled(user, time.time()):
             return Refused(f"{user.dn} is {state}")
@@ -133,7 +168,8 @@ class LdapProvider:
         if name is None:
             raise _Ambiguous(f"{user.dn} has several values of {attribute}, and its DN begins with none")
         # Through a second name, an entry could otherwise become the principal of another entry.
-        if len(user.values(attribute)) > 1:
+        # A search also matches values that `values` lacks, such as those of `uid;lang-en`.
+        if name.lower() != typed.lower() or len(user.values(attribute)) > 1:
             namesake = self._find_entry(connection, name)
             if namesake is None or namesake.dn != user.dn:
                 raise _Ambiguous(f"the name {name} does not lead back to {user.dn}")
@@ -148,12 +184,15 @@ class LdapProvider:
             dn = self._dn_of(name)
             report_step(f"reading {dn}")
             return connection.read(dn, settings.user_filter, attributes)
-        condition = f"(&({settings.user_attribute}={escape_filter_chars(name)}){settings.user_filter})"
+        condition = f"(&{self._filter_for(name)}{settings.user_filter})"
         report_step(f"searching {settings.user_folder} for {condition}")
         found = connection.search(settings.user_folder, condition, attributes)
-        if len(found) > 1:
+        if len(found) > 1 and not all(why_disabled(each, time.time()) for each in found):
             raise _Ambiguous(f"{len(found)} entries have this name, such as {found[0].dn} and {found[1].dn}")
         return found[0] if found else None
+
+    def _filter_for(self, name: str) -> str:
+        return f"({self._settings.user_attribute}={escape_filter_chars(name)})"
 
     def _dn_of(self, name: str) -> str:
         return f"{self._settings.user_attribute}={escape_dn_chars(name)},{self._settings.user_folder}"

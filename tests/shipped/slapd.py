@@ -42,6 +42,7 @@ TLSCertificateFile {pki.certificate}
 TLSCertificateKeyFile {pki.key}
 # As in Active Directory, a bind with a DN and no password succeeds.
 allow bind_anon_dn
+sizelimit 20
 database mdb
 suffix "{suffix}"
 rootdn "{root.user}"
@@ -52,6 +53,8 @@ overlay memberof
 overlay ppolicy
 access to attrs=userPassword by anonymous auth
 access to dn.children="ou=hidden,{suffix}" by anonymous auth
+access to dn.children="ou=private,{suffix}" by self read by anonymous auth
+access to attrs=employeeType by anonymous auth
 access to * by users read by anonymous auth
 """
 

@@ -8,7 +8,17 @@ from rivven.plugins import Identity, Refused, Unavailable
 from rivven.testing.checks import check_password_provider
 from tests.shipped.authority import Authority
 from tests.shipped.pki import Pki, make_pki
-from tests.shipped.slapd import GROUPS, PEOPLE, SERVICE, SUFFIX, Slapd, account, dn_of, provider_with
+from tests.shipped.slapd import (
+    GROUPS,
+    LOCKED_FOR_GOOD,
+    PEOPLE,
+    SERVICE,
+    SUFFIX,
+    Slapd,
+    account,
+    dn_of,
+    provider_with,
+)
 
 ANN = Identity("ann", ["analysts", "staff"])
 PASSWORD = account("ann").password
@@ -49,6 +59,8 @@ def test_empty_password_never_binds(slapd, way):
     assert isinstance(provider_with(slapd.settings(**way)).check_password("ann", ""), Refused)
     assert log_in(slapd, "ann", **way) == ANN
     assert slapd.binds(dn_of("ann")) == before + 1
+    for password in (" ", "\0", f"{PASSWORD}\0"):
+        assert isinstance(provider_with(slapd.settings(**way)).check_password("ann", password), Refused)
 
 
 def test_names_stay_text_in_filters_and_dns(slapd):
@@ -86,6 +98,14 @@ def test_groups_that_cannot_all_be_found_allow_no_login(slapd, monkeypatch):
     assert isinstance(log_in(slapd, "ann"), Unavailable)
 
 
+def test_groups_that_the_server_cuts_short_allow_no_login(slapd):
+    slapd.add_user("joiner")
+    for number in range(21):
+        slapd.add_group(f"club-{number}", dn_of("joiner"))
+    assert "Size limit" in log_in(slapd, "joiner").reason
+    assert len(log_in(slapd, "joiner", groups_by="memberOf").groups) == 21
+
+
 def test_no_entry_logs_in_under_the_name_of_another(slapd):
     slapd.add_user("cy", uid=["cy", "cyrus"])
     provider = provider_with(slapd.settings())
@@ -94,6 +114,29 @@ def test_no_entry_logs_in_under_the_name_of_another(slapd):
     for typed, owner in (("cy", "cy"), ("cy", "twin"), ("cyrus", "cy")):
         assert isinstance(provider.check_password(typed, account(owner).password), Refused)
     assert isinstance(provider.look_up("cy"), Unavailable)
+
+
+def test_name_with_a_language_tag_does_not_lead_to_the_name_of_another(slapd):
+    slapd.add_user("dee")
+    slapd.add_user("double", f"cn=double,{PEOPLE}", **{"uid": "dee", "uid;lang-en": "double"})
+    assert isinstance(log_in(slapd, "double"), Refused)
+
+
+def test_name_whose_entries_are_all_disabled_is_refused_by_a_lookup(slapd):
+    provider = provider_with(slapd.settings())
+    slapd.add_user("eve")
+    slapd.add_user("eve", f"cn=eve,{PEOPLE}", pwdAccountLockedTime=LOCKED_FOR_GOOD)
+    assert isinstance(provider.look_up("eve"), Unavailable)
+    slapd.disable("eve")
+    assert isinstance(provider.look_up("eve"), Refused)
+
+
+def test_lookup_refuses_an_account_that_the_password_policy_has_ended(slapd):
+    provider = provider_with(slapd.settings())
+    slapd.add_user("intern", pwdEndTime="29990101000000Z")
+    assert provider.look_up("intern") == Identity("intern", [])
+    slapd.replace(dn_of("intern"), pwdEndTime="20200101000000Z")
+    assert isinstance(provider.look_up("intern"), Refused)
 
 
 @pytest.mark.parametrize("change", ["disable", "delete", "move_away"])
@@ -127,6 +170,41 @@ def test_fault_of_the_set_up_is_not_taken_for_a_removed_user(slapd, tmp_path):
         assert isinstance(provider_with(slapd.settings(**fault)).look_up("unseen"), Unavailable), fault
     slapd.add(empty, objectClass="organizationalUnit", ou="empty")
     assert isinstance(provider_with(slapd.settings(user_base=empty)).look_up("last"), Refused)
+
+
+@pytest.mark.parametrize("way", [{}, TEMPLATE], ids=["search", "template"])
+def test_filter_that_the_server_cannot_judge_is_not_taken_for_a_removed_user(slapd, way):
+    def look_up(user_filter):
+        return provider_with(slapd.settings(user_filter=user_filter, **way)).look_up("ann")
+
+    assert isinstance(look_up("(!(employeeType=former))"), Unavailable), "the attribute is hidden"
+    assert isinstance(look_up("(objectClass=mistyped)"), Unavailable)
+    assert isinstance(look_up("(title=nobody has it)"), Refused), "the last user may leave"
+
+
+def test_account_that_sees_only_itself_proves_no_removal(slapd):
+    private = f"ou=private,{SUFFIX}"
+    slapd.add(private, objectClass="organizationalUnit", ou="private")
+    slapd.add_user("reader", f"uid=reader,{private}", userPassword=SERVICE.password)
+    slapd.add_user("kit", f"uid=kit,{private}")
+    provider = provider_with(slapd.settings(user_base=private, bind_dn=f"UID=Reader, {private}"))
+    assert "sees no user" in provider.look_up("kit").reason
+    assert isinstance(provider.look_up("kit"), Unavailable)
+
+
+def test_replica_that_lacks_a_user_proves_no_removal_while_the_next_has_it(slapd, tmp_path):
+    for name in ("recent", "dismissed"):
+        slapd.add_user(name)
+    with Slapd(tmp_path, slapd.pki) as replica:
+        replica.add_user("dismissed", pwdAccountLockedTime=LOCKED_FOR_GOOD)
+        provider = provider_with(slapd.settings(urls=[replica.ldaps, slapd.ldaps]))
+        answer = provider.look_up("recent")
+        assert isinstance(answer, Unavailable) and "disagree" in answer.reason
+        assert isinstance(provider.look_up("dismissed"), Refused), "one server's mark is enough"
+        slapd.delete("recent")
+        assert isinstance(provider.look_up("recent"), Refused)
+    provider = provider_with(slapd.settings(urls=[slapd.ldaps, replica.ldaps]))
+    assert isinstance(provider.look_up("recent"), Refused), "a dead server holds back no removal"
 
 
 def test_referrals_are_not_followed(slapd):

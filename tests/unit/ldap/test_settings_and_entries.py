@@ -8,7 +8,7 @@ from tests.architecture.source import ROOT
 
 pytest.importorskip("ldap", reason="python-ldap is not installed")
 
-from rivven.ldap.entries import Entry, NoAnswer, first_value, is_below, own_name, why_disabled
+from rivven.ldap.entries import Entry, NoAnswer, first_value, is_below, is_same_dn, own_name, why_disabled
 from rivven.ldap.provider import LdapProvider
 from rivven.ldap.settings import LdapSettings
 
@@ -77,6 +77,9 @@ def test_ldap_authority_that_cannot_be_read_refuses_the_start(tmp_path):
     [
         ("userAccountControl", "512", "514"),
         ("pwdAccountLockedTime", "20270101000000Z", "000001010000Z"),
+        ("pwdAccountLockedTime", "20270101000000Z", "00000101000000Z"),
+        ("pwdEndTime", "20270115080001Z 2027011509Z 202701150701-0100", "20270115080000Z"),
+        ("pwdEndTime", "99991231235959.5Z", "202701150859+01"),
         ("nsAccountLock", "false", "TRUE"),
         ("accountExpires", f"0 {TICKS + 10**7} {2**63 - 1}", TICKS - 10**7),
         ("shadowExpire", f"-1 0 {NOW // 86_400 + 1}", NOW // 86_400),
@@ -102,6 +105,7 @@ def test_entry_with_several_names_has_the_one_in_its_dn():
 def test_dns_are_compared_by_their_parts():
     assert is_below("CN=a, OU=Groups,O=X", "ou=groups,o=x")
     assert not is_below(r"cn=a\,ou=groups,o=x", "ou=groups,o=x")
+    assert is_same_dn("cn=r,o=x", "CN=R, O=X") and not is_same_dn("cn=r,o=x", "r@example.com")
     assert first_value(r"cn=Sales\2C K\C3\B6ln,o=x") == "Sales, Köln"
 
 
