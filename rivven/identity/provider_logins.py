@@ -49,7 +49,8 @@ CALLS_MAX = 1_024
 """The most logins with distinct passwords that wait for the provider, each for at most its time-out.
 
 Pool (Workers): logins that wait for the password provider. Refusal: `REQUEST_TIMED_OUT` (7); 503.
-Share: nobody is authenticated yet; addresses take turns. Kept in: identity.provider_logins.
+Share: nobody is authenticated yet; addresses take turns.
+Kept in: identity.provider_logins, identity.provider_calls.
 """
 
 CALLS_PER_ADDRESS_MAX = 64

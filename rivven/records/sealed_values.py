@@ -18,7 +18,7 @@ KEY_HEADER: Final = "rivven-payload"
 KEY_HEADER_BYTES_MAX: Final = 128 << 10
 """No client opens a record with a larger header.
 
-Limit (Data rules): the header `rivven-payload`, in bytes. Refusal: it counts as an ordinary header.
+Limit (Data rules): a header `rivven-payload`, in bytes. Refusal: it counts as an ordinary header.
 """
 
 SEALED_JSON_BYTES_MAX: Final = 16 << 20
