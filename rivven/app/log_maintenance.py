@@ -7,7 +7,6 @@ from functools import cache, partial
 from typing import TYPE_CHECKING
 
 from rivven.app.services import Services
-from rivven.cluster.metadata.topic_names import CACHE_PREFIX
 from rivven.cluster.retention import run_retention
 from rivven.log.compaction.compactor import Compactor
 from rivven.log.damage_check import LogChecker
@@ -15,6 +14,7 @@ from rivven.log.partition_log import PartitionLog
 from rivven.log.upgrade_check import Examiner
 from rivven.protocol.namespaces import strip_namespace_prefix
 from rivven.telemetry.storage_metrics import COMPACTION_TOTALS
+from rivven_shared.names import CACHE_PREFIX
 
 if TYPE_CHECKING:
     from rivven.app.topic_usage import TopicUsage

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from rivven.text import truncate_text
 from rivven.types import CLUSTER_NAME, KAFKA_OPERATIONS, WILDCARD, Operation, PatternType, ResourceType
-from rivven_shared.names import NAME_LENGTH_MAX
+from rivven_shared.names import CACHE_PREFIX, NAME_LENGTH_MAX
 from rivven_shared.names import WordError as WordError
 from rivven_shared.names.principals import MEMBER_TYPES, ROLE_NAME, read_principal, split_principal
 from rivven_shared.names.resources import read_resource
@@ -263,9 +263,6 @@ def _wildcard_name(kind: ResourceType) -> str:
 
 
 # -- the policies of tenants ---------------------------------------------------------------------------------
-
-CACHE_PREFIX = "cache."
-"""The name prefix of a cache's topic."""
 
 _OBJECTS: Mapping[str, str] = {
     "stream": "topic:",

@@ -11,7 +11,7 @@ that match nothing on one broker today. They get a warning, because the user or 
 from __future__ import annotations
 
 CACHE_PREFIX = "cache."
-"""The name of a cache's topic begins with this."""
+"""The name of a cache's topic begins with this, after the prefix of its namespace."""
 
 NAME_LENGTH_MAX = 1_024
 """The most characters in a resource's or member's name. No existing one is longer."""

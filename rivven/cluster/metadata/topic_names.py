@@ -20,9 +20,6 @@ TRANSACTION_TOPIC = "__transaction_state"
 
 TRAIL_TOPIC = "__rivven_audit"
 
-CACHE_PREFIX = "cache."
-"""The start of the name of a cache's topic, after the prefix of its namespace."""
-
 COORDINATOR_TOPICS = (GROUP_TOPIC, TRANSACTION_TOPIC)
 """The internal topics that hold the state of the group and transaction coordinators."""
 

@@ -70,7 +70,6 @@ from rivven.cluster.metadata.partition_state import (
     unpack_rows,
 )
 from rivven.cluster.metadata.topic_names import (
-    CACHE_PREFIX,
     RESERVED_TOPICS,
     TRANSACTION_TOPIC,
     collision_key,
@@ -92,6 +91,7 @@ from rivven.cluster.metadata.topic_state import UNSIZED, FormerName, Sizing, Sof
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
 from rivven.machine.command import Command
 from rivven.protocol.namespaces import prefix_of, strip_namespace_prefix
+from rivven_shared.names import CACHE_PREFIX
 
 PARTITIONS_PER_TOPIC_MAX = 10_000
 """The limit on one topic's partitions: as many as a node was measured to start with in five seconds.

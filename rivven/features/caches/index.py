@@ -13,7 +13,6 @@ from rivven.api.offsets import NEW_LEADER_SECONDS, wait_for_high_watermark
 from rivven.api.topic_log_access import TURN_BYTES, TopicHandle, TopicHandles
 from rivven.clock import Clock
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.metadata.topic_names import CACHE_PREFIX
 from rivven.cluster.metadata.topics import Topics
 from rivven.cluster.partition import Partition
 from rivven.config.topic_settings import TopicConfig
@@ -23,6 +22,7 @@ from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError
 from rivven.protocol.namespaces import realm_of, tenant_of
 from rivven.records.cache_entries import cache_keys, digest_of, is_small
 from rivven.rights.authorizer import Subject
+from rivven_shared.names import CACHE_PREFIX
 
 KEY_BYTES = 160
 """The memory that one key takes in an index, whatever the key's length."""

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, TypeVar
 
 from rivven.api.fetch import READ_COMMITTED
 from rivven.cluster.metadata.tenants.topic_sharing import export_granting_read
-from rivven.cluster.metadata.topic_names import CACHE_PREFIX
 from rivven.cluster.metadata.topic_settings import running_config
 from rivven.cluster.metadata.topics import Topics
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError, UnknownTopicOrPartition
@@ -25,6 +24,7 @@ from rivven.protocol.namespaces import realm_of
 from rivven.records.batch import parse_header, read_records
 from rivven.records.cache_entries import cache_value, entry_batch, is_small, partition_of
 from rivven.rules.rule import MaskField, Validate
+from rivven_shared.names import CACHE_PREFIX
 
 if TYPE_CHECKING:
     from rivven.features.data_rules.topic_rules import TopicRules

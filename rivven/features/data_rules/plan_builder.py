@@ -15,7 +15,6 @@ from rivven.cluster.metadata.registry.id_resolution import IdResolver, Resolutio
 from rivven.cluster.metadata.registry.index import SchemaKey
 from rivven.cluster.metadata.registry.records import StoredSchema, in_context, split_subject
 from rivven.cluster.metadata.registry.subjects import Subjects
-from rivven.cluster.metadata.topic_names import CACHE_PREFIX
 from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
 from rivven.errors import UnknownTopicOrPartition
 from rivven.protocol.namespaces import realm_of, strip_namespace_prefix, tenant_of
@@ -23,6 +22,7 @@ from rivven.records.cache_entries import EXPIRY_HEADER
 from rivven.records.dead_letter_signature import signing_key
 from rivven.rules.rule import RELATIVES_MAX, DataRule, DetectPii, MaskField, Relatives, RulePlan, Validate
 from rivven.schemas.schema import JSON, PROTOBUF
+from rivven_shared.names import CACHE_PREFIX
 
 LIGHT_BYTES: Final = 16 << 10
 """The largest size of a topic's encoded data rules, or of their compiled schemas together, at which the rules

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 
 from rivven.api.offsets import EARLIEST, LATEST
-from rivven.cluster.metadata.topic_names import CACHE_PREFIX
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import RivvenError
 from rivven.http.admin.problem_details import Problem
@@ -22,6 +21,7 @@ from rivven.records.cache_entries import partition_of
 from rivven.records.key_placement import KeyEvidence, KeySample
 from rivven.types import Operation, ResourceType
 from rivven.workers.pool import WorkerPool
+from rivven_shared.names import CACHE_PREFIX
 
 SAMPLED_PARTITIONS = 16
 SAMPLE_BYTES = 256 << 10
