@@ -155,6 +155,7 @@ def name_things(party, secret):
         party.visit(key, aim)
 
 
+@pytest.mark.timeout(900)  # It sends thousands of requests, one after another.
 def test_secrets_typed_in_the_wrong_field_reach_no_audit_trail_log_or_bundle(broker, acme, issuer_url):
     made, web = new_token(broker), web_of(broker)
     cookie = Visitor(web).cookie["Cookie"].partition("=")[2]

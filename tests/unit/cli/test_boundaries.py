@@ -17,6 +17,7 @@ MAY_IMPORT_THE_BROKER = {
     "audit/tenant.py",
     "auth/commands.py",
     "auth/token.py",
+    "auth/try_login.py",
     "authz/commands.py",
     "authz/dry_run.py",
     "cluster/clocks.py",

@@ -66,7 +66,8 @@ async def test_revocation_routes_add_list_and_remove_a_revocation() -> None:
         NOW_MS,
         99,
     )
-    assert (await world("GET")).items == [added]
+    (listed,) = (await world("GET")).items
+    assert listed.model_dump() == added.model_dump()
     await world("DELETE", added.id)
     assert (await world("GET")).items == []
     assert len(world.machine.image.of(Revocations)) == 0
