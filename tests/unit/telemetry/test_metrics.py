@@ -296,6 +296,17 @@ def test_values_reported_by_components_appear_under_their_metric_names() -> None
     metrics.transforms.show({("deleted",): 1})
     metrics.transforms.show({("clean",): 3})
     expected["rivven_transform_skipped_records_total"] = {("clean",): 3}
+    metrics.password_provider_answered("login", "refused")
+    metrics.password_provider_cache_hit()
+    metrics.watch_password_provider(lambda: 4)
+    metrics.watch_unchecked_users(lambda: 5)
+    provider = {
+        "calls_total": {("login", "refused"): 1},
+        "cache_hits_total": {(): 1},
+        "waiting": {(): 4},
+        "unchecked_users": {(): 5},
+    }
+    expected |= {f"rivven_password_provider_{name}": series for name, series in provider.items()}
     metrics.dead_letters.inc(2)
     metrics.dead_letters_blocked.set(1)
     expected |= {"rivven_dead_letters_total": {(): 2}, "rivven_dead_letters_blocked": {(): 1}}
