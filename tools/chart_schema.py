@@ -15,6 +15,7 @@ from rivven.config.broker_settings import BROKER_SETTINGS
 from rivven.config.models import Config
 from rivven.config.setting_paths import fields_below_key
 from rivven.config.settings import INT_MAX, Setting, SettingKind
+from rivven.config.value_types import ANY_VALUE_SCHEMA
 
 Schema = dict[str, Any]
 
@@ -64,7 +65,7 @@ def _lenient(field: Schema, models: Schema) -> Schema:
     if kind == "string":  # The broker reads numbers as text.
         return {"type": [kind, "number", "null"], **limits}
     inner = "items" if kind == "array" else "additionalProperties"
-    if field[inner] is True:  # Only the plug-in knows its settings.
+    if field[inner] in (True, ANY_VALUE_SCHEMA):  # Only the plug-in knows its settings.
         return {"type": [kind, "null"], **limits}
     return {"type": [kind, "null"], **limits, inner: _lenient(field[inner], models)}
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any, Literal
+from typing import Literal
 
 from pydantic import Field, field_validator, model_validator
 
 from rivven.config.secrets import SecretReference
-from rivven.config.value_types import FilePath, HostPort, Strict
+from rivven.config.value_types import FilePath, HostPort, PluginValue, Strict
 from rivven.types import AUDITED_CHANGES
 
 OUTPUTS_MAX = 8  # each takes a thread and a queue
@@ -77,7 +77,7 @@ class AuditOutput(Strict):
     transport: Literal["udp", "tcp", "tls"] | None = Field(
         default=None, description="syslog: udp by default, which loses messages; tls is RFC 5425."
     )
-    options: dict[str, Any] = Field(
+    options: dict[str, PluginValue] = Field(
         default={}, repr=False, description="Settings of an installed audit sink."
     )
 

@@ -8,12 +8,12 @@ from __future__ import annotations
 import os
 import re
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Literal
 
 from pydantic import Field, field_validator, model_validator
 
 from rivven.config.secrets import SecretReference
-from rivven.config.value_types import FilePath, Seconds, Strict
+from rivven.config.value_types import FilePath, PluginValue, Seconds, Strict
 from rivven_keys.settings import GcpKmsSettings, check_secure_url, check_url
 
 TEXT_MAX = 2_048  # characters of a key id or URL: the longest ARN
@@ -241,7 +241,7 @@ class PreviousProviderConfig(Strict):
     kms: KmsConfig = Field(default=KmsConfig(), description="For key_source: kms.")
     vault: VaultConfig = Field(default=VaultConfig(), description="For key_source: vault.")
     pkcs11: Pkcs11Config = Field(default=Pkcs11Config(), description="For key_source: pkcs11.")
-    options: dict[str, Any] = Field(
+    options: dict[str, PluginValue] = Field(
         default={}, repr=False, max_length=OPTIONS_MAX, description="Settings of an installed key provider."
     )
 
@@ -299,7 +299,7 @@ class EncryptionConfig(Strict):
     kms: KmsConfig = Field(default=KmsConfig(), description="For key_source: kms.")
     vault: VaultConfig = Field(default=VaultConfig(), description="For key_source: vault.")
     pkcs11: Pkcs11Config = Field(default=Pkcs11Config(), description="For key_source: pkcs11.")
-    options: dict[str, Any] = Field(
+    options: dict[str, PluginValue] = Field(
         default={}, repr=False, max_length=OPTIONS_MAX, description="Settings of an installed key provider."
     )
     key_names: dict[Text, Text] = Field(

@@ -7,7 +7,7 @@ import ipaddress
 import re
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Annotated, Literal, NamedTuple, get_args, get_origin
+from typing import Annotated, Any, Literal, NamedTuple, get_args, get_origin
 
 from pydantic import (
     AfterValidator,
@@ -16,6 +16,7 @@ from pydantic import (
     ConfigDict,
     Field,
     ValidationError,
+    WithJsonSchema,
     model_validator,
 )
 
@@ -114,6 +115,12 @@ HostPort = Annotated[str, AfterValidator(_is_address)]
 BindAddress = Annotated[str, AfterValidator(_is_bind)]
 FilePath = Annotated[Path, BeforeValidator(check_path), AfterValidator(Path.expanduser)]
 Seconds = Annotated[float, Field(gt=0, le=86_400)]
+
+ANY_VALUE_SCHEMA = {
+    "anyOf": [{"type": kind} for kind in ("string", "number", "boolean", "array", "object", "null")]
+}
+PluginValue = Annotated[Any, WithJsonSchema(ANY_VALUE_SCHEMA)]
+"""A value among a plug-in's `options`. Its schema names the types, so tools see that a text is still one."""
 
 
 class Strict(BaseModel):
