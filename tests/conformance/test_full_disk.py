@@ -215,12 +215,13 @@ def test_requests_refused_on_a_full_disk_name_the_full_disk_as_reason(own_direct
         fill(disk / "somebody's")  # but for some lines: the log would take half a megabyte at once
         os.truncate(disk / "somebody's", (disk / "somebody's").stat().st_size - 8192)
         with ShippedBroker(own_directory, protocols=("sasl_ssl", PLAIN), extra=extra) as broker:
-            fill(disk / "somebody else's")
             command = KeysCommand(broker)
+            assert command.run("topic", "create", "t").returncode == 0
+            fill(disk / "somebody else's")
             # The last block of the audit log may still have room for some lines.
             assert any(command.run("topic", "create", f"t{number}").returncode for number in range(20))
             for arguments in (
-                ["create", "t"],
+                ["create", "new"],
                 ["delete", "t", "--yes"],
                 ["alter", "t", "--set", "retention.ms=1"],
             ):
