@@ -189,4 +189,5 @@ def _normalize_value(key: str, value: object, words: dict[str, str] | None) -> o
     if words is None:
         return configured_number(key, value)
     word = value.strip().lower()
-    return words.get(word) or words.get(_OTHER_WORDS.get(word, word), value)
+    choice = words.get(word) or words.get(_OTHER_WORDS.get(word, word))
+    return choice or configured_number(key, value)  # A size may also have a word, such as `auto`.
