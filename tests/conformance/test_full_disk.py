@@ -216,14 +216,14 @@ def test_requests_refused_on_a_full_disk_name_the_full_disk_as_reason(own_direct
         os.truncate(disk / "somebody's", (disk / "somebody's").stat().st_size - 8192)
         with ShippedBroker(own_directory, protocols=("sasl_ssl", PLAIN), extra=extra) as broker:
             command = KeysCommand(broker)
-            assert command.run("topic", "create", "t").returncode == 0
+            assert command.run("topic", "create", "old").returncode == 0
             fill(disk / "somebody else's")
             # The last block of the audit log may still have room for some lines.
             assert any(command.run("topic", "create", f"t{number}").returncode for number in range(20))
             for arguments in (
-                ["create", "new"],
-                ["delete", "t", "--yes"],
-                ["alter", "t", "--set", "retention.ms=1"],
+                ["create", "t"],
+                ["delete", "old", "--yes"],
+                ["alter", "old", "--set", "retention.ms=1"],
             ):
                 done = command.run("topic", *arguments)
                 assert done.returncode
