@@ -30,7 +30,12 @@ NAMES = ("orders", "payroll")
 OF_PROVIDER, OF_CERTIFICATES, OF_DIRECTORY = "idp-", "cert-", "dir-"
 """The prefixes of external names."""
 
-_SETTINGS = {"connection.failed.authentication.delay.ms": 0, "delete.topic.grace.ms": 86_400_000}
+_SETTINGS = {
+    "connection.failed.authentication.delay.ms": 0,
+    "delete.topic.grace.ms": 86_400_000,
+    # A check would remove the empty groups that listings must show, if a history took ten minutes.
+    "offsets.retention.check.interval.ms": 86_400_000,
+}
 _FILES = {
     "users.yaml": "users: {}\n",
     "roles.yaml": "roles: {}\n",
