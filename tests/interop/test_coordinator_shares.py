@@ -69,6 +69,8 @@ def test_user_who_exhausts_the_group_member_pool_does_not_block_other_users(smal
         assert refusal == E.GROUP_MAX_SIZE_REACHED
     assert 340_000 < broker.metric("rivven_group_members_bytes") < 400_000
     broker.restart()
+    # The pool counts only the shards that are loaded, and each of the four has about a quarter.
+    until(lambda: broker.metric("rivven_group_members_bytes") > 320_000)
     with Client(first_login := broker.connection(account=account)) as first.client:
         assert first.beat() == 0
         # A loaded member is a little smaller until its first heartbeat.
