@@ -393,11 +393,21 @@ class BatchReading:
     def commit(self) -> None:
         """Commit the offsets of all records that the application has received."""
         if offsets := self._offsets_to_commit():
-            self._require_reachable()
-            self._partitions.commit(self._committer, offsets)
+            self._commit_offsets(self._committer, offsets)
         self.ledger.commit(offsets)
         self.input.committed(offsets, self.buffer.count)
         self._store()
+
+    def _commit_offsets(self, client: Consumer, offsets: Offsets) -> None:
+        """Commit and wait for the answer. If no broker is reachable, the failure says so."""
+        self._require_reachable()
+        try:
+            self._partitions.commit(client, offsets)
+        except Unavailable as failure:
+            if failure.kind is FailureKind.BUSY:
+                # An outage that began after the check looks like a group without a coordinator.
+                self._require_reachable()
+            raise
 
     @checked
     def seek(self, topic: str, partition: int, offset: int) -> None:
@@ -584,8 +594,7 @@ class BatchReading:
         while owed := self.ledger.unconfirmed(owed):
             try:
                 if assigned := set(self.ledger.processed):
-                    self._require_reachable()
-                    self._partitions.commit(self.client, self.ledger.offsets_to_commit())
+                    self._commit_offsets(self.client, self.ledger.offsets_to_commit())
                     if gone := sorted(owed.keys() - assigned):
                         _log.warning("%s went to another member before their last commit", gone)
                     return

@@ -187,6 +187,31 @@ def test_sdk_survives_a_broker_restart_and_reports_a_long_outage(tmp_path):
         closing.until_ended()
 
 
+def test_commit_names_an_outage_that_begins_after_its_check_of_the_connection(tmp_path, monkeypatch):
+    with ShippedBroker(tmp_path, protocols=("plaintext",)) as broker:
+        login = {"servers": broker.connection("plaintext").bootstrap, "tls": False}
+        with sync.Admin(**login) as admin, sync.Producer(**login) as producer:
+            admin.create_topic("t", partitions=1)
+            producer.send("t", b"x")
+        # librdkafka waits for a coordinator until the session would have ended.
+        login["settings"] = {"session.timeout.ms": 3000, "heartbeat.interval.ms": 500}
+        closing = background_calls()
+        with sync.Consumer("t", group="g", commit="manual", unreachable_after_s=1, **login) as consumer:
+            patiently(consumer)
+            reading = consumer._reading
+            commit = reading._partitions.commit
+
+            def commit_in_an_outage(*arguments):
+                broker.kill()
+                until(lambda: not reading._outage.ask(reading.client, "t"))
+                commit(*arguments)
+
+            monkeypatch.setattr(reading._partitions, "commit", commit_in_an_outage)
+            [failure] = failures(consumer.commit)
+            assert type(failure) is Unavailable and login["servers"] in failure.reason, failure
+        closing.until_ended()
+
+
 def test_idle_time_after_a_failure_does_not_count_toward_the_sdk_outage_timeout(broker):
     with sync.Consumer(
         "t", start="latest", unreachable_after_s=1, **broker.settings_for("rivven")
