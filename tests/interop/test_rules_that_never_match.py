@@ -199,7 +199,10 @@ acls: [{principal: "user:NAME", resource: "topic:t", actions: [consume], permiss
 quotas: [{entity: {user: NAME}, values: {producer_byte_rate: 1}}]
 """
     for name, warnings in (("newcomer", 0), ("Newcomer", 2)):
-        assert rivven("apply", "--dry-run", file=file.replace("NAME", name))[2].count("warning") == warnings
+        said = rivven("apply", "--dry-run", file=file.replace("NAME", name))[2]
+        # Once an earlier test has made a tenant, every denial in the root also warns that it leaves that out.
+        lines = [line for line in said.splitlines() if "leaves out the tenant" not in line]
+        assert sum("warning" in line for line in lines) == warnings, said
 
 
 def test_token_takes_a_bare_owner_and_warns_of_a_misspelt_role(rivven):
