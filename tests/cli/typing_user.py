@@ -14,8 +14,7 @@ from tests.shipped.command import execute
 
 COMMAND_SECONDS_MAX = 120
 RESPONSE_TIMEOUT = "60s"
-"""On a busy machine, librdkafka computes the 600,000 rounds of SCRAM for longer than the default of 15 s.
-It does so for an unknown user too, whose challenge looks like that of the known ones."""
+"""On a busy machine, librdkafka computes the 600,000 rounds of SCRAM for longer than the default of 15 s."""
 
 
 @dataclass(frozen=True, slots=True)

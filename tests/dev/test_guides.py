@@ -52,6 +52,8 @@ def stranger(tmp_path_factory):
     broker = DevBroker(tmp_path_factory.mktemp("guides"))
     for setting in ("LOG_RETENTION_CHECK_INTERVAL_MS", "LOG_CLEANER_BACKOFF_MS"):
         broker.server_environment[f"RIVVEN_BROKER__{setting}"] = "100"
+    # On a busy machine, the default's hash rounds for a new password outlast the command's timeout.
+    broker.server_environment["RIVVEN_AUTH__SCRAM__ITERATIONS"] = "4096"
     broker.environment["XDG_CONFIG_HOME"] = str(broker.directory / "config")
     with broker:
         yield Stranger(broker)

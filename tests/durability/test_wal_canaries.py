@@ -11,7 +11,7 @@ from confluent_kafka import Producer, TopicPartition
 from tests.conformance.client import fresh
 from tests.conformance.keys_commands import KeysCommand, encrypted
 from tests.interop.reference import Reference
-from tests.shipped.broker import ShippedBroker
+from tests.shipped.broker import QUICK_DECOYS, ShippedBroker
 from tests.shipped.on_disk import segments
 from tests.shipped.tenants import api_of, make_tenant
 from tests.shipped.wal import WIDE, in_wal, is_live, make_live, wal_files
@@ -20,8 +20,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.durability]
 
 PLAIN = {"encryption.enabled": "false"}
 SETTINGS = {"delete.topic.grace.ms": 86_400_000, "log.cleaner.backoff.ms": 100}
-QUICK_DECOYS = {"auth": {"scram": {"decoy_shapes": [{"iterations": 4096, "salt_bytes": 32}]}}}
-"""The clients of an erased tenant try to log in again, and compute as many hash rounds as they are told."""
 
 
 @pytest.fixture(scope="module")

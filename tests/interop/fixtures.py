@@ -15,7 +15,7 @@ import pytest
 
 from tests.conformance.client import Client
 from tests.interop.reference import Reference
-from tests.shipped.broker import NO_RETENTION_CHECK, ShippedBroker
+from tests.shipped.broker import NO_RETENTION_CHECK, QUICK_DECOYS, ShippedBroker
 from tests.shipped.connection import Account, Connection
 
 USER_PREFIX = "open-"  # topics and groups the ordinary user may use
@@ -46,7 +46,8 @@ def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ShippedBroker]:
     clients have one. How that works is shown over the wire by conformance/, with brokers of its own.
     """
     settings = {"auto.create.topics.enable": False, "connection.failed.authentication.delay.ms": 0}
-    broker = ShippedBroker(tmp_path_factory.mktemp("broker"), settings=settings | NO_RETENTION_CHECK)
+    directory = tmp_path_factory.mktemp("broker")
+    broker = ShippedBroker(directory, settings=settings | NO_RETENTION_CHECK, extra=QUICK_DECOYS)
     with broker.unharmed():
         yield broker
 

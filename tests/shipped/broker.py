@@ -62,6 +62,10 @@ NO_RETENTION_CHECK = {
     "producer.id.expiration.check.interval.ms": 86_400_000,
 }
 
+# By default one unknown user in five is told to compute 600,000 hash rounds. On a busy machine that takes
+# librdkafka longer than the broker waits for a login, so the client never learns that it is refused.
+QUICK_DECOYS = {"auth": {"scram": {"decoy_shapes": [{"iterations": 4096, "salt_bytes": 32}]}}}
+
 
 class BrokerDidNotStart(AssertionError):
     """The process ended or stayed silent; the message holds its log."""
