@@ -19,11 +19,16 @@ pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 START, TRY = section("Try it")
 
 
-def types(directory, line, code=0):
+def run_line(directory, line, code=0):
     done = execute(
         [RIVVEN, *shlex.split(line)[1:]], cwd=directory, env=os.environ | {"XDG_CONFIG_HOME": str(directory)}
     )
     assert done.returncode == code, done
+    return done
+
+
+def types(directory, line, code=0):
+    done = run_line(directory, line, code)
     return done.stdout + done.stderr
 
 
@@ -39,7 +44,9 @@ def running(directory):
         process = spawn(command, terminal, cwd=directory)
     try:
         until(lambda: "Ctrl-C" in log.read_text() or process.poll() is not None)
-        assert json.loads(types(directory, "rivven cluster status --wait -o json"))["config_problems"] == []
+        # After five seconds the command says on standard error what it waits for.
+        status = run_line(directory, "rivven cluster status --wait -o json").stdout
+        assert json.loads(status)["config_problems"] == []
         yield log
     finally:
         process.send_signal(signal.SIGINT)
