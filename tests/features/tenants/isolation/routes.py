@@ -174,12 +174,17 @@ _CHANCE = re.compile(
 _MEASURED = re.compile(r"request|seconds|fetched|storage|connections|groups|transactional_ids")
 """Figures of usage that count time or repeated requests, or that are measured once a second."""
 
+_TOLD_TO_THE_OPERATOR = "the revocation holds only outside tenants"
+"""An operator who revokes a JWT learns which tenants trust its issuer, because these must revoke it too."""
+
 
 def comparable(value):
     """JSON without what differs between any two brokers."""
     if isinstance(value, dict):
         if isinstance(used := value.get("used"), dict):
             value = value | {"used": {name: used[name] for name in used if not _MEASURED.search(name)}}
+        if any(each.startswith(_TOLD_TO_THE_OPERATOR) for each in value.get("left_out") or ()):
+            value = {key: inner for key, inner in value.items() if key != "left_out"}
         return {key: None if _CHANCE.fullmatch(key) else comparable(inner) for key, inner in value.items()}
     if isinstance(value, list):
         return sorted((comparable(inner) for inner in value), key=repr)
