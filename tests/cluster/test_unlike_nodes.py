@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -258,11 +259,10 @@ def test_rolling_upgrade_under_load_loses_nothing_and_then_keeps_the_old_version
 @pytest.mark.nightly
 def test_encrypted_cluster_of_an_earlier_version_is_upgraded_under_load(tmp_path):
     cluster = encrypted_nodes_of(LAST_OF_LEVEL_1, tmp_path, FOR_EARLIER_COMMITS)
+    in_either_version = "not all nodes (know|support cluster) level 2"
     with cluster, Workload(cluster) as load:
         for node in cluster.nodes:
-            cluster.until(
-                lambda: "not all nodes support cluster level 2" in raise_level(cluster, 2), "a refusal"
-            )
+            cluster.until(lambda: re.search(in_either_version, raise_level(cluster, 2)), "a refusal")
             load.burst()
             cluster[node].program = RIVVEN
             cluster[node].restart()
