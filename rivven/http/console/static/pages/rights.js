@@ -31,7 +31,7 @@ export default function rights(page) {
   };
   const who = field("Principal", "principal", { type: "search", value: page.query.principal, placeholder: "user:alice or group:staff" });
   return [
-    heading("Effective permissions", "The combined permissions of a user or group, from all ACLs, roles and groups."),
+    heading("Permissions", "The combined permissions of a user or group, from all ACLs, roles and groups."),
     page.me.may.includes("DESCRIBE") && form("toolbar", lookUp, who, submit("Show")),
     rows,
   ];
