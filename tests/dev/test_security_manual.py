@@ -18,7 +18,7 @@ from tests.shipped.pki import make_pki
 pytestmark = pytest.mark.nightly
 
 DOCS = Path(__file__).parents[2] / "docs"
-TYPED_ELSEWHERE = ("tls", "encrypt", "key-providers", "ldap", "payloads")
+TYPED_ELSEWHERE = ("tls", "encrypt", "key-providers", "ldap", "payloads", "plugins")
 """How the names of the pages begin whose blocks have tests of their own."""
 SECURE = [f"secure/{page.name}" for page in sorted((DOCS / "secure").glob("*.md"))]
 PAGES = [name for name in SECURE if not name.removeprefix("secure/").startswith(TYPED_ELSEWHERE)]
