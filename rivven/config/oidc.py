@@ -214,24 +214,36 @@ class OidcConfig(Strict):
 
 def split_url(url: str) -> SplitResult:
     """The parts of an absolute http or https URL without user, query or fragment. Raises ValueError."""
-    parts = urlsplit(url)
+    if problem := _syntax_problem(url):
+        raise ValueError(f"the value {problem}")
+    return urlsplit(url)
+
+
+def _syntax_problem(url: str) -> str | None:
+    """What is wrong with the form of `url`, in words that can follow its name."""
+    try:
+        parts = urlsplit(url)
+    except ValueError as error:
+        return f"must be a URL: {error}"
     if parts.scheme not in ("https", "http") or not parts.hostname:
-        raise ValueError("the value must be a URL that starts with https://")
+        return "must be a URL that starts with https://"
     if parts.username is not None or parts.password is not None or parts.fragment:
-        raise ValueError("the URL must not hold a user, a password or a fragment")
+        return "must not hold a user, a password or a fragment"
     if not url.isascii() or not url.isprintable() or " " in url:
-        raise ValueError("the URL must hold printable ASCII characters only")
-    parts.port  # noqa: B018 - raises ValueError for what is no port
-    return parts
+        return "must hold printable ASCII characters only"
+    try:
+        parts.port  # noqa: B018 - raises ValueError for what is no port
+    except ValueError as error:
+        return f"must have a valid port: {error}"
+    return None
 
 
 def url_problem(url: str, insecure: bool) -> str | None:
     """Why keys must not be fetched from `url`, or None if they may be. An attacker who changed keys on an
     unencrypted connection could log in as anybody."""
-    try:
-        parts = split_url(url)
-    except ValueError as error:
-        return str(error)
+    if problem := _syntax_problem(url):
+        return problem
+    parts = urlsplit(url)
     if parts.scheme == "https" or (insecure and Address(parts.hostname or "", 0).loopback):
         return None
     return "must be https (http only to this machine, with insecure: true)"

@@ -64,7 +64,7 @@ class IssuerRequest(Input):
             try:
                 split_url(getattr(self, name) or self.issuer)
             except ValueError as error:
-                raise ValueError(f"{name} {error}") from None
+                raise ValueError(f"{name}: {error}") from None
         if self.discovery_url is not None and self.jwks_url is not None:
             raise ValueError("jwks_url replaces discovery: remove it or discovery_url")
         if self.stored().groups_claim is None and self.group_roles:
