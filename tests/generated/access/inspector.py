@@ -194,7 +194,9 @@ class Inspector:
 
 
 def _served_by(site, probes):
-    """Leaves out the routes of the Admin API that an earlier release lacks."""
+    """Leaves out the routes that an earlier release lacks. The console's are in no document."""
+    newer = {f"GET /console/api/topics/{{topic}}/{change}/plan" for change in ("settings", "deletion")}
+    probes = [probe for probe in probes if probe.key not in newer]
     paths = site.admin.must("GET", "/openapi.json")["paths"]
     served = {f"{method.upper()} {path}" for path in paths for method in paths[path]}
     return [probe for probe in probes if " /v1/" not in probe.key or probe.key in served]
