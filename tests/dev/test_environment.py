@@ -245,7 +245,8 @@ def prepare(project: Path, **how: Any) -> subprocess.Popen[str]:
 
 def runs_its_own_code(project: Path) -> bool:
     """Whether the command of this folder is this folder's."""
-    (project / "rivven" / "__init__.py").write_text(f'__version__ = "of {project.name}"\n')
+    with (project / "rivven" / "__init__.py").open("a") as package:
+        package.write(f'__version__ = "of {project.name}"\n')
     done = subprocess.run(
         [project / ".venv/bin/rivven", "--version"], capture_output=True, text=True, check=True
     )
