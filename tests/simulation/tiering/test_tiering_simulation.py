@@ -166,6 +166,7 @@ WITHOUT_A_RULE = {
 
 @pytest.mark.slow
 @pytest.mark.nightly_variants
+@pytest.mark.timeout(1800)  # Some rules are missed only after dozens of seeds.
 @pytest.mark.parametrize("rule", WITHOUT_A_RULE)
 def test_tiering_simulation_detects_each_disabled_safety_rule(monkeypatch, rule):
     *switch, complaint = WITHOUT_A_RULE[rule]
