@@ -136,13 +136,18 @@ def test_transaction_command_finds_the_coordinator_from_any_node(cluster, tmp_pa
     command.json("transaction", "abort", name, "--yes")
     assert command.json("transaction", "describe", name)["producer_epoch"] == 1
     assert command.json("transaction", "delete", name, "--yes") == {"deleted": name}
-    names = {coordinator_of(cluster, each := f"{name}-{number}"): each for number in range(30)}
-    for node, each in names.items():
+
+    def one_id_for_each_node():
+        # A node that an earlier test has restarted coordinates nothing until it gets its partitions back.
+        with cluster.client(1) as client:
+            client.call(ApiKey.ELECT_LEADERS, 2, m.ElectLeadersRequest(topic_partitions=None))
+        names = {coordinator_of(cluster, each := f"{name}-{number}"): each for number in range(30)}
+        return len(names) == 3 and names
+
+    for node, each in cluster.until(one_id_for_each_node, "three coordinators").items():
         with cluster.client(node) as client:
             assert Transactional(client, each).init() == 0
-    assert len(names) > 1  # A node that an earlier test has restarted may coordinate nothing yet.
-    deletion = command.json("transaction", "delete", "--prefix", name, "--yes")
-    assert deletion == {"deleted": len(names), "kept": 0}
+    assert command.json("transaction", "delete", "--prefix", name, "--yes") == {"deleted": 3, "kept": 0}
     assert name not in command("transaction", "list", "--all").stdout
 
 
