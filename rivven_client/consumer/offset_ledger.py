@@ -27,6 +27,8 @@ class OffsetLedger:
         self.processed: Offsets = {}
         self.confirmed: Offsets = {}
         """The offsets that the group is known to have."""
+        self._awaited: dict[PartitionByName, int | None] = {}
+        """For partitions that are unconfirmed since a seek: the offset that was last sent to the group."""
 
     def start_at(self, offsets: Mapping[PartitionByName, int]) -> None:
         """Sets the offsets of partitions that were assigned or sought."""
@@ -40,6 +42,7 @@ class OffsetLedger:
             self.received.pop(partition, None)
             self.processed.pop(partition, None)
             self.delivered.pop(partition, None)
+            self._awaited.pop(partition, None)
 
     def receive(self, ends: Mapping[PartitionByName, int]) -> None:
         """Notes that the records before `ends` have come from the broker."""
@@ -75,6 +78,23 @@ class OffsetLedger:
     def confirm(self, offsets: Mapping[PartitionByName, int]) -> None:
         """Notes that the group has these offsets."""
         self.confirmed |= offsets
+        for partition in offsets:
+            self._awaited.pop(partition, None)
+
+    def forget_confirmed(self, partition: PartitionByName) -> None:
+        """Notes a seek. Answers to earlier commits may still arrive, and no longer count."""
+        self.confirmed.pop(partition, None)
+        self._awaited[partition] = None
+
+    def note_sent(self, offsets: Mapping[PartitionByName, int]) -> None:
+        """Notes an asynchronous commit of the consumer's own."""
+        self._awaited |= {partition: at for partition, at in offsets.items() if partition in self._awaited}
+
+    def note_answer(self, offsets: Mapping[PartitionByName, int]) -> None:
+        """Notes that an asynchronous commit has succeeded. After a seek, only the one sent since counts."""
+        self.confirm(
+            {partition: at for partition, at in offsets.items() if self._awaited.get(partition, at) == at}
+        )
 
     def offsets_to_commit(self) -> Offsets:
         """Returns the processed offsets that the group is not known to have."""

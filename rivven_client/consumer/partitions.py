@@ -289,10 +289,13 @@ class AssignedPartitions:
         librdkafka's own commits leave out an offset below the last committed one.
         """
         processed, confirmed = self.ledger.processed, self.ledger.confirmed
-        lowered = [
-            partition for partition in partitions if processed[partition] < confirmed.get(partition, math.inf)
-        ]
-        if parts := topic_partitions_at({partition: processed[partition] for partition in lowered}):
+        lowered = {
+            partition: processed[partition]
+            for partition in partitions
+            if processed[partition] < confirmed.get(partition, math.inf)
+        }
+        if parts := topic_partitions_at(lowered):
+            self.ledger.note_sent(lowered)
             with suppress(ClientFailed):  # They stay unconfirmed, so the next call includes them.
                 call_librdkafka(lambda: client.commit(offsets=parts, asynchronous=True))
 
@@ -337,4 +340,4 @@ def _log_start(client: Consumer, partition: PartitionByName) -> int:
 
 def _note_commit(ledger: OffsetLedger, error: object, parts: list[TopicPartition]) -> None:
     if error is None:
-        ledger.confirm(offsets_of(parts))
+        ledger.note_answer(offsets_of(parts))

@@ -19,6 +19,7 @@ from rivven_client import BadValue, Consumer, Refused, sync
 from rivven_client.admin.groups import committed_offsets
 from rivven_client.admin.topics import add_partitions, create_topic
 from rivven_client.consumer import partitions
+from rivven_client.consumer.librdkafka_calls import topic_partitions_at
 from rivven_client.consumer.record_reader import RecordReader, Start
 from tests.shipped.waiting import until
 
@@ -426,6 +427,19 @@ def test_backward_seek_lowers_the_offset_of_the_group(orders, in_outage):
         list(islice(consumer, 3))
         consumer.pause()
         until(lambda: consumer._reading.fetch(0.05) or orders.committed() == 5)
+
+
+def test_late_answer_to_an_older_commit_does_not_hide_a_backward_seek(orders):
+    with orders.consumer(commit_every_s=0.1) as consumer:
+        list(islice(consumer, 10))
+        consumer.pause()
+        # Only a poll hands over the answer, so it comes after those of later synchronous commits.
+        consumer._reading.client.commit(offsets=topic_partitions_at({(orders.name, 0): 1}), asynchronous=True)
+        consumer.commit()
+        consumer._reading._outage.suspect()
+        consumer.seek(orders.name, 0, 2)
+        consumer._reading._poll(0.05)
+        until(lambda: consumer._reading.fetch(0.05) or orders.committed() == 2, why=orders.committed)
 
 
 def test_ctrl_c_inside_a_callback_interrupts_the_reader_of_the_command(orders, monkeypatch):
