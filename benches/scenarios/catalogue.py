@@ -30,6 +30,7 @@ from benches.scenarios import (
     cluster_limits,
     cluster_size,
     data_rules,
+    device_limit,
     django_enqueue,
     erasure,
     fixture,
@@ -172,6 +173,10 @@ class Scenarios:
         """An idle cluster, and how soon it replaces a killed node."""
         if self._can_cluster():
             replication.fail_over(self._report, self._directory / "fail-over", self._seconds)
+
+    def device_limit(self) -> None:
+        """What the device can sync for Java's producer of large batches, without a broker."""
+        device_limit.measure(self._report, self._directory, self._seconds)
 
     def cluster_limits(self) -> None:
         """The disk alone, and a profile of three replicas and of one."""
