@@ -1,7 +1,8 @@
 """Compares two commits or checkouts, and names what got slower. `make bench-quick` calls it.
 
 It measures the broker's processor time, which other work on the machine disturbs far less than the clock.
-Under a live load it also measures delay or speed, which need a quiet machine, and Java.
+It also measures the delay of a live load, and a synced speed that has a target. Those need a quiet machine.
+The rows `live` and `java` need Java.
 Both brokers use the Python and the packages of this environment, so that only the code differs. Linux only.
 """
 
@@ -21,7 +22,7 @@ from pathlib import Path
 from benches.harness import measures
 from benches.harness.brokers import Rivven
 from benches.harness.checkouts import ROOT, Candidate, candidate_of
-from benches.harness.comparisons import RIVVEN, SYNCED, Sample, verdict
+from benches.harness.comparisons import KAFKA, RIVVEN, SYNCED, Sample, verdict
 from benches.harness.loads import Load, select
 from benches.harness.report import Report, number, table
 from benches.harness.sides import Side, rivven_side
@@ -38,6 +39,14 @@ ROWS = (
     "live-1000x200",
     "live-fan",
     "live-100xmax",
+    "commits",
+    "transactions",
+    "web",
+    "idempotent-12x2000",
+    "bulk-lz4",
+    "bulk-zstd",
+    "backlog",
+    "scripts",
     "connections-50",
     "connections-synced-50",
     "latency",
@@ -50,7 +59,7 @@ ROWS = (
     "default-fetch",
     "recompress",
 )
-"""The live loads that have targets, and one of each other kind, on one node."""
+"""The live loads and applications that have targets, and one of each other kind, on one node."""
 
 
 def compare(
@@ -95,8 +104,8 @@ def _take_turns(
     figures: dict[str, Callable[[Sample], float]] = {f"processor µs/{load.unit}": attrgetter("cost")}
     if load.traffic and load.traffic.rate:
         figures["ms p50"] = lambda sample: sample.p50 / 1000
-    elif load.traffic:
-        figures["wall µs/record"] = lambda sample: 1e6 / sample.rate
+    elif any((each.figure, each.side, each.peer) == ("rate", SYNCED, KAFKA) for each in load.targets):
+        figures[f"wall µs/{load.unit}"] = lambda sample: 1e6 / sample.rate
     title = load.title + side.removeprefix(RIVVEN)
     with ExitStack() as stack:
         turns = [stack.enter_context(load.on(broker, side, SECONDS)) for broker in brokers]

@@ -40,12 +40,19 @@ def java(connection: Connection, topic: str, traffic: Traffic) -> AbstractContex
 
 
 @contextmanager
-def librdkafka(connection: Connection, topic: str, traffic: Traffic) -> Iterator[Run]:
+def librdkafka(
+    connection: Connection,
+    topic: str,
+    traffic: Traffic,
+    record_bytes: int = RECORD_BYTES,
+    idempotent: bool = False,
+) -> Iterator[Run]:
     """confluent-kafka with its defaults, as a Python application uses it."""
     chance, errors = random.Random(1), []
-    filling, partitions = chance.randbytes(RECORD_BYTES - 8), range(traffic.partitions)
+    filling, partitions = chance.randbytes(record_bytes - 8), range(traffic.partitions)
     reports = {"delivery.report.only.error": True, "on_delivery": lambda error, _: errors.append(error)}
-    producers = [Producer(connection.librdkafka() | reports) for _ in range(traffic.producers)]
+    producing = connection.librdkafka(enable_idempotence=idempotent) | reports
+    producers = [Producer(producing) for _ in range(traffic.producers)]
 
     def flush() -> None:
         if sum(producer.flush(PATIENCE_S) for producer in producers) or errors:

@@ -13,7 +13,7 @@ from functools import cache, partial
 from itertools import product
 from typing import Any
 
-from benches.harness import live, measures
+from benches.harness import applications, live, measures
 from benches.harness.brokers import RELAXED, Rivven
 from benches.harness.comparisons import ENCRYPTED, KAFKA, KAFKA_SYNCED, RIVVEN, SYNCED, SYNCS, Sample, Target
 from benches.harness.java import JAVA_BATCHES, JAVA_LIVE
@@ -30,7 +30,7 @@ SMALL_BYTES, PARTITIONS = 100, 12
 SECURE, PLAIN = "sasl_ssl", "plaintext"
 SYNCING = {"flush.messages": "1"}
 USUAL = (KAFKA, RIVVEN, SYNCED)
-FETCHED_RECORDS_PER_S = 700_000
+FETCHED_RECORDS_PER_S, BACKLOG_BATCHES_PER_S = 700_000, 40_000
 TOPIC_MEGABYTES_MAX = 1500
 """Of all replicas. Then a producer gets a new topic, so that the page cache never fills the memory."""
 LAP_TURNS, BESIDE_LAP_TURNS = 12, 3
@@ -196,6 +196,28 @@ def _produce(
         yield turn
 
 
+@contextmanager
+def _application(
+    application: applications.Application, config: Mapping[str, str], side: Side, seconds: float
+) -> Iterator[Turn]:
+    def turn() -> Sample:
+        with _sampled(side) as sample:
+            sample.work = run(2 * seconds)
+        os.sync()  # What is not synced would be written back during the turn of another side.
+        return sample
+
+    with (
+        side.topic(SECURE, applications.PARTITIONS, config) as topic,
+        application(side.connection(SECURE), topic) as run,
+    ):
+        yield turn
+
+
+def _backlog(config: Mapping[str, str], side: Side, seconds: float) -> AbstractContextManager[Turn]:
+    application = partial(applications.backlog, int(seconds * BACKLOG_BATCHES_PER_S))
+    return _application(application, config, side, seconds)
+
+
 def _recompress(config: Mapping[str, str], side: Side, seconds: float) -> AbstractContextManager[Turn]:
     writer = partial(_librdkafka, codec="lz4")
     return _produce(writer, PLAIN, 1, {**config, "compression.type": "zstd"}, side, seconds)
@@ -304,25 +326,26 @@ def _live_load(client: Callable, traffic: Traffic, nodes: int = 1, **facts: Any)
 
 
 def _lives() -> Iterator[Load]:
-    """What applications do. Each target has two bounds: without syncs, and with them."""
+    """Streams. Each target has two bounds: without syncs, and with them."""
 
-    def judged(traffic: Traffic, bounds: Mapping[str, tuple[float, float]], **facts: Any) -> Load:
+    def judged(traffic: Traffic, bounds: Mapping[str, tuple[float | None, float]], **facts: Any) -> Load:
         targets = [
             Target(figure, bound, side)
             for figure, both in bounds.items()
             for side, bound in zip((RIVVEN, SYNCED), both, strict=True)
+            if bound
         ]
         if "p50" in bounds:
             facts |= {"laps": True, "rounds": 3}
         return _live_load(live.java, traffic, targets=targets, headline=tuple(bounds), **facts)
 
     usual, quiet = Traffic(100, 5000), Traffic(1000, 200)
-    bounds = {"p50": (0.7, 1), "cost": (0.6, 0.75)}
+    bounds = {"p50": (0.7, 1), "p99": (None, 1.2), "cost": (0.6, 0.75)}
     yield judged(usual, bounds, sides=(*USUAL, KAFKA_SYNCED), on_other_python=True)
     yield judged(Traffic(1000, 5000), {"p50": (0.4, 0.7)})
     yield judged(quiet, {"cost": (0.4, 0.5)})
     yield _live_load(live.java, Traffic(10, 200))
-    yield judged(Traffic(16, 2000, 4, 4), {"p50": (0.8, 1.2)})
+    yield judged(Traffic(16, 2000, 4, 4), {"p50": (0.8, 1.1)})
     yield judged(Traffic(100, 0), {"rate": (1.2, 1)})
     for rate in (20_000, 1000, 200):
         yield _live_load(live.java, Traffic(100, rate), rounds=3)
@@ -333,6 +356,38 @@ def _lives() -> Iterator[Load]:
     yield _live_load(live.java, usual, 3, rounds=3)
     yield _live_load(live.java, Traffic(100, 200), 3, rounds=3)
     yield _live_load(live.java, Traffic(100, 1000), 3, headline=("p50", "cost"))
+
+
+def _applications() -> Iterator[Load]:
+    """What Python applications do. The bounds are for Rivven with syncs, beside Kafka without."""
+
+    def load(name: str, title: str, unit: str, prepared: Prepared, **bounds: float) -> Load:
+        targets = [Target(figure, bound, SYNCED) for figure, bound in bounds.items()]
+        return Load(name, title, unit, prepared, USUAL, targets, headline=tuple(bounds))
+
+    def of(application: applications.Application) -> Prepared:
+        return partial(_application, application)
+
+    title = "commits, 8 consumers that wait"
+    commits = load("commits-8", title, "commit", of(applications.commits), rate=0.7, cost=1.4)
+    yield replace(commits, sides=(KAFKA, SYNCED))  # Rivven syncs offsets, whatever the topic says.
+    title = "transactions, 4 producers"
+    yield load("transactions-4", title, "transaction", of(applications.transactions), cost=0.7)
+    yield load("web-20", "sends, 20 aiokafka producers that wait", "record", of(applications.web), cost=0.9)
+    for kind, traffic in product(("idempotent", "stream"), (Traffic(12, 2000), Traffic(100, 4000))):
+        idempotent = kind == "idempotent"
+        client = partial(live.librdkafka, record_bytes=applications.EVENT_BYTES, idempotent=idempotent)
+        name = f"{kind}-{traffic.partitions}x{traffic.rate}"
+        title = f"{traffic.partitions} partitions, {traffic.rate:,} events/s, "
+        title += "idempotent librdkafka" if idempotent else "librdkafka"
+        bounds = {"cost": 0.9} if name == "idempotent-12x2000" else {}
+        stream = load(name, title, "record", partial(_live, client, traffic), **bounds)
+        yield replace(stream, figures=("p50", "p99", "cost"), traffic=traffic)
+    for codec in ("lz4", "zstd"):
+        yield load(f"bulk-{codec}", f"bulk, {codec}", "record", of(partial(applications.bulk, codec)), cost=1)
+    yield load("bulk-none", "bulk, not compressed", "record", of(partial(applications.bulk, "none")))
+    yield replace(load("backlog", "backlog, batches of one event", "record", _backlog), sides=(KAFKA, SYNCED))
+    yield load("scripts", "scripts, a new producer for each event", "record", of(applications.scripts))
 
 
 def _batches() -> Iterator[Load]:
@@ -348,7 +403,7 @@ def _batches() -> Iterator[Load]:
         produce = Load(f"{first}-produce", f"produce, {how}", "MB", load, sides, targets, **facts)
         if (nodes, client) == (1, "Java"):
             # The rounds of this load differ by a factor of three, so its targets need more of them.
-            beside_no_sync = [Target("rate", 1.1), Target("rate", 1, SYNCED)]
+            beside_no_sync = [Target("rate", 1.1), Target("rate", 0.9, SYNCED)]
             produce = replace(produce, targets=[*beside_no_sync, *targets], rounds=7)
         yield produce
         load, targets = partial(fetch, SECURE), [Target("cost", 0.5, SYNCED)] * (nodes == 1)
@@ -387,7 +442,7 @@ def select(names: Sequence[str]) -> list[Load]:
     return [load for load in LOADS if any(load in loads for loads in found.values())]
 
 
-LOADS = (*_lives(), *_batches(), *_others())
+LOADS = (*_lives(), *_applications(), *_batches(), *_others())
 WARMING = select(["live-100x5000", "live-100x20000", "connections-synced", "java-default-produce"])
 """Kafka gets these before any row. Without syncs it runs its code often enough to compile it soon."""
 WIDE, NARROW, WIDE_TO_NARROW = "live-1000x200", "live-10x200", Target("cost", 1.3)

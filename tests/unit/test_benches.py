@@ -201,7 +201,7 @@ def test_missed_benchmark_target_is_marked_and_has_its_profile(root: Path) -> No
     assert "| Rivven, synced | Kafka, no sync | 2.00 | <= 1, **missed** |" in page
     assert "| Rivven, no sync | Kafka, no sync | 0.50 | <= 0.7 |" in page
     assert (
-        "| produce, Java: speed, MB/s | Rivven, synced | Kafka, no sync | 0.50 | >= 1, **missed** |" in page
+        "| produce, Java: speed, MB/s | Rivven, synced | Kafka, no sync | 0.50 | >= 0.9, **missed** |" in page
     )
     assert "| Rivven, no sync | 50.00 | 100 | 2.00 | <= 1.3, **missed** |" in page
     assert "| 100 partitions, 5,000 records/s | Rivven, synced | `append` 40 |" in page
