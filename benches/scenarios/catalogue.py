@@ -41,6 +41,7 @@ from benches.scenarios import (
     record_checks,
     remote_reads,
     replication,
+    security,
     sends,
     suites,
     tenants,
@@ -311,6 +312,10 @@ class Scenarios:
         small_speed, large_speed = (statistics.median(values) for values in speeds.values())
         cost = 100 * (1 - large_speed / small_speed)
         self._report.add("authorisation", "Rivven", "cost of the rules", cost, "%", target="<= 3")
+
+    def security(self) -> None:
+        """Logins a second, and the live load with Cedar, encryption and the audit trail beside none."""
+        security.measure(self._report, self._directory / "security", self._seconds)
 
     def record_checks(self) -> None:
         """What opening every produced batch costs, in processor time."""
