@@ -1,11 +1,12 @@
 """What a decision costs: with ten rules and with ten thousand, known and new, by rules, by roles, by both.
 
-Known answers must stay at or below 2 µs on the reference machine (two shared x86-64 cores, Python 3.11), and
-ten thousand rules must cost what ten cost. Run with ``pytest benches/authorization --benchmark-enable``.
+Known answers have a budget in the units of `harness.calibration`, which is the same for ten thousand rules as
+for ten. Run with ``pytest benches/authorization --benchmark-enable``.
 """
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import count
 from typing import Any
 
@@ -20,7 +21,7 @@ from rivven.rights.request_access import Access
 from rivven.types import Principal
 
 SIZES = (10, 10_000)
-KNOWN_SECONDS_MAX = 2e-6
+KNOWN_UNITS_MAX = 2
 
 SUBJECT = Subject(Principal("User", "u1"), "10.0.0.1", groups=("staff",))
 
@@ -43,14 +44,12 @@ def chain(size: int, engines: tuple[str, ...]) -> AuthorizerChain:
 @pytest.mark.parametrize("engines", [("acl",), ("rbac",), ("acl", "rbac")], ids="+".join)
 @pytest.mark.parametrize("size", SIZES)
 def test_cached_authorization_decision_stays_within_its_time_budget(
-    benchmark: Any, size: int, engines: tuple[str, ...]
+    within: Any, size: int, engines: tuple[str, ...]
 ) -> None:
     decide = chain(size, engines).decide
     action = Action(WRITE, TOPIC, "t1-orders")
     assert decide(SUBJECT, action).allowed
-    benchmark(decide, SUBJECT, action)
-    if benchmark.enabled:
-        assert benchmark.stats.stats.min <= KNOWN_SECONDS_MAX
+    within(KNOWN_UNITS_MAX, partial(decide, SUBJECT, action))
 
 
 @pytest.mark.parametrize("size", SIZES)

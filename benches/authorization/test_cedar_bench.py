@@ -1,12 +1,12 @@
 """What a decision by Cedar policies costs: known and new, with 20, 200 and 1,000 policies.
 
-Known answers must stay at or below 2 µs, new ones at or below 1 ms (p99) with 200 policies, on the reference
-machine (two shared x86-64 cores, Python 3.11). Run with ``pytest benches/authorization --benchmark-enable``.
+The budgets are in the units of `harness.calibration`. That of new answers is for their p99, with up to 200
+policies. Run with ``pytest benches/authorization --benchmark-enable``.
 """
 
 from __future__ import annotations
 
-import time
+from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -15,6 +15,7 @@ import pytest
 
 from benches.authorization.grants import roles
 from benches.authorization.grants import rules as acls
+from benches.harness.calibration import p99_units_of
 from rivven.clock import SystemClock
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.rights.acl import AclAuthorizer
@@ -28,9 +29,8 @@ from rivven.telemetry import Metrics
 from rivven.types import Operation, Principal, ResourceType
 
 SIZES = (20, 200, 1_000)
-KNOWN_SECONDS_MAX = 2e-6
-NEW_SECONDS_MAX = 1e-3
-NEW_SAMPLES = 1_000
+KNOWN_UNITS_MAX = 2
+NEW_UNITS_MAX = 1_000
 
 TOPIC, WRITE = ResourceType.TOPIC, Operation.WRITE
 SUBJECT = Subject(Principal("User", "u"), "10.0.0.1", groups=("g7",))
@@ -67,20 +67,16 @@ def engine(directory: Path, size: int, *, for_everybody: bool = False) -> CedarA
 
 
 @pytest.mark.parametrize("size", SIZES)
-def test_cached_cedar_decision_stays_within_its_time_budget(
-    benchmark: Any, tmp_path: Path, size: int
-) -> None:
+def test_cached_cedar_decision_stays_within_its_time_budget(within: Any, tmp_path: Path, size: int) -> None:
     decides = engine(tmp_path, size)
     question = (Action(WRITE, TOPIC, "t7-orders"),)
     assert decides.authorize(SUBJECT, question)[0].allowed
-    benchmark(decides.authorize, SUBJECT, question)
-    if benchmark.enabled:
-        assert benchmark.stats.stats.median <= KNOWN_SECONDS_MAX
+    within(KNOWN_UNITS_MAX, partial(decides.authorize, SUBJECT, question))
 
 
 @pytest.mark.parametrize("timed", [False, True], ids=["whatever the hour", "a policy about the hour"])
 def test_cached_decision_by_acls_roles_and_cedar_together_stays_within_its_time_budget(
-    benchmark: Any, tmp_path: Path, timed: bool
+    within: Any, tmp_path: Path, timed: bool
 ) -> None:
     """Ten thousand ACLs, ten thousand roles and two hundred policies, all asked about one action; the
     stamp is the broker's own."""
@@ -102,15 +98,13 @@ def test_cached_decision_by_acls_roles_and_cedar_together_stays_within_its_time_
     action = Action(WRITE, TOPIC, "t1-orders")
     assert chain.decide(EVERYWHERE, action).allowed
     assert all(engine.authorize(EVERYWHERE, (action,))[0].allowed for engine in engines.values())
-    benchmark(chain.decide, EVERYWHERE, action)
-    if benchmark.enabled:
-        assert benchmark.stats.stats.median <= KNOWN_SECONDS_MAX
+    within(KNOWN_UNITS_MAX, partial(chain.decide, EVERYWHERE, action))
 
 
 @pytest.mark.parametrize("for_everybody", [False, True], ids=["policies of others", "every policy matches"])
 @pytest.mark.parametrize("size", SIZES)
 def test_uncached_cedar_decision_stays_within_its_time_budget(
-    benchmark: Any, tmp_path: Path, size: int, for_everybody: bool
+    benchmark: Any, within: Any, tmp_path: Path, size: int, for_everybody: bool
 ) -> None:
     decides = engine(tmp_path, size, for_everybody=for_everybody)
     numbers = count()
@@ -118,18 +112,7 @@ def test_uncached_cedar_decision_stays_within_its_time_budget(
     def ask() -> None:
         decides.authorize(SUBJECT, (Action(WRITE, TOPIC, f"t7-{next(numbers)}"),))
 
-    benchmark(ask)
-    if benchmark.enabled and size <= 200:
-        assert p99(ask) <= NEW_SECONDS_MAX
-
-
-def p99(ask: Any) -> float:
-    """The 99th percentile of single questions, in seconds of this thread: not what other programs take."""
-    taken = []
-    for _ in range(NEW_SAMPLES):
-        start = time.thread_time()
-        ask()
-        taken.append(time.thread_time() - start)
-    value = sorted(taken)[NEW_SAMPLES * 99 // 100]
-    print(f"p99 of new answers: {value * 1e6:.0f} µs")
-    return value
+    if size <= 200:
+        within(NEW_UNITS_MAX, ask, p99_units_of)
+    else:
+        benchmark(ask)

@@ -1,16 +1,7 @@
-"""The codec's budgets, in multiples of a calibration loop run between the rounds of each measurement.
-
-A budget in microseconds would say more about the machine than about the code. One *unit* is the work CPython
-does in 1 µs on the reference machine (two shared x86-64 cores, Python 3.11). Calibration and the function
-take turns and the best round of each counts, so a busy neighbour does not fail a run.
-"""
+"""The codec's budgets, in the units of `harness.calibration`."""
 
 from __future__ import annotations
 
-import time
-import timeit
-from collections.abc import Callable
-from struct import Struct
 from typing import Any
 from uuid import UUID
 
@@ -22,62 +13,6 @@ from rivven.protocol.api import API_RANGES, ApiKey
 from rivven.protocol.connection import ProtocolCore
 from rivven.protocol.metadata_cache import SharedTopic
 from rivven.protocol.versions import ApiVersionsAnswers
-
-TURNS_PER_UNIT = 6
-"""Turns of the calibration loop in one microsecond of the reference machine."""
-
-CALIBRATION_TURNS = 1_000
-ROUNDS = 60
-ROUND_SECONDS = 0.002
-"""A round is short, so that some fall between the interruptions of a shared core."""
-
-_read = Struct(">hiiqB").unpack_from
-
-
-class Calibrated:
-    """What the calibration loop makes."""
-
-    __slots__ = ("a", "b", "c", "d", "e")
-
-
-def calibration_seconds() -> float:
-    """Seconds of one unit now: unpacking, attribute stores and appends, what codecs are made of."""
-    data = bytes(19)
-    values: list[Calibrated] = []
-    started = time.perf_counter()
-    for _ in range(CALIBRATION_TURNS):
-        value = Calibrated()
-        value.a, value.b, value.c, value.d, value.e = _read(data, 0)  # type: ignore[attr-defined]
-        values.append(value)
-    return (time.perf_counter() - started) / CALIBRATION_TURNS * TURNS_PER_UNIT
-
-
-def units_of(function: Callable[[], object]) -> tuple[float, float]:
-    """(units one call takes, seconds of a unit), from the best of interleaved rounds."""
-    timer = timeit.Timer(function)
-    once = min(timer.repeat(repeat=5, number=1))
-    number = max(1, int(ROUND_SECONDS / once))
-    unit = taken = float("inf")
-    for _ in range(ROUNDS):
-        unit = min(unit, calibration_seconds())
-        taken = min(taken, timer.timeit(number) / number)
-    return taken / unit, unit
-
-
-@pytest.fixture
-def within(benchmark: Any) -> Callable[[float, Callable[[], object]], None]:
-    """Report a function's time and compare it with a budget in units."""
-
-    def measure(budget: float, function: Callable[[], object]) -> None:
-        benchmark(function)
-        if not benchmark.enabled:
-            return
-        units, unit = units_of(function)
-        benchmark.extra_info.update(units=round(units, 2), budget_units=budget, unit_us=round(unit * 1e6, 3))
-        assert units <= budget, f"{units:.2f} units, budget {budget} (unit {unit * 1e6:.2f} µs)"
-
-    return measure
-
 
 P, R = m.ProduceRequest, m.ProduceResponse
 F, A, M = m.FetchRequest, m.FetchResponse, m.MetadataResponse
