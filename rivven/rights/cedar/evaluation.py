@@ -143,7 +143,7 @@ def _compile_group(policies: Mapping[str, Json]) -> _ScopeGroup:
                 rewritten = kind == USER and any(chosen[name] != policies[name] for name in names)
                 key = (rewritten, names)
                 if key not in compiled:
-                    compiled[key] = Compiled(chosen)
+                    compiled[key] = Compiled({name: _for_any_action(chosen[name]) for name in names})
                 by_action[action, kind] = compiled[key]
     return by_action
 
@@ -159,6 +159,16 @@ def can_match(policy: Json, action: str) -> bool:
     if action == ACTIONS[Operation.ERASE] and policy["effect"] == "permit":
         return (ACTION, action) in (actions or ())
     return actions is None or any(name == action or name not in _BUILT_IN_ACTIONS for _type, name in actions)
+
+
+def _for_any_action(policy: Json) -> Json:
+    """Drops the actions from a scope if `can_match` decides exactly what Cedar would. Comparing them again
+    takes Cedar a third of its time. Only Cedar knows the action groups and types of a custom schema.
+    """
+    named = actions_of(policy["action"]) or ()
+    if all(kind == ACTION and name in _BUILT_IN_ACTIONS for kind, name in named):
+        return {**policy, "action": {"op": "All"}}
+    return policy
 
 
 def _reads_action(policy: Json) -> bool:

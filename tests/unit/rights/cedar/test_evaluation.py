@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -101,6 +102,31 @@ def everything_at_once(text: str, asker: Asker, action: str, topic: str) -> tupl
         "context": asker.context,
     }
     return cedarpy_wrapper.evaluate_request(text, request, entities)
+
+
+@pytest.mark.parametrize(
+    ("scope", "permitted"),
+    [
+        ('action in [Action::"Read", Action::"Delete"]', {"READ", "DELETE"}),
+        ('action in Action::"Changes"', {"WRITE"}),
+        ('action in [Action::"Read", Action::"Changes"]', {"READ", "WRITE"}),
+        ('action == Other::Action::"Read"', set()),
+        ("action in []", set()),
+    ],
+)
+def test_cedar_policy_holds_only_for_its_actions_also_with_groups_and_other_types(
+    scope: str, permitted: set[str]
+) -> None:
+    group = {"type": "Action", "id": "Changes"}
+    write = {"uid": {"type": "Action", "id": "Write"}, "attrs": {}, "parents": [group]}
+    evaluator = Evaluator(
+        {"x": cedarpy_wrapper.parse_policy(f"permit(principal, {scope}, resource);")}, [write]
+    )
+    asker = Asker("u", (), (), None, {})
+    found = {
+        each.name for each in Operation if evaluator.evaluate(asker, each, ResourceType.TOPIC, "t").permits
+    }
+    assert found == permitted
 
 
 def test_cedar_is_not_called_when_no_policy_can_apply(tmp_path: Path) -> None:
