@@ -19,6 +19,7 @@ from typing import Protocol
 
 from rivven.core.fair_share import Ledger
 from rivven.types import ANONYMOUS, Principal
+from rivven_shared.names.hosts import canonical_host
 
 FAILURE_DELAY_MAX_S = 4.0
 """The cap on a failed login's delay, which doubles per recent failure of an address to slow guessing."""
@@ -49,15 +50,13 @@ def peer_of(host: str) -> str:
     """The key for counting unauthenticated connections and failed logins: the IPv4 address, or the /64 of an
     IPv6 address.
     """
+    address = canonical_host(host)
+    if ":" not in address:
+        return address
     try:
-        address = ipaddress.ip_address(host.partition("%")[0])
+        return str(ipaddress.IPv6Network((address, _IPV6_SITE_BITS), strict=False))
     except ValueError:
         return host
-    if isinstance(address, ipaddress.IPv4Address):
-        return str(address)
-    if address.ipv4_mapped is not None:
-        return str(address.ipv4_mapped)
-    return str(ipaddress.IPv6Network((address, _IPV6_SITE_BITS), strict=False))
 
 
 def _limit_keys_of(host: str) -> dict[str, int]:

@@ -181,7 +181,6 @@ class ScramAuthenticator:
 
 def _verify_client_final(token: bytes, offer: _Offer, now_ms: int) -> Step:
     name, logins = offer.name, offer.logins
-    shown = f"{logins.what} {logins.shown(name)}"
     final = parse_client_final(token)
     proved: tuple[ScramVerifier, bytes] | None = None
     failure = ScramError("there is no verifier to check the client's proof against")
@@ -194,6 +193,7 @@ def _verify_client_final(token: bytes, offer: _Offer, now_ms: int) -> Step:
         else:
             proved = (verifier, server_final)
     if proved is None:
+        shown = f"{logins.what} {logins.shown(name)}"
         return Rejected(f"{failure} ({shown})" if offer.known else f"{failure} (unknown {shown})")
     identity = logins.identity(name, proved[0], now_ms)
     if isinstance(identity, Rejected):

@@ -25,6 +25,8 @@ def canonical_host(text: str) -> str:
     Text that is no IP address (``*`` among it) comes back unchanged. Rules written by Java tools give ``::1``
     as ``0:0:0:0:0:0:0:1``; dual-stack sockets report IPv4 peers as ``::ffff:a.b.c.d``.
     """
+    if ":" not in text and "%" not in text:
+        return text  # An IPv4 address has only one spelling.
     try:
         address = ip_address(text.partition("%")[0])
     except ValueError:
