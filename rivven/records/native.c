@@ -30,8 +30,9 @@ typedef struct {
     const uint8_t *end;
 } Bytes;
 
-/* A zigzag varint of at most 64 bits; 0 when the bytes end first or it is longer. */
-static int read_long_number(Bytes *bytes, int64_t *value)
+/* A zigzag varint of at most 64 bits; 0 when the bytes end first or it is longer. It is inline, so that the
+ * position stays in a register. */
+static inline int read_number(Bytes *bytes, int64_t *value)
 {
     uint64_t raw = 0;
     for (int shift = 0; shift < 70; shift += 7) {
@@ -49,18 +50,8 @@ static int read_long_number(Bytes *bytes, int64_t *value)
     return 0;
 }
 
-static inline int read_number(Bytes *bytes, int64_t *value)
-{
-    if (bytes->at != bytes->end && *bytes->at < 0x80) { /* most numbers are one byte */
-        int64_t byte = *bytes->at++;
-        *value = (byte >> 1) ^ -(byte & 1);
-        return 1;
-    }
-    return read_long_number(bytes, value);
-}
-
 /* Steps over a length and its bytes; length -1 is null. */
-static int skip_field(Bytes *bytes, int64_t *length)
+static inline int skip_field(Bytes *bytes, int64_t *length)
 {
     if (!read_number(bytes, length) || *length < -1)
         return 0;
