@@ -4,6 +4,10 @@ gzip is the standard library's zlib, the other three are cramjam (docs/adr/0004-
 imported on first use so that a broker that opens no batch never loads it. Output is readable by the oldest
 Java client: snappy in xerial framing, lz4 as frames of independent 64 KiB blocks. More is accepted as input:
 snappy raw or xerial, lz4 frames of any flags, concatenated members and frames.
+
+No decoder can resume in a larger buffer, so the size is read from the compressed data first, and a batch is
+inflated once. That size is only a hint, which a client may forge. The end of the buffer enforces the limit,
+and a large buffer takes memory only as far as it is filled.
 """
 
 from __future__ import annotations
@@ -49,17 +53,17 @@ _LZ4_BLOCK_BOUND = _LZ4_BLOCK_BYTES + 1024
 _LZ4_STORED = 0x80000000
 _LZ4_INDEPENDENT, _LZ4_BLOCK_SUMS, _LZ4_SIZED = 0x20, 0x10, 0x08
 _ZSTD_BLOCK_BYTES = 128 * 1024
-_BLOCKS_COUNTED_MAX = 32
-"""Blocks inspected to estimate the output size: 2 MiB of lz4 as clients write it, or 4 MiB of zstd."""
+_BLOCKS_COUNTED_MAX = 64
+"""Blocks inspected to estimate the output size: 4 MiB of lz4 as clients write it, or 8 MiB of zstd."""
 _SNAPPY_RATIO_MAX = 22
 """Snappy's largest compression ratio: three bytes can stand for 64."""
 _ZSTD_LEVEL = 3
 _GZIP_WINDOW_BITS = 31
-_OUTPUT_FIRST_BYTES = 1024 * 1024
-"""Up to this size, the uncompressed size that compressed data announces is allocated without any check,
-because clearing such a buffer takes only about 20 µs.
+_GZIP_SIZE_BYTES = 4
+_HEAP_BYTES_MAX = 3 * 1024 * 1024
+"""The largest output buffer that comes from the heap, where reused memory costs no page faults. It is below
+the size from which the broker's allocator maps new pages.
 """
-_OUTPUT_GROWTH = 4
 _OUTPUT_FULL = "failed to write whole buffer"
 """The message of cramjam for an output buffer that is too small. A test checks this wording."""
 
@@ -117,24 +121,30 @@ def inflate(codec: int, data: Buffer, limit: int = INFLATE_BYTES_MAX) -> Buffer:
         return _inflate_gzip(data, limit)
     if codec == SNAPPY:
         blocks, total = _snappy_blocks(memoryview(data), limit)
-        return _inflate_snappy(blocks, memoryview(bytearray(total)))
+        return _inflate_snappy(blocks, _new_room(total))
     if codec in (LZ4, ZSTD):
         return _inflate_frames(codec, memoryview(data), limit)
     raise CodecUnknown(f"compression codec {codec} is not defined")
 
 
-def inflate_into(codec: int, data: memoryview, room: memoryview) -> Buffer:
-    """Inflate into the reused buffer `room`, up to its size, because new memory costs as much as inflating.
-    gzip cannot write there. The next call overwrites the result."""
-    if codec == SNAPPY:
-        blocks, total = _snappy_blocks(data, len(room))
-        return _inflate_snappy(blocks, room[:total])
-    if codec in (LZ4, ZSTD):
-        used = _inflate_frame(codec, data, room)
-        if used is None:
-            raise _too_large_error(len(room))
-        return room[:used]
-    return inflate(codec, data, len(room))
+def inflate_into(codec: int, data: memoryview, room: memoryview) -> Buffer | None:
+    """Inflate into the reused buffer `room`, because new memory costs as much as inflating. gzip cannot write
+    there. The next call overwrites the result.
+
+    Returns None if the result is larger than `room`, and does not try if the data suggests that.
+    """
+    try:
+        if codec == SNAPPY:
+            blocks, total = _snappy_blocks(data, len(room))
+            return _inflate_snappy(blocks, room[:total])
+        if codec in (LZ4, ZSTD):
+            likely, _ = _frame_sizes(codec, data)
+            return None if likely > len(room) else _inflate_frame(codec, data, room)
+        if codec == GZIP and _gzip_size(data) > len(room):
+            return None
+        return inflate(codec, data, len(room))
+    except InflateLimitExceeded:
+        return None
 
 
 def lz4_is_linked(data: memoryview) -> bool:
@@ -144,6 +154,20 @@ def lz4_is_linked(data: memoryview) -> bool:
 
 def _too_large_error(limit: int) -> InflateLimitExceeded:
     return InflateLimitExceeded(f"the records inflate to more than {limit} bytes")
+
+
+def _new_room(size: int) -> memoryview:
+    """Returns an output buffer whose cost depends on what is written to it, even if its size is forged."""
+    if size <= _HEAP_BYTES_MAX:
+        return memoryview(uncleared(size))
+    import mmap
+
+    return memoryview(mmap.mmap(-1, size, access=mmap.ACCESS_COPY))
+
+
+def _gzip_size(data: memoryview) -> int:
+    """The uncompressed size of the last gzip member, from its trailer."""
+    return int.from_bytes(data[-_GZIP_SIZE_BYTES:], "little")
 
 
 def _inflate_gzip(data: Buffer, limit: int) -> bytes:
@@ -248,71 +272,85 @@ def _compress_lz4(data: memoryview) -> bytes:
 
 
 def _inflate_frames(codec: int, data: memoryview, limit: int) -> memoryview:
-    """Inflate lz4 or zstd into a buffer of the announced size. If that size is wrong or too large to trust,
-    try growing buffers, the last of exactly `limit` bytes.
+    """Inflate lz4 or zstd into a buffer of the first frame's size. If that is too small, as for concatenated
+    frames, a second and last try has `limit` bytes.
 
     Both decoders add a window of their own (at most 4 MiB and 128 MiB of address space, touched only as
     far as data is decoded), which is why the limit is on the output and not on the address space.
     """
-    believed = max(_OUTPUT_FIRST_BYTES, len(data) * _OUTPUT_GROWTH)
-    try:
-        size = min(limit, believed, _lz4_content_size(data) if codec == LZ4 else _zstd_content_size(data))
-    except (IndexError, struct_error):  # The frame is truncated; the decoder reports that.
-        size = min(limit, believed)
-    while True:
-        room = memoryview(uncleared(size))
-        used = _inflate_frame(codec, data, room)
-        if used is not None:
-            return room[:used]
-        if size >= limit:
-            raise _too_large_error(limit)
-        size = min(limit, max(size, _OUTPUT_FIRST_BYTES) * _OUTPUT_GROWTH)
+    likely, size = _frame_sizes(codec, data)
+    if likely <= _HEAP_BYTES_MAX:  # Some clients declare lz4 blocks of 4 MiB, and never fill one.
+        size = min(size, _HEAP_BYTES_MAX)
+    inflated = _inflate_frame(codec, data, _new_room(min(size, limit)))
+    if inflated is None and size < limit:
+        inflated = _inflate_frame(codec, data, _new_room(limit))
+    if inflated is None:
+        raise _too_large_error(limit)
+    return inflated
 
 
-def _inflate_frame(codec: int, data: memoryview, room: memoryview) -> int | None:
-    """Inflate into `room`. Returns the size, or None if `room` is too small. Raises RecordsUnreadable."""
+def _inflate_frame(codec: int, data: memoryview, room: memoryview) -> memoryview | None:
+    """Returns the part of `room` that it has filled, or None if `room` is too small. Raises
+    RecordsUnreadable.
+    """
     import cramjam
 
     decoder = cramjam.lz4 if codec == LZ4 else cramjam.zstd
     try:
-        return int(decoder.decompress_into(data, room))
+        return room[: decoder.decompress_into(data, room)]
     except cramjam.DecompressionError as error:
         if _OUTPUT_FULL in str(error):
             return None
         raise RecordsUnreadable(f"{'lz4' if codec == LZ4 else 'zstd'}: {error}") from None
 
 
-def _lz4_content_size(data: memoryview) -> int:
-    """Returns an lz4 frame's uncompressed size from its header, or an upper bound from its blocks."""
+def _frame_sizes(codec: int, data: memoryview) -> tuple[int, int]:
+    """Returns the size that the first lz4 or zstd frame likely reaches when inflated, and an upper bound.
+
+    Both are exact if its header has the size. Otherwise they differ by its last block, because encoders fill
+    all the others.
+    """
+    try:
+        return _lz4_sizes(data) if codec == LZ4 else _zstd_sizes(data)
+    except (IndexError, struct_error):  # The frame is truncated; the decoder reports that.
+        return 0, INFLATE_BYTES_MAX
+
+
+def _lz4_sizes(data: memoryview) -> tuple[int, int]:
     flags, position = data[4], 7
     if flags & _LZ4_SIZED:
-        return int(_uint64_little.unpack_from(data, 6)[0])
+        (size,) = _uint64_little.unpack_from(data, 6)
+        return size, size
     block_bytes = 1 << (8 + 2 * (data[5] >> 4 & 7))
-    total = 0
+    likely = bound = 0
     for _ in range(_BLOCKS_COUNTED_MAX):
         (size,) = _uint32_little.unpack_from(data, position)
         if size == 0:
-            return total
+            return likely, bound
         stored = size & (_LZ4_STORED - 1)
-        total += stored if size & _LZ4_STORED else block_bytes
+        likely = bound + 1
+        bound += stored if size & _LZ4_STORED else block_bytes
         position += 4 + stored + (4 if flags & _LZ4_BLOCK_SUMS else 0)
-    return INFLATE_BYTES_MAX
+    return likely, INFLATE_BYTES_MAX
 
 
-def _zstd_content_size(data: memoryview) -> int:
-    """Returns a zstd frame's uncompressed size from its header, or a bound (RFC 8878, 3.1.1)."""
+def _zstd_sizes(data: memoryview) -> tuple[int, int]:
+    """The layout is that of RFC 8878, 3.1.1."""
     flags = data[4]
     single, size_bytes = flags >> 5 & 1, (flags >> 5 & 1, 2, 4, 8)[flags >> 6]
     position = 5 + (not single) + (0, 1, 2, 4)[flags & 3]
     if size_bytes:
         size = int.from_bytes(data[position : position + size_bytes], "little")
-        return size + 256 if size_bytes == 2 else size
-    total = 0
+        size += 256 if size_bytes == 2 else 0
+        return size, size
+    likely = bound = 0
     for _ in range(_BLOCKS_COUNTED_MAX):
         head = data[position] | data[position + 1] << 8 | data[position + 2] << 16
         last, kind, size = head & 1, head >> 1 & 3, head >> 3
-        total += _ZSTD_BLOCK_BYTES if kind == 2 else size
+        if size:  # A stream may end with an empty block, after one that is not full.
+            likely = bound + 1
+        bound += _ZSTD_BLOCK_BYTES if kind == 2 else size
         if last:
-            return total
+            return likely, bound
         position += 3 + (1 if kind == 1 else size)
-    return INFLATE_BYTES_MAX
+    return likely, INFLATE_BYTES_MAX

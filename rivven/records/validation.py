@@ -41,7 +41,7 @@ from rivven.records.compression import (
     inflate_into,
     lz4_is_linked,
 )
-from rivven.records.decode_errors import InflateLimitExceeded, RecordsUnreadable
+from rivven.records.decode_errors import RecordsUnreadable
 from rivven.records.limits import RecordLimits
 from rivven.records.record_checks import (
     FAST_RECORDS_MAX,
@@ -210,11 +210,12 @@ def check_inline(batch: memoryview, header: BatchHeader, rules: RecordRules, roo
         if len(batch) < _SMALL_BYTES:
             room = room[: len(batch) * INLINE_RATIO_MAX]
         try:
-            body = inflate_into(header[5] & CODEC_MASK, batch[HEADER_BYTES:], room)
-        except InflateLimitExceeded:
-            return None
+            inflated = inflate_into(header[5] & CODEC_MASK, batch[HEADER_BYTES:], room)
         except RecordsUnreadable as error:
             raise _decode_error(error) from None
+        if inflated is None:
+            return None
+        body = inflated
         found = largest_timestamp(body, 0, header, rules)
         if found != LOOK_CLOSER:
             return found

@@ -21,6 +21,7 @@ from rivven.records.compression import (
     compress,
     compress_like,
     decompress,
+    inflate_into,
 )
 from rivven.records.decode_errors import CodecUnknown, InflateLimitExceeded, RecordsUnreadable
 
@@ -172,3 +173,50 @@ def test_rewritten_snappy_batch_keeps_its_framed_or_raw_format() -> None:
     raw, framed = bytes(cramjam.snappy.compress_raw(b"old")), compress(SNAPPY, b"old")
     assert bytes(cramjam.snappy.decompress_raw(compress_like(SNAPPY, b"new", raw))) == b"new"
     assert compress_like(SNAPPY, b"new", framed) == compress(SNAPPY, b"new")
+
+
+def zstd_announcing(size: int, data: bytes) -> bytes:
+    """A frame with a window of 1 MiB and one stored block."""
+    header = b"\x28\xb5\x2f\xfd\xc0\x50" + size.to_bytes(8, "little")
+    return header + (len(data) << 3 | 1).to_bytes(3, "little") + data
+
+
+def test_forged_size_of_a_frame_is_refused_without_clearing_a_buffer_of_that_size(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def cleared(size: int) -> bytearray:
+        assert size < 4 << 20
+        return bytearray(size)
+
+    monkeypatch.setattr("rivven.records.compression.uncleared", cleared)
+    assert decompress(ZSTD, zstd_announcing(3, b"abc")) == b"abc"
+    for size in (2, 4, 60 << 20, 2**63):
+        with pytest.raises(RecordsUnreadable) as caught:
+            decompress(ZSTD, zstd_announcing(size, b"abc"))
+        assert caught.value.code is ErrorCode.INVALID_RECORD
+
+
+def test_concatenated_zstd_frames_are_read_although_the_first_announces_less() -> None:
+    packed = compress(ZSTD, b"x") + compress(ZSTD, TEXT)
+    assert decompress(ZSTD, packed) == b"x" + TEXT
+    with pytest.raises(InflateLimitExceeded):
+        decompress(ZSTD, packed, len(TEXT))
+    assert inflate_into(ZSTD, memoryview(packed), memoryview(bytearray(len(TEXT)))) is None
+
+
+def test_gzip_with_a_small_last_member_does_not_get_past_the_size_of_a_reused_buffer() -> None:
+    packed = memoryview(gzip.compress(TEXT) + gzip.compress(b"x"))
+    assert inflate_into(GZIP, packed, memoryview(bytearray(len(TEXT)))) is None
+
+
+def test_snappy_block_that_leaves_part_of_its_uncleared_buffer_unwritten_is_refused() -> None:
+    assert decompress(SNAPPY, b"\x01\x00a") == b"a"
+    with pytest.raises(RecordsUnreadable):
+        decompress(SNAPPY, b"\x20\x00a")
+
+
+def test_small_lz4_frame_that_declares_large_blocks_is_inflated_into_a_reused_buffer() -> None:
+    """Go's clients declare blocks of 4 MiB."""
+    packed = bytes.fromhex("04224d18607073") + compress(LZ4, TEXT[:1000])[7:]
+    assert inflate_into(LZ4, memoryview(packed), memoryview(bytearray(1000))) == TEXT[:1000]
+    assert decompress(LZ4, packed) == TEXT[:1000]
