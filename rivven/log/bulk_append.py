@@ -85,7 +85,7 @@ def can_bulk_append(context: LogContext, config: TopicConfig) -> bool:
     """Whether any batch of a topic can be usual now."""
     if config.message_timestamp_type != "CreateTime":
         return False
-    return not context.committer.covers_all
+    return not (context.committer.covers_all or context.slow)
 
 
 class AppendPass:
