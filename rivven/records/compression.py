@@ -60,6 +60,8 @@ _SNAPPY_RATIO_MAX = 22
 _ZSTD_LEVEL = 3
 _GZIP_WINDOW_BITS = 31
 _GZIP_SIZE_BYTES = 4
+_GZIP_RATIO_MAX = 1032
+"""Deflate's largest compression ratio: two bits can stand for 258 bytes."""
 _HEAP_BYTES_MAX = 3 * 1024 * 1024
 """The largest output buffer that comes from the heap, where reused memory costs no page faults. It is below
 the size from which the broker's allocator maps new pages.
@@ -166,8 +168,9 @@ def _new_room(size: int) -> memoryview:
 
 
 def _gzip_size(data: memoryview) -> int:
-    """The uncompressed size of the last gzip member, from its trailer."""
-    return int.from_bytes(data[-_GZIP_SIZE_BYTES:], "little")
+    """The uncompressed size of the last gzip member, from its trailer. 0 if that must be damaged."""
+    size = int.from_bytes(data[-_GZIP_SIZE_BYTES:], "little")
+    return size if size <= _GZIP_RATIO_MAX * len(data) else 0
 
 
 def _inflate_gzip(data: Buffer, limit: int) -> bytes:

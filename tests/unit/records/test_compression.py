@@ -209,6 +209,11 @@ def test_gzip_with_a_small_last_member_does_not_get_past_the_size_of_a_reused_bu
     assert inflate_into(GZIP, packed, memoryview(bytearray(len(TEXT)))) is None
 
 
+def test_gzip_without_its_trailer_is_refused_at_once_instead_of_taken_for_large() -> None:
+    with pytest.raises(RecordsUnreadable):
+        inflate_into(GZIP, memoryview(compress(GZIP, b"abcdefgh")[:-9]), memoryview(bytearray(1000)))
+
+
 def test_snappy_block_that_leaves_part_of_its_uncleared_buffer_unwritten_is_refused() -> None:
     assert decompress(SNAPPY, b"\x01\x00a") == b"a"
     with pytest.raises(RecordsUnreadable):
