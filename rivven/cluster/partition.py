@@ -428,6 +428,16 @@ class Partition:
         """Whether `rivven log repair` has declared records lost here. Raises KAFKA_STORAGE_ERROR."""
         return bool(self.log.usable().notes.lost_ranges)
 
+    def before_sync(self, write: Callable[[], None]) -> None:
+        """Calls `write` when the running commit round ends, so that its appends still join the next one.
+        If they need not wait for that, it is called in the next turn of the loop.
+        """
+        committer = self.log.context.committer
+        if committer.running and self.log.config.flush_messages == 1:
+            committer.after_round(write)
+        else:
+            asyncio.get_running_loop().call_soon(write)
+
     def append_internal(self, batch: bytearray, now_ms: int) -> int:
         """Append a batch the broker itself built (group state); returns its last offset."""
         view = memoryview(batch)

@@ -180,7 +180,10 @@ class GroupMachine:
     def has(self, group_id: str) -> bool:
         """Whether this state machine knows a group with this id."""
         classic = self.offsets, self._groups, self.stored, self.pending.by_group
-        return any(group_id in each for each in (*classic, self.consumer_groups, self.share_groups))
+        for table in (*classic, self.consumer_groups, self.share_groups):  # noqa: SIM110 - every commit asks
+            if group_id in table:
+                return True
+        return False
 
     def group(self, group_id: str, steady_ms: int) -> Group | None:
         """Returns the classic group, or None if there is none. The caller must not change it."""
@@ -199,7 +202,8 @@ class GroupMachine:
     def decide(self, command: Any, ticket: int | None, now: Moment) -> Outcome:
         """Decides a command, and refuses it after all if its result would exceed a principal's memory."""
         outcome = self._decide(command, ticket, now)
-        if isinstance(command, CommitOffsets):  # `_commit` has charged the offsets one by one.
+        # `_commit` has charged the offsets one by one, and a marker adds nothing.
+        if isinstance(command, (CommitOffsets, TransactionEnded)):
             return outcome
         if isinstance(command, MemberRequest | ShareRequest):
             group_id = command.group_id if isinstance(command, ShareRequest) else command.command.group_id
@@ -226,7 +230,7 @@ class GroupMachine:
             Pool.STORED: settings.offsets_bytes_max,
             Pool.PENDING: settings.pending_bytes_max,
         }[pool]
-        ledgers = (machine.charges.ledgers[pool] for machine in {self, *self._neighbours()})
+        ledgers = [machine.charges.ledgers[pool] for machine in {self, *self._neighbours()}]
         return room_on_node(ledgers, principal, bound if new else bound + bound // 4)
 
     def _decide(self, command: Any, ticket: int | None, now: Moment) -> Outcome:
@@ -235,8 +239,8 @@ class GroupMachine:
         return self._consumer_group_logic.decide(command, ticket, now)
 
     def apply(self, event: DurableEvent | VolatileEvent) -> None:
-        # These two are the most frequent events. `_tables` charges offsets itself, and a renewal is free.
-        if not isinstance(event, OffsetStored | SessionRenewed):
+        # These are the most frequent events. `_tables` and `pending` charge offsets, and a renewal is free.
+        if not isinstance(event, (OffsetStored, SessionRenewed, OffsetStaged, TransactionEnded)):
             self._charge(event)
         match event:
             case OffsetStored(group_id, topic, partition, committed):
@@ -245,6 +249,11 @@ class GroupMachine:
                     self.pending.drop_overtaken(group_id, topic, partition)
             case SessionRenewed():
                 self._renew_session(event)
+            case OffsetStaged():
+                self.pending.stage(event)
+            case TransactionEnded(producer, marker):
+                for offset in self.pending.end(producer.id, marker.commit):
+                    self._tables.put(offset.group_id, offset.topic, offset.partition, offset.committed)
             case GroupMoved(group):
                 self._groups[group.group_id] = group
                 self._timers.set(group.group_id, group.next_deadline())
@@ -267,11 +276,6 @@ class GroupMachine:
                 self.pending.drop_overtaken(group_id, topic, partition)
                 if group_id not in self.offsets:
                     self._future_stamps.pop(group_id, None)
-            case OffsetStaged():
-                self.pending.stage(event)
-            case TransactionEnded(producer, marker):
-                for offset in self.pending.end(producer.id, marker.commit):
-                    self._tables.put(offset.group_id, offset.topic, offset.partition, offset.committed)
             case MemberCharged():
                 pass  # `_charge` has applied it.
             case StampsSeen(group_id, stamps):
@@ -419,7 +423,10 @@ class GroupMachine:
 
     def _commit(self, command: CommitOffsets, ticket: int | None, now: Moment) -> Outcome:
         """Commits offsets, or stages them in a transaction. The reply has an error code for each offset."""
-        group = self.group(command.group_id, now.steady_ms)
+        group = self._groups.get(command.group_id)
+        # From outside any generation, a group that has only offsets is like none, so it need not be built.
+        if group is None and (command.generation >= 0 or command.group_id in self.stored):
+            group = self.group(command.group_id, now.steady_ms)
         if command.group_id in self.consumer_groups:
             error = self._consumer_group_logic.check_commit(command)
         elif command.group_id in self.share_groups:

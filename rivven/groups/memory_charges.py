@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
-from enum import Enum, auto
+from enum import Enum, StrEnum, auto
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
@@ -38,7 +38,7 @@ from rivven.machine.state_machine import Outcome
 from rivven.shards.memory_pools import ShardLedger
 
 
-class Pool(Enum):
+class Pool(StrEnum):
     """The memory pools of groups. Each value is the setting or phrase that a refusal's message names."""
 
     MEMBERS = "group.members.max.bytes"

@@ -80,7 +80,9 @@ class Allowance:
         topic = offset.topic
         new = offset.committed
         old = self._table.get(topic, {}).get(offset.partition)
-        if old is not None:
+        if old is not None and old.metadata == new.metadata:
+            growth = 0
+        elif old is not None:
             growth = max(0, memory_costs.offset_text(new.metadata) - memory_costs.offset_text(old.metadata))
         else:
             growth = memory_costs.offset(group_id, topic, new)

@@ -189,9 +189,9 @@ class GroupCoordinator(Coordinator[GroupMachine]):
 
     # -- groups ----------------------------------------------------------------------------------------------
 
-    async def submit(self, command: GroupCommand[Reply]) -> Reply:
+    def submit(self, command: GroupCommand[Reply]) -> Coroutine[Any, Any, Reply]:
         """Submit a command to its group's state machine and return the reply. Raises coordinator errors."""
-        return await self.submit_to(self.shard_of(command.group_id), command)
+        return self.submit_to(self.shard_of(command.group_id), command)
 
     async def assign(self, group_id: str) -> None:
         """Recomputes a group's target assignment if it is outdated, in small steps between which other

@@ -55,7 +55,7 @@ def name_fits(name: str | None) -> bool:
 def group_id_fits(group_id: str) -> bool:
     """Whether a group id is short enough to be stored. Its namespace prefix does not count, because the
     records have room for that."""
-    return name_fits(strip_namespace_prefix(group_id))
+    return name_fits(group_id) or name_fits(strip_namespace_prefix(group_id))
 
 
 class GroupSettings(Struct, frozen=True):

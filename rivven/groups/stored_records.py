@@ -40,7 +40,7 @@ from rivven.machine.state_machine import JournalRecord
 from rivven.protocol import messages as m
 from rivven.protocol.codec import parse_data, write_data
 from rivven.protocol.exceptions import ProtocolError
-from rivven.shards.memory_pools import principal_of, topic_id_of, with_principal
+from rivven.shards.memory_pools import charged_record, principal_of, topic_id_of, with_principal
 from rivven.shards.transactional_records import TransactionalRecord, TransactionEnded
 
 _VERSION = struct.Struct(">h")
@@ -61,15 +61,18 @@ _StoredMemberStruct = m.GroupMetadataValue.MemberMetadata
 def encode(event: DurableEvent) -> JournalRecord:
     """The record of a durable event; a removal is a tombstone."""
     if isinstance(event, OffsetStaged):
-        return TransactionalRecord.of(event.producer, *_encode(event.offset), *_headers(event.offset))
+        return TransactionalRecord.of(event.producer, *_offset_fields(event.offset))
     if isinstance(event, OffsetStored):
-        return with_principal(_encode(event), *_headers(event))
+        return charged_record(*_offset_fields(event))
     return with_principal(_encode(event), getattr(event, "principal", ""))
 
 
-def _headers(offset: OffsetStored) -> tuple[str, bytes]:
-    topic_id = offset.committed.topic_id
-    return offset.committed.principal, b"" if topic_id is None else topic_id.bytes
+def _offset_fields(offset: OffsetStored) -> tuple[bytes, bytes, str, bytes]:
+    """The key, value, principal and topic id of an offset's record."""
+    committed = offset.committed
+    key = _offset_key(offset.group_id, offset.topic, offset.partition)
+    topic_id = b"" if committed.topic_id is None else committed.topic_id.bytes
+    return key, _offset_value(committed), committed.principal, topic_id
 
 
 @lru_cache(maxsize=4096)
@@ -79,10 +82,8 @@ def _topic_id(header: bytes) -> UUID | None:
 
 
 def _encode(event: DurableEvent) -> JournalRecord:
-    assert not isinstance(event, OffsetStaged)
+    assert not isinstance(event, OffsetStaged | OffsetStored)
     match event:
-        case OffsetStored(group_id, topic, partition, committed):
-            return JournalRecord(_offset_key(group_id, topic, partition), _offset_value(committed))
         case OffsetRemoved(group_id, topic, partition):
             return JournalRecord(_offset_key(group_id, topic, partition), None)
         case GroupStored():

@@ -12,14 +12,14 @@ from __future__ import annotations
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from rivven.errors import ErrorCode, RivvenError
 from rivven.machine.state_machine import JournalRecord
 
 
-@dataclass(slots=True)
-class Entry:
+class Entry(Struct, frozen=True):
     """The records of one committed append. Its index is one higher than that of the entry before it."""
 
     index: int

@@ -28,6 +28,8 @@ from collections import deque
 from collections.abc import Callable, Hashable, Iterable
 from typing import Any, Generic, TypeVar
 
+from msgspec import Struct
+
 from rivven.clock import Clock
 from rivven.core.fair_share import Ledger
 from rivven.core.tasks import Tasks
@@ -66,15 +68,11 @@ def current_moment(clock: Clock) -> Moment:
     return Moment(steady_ms(clock), clock.now_ms(), clock.expiry_ms())
 
 
-class _Decision:
+class _Decision(Struct, frozen=True):
     """One decided command on its way to the commit. `durable` is its append, or None if it has no events."""
 
-    __slots__ = ("durable", "events", "replies")
-
-    def __init__(self, outcome: Outcome, durable: asyncio.Future[int] | None) -> None:
-        self.events = outcome.events
-        self.replies = outcome.replies
-        self.durable = durable
+    outcome: Outcome
+    durable: asyncio.Future[int] | None
 
 
 class Runner(Generic[M]):
@@ -108,8 +106,13 @@ class Runner(Generic[M]):
         self.on_commit: list[Callable[[tuple[Any, ...]], None]] = []
         """Called with the events of a command once they are in `committed`, before its replies leave. A
         listener starts effects; it must not submit."""
-        self._speculative: M = machine_factory()
+        self.deciding: M = machine_factory()
+        """The speculative state machine, with all decisions applied, even uncommitted ones. Other machines
+        read it to check limits that they share with this one.
+        """
         self._decisions: deque[_Decision] = deque()
+        self._watched: asyncio.Future[int] | None = None
+        """The oldest append in flight. Appends end in order, so its callback serves all that end with it."""
         self._entries: deque[Entry] = deque()
         """The entries that the journal has committed and that are not applied yet."""
         self._refusal: RivvenError | None = None
@@ -136,7 +139,7 @@ class Runner(Generic[M]):
             event = self._decode(record, "record", count)
             if event is not None:
                 self.committed.apply(event)
-                self._speculative.apply(event)
+                self.deciding.apply(event)
             count += 1
             if count % LOAD_SLICE == 0:
                 await asyncio.sleep(0)
@@ -148,13 +151,6 @@ class Runner(Generic[M]):
             return self.committed.decode(record)
         except ValueError as error:
             raise JournalCorrupt(f"{unit} {number} of the journal cannot be decoded: {error}") from error
-
-    @property
-    def deciding(self) -> M:
-        """The state machine with all decisions applied, even uncommitted ones. Other machines read it to
-        check limits that they share with this one.
-        """
-        return self._speculative
 
     @property
     def pending(self) -> int:
@@ -214,7 +210,7 @@ class Runner(Generic[M]):
         """
         now = current_moment(self._clock) if self._timed else self._clock.now_ms()
         try:
-            outcome = self._speculative.decide(command, ticket, now)
+            outcome = self.deciding.decide(command, ticket, now)
         except RivvenError as error:
             if ticket is None:
                 raise
@@ -242,7 +238,7 @@ class Runner(Generic[M]):
         """
         if self._refusal is not None:
             return  # its ticket fails together with the refused one
-        encode = self._speculative.encode
+        encode = self.deciding.encode
         try:
             durable = self._journal.append([encode(event) for event in outcome.events])
         except EntryRefused:
@@ -253,11 +249,12 @@ class Runner(Generic[M]):
             self._apply_committed()
             return
         self._decisions.append(_Decision(outcome, durable))
+        if len(self._decisions) == 1:
+            self._watch(durable)
         self._apply_speculative(outcome)
-        durable.add_done_callback(self._on_append_done)
 
     def _apply_speculative(self, outcome: Outcome) -> None:
-        apply = self._speculative.apply
+        apply = self.deciding.apply
         for event in outcome.events:
             apply(event)
         for event in outcome.volatile:
@@ -272,8 +269,12 @@ class Runner(Generic[M]):
         if not self._decisions:  # otherwise the callback of an append is about to run
             asyncio.get_running_loop().call_soon(self._catch_up)
 
-    def _on_append_done(self, durable: asyncio.Future[int]) -> None:
-        _append_error(durable)  # Retrieve the error, or asyncio reports it even for a discarded decision.
+    def _watch(self, durable: asyncio.Future[int]) -> None:
+        if durable is not self._watched:
+            self._watched = durable
+            durable.add_done_callback(self._on_append_done)
+
+    def _on_append_done(self, _durable: asyncio.Future[int]) -> None:
         self._apply_committed()
 
     def _catch_up(self) -> None:
@@ -288,8 +289,9 @@ class Runner(Generic[M]):
         while decisions:
             decision = decisions[0]
             if decision.durable is None:
-                self._reply(decisions.popleft().replies)
+                self._reply(decisions.popleft().outcome.replies)
             elif not decision.durable.done():
+                self._watch(decision.durable)
                 return
             elif (error := _append_error(decision.durable)) is not None:
                 self._journal_failed(error)
@@ -298,9 +300,13 @@ class Runner(Generic[M]):
                 assert index == decision.durable.result(), "the journal committed an outdated decision"
                 decisions.popleft()
                 try:
-                    self._commit(index, decision.events)  # our own entry need not be decoded again
+                    self._commit(index, decision.outcome.events)  # our own entry need not be decoded again
+                except BaseException:
+                    # A listener's bug must not keep the later commands waiting.
+                    asyncio.get_running_loop().call_soon(self._apply_committed)
+                    raise
                 finally:
-                    self._reply(decision.replies)
+                    self._reply(decision.outcome.replies)
         if self._refusal is not None:
             self._journal_failed(self._refusal)
         while entries and self._running:
@@ -367,11 +373,14 @@ class Runner(Generic[M]):
         """Drops all uncommitted decisions after a journal failure, and fails the waiting requests."""
         level = logging.INFO if error.code is ErrorCode.NOT_LEADER_OR_FOLLOWER else logging.ERROR
         _log.log(level, "journal failed, %d commands in flight are refused: %s", len(self._decisions), error)
+        for decision in self._decisions:
+            if decision.durable is not None:  # asyncio reports an error that nobody has retrieved.
+                decision.durable.add_done_callback(_append_error)
         self._decisions.clear()
         self._refusal = None
-        self._speculative = self._factory()
+        self.deciding = self._factory()
         for event in self.committed.snapshot():
-            self._speculative.apply(event)
+            self.deciding.apply(event)
         self._fail_waiting(error)
         self._cancel_timer()
         if self._running:

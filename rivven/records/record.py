@@ -221,14 +221,28 @@ def _headers(body: bytes, position: int, end: int) -> list[tuple[str, bytes | No
 
 def write_record(out: bytearray, record: Record, base_offset: int, base_timestamp: int) -> None:
     """Append `record` to a body whose deltas count from the given bases."""
-    tail = bytearray()
-    _write_nullable(tail, record.key)
-    _write_nullable(tail, record.value)
-    write_varint(tail, len(record.headers))
-    for name, value in record.headers:
-        _write_nullable(tail, name.encode())
-        _write_nullable(tail, value)
+    tail = record_tail(record.key, record.value, encode_headers(record.headers))
     write_record_tail(out, record.timestamp - base_timestamp, record.offset - base_offset, tail)
+
+
+def encode_headers(headers: Sequence[tuple[str, bytes | None]]) -> bytes:
+    if not headers:
+        return b"\0"
+    out = bytearray()
+    write_varint(out, len(headers))
+    for name, value in headers:
+        _write_nullable(out, name.encode())
+        _write_nullable(out, value)
+    return bytes(out)
+
+
+def record_tail(key: bytes | None, value: bytes | None, encoded_headers: bytes) -> bytearray:
+    """A record's bytes after its offset delta."""
+    tail = bytearray()
+    _write_nullable(tail, key)
+    _write_nullable(tail, value)
+    tail += encoded_headers
+    return tail
 
 
 def write_record_tail(

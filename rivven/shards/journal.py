@@ -2,10 +2,13 @@
 
 It stores the events of a coordinator's state machine, and `load` replays them for a new leader.
 
-One append is one record batch at most, and a batch is whole or absent, so an append is atomic. Appends of one
-turn of the event loop share a batch. The journal does not know what the records mean, and never compacts: the
-log's own compactor keeps the latest value per key, which is all that its machines need. A load does not
-depend on that compactor: an index in the log leads it past the history (see `live_records`).
+One append is one record batch at most, and a batch is whole or absent, so an append is atomic. Appends that
+wait for the same sync share a batch (`PartitionStore.before_sync`), except those of a transaction, whose
+batch names its producer.
+
+The journal does not know what the records mean, and never compacts: the log's own compactor keeps the latest
+value per key, which is all that its machines need. A load does not depend on that compactor: an index in the
+log leads it past the history (see `live_records`).
 
 | state    | begins when                                | appends                      | ends               |
 |----------|--------------------------------------------|------------------------------|--------------------|
@@ -22,18 +25,28 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Sequence
 
+from msgspec import Struct
+
 from rivven.clock import Clock
 from rivven.core.time_slices import Scheduler, TimeSlice
 from rivven.errors import RivvenError
 from rivven.log.producers import SequenceRefused
 from rivven.machine.journal import EntryRefused, Journal
 from rivven.machine.state_machine import JournalRecord
-from rivven.records.batch import build_batch
-from rivven.records.record import Record
+from rivven.records.batch import (
+    MAGIC,
+    NO_PRODUCER_EPOCH,
+    NO_PRODUCER_ID,
+    NO_SEQUENCE,
+    TRANSACTIONAL,
+    BatchHeader,
+    assemble_batch,
+)
+from rivven.records.record import record_tail, write_record_tail
 from rivven.shards.index_writer import Indexer
 from rivven.shards.live_records import LiveRecords
 from rivven.shards.loader import Loader
-from rivven.shards.memory_pools import principal_of, stored_record_headers
+from rivven.shards.memory_pools import encoded_headers, principal_of, topic_id_of
 from rivven.shards.store import PartitionStore
 from rivven.shards.transactional_records import ProducerEpoch, TransactionalRecord, TransactionEnded
 
@@ -48,18 +61,12 @@ RECORD_OVERHEAD_BYTES = 74
 """The most bytes that a record adds to its key, value and principal: lengths, deltas and a topic id."""
 
 
-class _Append:
+class _Append(Struct, frozen=True):
     """One call of `append`, kept until its future has a result."""
 
-    __slots__ = ("future", "records", "size")
-
-    def __init__(self, records: Sequence[JournalRecord], future: asyncio.Future[int]) -> None:
-        self.records = records
-        self.future = future
-        self.size = sum(
-            len(each.key or b"") + len(each.value or b"") + len(principal_of(each)) + RECORD_OVERHEAD_BYTES
-            for each in records
-        )
+    records: Sequence[JournalRecord]
+    size: int
+    future: asyncio.Future[int]
 
     def fail(self, error: RivvenError) -> None:
         if not self.future.done():
@@ -139,8 +146,7 @@ class PartitionJournal(Journal):
         """
         if self._broken is not None:
             raise self._broken
-        loop = asyncio.get_running_loop()
-        append = _Append(records, loop.create_future())
+        append = _Append(records, sum(map(_size_bound, records)), asyncio.get_running_loop().create_future())
         if self._refusal is not None:
             self._refused.append(append)
             return append.future
@@ -151,7 +157,7 @@ class PartitionJournal(Journal):
             return append.future
         self._unwritten.append(append)
         if len(self._unwritten) == 1:
-            loop.call_soon(self._write)
+            self._store.before_sync(self._write)
         return append.future
 
     async def close(self) -> None:
@@ -170,7 +176,7 @@ class PartitionJournal(Journal):
     # -- writing ---------------------------------------------------------------------------------------------
 
     def _write(self) -> None:
-        """Write the appends of this loop iteration, in as few batches as the size limit allows."""
+        """Write the appends that have gathered, in as few batches as the size limit allows."""
         appends = self._unwritten
         self._unwritten = []
         batch: list[_Append] = []
@@ -190,6 +196,10 @@ class PartitionJournal(Journal):
     ) -> None:
         """Writes appends as one batch. `part` is their transaction's producer, or the marker to write
         instead."""
+        if self._broken is not None:  # They were decided on a state that includes the lost batch.
+            for append in appends:
+                append.fail(self._broken)
+            return
         if self._refusal is not None:
             self._refused += appends
             return
@@ -220,21 +230,14 @@ class PartitionJournal(Journal):
         self._store.when_committed(last_offset, settled)
 
     def _store_batch(
-        self, journal_records: list[JournalRecord], part: ProducerEpoch | TransactionEnded | None
+        self, records: list[JournalRecord], part: ProducerEpoch | TransactionEnded | None
     ) -> int:
         now_ms = self._clock.now_ms()
         if isinstance(part, TransactionEnded):
             return self._store.append_marker(
                 part.producer.id, part.producer.epoch, part.marker, now_ms, transaction_version=part.version
             )
-        records = [
-            Record(at, now_ms, *each, stored_record_headers(each)) for at, each in enumerate(journal_records)
-        ]
-        if part is None:
-            batch = build_batch(records)
-        else:
-            batch = build_batch(records, producer_id=part.id, producer_epoch=part.epoch, transactional=True)
-        return self._store.append_internal(batch, now_ms)
+        return self._store.append_internal(_build_batch(records, part, now_ms), now_ms)
 
     def _complete_appends(self, appends: list[_Append], error: RivvenError | None) -> None:
         """Completes the appends of one batch, when its commit has succeeded or failed."""
@@ -265,3 +268,32 @@ class PartitionJournal(Journal):
             self._report_refused()
         else:
             self._refusal = None
+
+
+def _size_bound(record: JournalRecord) -> int:
+    key, value = record
+    return len(key or b"") + len(value or b"") + len(principal_of(record)) + RECORD_OVERHEAD_BYTES
+
+
+def _build_batch(records: list[JournalRecord], producer: ProducerEpoch | None, now_ms: int) -> bytearray:
+    """Encodes records as one batch, which is transactional if it has a `producer`."""
+    body = bytearray()
+    for offset_delta, record in enumerate(records):
+        headers = encoded_headers(principal_of(record), topic_id_of(record))
+        write_record_tail(body, 0, offset_delta, record_tail(record.key, record.value, headers))
+    header = BatchHeader(
+        base_offset=0,
+        batch_length=0,
+        leader_epoch=-1,
+        magic=MAGIC,
+        crc=0,
+        attributes=0 if producer is None else TRANSACTIONAL,
+        last_offset_delta=len(records) - 1,
+        base_timestamp=now_ms,
+        max_timestamp=now_ms,
+        producer_id=NO_PRODUCER_ID if producer is None else producer.id,
+        producer_epoch=NO_PRODUCER_EPOCH if producer is None else producer.epoch,
+        base_sequence=NO_SEQUENCE,
+        record_count=len(records),
+    )
+    return assemble_batch(header, body)

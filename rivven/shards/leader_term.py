@@ -72,6 +72,14 @@ class Term:
     async def read_from(self, offset: int, max_bytes: int) -> ReadResult:
         return await self.partition.read_from(offset, max_bytes)
 
+    def before_sync(self, write: Callable[[], None]) -> None:
+        # Followers copy a batch as soon as it is written. So it waits only for a sync of this very log, which
+        # would hold up its write anyway, and only behind an append whose timer ends the term if that hangs.
+        if self._waiting and self.partition.log.writer.syncing:
+            self.partition.before_sync(write)
+        else:
+            asyncio.get_running_loop().call_soon(write)
+
     def append_internal(self, batch: bytearray, now_ms: int) -> int:
         return self._writable().append_internal(batch, now_ms)
 

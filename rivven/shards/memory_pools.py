@@ -11,10 +11,11 @@ from __future__ import annotations
 import sys
 from collections import Counter
 from collections.abc import Hashable, Iterable, Mapping
+from functools import lru_cache
 
 from rivven.core.fair_share import Ledger, allowance, tenant_allowance, tenant_of_holder
 from rivven.machine.state_machine import JournalRecord
-from rivven.records.record import Record
+from rivven.records.record import Record, encode_headers
 
 PRINCIPAL_HEADER = "principal"
 TOPIC_ID_HEADER = "topic_id"
@@ -30,16 +31,18 @@ class ChargedRecord(JournalRecord):
     topic_id = b""
 
 
+def charged_record(key: bytes | None, value: bytes | None, principal: str, topic_id: bytes) -> ChargedRecord:
+    record = ChargedRecord(key, value)
+    record.principal = principal
+    record.topic_id = topic_id
+    return record
+
+
 def with_principal(record: JournalRecord, principal: str, topic_id: bytes = b"") -> JournalRecord:
     """Returns the journal record with the principal that pays for its memory and its topic id, if it has
     either.
     """
-    if not (principal or topic_id):
-        return record
-    result = ChargedRecord(*record)
-    result.principal = principal
-    result.topic_id = topic_id
-    return result
+    return charged_record(*record, principal, topic_id) if principal or topic_id else record
 
 
 def principal_of(record: JournalRecord) -> str:
@@ -52,8 +55,16 @@ def topic_id_of(record: JournalRecord) -> bytes:
 
 def stored_record_headers(record: JournalRecord) -> tuple[tuple[str, bytes], ...]:
     """The headers with which a record is stored."""
-    principal = principal_of(record)
-    topic_id = topic_id_of(record)
+    return _headers(principal_of(record), topic_id_of(record))
+
+
+@lru_cache(maxsize=1024)  # Each commit of a consumer repeats them.
+def encoded_headers(principal: str, topic_id: bytes) -> bytes:
+    """The headers of a record with this principal and topic id, as its batch has them."""
+    return encode_headers(_headers(principal, topic_id))
+
+
+def _headers(principal: str, topic_id: bytes) -> tuple[tuple[str, bytes], ...]:
     headers = ((PRINCIPAL_HEADER, principal.encode(errors="surrogatepass")),) if principal else ()
     return (*headers, (TOPIC_ID_HEADER, topic_id)) if topic_id else headers
 
@@ -80,7 +91,7 @@ def room_on_node(ledgers: Iterable[ShardLedger], principal: str, bound: int) -> 
 
     Growth, a failover or an upgrade can leave a principal above its share. The excess does not block others.
     """
-    parts = list(ledgers)
+    parts = [each for each in ledgers if each.used]
     held = sum(each.held(principal) for each in parts)
     used = sum(each.used for each in parts)
     tenant = tenant_of_holder(principal)
@@ -108,4 +119,8 @@ def room_on_node(ledgers: Iterable[ShardLedger], principal: str, bound: int) -> 
 
 def text_bytes(*texts: str | None) -> int:
     """The memory of these characters. Python may take four bytes for each in a text that is not ASCII."""
-    return sum(len(text) if text.isascii() else 4 * len(text) for text in texts if text)
+    size = 0
+    for text in texts:
+        if text:
+            size += len(text) if text.isascii() else 4 * len(text)
+    return size

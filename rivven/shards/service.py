@@ -22,7 +22,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any, ClassVar, Generic
 
 from rivven.clock import Clock
@@ -101,6 +101,13 @@ class Shard(Generic[M]):
         if self.loaded or self.failed:
             return False
         return not (isinstance(self.store, Term) and self.store.overdue)
+
+    @property
+    def answers_at_once(self) -> bool:
+        """Whether the shard is served, and a reply needs no further proof that this node leads."""
+        if self.failed or not self.loaded:
+            return False
+        return not isinstance(self.store, Term) or self.store.partition.leased
 
     def check(self) -> Runner[M]:
         """Returns the shard's runner, or raises the coordinator error that says why it is not served."""
@@ -300,9 +307,9 @@ class Coordinator(ABC, Generic[M]):
         if shard.loaded:
             _log.warning("%s of %s-%d are here again", self.contents, self.topic, index)
 
-    def deciding(self) -> Iterator[M]:
+    def deciding(self) -> list[M]:
         """Returns the speculative state machines of all shards, including uncommitted decisions."""
-        return (shard.runner.deciding for shard in self._shards.values())
+        return [shard.runner.deciding for shard in self._shards.values()]
 
     def committed(self) -> list[M]:
         """The durable state of the shards that this node serves."""
@@ -344,10 +351,11 @@ class Coordinator(ABC, Generic[M]):
 
     async def submit_to(self, index: int, command: Command[Reply]) -> Reply:
         """Submit a command to one shard and return its reply. It is decided before anything is awaited."""
-        if self.admit is not None and (key := self._made_by(command, self._shard(index).check().deciding)):
+        shard = self._shard(index)
+        if self.admit is not None and (key := self._made_by(command, shard.check().deciding)):
             self.admit(key)
         try:
-            return await self._ask(self._shard(index), command)
+            return await self._ask(shard, command)
         except CoordinatorUnavailable:
             self._shard(index)  # This raises if the shard has moved while the command waited.
             raise

@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 _INT32_MIN = -(1 << 31)
+
+_REMEMBERED_CHARACTERS = 256
+"""The hashes of longer ids are not cached, which keeps the cache small."""
 
 
 def java_string_hash(text: str) -> int:
@@ -14,8 +19,11 @@ def java_string_hash(text: str) -> int:
     return value - (1 << 32) if value >= 1 << 31 else value
 
 
+_remembered_hash = lru_cache(maxsize=4096)(java_string_hash)
+
+
 def shard_of(key: str, count: int) -> int:
     """The partition for a group id or transactional id, as in Kafka: the absolute value of its Java hash,
     modulo `count`. The lowest int32, which has no absolute value in Java, counts as 0."""
-    value = java_string_hash(key)
+    value = _remembered_hash(key) if len(key) <= _REMEMBERED_CHARACTERS else java_string_hash(key)
     return 0 if value == _INT32_MIN else abs(value) % count

@@ -32,6 +32,10 @@ class PartitionStore(Protocol):
         """Whether `rivven log repair` has declared records of this replica lost."""
         ...
 
+    def before_sync(self, write: Callable[[], None]) -> None:
+        """Calls `write` later, but so soon that what it appends is committed no later than an append now."""
+        ...
+
     def append_internal(self, batch: bytearray, now_ms: int) -> int:
         """Append one batch; returns its last offset. A RivvenError means that nothing was written."""
         ...

@@ -225,4 +225,4 @@ def _machines(coordinator: Coordinator[Any]) -> list[Any]:
     So members that are still joining a group are seen too.
     """
     runners: list[Runner[Any]] = [shard.runner for _, shard in sorted(coordinator._shards.items())]
-    return [runner._speculative for runner in runners]
+    return [runner.deciding for runner in runners]

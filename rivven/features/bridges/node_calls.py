@@ -289,7 +289,7 @@ class BridgeNodes:
         bridge, found = self._metadata.image.of(Bridges).bridge(name), []
         mirrors = {topic.name for topic in mirrored_topics(bridge, self._metadata.image).values()}
         has_tenants, translation = self._metadata.image.realms.last_number, Translation(bridge.prefix)
-        for machine in list(self._groups.deciding()):
+        for machine in self._groups.deciding():
             async for stored in iterate_with_pauses(list(machine.offsets), 256):
                 if self.is_in_namespace(bridge, stored) and not mirrors.isdisjoint(
                     machine.offsets_of(stored)

@@ -88,6 +88,8 @@ class World:
         appends = []
         for _ in range(self.random.randint(0, 40)):
             store.full = self.random.random() < 0.05
+            # With half of the seeds, appends gather while earlier ones are synced.
+            store.syncing = self.seed % 4 >= 2 and store.high_watermark < store.log_end_offset
             with suppress(StorageFailed):
                 appends.append(journal.append([stored_records.encode(each) for each in self.events()]))
             if self.random.random() < 0.7:

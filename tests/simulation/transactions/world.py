@@ -57,7 +57,7 @@ class Leader(Partition):
     def __init__(self, world, topic, node, epoch, batches):
         log = SimpleNamespace(producers=Producers(999), leader_epoch=epoch, online=True, usable=lambda: log)
         log.offline_reason, log.deleted, log.drop_tail = None, False, lambda: None
-        log.notes = PartitionNotes()
+        log.notes, log.writer = PartitionNotes(), SimpleNamespace(syncing=False)
         log.acknowledgeable_end = log.log_start_offset = log.log_end_offset = log.written_end = 0
         super().__init__(topic, uuid5(NAMESPACE_OID, topic), 0, log)
         self.world, self.leader, self.batches = world, node, []

@@ -17,7 +17,7 @@ from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import ReplicaKeys, Replicas
 from rivven.config.broker_settings import topic_defaults
 from rivven.log.directory import LogDirectory
-from rivven.records.batch import Record, build_batch, parse_header
+from rivven.records.batch import Record, build_batch, iterate_batches, parse_header
 from rivven.testing.files import CrashFiles
 from rivven.testing.threads import StepThreads
 from tests.unit.clock import ManualClock
@@ -70,6 +70,18 @@ class DataPlane:
         for _ in range(10):
             self.threads.run_until_idle()
             await asyncio.sleep(0)
+
+    async def turns(self) -> None:
+        """Let the event loop work, but no thread. A commit round that begins therefore keeps running."""
+        for _ in range(5):
+            await asyncio.sleep(0)
+            while self.threads._loop:
+                self.threads._loop.popleft()()
+
+    async def record_counts(self, partition: Partition) -> list[int]:
+        """The number of records in each committed batch."""
+        read = await self.run(partition.read_from(0, 1 << 20))
+        return [header.record_count for _, header in iterate_batches(b"".join(read.buffers))]
 
     async def run(self, work: Coroutine[Any, Any, T]) -> T:
         """Await something that needs the threads."""

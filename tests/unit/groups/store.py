@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 
 from rivven.errors import RivvenError, StorageFailed
@@ -22,6 +23,15 @@ class MemoryStore:
         self.full = False
         self.has_lost_records = False
         self._waiting: list[tuple[int, Callable[[RivvenError | None], None]]] = []
+        self.syncing = False
+        """Whether writes are held back until the next `commit`."""
+        self._held: list[Callable[[], None]] = []
+
+    def before_sync(self, write: Callable[[], None]) -> None:
+        if self.syncing:
+            self._held.append(write)
+        else:
+            asyncio.get_running_loop().call_soon(write)
 
     def append_internal(self, batch: bytearray, now_ms: int) -> int:
         if self.full:
@@ -50,6 +60,9 @@ class MemoryStore:
         waiting, self._waiting = self._waiting, []
         for _, callback in waiting:
             callback(None)
+        held, self._held = self._held, []
+        for write in held:
+            write()
 
     def break_down(self) -> None:
         """The disk failed to sync: nobody knows what is on it."""

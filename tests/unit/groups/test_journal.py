@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 import pytest
 
@@ -15,6 +16,9 @@ from rivven.records.record import Record
 from rivven.shards import journal as journal_module
 from rivven.shards import loader as loading_module
 from rivven.shards.journal import PartitionJournal
+from rivven.shards.memory_pools import charged_record
+from rivven.shards.transactional_records import ProducerEpoch, TransactionalRecord
+from tests.unit.clock import ManualClock
 from tests.unit.groups.store import MemoryStore
 
 A, B, C = (JournalRecord(name, b"value of " + name) for name in (b"a", b"b", b"c"))
@@ -59,6 +63,18 @@ async def test_group_journal_batch_ends_at_the_size_limit_but_never_inside_an_ap
     journal = PartitionJournal(store, SystemClock())
     await asyncio.gather(journal.append([A]), journal.append([A, B, C]), journal.append([B]))
     assert [parse_header(batch).record_count for batch in store.batches] == [1, 3, 1]
+
+
+@pytest.mark.parametrize("producer", [None, ProducerEpoch(7, 2)])
+async def test_group_journal_writes_the_same_bytes_as_the_general_builder_of_batches(producer) -> None:
+    store, clock, topic_id = MemoryStore(), ManualClock(), bytes(range(16))
+    fields = [(b"a", bytes(300), "User:änn", topic_id), (b"b", None, "", topic_id), (b"c", b"", "", b"")]
+    make = charged_record if producer is None else partial(TransactionalRecord.of, producer)
+    await PartitionJournal(store, clock).append([make(*each) for each in fields])
+    headers = [[("principal", "User:änn".encode()), ("topic_id", topic_id)], [("topic_id", topic_id)], []]
+    records = [Record(at, clock.now_ms(), *fields[at][:2], headers[at]) for at in range(3)]
+    options = {"producer_id": 7, "producer_epoch": 2, "transactional": True} if producer else {}
+    assert store.batches == [build_batch(records, leader_epoch=0, **options)]
 
 
 async def test_group_journal_appends_complete_in_order_and_only_when_committed() -> None:
@@ -128,6 +144,19 @@ async def test_group_journal_accepts_nothing_after_a_lost_commit() -> None:
             await future
     with pytest.raises(StorageFailed):
         journal.append([C])
+
+
+async def test_group_journal_does_not_write_the_appends_that_gathered_behind_a_lost_commit() -> None:
+    store = MemoryStore(manual=True)
+    journal = PartitionJournal(store, SystemClock())
+    lost = journal.append([A])
+    await settled()
+    store.syncing = True
+    gathered = journal.append([B])
+    store.break_down()
+    store.commit()
+    assert [type(future.exception()) for future in (lost, gathered)] == [StorageFailed] * 2
+    assert len(store.batches) == 1
 
 
 async def test_group_journal_load_waits_until_the_recovered_tail_is_committed() -> None:

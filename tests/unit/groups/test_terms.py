@@ -142,6 +142,18 @@ async def test_offset_cleanup_for_a_deleted_topic_skips_a_coordinator_elected_af
     assert task.done() and shard.copy.log_end_offset == 1
 
 
+async def test_offset_commits_that_arrive_while_their_log_is_synced_share_a_batch_in_a_cluster(shard):
+    waiting = []
+    for _ in range(4):
+        waiting.append(asyncio.ensure_future(shard.groups.submit(COMMIT)))
+        await shard.plane.turns()
+    assert shard.copy.log_end_offset == 1
+    await shard.plane.settle()
+    shard.copy.commit()
+    assert await asyncio.gather(*waiting) == [(ErrorCode.NONE,)] * 4
+    assert await shard.plane.record_counts(shard.copy) == [1, 3]
+
+
 async def test_offset_commits_are_refused_without_enough_replicas(shard):
     shard.copy.enough = False
     with pytest.raises(CoordinatorUnavailable):

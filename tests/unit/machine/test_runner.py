@@ -84,6 +84,18 @@ async def test_state_machine_calls_listeners_after_the_state_changed_and_before_
     assert order == ["listener ['a']", "reply"]
 
 
+async def test_listener_that_raises_keeps_no_command_of_the_same_commit_waiting(tasks: Tasks) -> None:
+    journal, reported = MemoryJournal(manual=True), []
+    asyncio.get_running_loop().set_exception_handler(lambda _loop, context: reported.append(context))
+    runner = await started(journal, tasks)
+    runner.on_commit.append(lambda _events: 1 / 0)
+    replies = [runner.submit(("set", text)) for text in "abc"]
+    journal.commit()
+    await turn()
+    assert [reply.result() for reply in replies] == [1, 2, 3]
+    assert len(reported) == 3
+
+
 async def test_one_state_machine_command_can_answer_several_waiting_requests(tasks: Tasks) -> None:
     runner = await started(MemoryJournal(), tasks)
     first, second = runner.submit(("wait",)), runner.submit(("wait",))
@@ -174,7 +186,7 @@ async def test_record_that_the_state_machine_cannot_read_stops_the_start_and_is_
 async def test_state_machine_is_woken_at_its_deadline(tasks: Tasks) -> None:
     clock = ManualClock(1_000)
     runner = await started(MemoryJournal(), tasks, clock)
-    assert runner._speculative.woken == 1  # once after start
+    assert runner.deciding.woken == 1  # once after start
     await runner.submit(("alarm", clock.ms + 5))
     clock.ms += 5
     rang = asyncio.Event()
