@@ -253,18 +253,20 @@ class ProduceHandler:
     def _defer_transactional(
         self, context: RequestContext, transactional_id: str, batch: Checked, append: _Append, refuse: _Refuse
     ) -> bool:
-        """Arrange the append of a transactional batch. Returns False if it need not wait: its transaction
-        is open in the partition, it is fully checked, and no earlier batch of its producer waits."""
+        """Arrange the append of a transactional batch. Returns False if it need not wait: it is known to be
+        in its transaction, it is fully checked, and no earlier batch of its producer waits."""
         partition, records, header, opening = batch
         producer = ProducerEpoch(header.producer_id, header.producer_epoch)
         key = partition, producer
         earlier = self._admitting.get(key)
-        if (
-            earlier is None
-            and opening is None
-            and partition.has_open_transaction(producer.id, producer.epoch)
-        ):
-            return False
+        if earlier is None and opening is None:
+            if partition.has_open_transaction(producer.id, producer.epoch):
+                return False
+            admitted = self._transactions and self._transactions.admits_now(
+                transactional_id, producer, partition
+            )
+            if admitted and not _lacks_first_batch(partition, header):
+                return False
 
         async def admit_then_append() -> RivvenError | None:
             """Have the coordinator admit the batch, and append it.
@@ -312,7 +314,7 @@ class ProduceHandler:
         )
         try:
             await self._transactions.admit(transactional_id, producer, partition, add=add)
-            if header.base_sequence and partition.log.usable().producers.get(producer.id) is None:
+            if _lacks_first_batch(partition, header):
                 # The producer's first batch may have been refused while the coordinator was unavailable.
                 if add:
                     return RivvenError(
@@ -343,6 +345,11 @@ class ProduceHandler:
         )
         if not wait.outstanding:
             wait.end()
+
+
+def _lacks_first_batch(partition: Partition, header: BatchHeader) -> bool:
+    """Whether a batch continues a sequence, although the partition has not heard of its producer."""
+    return bool(header.base_sequence) and partition.log.usable().producers.get(header.producer_id) is None
 
 
 def _error_entry(index: int, error: RivvenError) -> _Entry:

@@ -111,7 +111,8 @@ class TransactionAdminHandlers:
         # A coordinator epoch that is too high would fence the real coordinator for good.
         epoch = min(marker.coordinator_epoch, max(known.transaction.coordinator_epoch, 0))
         ended = TransactionEnded(ProducerEpoch(marker.producer_id, known.epoch), Marker(False, epoch))
-        return await self._transactions.markers.write(ended, topic, index)
+        [code] = await self._transactions.markers.write_all(ended, [(topic, index, -1)])
+        return code
 
     async def describe(
         self, context: RequestContext, request: m.DescribeTransactionsRequest

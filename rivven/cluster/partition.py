@@ -287,25 +287,6 @@ class Partition:
         self.log.usable().producers.check_marker(producer_id, producer_epoch, marker, transaction_version)
         return self.append_internal(build_marker(producer_id, producer_epoch, marker, now_ms), now_ms)
 
-    async def write_marker(
-        self,
-        producer_id: int,
-        producer_epoch: int,
-        marker: Marker,
-        now_ms: int,
-        *,
-        transaction_version: int = 1,
-    ) -> int:
-        """Append a marker, and wait until it is committed."""
-        self.check_replicas()
-        offset = self.append_marker(
-            producer_id, producer_epoch, marker, now_ms, transaction_version=transaction_version
-        )
-        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self.when_committed(offset, partial(resolve_future, future))
-        await future
-        return offset
-
     # -- waiting ---------------------------------------------------------------------------------------------
 
     def when_committed(self, last_offset: int, callback: Committed) -> None:

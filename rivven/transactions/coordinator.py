@@ -30,6 +30,7 @@ from rivven.errors import RivvenError
 from rivven.machine.command import Reply
 from rivven.shards.service import RELOAD_SECONDS, Coordinator, CoordinatorLoading, Shard
 from rivven.shards.store import PartitionStore
+from rivven.shards.transactional_records import ProducerEpoch
 from rivven.telemetry import Metrics
 from rivven.transactions.machine import (
     MarkersPending,
@@ -52,6 +53,7 @@ from rivven.transactions.state import (
     TransactionCommand,
 )
 from rivven.transactions.stored_records import INDEX_KEY
+from rivven.types import PartitionByName
 
 PATIENCE_SECONDS = 2.0
 """How long a request waits for a transaction's markers to be written. Waiting here is faster than an error,
@@ -105,6 +107,18 @@ class TransactionCoordinator(Coordinator[TransactionMachine]):
     def epoch_of(self, transactional_id: str) -> int:
         """The coordinator epoch, which rises with every fail-over. Raises NOT_COORDINATOR."""
         return self._shard(self.shard_of(transactional_id)).store.leader_epoch
+
+    def has_added(self, transactional_id: str, producer: ProducerEpoch, partition: PartitionByName) -> bool:
+        """Whether this node can tell without waiting that a partition is in the producer's transaction: that
+        is durable, and no end has been decided since.
+        """
+        shard = self._shards.get(self.shard_of(transactional_id))
+        return (
+            shard is not None
+            and shard.answers_at_once
+            and shard.runner.committed.has_added(transactional_id, producer, partition)
+            and shard.runner.deciding.has_added(transactional_id, producer, partition)
+        )
 
     async def list_transactions(self, prefix: str = "") -> list[StoredTransaction]:
         return await self._gather(ListTransactions(prefix))

@@ -68,6 +68,7 @@ from rivven.transactions.state import (
     State,
     StoredTransaction,
 )
+from rivven.types import PartitionByName
 
 ID_BYTES = 400
 """The memory charged for a transactional id besides its name: its state, timer and entries in both copies of
@@ -223,8 +224,9 @@ class TransactionMachine:
         """Applies a durable event: replaces or removes an id, with its memory charges and timers."""
         key = event.transactional_id
         self.open.pop(key, None)
-        if old := self.by_id.get(key):
-            self._count(old, -1)
+        old = self.by_id.get(key)
+        self._recharge(old, None if isinstance(event, IdExpired) else event)
+        if old is not None:
             del self._by_age[old.principal][key]
             if not self._by_age[old.principal]:
                 del self._by_age[old.principal]
@@ -236,7 +238,6 @@ class TransactionMachine:
         self.by_id[key] = event
         if event.open:
             self.open[key] = event
-        self._count(event, 1)
         self._by_age.setdefault(event.principal, {})[key] = None
         if event.state is State.ONGOING:
             # A running timeout stays. A new one begins with the `_Timed` event that follows, or at a wake.
@@ -245,12 +246,23 @@ class TransactionMachine:
             self._timeouts.set(key, None)
         self._expiries.set(key, None if event.open else event.updated_ms + self._settings.expiration_ms)
 
-    def _count(self, known: StoredTransaction, step: int) -> None:
-        """Adds a transactional id's memory to its principal's charges, or with a `step` of -1 takes it
-        off."""
-        self.id_bytes.add(known.principal, step * _id_bytes(known.transactional_id))
-        if known.open:
-            self.open_bytes.add(known.principal, step * _partition_bytes(known.partitions))
+    def _recharge(self, old: StoredTransaction | None, new: StoredTransaction | None) -> None:
+        """Replaces the memory charges for one state of a transactional id by those for its next."""
+        same_payer = old is not None and new is not None and old.principal == new.principal
+        for known, step in ((old, -1), (new, 1)):
+            if known is None:
+                continue
+            if not same_payer:
+                self.id_bytes.add(known.principal, step * _id_bytes(known.transactional_id))
+            if known.open:
+                self.open_bytes.add(known.principal, step * _partition_bytes(known.partitions))
+
+    def has_added(self, transactional_id: str, producer: ProducerEpoch, partition: PartitionByName) -> bool:
+        """Whether this producer's transaction is ongoing and includes the partition."""
+        known = self.open.get(transactional_id)
+        if known is None or known.state is not State.ONGOING:
+            return False
+        return known.producer == producer and partition in known.partitions
 
     def snapshot(self) -> Iterable[StoredTransaction]:
         return [self.by_id[key] for keys in self._by_age.values() for key in keys]
@@ -339,7 +351,7 @@ class TransactionMachine:
         return replaced
 
     def _free_open_bytes(self, principal: str) -> int:
-        ledgers = (machine.open_bytes for machine in {self, *self._neighbours()})
+        ledgers = [machine.open_bytes for machine in {self, *self._neighbours()}]
         return room_on_node(ledgers, principal, self._settings.open_bytes_max)
 
     def _delete(self, command: DeleteId, now: Moment) -> IdExpired:

@@ -1,7 +1,7 @@
 """Brings the marker of a transaction to the leader of each of its partitions, on this node or another.
 
 The coordinator's node calls `deliver`, which retries until every partition has one. The leader's node runs
-`_serve` and `write`. Both sides run on the event loop, and store nothing but the markers.
+`_serve` and `write_all`. Both sides run on the event loop, and store nothing but the markers.
 
 The danger is a late marker. A call that was cancelled may still arrive, after a retry has succeeded and the
 producer has begun its next transaction, which the marker would then end. Three checks prevent that:
@@ -19,8 +19,9 @@ from __future__ import annotations
 import asyncio
 import itertools
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
+from typing import Any
 from uuid import UUID
 
 from msgspec import Struct, msgpack
@@ -30,12 +31,13 @@ from rivven.cluster.metadata.nodes import SOFT_DELETE_LEVEL
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.cluster.metadata.topic_state import Topic
+from rivven.cluster.partition import Partition
 from rivven.cluster.peer_interfaces import Buffers, Call, Links, Membership, Peer, decoded
 from rivven.cluster.replicas import Replicas
 from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError
 from rivven.shards.transactional_records import TransactionEnded
 from rivven.telemetry import Metrics
-from rivven.transactions.state import Partitions
+from rivven.transactions.state import Partitions, by_topic
 from rivven.types import PartitionById
 
 _log = logging.getLogger("rivven.coordinator")
@@ -107,6 +109,7 @@ class Markers:
     ) -> None:
         """Try until each partition has committed the marker or is deleted, or until `wanted` is false."""
         codes: dict[PartitionById, ErrorCode] = {}
+        named = by_topic(partitions)
         if started_ms > self._clock.now_ms() + CLOCK_MARGIN_MS:
             started_ms = 0  # A wrong clock has dated the start, so it says nothing about deleted topics.
 
@@ -120,13 +123,14 @@ class Markers:
         def missing() -> dict[PartitionById, Topic]:
             return {
                 (topic.topic_id, index): topic
-                for name, index in sorted(partitions)
+                for name, indexes in named.items()
                 for topic in self._topics_named(name, started_ms)
+                for index in indexes
                 if index < topic.partitions and codes.get((topic.topic_id, index)) not in _DONE
             }
 
         for tries in itertools.count():
-            await asyncio.gather(*itertools.starmap(send, self._by_leader(missing()).items()))
+            await _concurrently([send(*each) for each in self._by_leader(missing()).items()])
             left = missing()
             if not left or not wanted():
                 return
@@ -172,7 +176,7 @@ class Markers:
         targets = list(ids)
         topic_ids = list(ids.values())
         if self._links is None or self._membership is None or node_id == self._metadata.node_id:
-            return await self._write_all(ended, targets, topic_ids, wanted)
+            return await self.write_all(ended, targets, topic_ids, wanted)
         # Below this cluster level no topic is soft-deleted, and older nodes do not know the field.
         if self._metadata.image.nodes.level < SOFT_DELETE_LEVEL:
             topic_ids = []
@@ -199,56 +203,103 @@ class Markers:
         def is_newest() -> bool:
             return self._newest[peer.node_id] == request.number
 
-        codes = await self._write_all(request.ended, request.targets, request.topic_ids, is_newest)
+        codes = await self.write_all(request.ended, request.targets, request.topic_ids, is_newest)
         return [msgpack.encode(codes)]
 
-    async def _write_all(
+    async def write_all(
         self,
         ended: TransactionEnded,
         targets: list[_Target],
-        topic_ids: list[UUID],
-        wanted: Callable[[], bool],
+        topic_ids: Sequence[UUID] = (),
+        wanted: Callable[[], bool] = lambda: True,
     ) -> list[ErrorCode]:
-        """Writes markers on this node if they are still `wanted`, and returns an error code for each."""
+        """Writes markers on this node if they are still `wanted`, waits until they are committed, and returns
+        an error code for each. They are appended in one turn of the loop, so they share a sync.
+        """
         # The wait for a log's first use can outlast the call, and a retry can overtake it. So all waiting
         # comes before the last check of `wanted`. The logs are open by then, and the next try does not wait.
         for topic, index, _ in targets:
             await self._replicas.wait_to_open(topic, index)
-            with suppress(RivvenError):  # `write` meets the same error, and reports it.
+            with suppress(RivvenError):  # The write meets the same error, and reports it.
                 self._replicas.leader(topic, index, soft_deleted=True).check_online()
         if not wanted():
             return [ErrorCode.REQUEST_TIMED_OUT] * len(targets)
         # `topic_ids` is empty if the sender gave none.
         ids = dict(zip(targets, topic_ids, strict=False))
-        return await asyncio.gather(*(self.write(ended, *target, ids.get(target)) for target in targets))
+        codes: dict[_Target, ErrorCode] = {}
 
-    async def write(
+        async def end_offsets(target: _Target) -> None:
+            codes[target] = await self._write_to_offsets(ended, *target, ids.get(target))
+
+        commits = {
+            each: self.write(ended, *each, ids.get(each)) for each in targets if each[0] != GROUP_TOPIC
+        }
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None if self._links is None else WRITE_SECONDS):
+                await _concurrently([end_offsets(each) for each in targets if each[0] == GROUP_TOPIC])
+                for commit in commits.values():
+                    await commit
+        # A timeout cancels the commit that is awaited, but later ones may have succeeded.
+        for target, commit in commits.items():
+            if commit.done() and not commit.cancelled():
+                codes[target] = commit.result()
+        return [codes.get(target, ErrorCode.REQUEST_TIMED_OUT) for target in targets]
+
+    def write(
         self,
         ended: TransactionEnded,
         topic: str,
         index: int,
         leader_epoch: int = -1,
         topic_id: UUID | None = None,
-    ) -> ErrorCode:
-        """Write one marker on this node, and wait until it is committed."""
-        await self._replicas.wait_to_open(topic, index)
+    ) -> asyncio.Future[ErrorCode]:
+        """Appends one marker now. The future gets its error code once it is committed, or never will be."""
+        commit: asyncio.Future[ErrorCode] = asyncio.get_running_loop().create_future()
+
+        def settle(error: RivvenError | None) -> None:
+            if not commit.cancelled():
+                commit.set_result(ErrorCode.NONE if error is None else error.code)
+
         try:
-            partition = self._replicas.leader(topic, index, soft_deleted=True)
-            if leader_epoch not in (-1, partition.leader_epoch) or topic_id not in (None, partition.topic_id):
-                raise NotLeaderOrFollower
-            async with asyncio.timeout(None if self._links is None else WRITE_SECONDS):
-                if topic == GROUP_TOPIC:
-                    await self._end_offsets(index, ended)
-                elif not self._replicas.is_mirror(topic):  # A mirror may have a deleted topic's name.
-                    await partition.write_marker(
-                        ended.producer.id,
-                        ended.producer.epoch,
-                        ended.marker,
-                        self._clock.now_ms(),
-                        transaction_version=ended.version,
-                    )
+            partition = self._leader(topic, index, leader_epoch, topic_id)
+            if self._replicas.is_mirror(topic):  # A mirror may have a deleted topic's name.
+                settle(None)
+                return commit
+            partition.check_replicas()
+            offset = partition.append_marker(
+                ended.producer.id,
+                ended.producer.epoch,
+                ended.marker,
+                self._clock.now_ms(),
+                transaction_version=ended.version,
+            )
+        except RivvenError as error:
+            settle(error)
+        else:
+            partition.when_committed(offset, settle)
+        return commit
+
+    async def _write_to_offsets(
+        self, ended: TransactionEnded, topic: str, index: int, leader_epoch: int, topic_id: UUID | None
+    ) -> ErrorCode:
+        try:
+            self._leader(topic, index, leader_epoch, topic_id)
+            await self._end_offsets(index, ended)
         except RivvenError as error:
             return error.code
-        except TimeoutError:
-            return ErrorCode.REQUEST_TIMED_OUT
         return ErrorCode.NONE
+
+    def _leader(self, topic: str, index: int, leader_epoch: int, topic_id: UUID | None) -> Partition:
+        """Returns the partition that the sender of a marker means. Raises RivvenError."""
+        partition = self._replicas.leader(topic, index, soft_deleted=True)
+        if leader_epoch not in (-1, partition.leader_epoch) or topic_id not in (None, partition.topic_id):
+            raise NotLeaderOrFollower
+        return partition
+
+
+async def _concurrently(jobs: list[Coroutine[Any, Any, None]]) -> None:
+    """Runs coroutines side by side. A single one needs no task, and begins in this turn of the loop."""
+    if len(jobs) == 1:
+        await jobs[0]
+    else:
+        await asyncio.gather(*jobs)

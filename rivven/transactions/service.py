@@ -7,7 +7,8 @@ transaction pays nothing for it.
 A transactional batch that no marker follows would block `read_committed` consumers for ever. So before a
 transaction's first batch, the partition's leader asks the coordinator whether the partition is in the
 transaction (`admit`). The transaction may end while the answer travels. The leader therefore takes a *guard*
-from the partition before it asks, and believes the answer only if the guard still holds afterwards.
+from the partition before it asks, and believes the answer only if the guard still holds afterwards. A
+coordinator on the leader's own node usually knows the answer at once (`admits_now`), which needs no guard.
 """
 
 from __future__ import annotations
@@ -226,6 +227,17 @@ class Transactions:
 
     # -- before a partition is written -----------------------------------------------------------------------
 
+    def admits_now(self, transactional_id: str, producer: ProducerEpoch, partition: Partition) -> bool:
+        """Whether `admit` would succeed without a wait, because this node's coordinator has the partition in
+        the transaction. The partition must be online.
+        """
+        coordinator = self._coordinator
+        return (
+            coordinator is not None
+            and coordinator.has_added(transactional_id, producer, (partition.topic_name, partition.index))
+            and not _is_replaced(coordinator.epoch_of(transactional_id), producer, partition)
+        )
+
     async def admit(
         self, transactional_id: str, producer: ProducerEpoch, partition: Partition, *, add: bool
     ) -> None:
@@ -242,6 +254,8 @@ class Transactions:
             partition.check_online()
             if not shared and partition.has_open_transaction(producer.id, producer.epoch):
                 return
+            if self.admits_now(transactional_id, producer, partition):
+                return
             guard = partition.transaction_guard()
             verdict = await self._queue_verification((transactional_id, producer, not add), key)
             if isinstance(verdict, RivvenError):
@@ -254,10 +268,8 @@ class Transactions:
                     ErrorCode.TRANSACTION_ABORTABLE,
                 )
             partition.check_online()
-            # The partition knows the newest coordinator epoch that it has seen in this producer's markers.
-            known = partition.log.usable().producers.get(producer.id)
-            if known and known.transaction.coordinator_epoch > verdict.coordinator_epoch:
-                break  # That coordinator has been replaced, and does not know it yet.
+            if _is_replaced(verdict.coordinator_epoch, producer, partition):
+                break
             if partition.guard_holds(guard, producer.id):
                 return
         raise CoordinatorLoading(
@@ -308,3 +320,9 @@ class Transactions:
         coordinator = await self.coordinator()
         epoch = coordinator.epoch_of(command.transactional_id)
         return _Verdict(await coordinator.submit(command), epoch)
+
+
+def _is_replaced(coordinator_epoch: int, producer: ProducerEpoch, partition: Partition) -> bool:
+    """Whether a later coordinator has written a marker of this producer, which the earlier may not know."""
+    known = partition.log.usable().producers.get(producer.id)
+    return known is not None and known.transaction.coordinator_epoch > coordinator_epoch

@@ -31,6 +31,7 @@ from rivven.rules.rule import DataRule, Validate
 from tests.seeds import seeds
 from tests.simulation.bridges.sources import ModelPartition, OwnPartition, SimulatedSource, committed
 from tests.simulation.bridges.world import MirrorWorld
+from tests.unit.cluster.markers import write_marker
 
 SEEDS = seeds(1)
 HOUR_MS = 3_600_000
@@ -168,7 +169,7 @@ class History:
             if commit:
                 self.promised[appended.base_offset] = record.key, record.value, now
         for producer, commit in self.open.items():
-            await copy.write_marker(producer, 0, Marker(commit, 0), now)
+            await write_marker(copy, producer, 0, Marker(commit, 0), now)
 
     async def producers_of(self, name):
         data = b"".join(await self.world.batches(self.world.leader(name)))

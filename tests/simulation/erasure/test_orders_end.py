@@ -14,6 +14,7 @@ from rivven.records.batch import Record, build_batch, parse_header
 from rivven.records.control import Marker
 from rivven.testing.files import CrashFiles
 from tests.simulation.erasure.world import ErasingWorld, canary
+from tests.unit.cluster.markers import write_marker
 
 ERASABLE = {"erasure_enable": "true"}
 COMPACTED = {**ERASABLE, "cleanup_policy": "compact,delete", "delete_retention_ms": 1000}
@@ -79,7 +80,7 @@ async def an_idle_log_asks_for_one_more_record(world):
             records, producer_id=7, producer_epoch=0, base_sequence=sequence, transactional=True
         )
         leader.append(memoryview(built), parse_header(built), world.now_ms())
-        await leader.write_marker(7, 0, Marker(True, 0), world.now_ms())
+        await write_marker(leader, 7, 0, Marker(True, 0), world.now_ms())
     # The search only waits for the last write, and makes none.
     world.append = lambda to, *pairs: to.log_end_offset - 1 if b"search" in pairs[0] else append(to, *pairs)
     await world.write_tombstones(key := await world.order(1, "c"))

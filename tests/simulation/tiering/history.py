@@ -20,6 +20,7 @@ from rivven.testing.files import Fault
 from tests.simulation.tiering.asking import Comparison, Overtaken
 from tests.simulation.tiering.compacted import CompactedBackup
 from tests.simulation.tiering.twin import Appends, twin_of
+from tests.unit.cluster.markers import write_marker
 from tests.unit.log.transactional import ABORT, COMMIT
 
 INDEXES = (0, 1)
@@ -288,7 +289,7 @@ class History:
         twin = await twin_of(world, copy, history)
         if self.unclean:  # The bucket knows how a transaction ended whose marker the election has lost.
             for producer in self.open_transactions(twin):
-                await twin.write_marker(producer, 0, outcome(producer), 0)
+                await write_marker(twin, producer, 0, outcome(producer), 0)
         if copy is not world.leader(index) or state != (copy.log, copy.leader_epoch):
             raise Overtaken
         comparing = world.up[world.row(index).leader].request(

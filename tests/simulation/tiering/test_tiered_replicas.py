@@ -25,6 +25,7 @@ from rivven.log.retention import delete_expired
 from rivven.records.batch import Record, build_batch, parse_header
 from rivven.remote.remote_log import RemoteLog
 from tests.simulation.tiering.world import TieredWorld
+from tests.unit.cluster.markers import write_marker
 from tests.unit.log.transactional import ABORT
 
 TIERED = {"remote_storage_enable": "true", "local_retention_bytes": 0, "segment_bytes": 4000}
@@ -75,7 +76,7 @@ async def a_new_replica_skips_the_remote_part_with_its_producers_and_epochs(worl
     await fill(world, 4)
     opened = await send(world, TRANSACTIONAL, transactional=True)
     await fill(world, 3)
-    await world.leader().write_marker(TRANSACTIONAL, 0, ABORT, world.now_ms())
+    await write_marker(world.leader(), TRANSACTIONAL, 0, ABORT, world.now_ms())
     await send(world, 9, transactional=True)  # It stays open, so nothing behind it is uploaded.
     await fill(world, 12)
     world.decide(AlterTopicConfigs("t", (ConfigChange("remote.storage.enable", 0, "true"),)))

@@ -48,12 +48,13 @@ def write_in_any_epoch(self, ended, topic, index, _epoch, _topic_id, write=Marke
 
 WITHOUT = {
     "verification": (Transactions, "admit", admit_all, 0),
-    "guard": (Leader, "guard_holds", lambda *_: True, 0),
+    "verification on one node": (machine.TransactionMachine, "has_added", lambda *_: True, 0),
+    "guard": (Leader, "guard_holds", lambda *_: True, 33),
     "resuming": (TransactionCoordinator, "_resume", resume_nothing, 0),
     "waiting for markers": (machine, "_check_ended", lambda _: None, 0),
     "raised epochs": (machine, "_bump_epoch", lambda producer: producer, 0),
     "the monotonic clock": (runner, "steady_ms", lambda clock: clock.now_ms(), 0),
-    "fenced markers": (Producers, "check_marker", lambda *_: None, 55),
+    "fenced markers": (Producers, "check_marker", lambda *_: None, 111),
 }
 """For each rule what replaces it, and a seed that fails then. The search goes on from there if need be."""
 

@@ -14,6 +14,7 @@ from rivven.records.control import Marker
 from rivven.testing.files import Fault
 from tests.unit.api.fetching import Fetched
 from tests.unit.api.requests import context, fetch, handles_of
+from tests.unit.cluster.markers import write_marker
 from tests.unit.log.harness import NOW, batch_of
 from tests.unit.log.transactional import ABORT, COMMIT, data, ending
 
@@ -141,7 +142,7 @@ async def test_transaction_marker_is_written_at_once_and_invalidates_pending_pro
     partition.reserve_slot("another user")
     append(partition, data(7, b"a"))
     assert partition.guard_holds(guard, 7)
-    writing = asyncio.ensure_future(partition.write_marker(7, 0, ABORT, NOW))
+    writing = asyncio.ensure_future(write_marker(partition, 7, 0, ABORT, NOW))
     await fetched.plane.settle()
     assert not partition.guard_holds(guard, 7) and partition.guard_holds(guard, 8)
     await fetched.plane.settle()
