@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import math
 import multiprocessing
 import os
 import pickle
@@ -23,23 +22,21 @@ from pathlib import Path
 from benches.harness import loads, measures, results
 from benches.harness.checkouts import ROOT, candidate_of, on_python
 from benches.harness.report import Report, machine
-from benches.scenarios import aged, cloud, kafka, since_release
+from benches.scenarios import aged, cloud, kafka
 from benches.scenarios.catalogue import Scenarios
 
 SECONDS = 3.0  # one throughput measurement; long enough for several segment flushes
-PLANNED_S = {"kafka": 720, "cluster": 330}
 DEFAULT_RUN = {
-    "kafka": 900,
-    "cluster": 480,
-    "cloud": 300,
+    "kafka": 1080,
+    "cluster": 330,
     "start_and_idle": 60,
     "fail_over": 120,
-    "calls": 120,
+    "cloud": 240,
 }
 """Its scenarios, those of the README first, each with the seconds after which it is ended."""
-RUN_SECONDS_MAX = 1620
+RUN_SECONDS_MAX = 1500
 _CATALOGUE = [name for name in vars(Scenarios) if not name.startswith("_")]
-NAMES = list(dict.fromkeys([*DEFAULT_RUN, "since_release", "aged", *_CATALOGUE]))
+NAMES = list(dict.fromkeys([*DEFAULT_RUN, "aged", *_CATALOGUE]))
 OTHER_PYTHON = "BENCH_PYTHON"
 """This variable may name the interpreter of another environment, which becomes one more side."""
 
@@ -68,7 +65,7 @@ def main() -> None:
         seconds = None if given.scenario else min(DEFAULT_RUN[name], end - began)
         with tempfile.TemporaryDirectory(prefix="rivven-bench-", ignore_cleanup_errors=True) as directory:
             try:
-                run_apart(name, partial(_run, name, report, Path(directory), given, seconds), report, seconds)
+                run_apart(name, partial(_run, name, report, Path(directory), given), report, seconds)
             finally:
                 if writes:
                     _write(report)
@@ -132,10 +129,8 @@ def run_apart(name: str, scenario: Callable[[], None], report: Report, seconds: 
                 vars(report).update(pickle.loads(kept.read_bytes()))
 
 
-def _run(
-    name: str, report: Report, directory: Path, given: argparse.Namespace, seconds: float | None
-) -> None:
-    if name in PLANNED_S:
+def _run(name: str, report: Report, directory: Path, given: argparse.Namespace) -> None:
+    if name in ("kafka", "cluster"):
         beside = given.beside and candidate_of(given.beside, directory / "beside")
         python = on_python(os.environ[OTHER_PYTHON]) if os.environ.get(OTHER_PYTHON) else None
         length = given.seconds or kafka.SECONDS
@@ -143,11 +138,9 @@ def _run(
             report, directory, not given.alone, beside, python, length, given.rounds, given.profile
         )
         if rows := [load for load in given.loads if (load.nodes > 1) == (name == "cluster")]:
-            turns.measure(rows, min(PLANNED_S[name], 0.8 * (seconds or math.inf)))
+            turns.measure(rows)
     elif name == "cloud":
         cloud.measure(report, directory, given.loads, given.seconds or kafka.SECONDS, given.rounds)
-    elif name == "since_release":
-        since_release.measure(report, directory, given.seconds or kafka.SECONDS, given.rounds)
     elif name == "aged":
         beside = candidate_of(given.beside, directory / "beside") if given.beside else None
         aged.measure(report, directory / "broker", beside)
@@ -166,17 +159,16 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--update", action="store_true", help="put what is measured into the saved results")
     parser.add_argument("--rewrite", action="store_true", help="only write the pages from the saved results")
     options = parser.add_argument_group(
-        "for kafka (one node) and cluster (three); cloud takes rows and rounds, since_release rounds,"
-        " and aged --beside"
+        "for kafka (one node) and cluster (three); cloud takes rows and rounds, and aged --beside"
     )
-    options.add_argument("--rows", nargs="+", help="only print these, such as live-100x5000 or parked")
+    options.add_argument("--rows", nargs="+", help="only print these, such as live-100x5000 or bulk")
     options.add_argument("--alone", action="store_true", help="only print Rivven's figures")
     options.add_argument("--beside", metavar="COMMIT", help="also measure this commit or checkout")
     options.add_argument("--rounds", type=int, help="the turns of each side")
     options.add_argument("--profile", action="store_true", help="also profile rows that meet their target")
     given = parser.parse_args()
     try:
-        given.loads = loads.select(given.rows) if given.rows else loads.LOADS
+        given.loads = loads.select(given.rows) if given.rows else loads.DEFAULT_LOADS
     except ValueError as error:
         parser.error(str(error))
     if given.update and (given.alone or given.beside or not given.scenario):

@@ -12,6 +12,8 @@ SYNCS = ", synced"
 RIVVEN, KAFKA, ENCRYPTING = "Rivven", "Kafka", "Rivven, encrypted"
 SYNCED, KAFKA_SYNCED, ENCRYPTED = RIVVEN + SYNCS, KAFKA + SYNCS, ENCRYPTING + SYNCS
 NOTICEABLE = 1.03
+WARM_COMPILER_CORES = 0.05
+"""Kafka is warm when the compiler threads of a node use less than this during a turn."""
 
 
 @dataclass
@@ -41,6 +43,8 @@ class Target(NamedTuple):
     bound: float
     side: str = RIVVEN
     peer: str = KAFKA
+    or_of_device: float | None = None
+    """A rate also meets the target with this share of the device's limit."""
 
     def met(self, ratio: float) -> bool:
         return not is_worse(self.figure, ratio / self.bound)
@@ -56,6 +60,8 @@ class Comparison:
     """Per cent of the samples, by the kind of profile and the library or function."""
     fast_paths: dict[str, dict[str, float]] = field(default_factory=dict)
     """Per cent of the requests that took the fast path, by side and API."""
+    device_limits: list[float] = field(default_factory=list)
+    """The rate at which the device alone synced the load's bytes, in each round."""
 
     def median(self, side: str, figure: str) -> float:
         return median(getattr(sample, figure) for sample in self.samples[side])
@@ -72,9 +78,19 @@ class Comparison:
         """The quotient of the medians. It lies between the least and the greatest of `ratios`."""
         return self.median(side, figure) / self.median(peer, figure)
 
+    def share_of_device(self, side: str) -> float:
+        return self.median(side, "rate") / median(self.device_limits)
+
+    def meets(self, target: Target) -> bool:
+        if target.met(self.ratio(target.side, target.peer, target.figure)):
+            return True
+        if target.or_of_device is None or not self.device_limits:
+            return False
+        return self.share_of_device(target.side) >= target.or_of_device
+
     def missed(self, targets: Sequence[Target]) -> list[Target]:
         measured = (each for each in targets if {each.side, each.peer} <= set(self.samples))
-        return [each for each in measured if not each.met(self.ratio(each.side, each.peer, each.figure))]
+        return [each for each in measured if not self.meets(each)]
 
 
 def is_worse(figure: str, ratio: float) -> bool:

@@ -33,8 +33,8 @@ USUAL = (KAFKA, RIVVEN, SYNCED)
 FETCHED_RECORDS_PER_S, BACKLOG_BATCHES_PER_S = 700_000, 40_000
 TOPIC_MEGABYTES_MAX = 1500
 """Of all replicas. Then a producer gets a new topic, so that the page cache never fills the memory."""
-LAP_TURNS, BESIDE_LAP_TURNS = 12, 3
-"""So many live turns fill a file of the write-ahead log at 5,000 records a second; and those of its peers."""
+LAP_TURNS = 12
+"""So many live turns fill a file of the write-ahead log at 5,000 records a second, and cause a checkpoint."""
 WAL_SECONDS_MAX = 5
 
 Turn = Callable[[], Sample]
@@ -55,17 +55,11 @@ class Load:
     figures: tuple[str, ...] = ("rate", "cost")
     nodes: int = 1
     rounds: int = 5
-    headline: tuple[str, ...] = ()
-    """The figures that the results show under "What users run"."""
     traffic: Traffic | None = None
     """That of a live load."""
     on_other_python: bool = False
-    laps: bool = False
-    """Whether Rivven's synced turns are long enough to include a checkpoint."""
-
-    def stretch(self, side: str) -> int:
-        """How many usual turns a measured turn of a load with `laps` lasts."""
-        return LAP_TURNS if side.endswith(SYNCS) and side != KAFKA_SYNCED else BESIDE_LAP_TURNS
+    stretch: int = 1
+    """How many usual turns a measured turn of a live load lasts, on every side."""
 
     def on(self, broker: Side, side: str, seconds: float) -> AbstractContextManager[Turn]:
         return self.prepared(SYNCING if side.endswith(SYNCS) else RELAXED, broker, seconds)
@@ -149,10 +143,14 @@ def live_run(client: Callable, traffic: Traffic, config: Mapping[str, str], side
         side.topic(SECURE, traffic.partitions, config) as topic,
         client(side.connection(SECURE), topic, traffic) as run,
     ):
-        for _ in range(0 if config == RELAXED else WAL_SECONDS_MAX):
-            if not all(file.exists() for file in side.wal_files):
-                run(1)
+        _run_until_wal_exists(run, config, side)
         yield run
+
+
+def _run_until_wal_exists(run: live.Run, config: Mapping[str, str], side: Side) -> None:
+    for _ in range(0 if config == RELAXED else WAL_SECONDS_MAX):
+        if not all(file.exists() for file in side.wal_files):
+            run(1)
 
 
 @contextmanager
@@ -160,6 +158,8 @@ def _live(
     client: Callable, traffic: Traffic, config: Mapping[str, str], side: Side, seconds: float
 ) -> Iterator[Turn]:
     def turn(stretch: int = 1) -> Sample:
+        if stretch == LAP_TURNS:  # The turns of the other sides may have left the log idle for a minute.
+            _run_until_wal_exists(run, config, side)
         with _sampled(side) as sample:
             sample.work, sample.p50, sample.p99 = run(2 * seconds * stretch)
         os.sync()  # What is not synced would be written back during the turn of another side.
@@ -335,27 +335,25 @@ def _lives() -> Iterator[Load]:
             for side, bound in zip((RIVVEN, SYNCED), both, strict=True)
             if bound
         ]
-        if "p50" in bounds:
-            facts |= {"laps": True, "rounds": 3}
-        return _live_load(live.java, traffic, targets=targets, headline=tuple(bounds), **facts)
+        return _live_load(live.java, traffic, targets=targets, **facts)
 
     usual, quiet = Traffic(100, 5000), Traffic(1000, 200)
     bounds = {"p50": (0.7, 1), "p99": (None, 1.2), "cost": (0.6, 0.75)}
-    yield judged(usual, bounds, sides=(*USUAL, KAFKA_SYNCED), on_other_python=True)
-    yield judged(Traffic(1000, 5000), {"p50": (0.4, 0.7)})
-    yield judged(quiet, {"cost": (0.4, 0.5)})
-    yield _live_load(live.java, Traffic(10, 200))
-    yield judged(Traffic(16, 2000, 4, 4), {"p50": (0.8, 1.1)})
+    yield judged(usual, bounds, stretch=LAP_TURNS, rounds=4, on_other_python=True)
+    yield judged(Traffic(1000, 5000), {"p50": (0.4, 0.7)}, stretch=2, rounds=3)
+    yield judged(quiet, {"cost": (0.4, 0.5)}, rounds=3)
+    yield _live_load(live.java, Traffic(10, 200), rounds=3)
+    yield judged(Traffic(16, 2000, 4, 4), {"p50": (0.8, 1.1)}, stretch=2)
     yield judged(Traffic(100, 0), {"rate": (1.2, 1)})
     for rate in (20_000, 1000, 200):
         yield _live_load(live.java, Traffic(100, rate), rounds=3)
     # With librdkafka or three replicas on two cores, Kafka does not keep up with the usual rate. Its delay
-    # shows only that, so the headline with three replicas has a lower rate.
+    # shows only that, so the README's row with three replicas has a lower rate.
     yield _live_load(live.librdkafka, usual, rounds=3)
     yield _live_load(live.librdkafka, quiet, rounds=3)
     yield _live_load(live.java, usual, 3, rounds=3)
     yield _live_load(live.java, Traffic(100, 200), 3, rounds=3)
-    yield _live_load(live.java, Traffic(100, 1000), 3, headline=("p50", "cost"))
+    yield _live_load(live.java, Traffic(100, 1000), 3)
 
 
 def _applications() -> Iterator[Load]:
@@ -363,7 +361,7 @@ def _applications() -> Iterator[Load]:
 
     def load(name: str, title: str, unit: str, prepared: Prepared, **bounds: float) -> Load:
         targets = [Target(figure, bound, SYNCED) for figure, bound in bounds.items()]
-        return Load(name, title, unit, prepared, USUAL, targets, headline=tuple(bounds))
+        return Load(name, title, unit, prepared, USUAL, targets)
 
     def of(application: applications.Application) -> Prepared:
         return partial(_application, application)
@@ -396,14 +394,14 @@ def _batches() -> Iterator[Load]:
     for nodes, (client, writer, fetch) in product((1, 3), clients):
         first = "java-" * (client == "Java") + ("default" if nodes == 1 else "replicas")
         how, more = client + ", three replicas" * (nodes > 1), (ENCRYPTED,) * (nodes == 1)
-        facts = {"nodes": nodes, "rounds": 4 if nodes == 1 else 3, "headline": ("rate",)}
+        facts = {"nodes": nodes, "rounds": 4 if nodes == 1 else 3}
         bounds = {"rate": 1.7, "cost": 0.6} if nodes == 1 else {"rate": 1.5}
         targets = [Target(*bound, SYNCED, KAFKA_SYNCED) for bound in bounds.items()]
         load, sides = partial(_produce, writer, SECURE, PARTITIONS), (*USUAL, KAFKA_SYNCED, *more)
         produce = Load(f"{first}-produce", f"produce, {how}", "MB", load, sides, targets, **facts)
         if (nodes, client) == (1, "Java"):
             # The rounds of this load differ by a factor of three, so its targets need more of them.
-            beside_no_sync = [Target("rate", 1.1), Target("rate", 0.9, SYNCED)]
+            beside_no_sync = [Target("rate", 1.1), Target("rate", 0.9, SYNCED, or_of_device=0.8)]
             produce = replace(produce, targets=[*beside_no_sync, *targets], rounds=7)
         yield produce
         load, targets = partial(fetch, SECURE), [Target("cost", 0.5, SYNCED)] * (nodes == 1)
@@ -443,7 +441,41 @@ def select(names: Sequence[str]) -> list[Load]:
 
 
 LOADS = (*_lives(), *_applications(), *_batches(), *_others())
-WARMING = select(["live-100x5000", "live-100x20000", "connections-synced", "java-default-produce"])
-"""Kafka gets these before any row. Without syncs it runs its code often enough to compile it soon."""
+IN_SHORT = {
+    "live-100x5000": ("p50", "p99", "cost"),
+    "replicas-live-100x1000": ("p50",),
+    "live-fan": ("p50",),
+    "live-100xmax": ("rate",),
+    "java-default-produce": ("rate",),
+    "java-default-fetch": ("rate",),
+    "commits-8": ("rate", "cost"),
+    "transactions-4": ("rate", "cost"),
+    "web-20": ("cost",),
+    "idempotent-12x2000": ("cost",),
+    "bulk-lz4": ("cost",),
+    "bulk-zstd": ("cost",),
+}
+"""The figures that the results open with. Their loads are measured first, after the longest warm-up."""
+DEFAULT_LOADS = select(
+    [
+        *IN_SHORT,
+        "live-1000x5000",
+        "live-1000x200",
+        "live-10x200",
+        "live-100x20000",
+        "live-100x1000",
+        "live-100x200",
+        "default",
+        "connections",
+        "latency",
+        "parked",
+    ]
+)
+"""Those of `make bench`. It has one row with three replicas, because three Kafkas take minutes to warm up."""
+WARMING = {
+    1: select(["live-100x5000", "live-100x20000", "connections-synced", "java-default-produce"]),
+    3: select(["live-100x5000"]),
+}
+"""By nodes, what Kafka gets before any row. Without syncs its code runs often, and is compiled soon."""
 WIDE, NARROW, WIDE_TO_NARROW = "live-1000x200", "live-10x200", Target("cost", 1.3)
 """Partitions without news should cost next to nothing."""

@@ -7,19 +7,22 @@ import re
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict
 from pathlib import Path
+from statistics import median
 
 from benches.harness.comparisons import (
+    ENCRYPTED,
     KAFKA,
     KAFKA_SYNCED,
     RIVVEN,
     SYNCED,
     SYNCS,
+    WARM_COMPILER_CORES,
     Comparison,
     Sample,
     Target,
     is_worse,
 )
-from benches.harness.loads import LOADS, NARROW, USUAL, WIDE, WIDE_TO_NARROW, Load
+from benches.harness.loads import IN_SHORT, LOADS, NARROW, USUAL, WIDE, WIDE_TO_NARROW, Load
 from benches.harness.plot import Point, plot
 from benches.harness.profiles import ALONE, LIBRARIES, WITH_CALLEES
 from benches.harness.report import Report, Row, number, table
@@ -37,16 +40,15 @@ MACHINE = (
 )
 FIGURE_NAMES = {"rate": "speed", "cost": "processor time", "p50": "delay", "p99": "delay"}
 SHARES_SHOWN = {LIBRARIES: 4, WITH_CALLEES: 10, ALONE: 6}
-FAST_PATH_APIS = ("Produce", "Fetch")
-IN_THE_README = {
-    "live-100x5000": ("p50", "p99", "cost"),
-    "replicas-live-100x1000": ("p50",),
-    "java-default-produce": ("rate",),
-}
-"""The figures of each load that the README shows."""
+FAST_PATH_APIS, FAST_PATH_USUAL = ("Produce", "Fetch"), 98
+IN_THE_README = ("live-100x5000", "replicas-live-100x1000", "java-default-produce")
+"""The loads of `IN_SHORT` that the README shows too."""
 BETTER = "better is"
-CLOUD = "on a model of a cloud volume"
-CLOUD_PLAIN, CLOUD_SIDE = "Rivven, no sync", "Rivven, synced on the model"
+LOADS_EXPLAINED = (
+    "Rivven syncs to disk before it acknowledges, and Apache Kafka by default does not."
+    " Both have TLS and SCRAM, and one node unless a row says otherwise."
+    " A delay runs from producer to consumer, and processor time is that of the broker."
+)
 LIMITS = {
     "live": "A Produce is one pass, and a fetch at the tail needs no task. What remains on the one thread is"
     " Python for each batch, a write to each partition's file, and TLS and a system call for each answer."
@@ -88,7 +90,7 @@ def write(report: Report, root: Path) -> None:
     report = read(root)  # The pages show the rounded figures, so that writing them again changes nothing.
     _, kept = (root / RESULTS).read_text().split(KEPT)
     before, after = FIGURES.split((root / README).read_text())
-    (root / README).write_text("\n\n".join([before.rstrip("\n"), *_headlines(report), after]))
+    (root / README).write_text("\n\n".join([before.rstrip("\n"), *_headlines(report, IN_THE_README), after]))
     (root / RESULTS).write_text(f"{document(report)}\n{KEPT}{kept}")
     (root / PLOT).unlink(missing_ok=True)
     if curves := _curves(_found(report)):
@@ -102,7 +104,7 @@ def read(root: Path) -> Report:
     vars(report).update(saved, rows=[Row(**row) for row in saved["rows"]], comparisons={})
     for each in saved["comparisons"]:
         samples = {side: [Sample(**turn) for turn in turns] for side, turns in each["samples"].items()}
-        report.compared(Comparison(each["name"], samples, each["profiles"], each.get("fast_paths", {})))
+        report.compared(Comparison(**each | {"samples": samples}))
     return report
 
 
@@ -121,34 +123,51 @@ def _json(everything: dict[str, object]) -> str:
 
 
 def document(report: Report) -> str:
-    """The generated part of `RESULTS.md`."""
+    """The generated part of `RESULTS.md`. Each measured figure is in one table; `_targets` judges ratios."""
     found = _found(report)
-    parts = [
-        "# Measurements",
-        f"Written by `{report.command}` down to [Method](#method); edit only from there on."
-        " [results.json](results.json) has every turn.",
-    ]
-    if found or report.groups():
-        parts.append(MACHINE.format_map(report.machine))
-    if "kafka" in report.machine:
-        said = "The clients are {client}, and the Java client of {kafka}. Rivven's TLS ran on `{tls engine}`."
-        parts.append(said.format_map(report.machine))
     groups = {
-        "in short": _headlines(report),
-        "what users run": _summary(report) + ["![Delay against rate](delay.svg)"] * bool(_curves(found)),
-        "targets": _targets(found) + _partitions(report),
-        "beside Kafka without syncs": _ratios(found, KAFKA),
-        "beside a Kafka that syncs": _ratios(found, KAFKA_SYNCED),
+        "targets": _targets(report),
+        "more beside Kafka": _other_figures(found)
+        + [f"![Delay against rate]({Path(PLOT).name})"] * bool(_curves(found)),
+        "beside a Kafka that syncs": _beside_synced_kafka(found),
+        "with encryption at rest": _encrypted(found),
+        **{group: [text] for group, text in report.groups().items()},
         "on another Python": _pythons(found),
         "requests on the fast path": _fast_paths(found),
+        "what shared the cores": _cores(found),
         "where Rivven's time goes": _profiles(report),
-        "processor time beside wall time": _cores(found),
-        **{group: [text] for group, text in report.groups().items()},
         "notes": ["\n".join(f"- {note}" for note in report.notes)] if report.notes else [],
     }
-    for group, texts in groups.items():
-        parts += [f"## {group[0].upper()}{group[1:]}", *texts] if texts else []
+    sections = {group[0].upper() + group[1:]: texts for group, texts in groups.items() if texts}
+    parts = ["# Measurements", *_first_screen(report)]
+    parts.append(" | ".join(map(_link, [*sections, "Method", "Single scenarios"])))
+    parts.append(
+        f"`{report.command}` writes this page down to Method; edit only from there on."
+        " [results.json](results.json) has every turn."
+    )
+    for heading, texts in sections.items():
+        parts += [f"## {heading}", *texts]
     return "\n\n".join(parts)
+
+
+def _link(heading: str) -> str:
+    anchor = re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-")
+    return f"[{heading}](#{anchor})"
+
+
+def _first_screen(report: Report) -> list[str]:
+    found, parts = _found(report), _headlines(report, list(IN_SHORT))
+    if "kafka" in report.machine:
+        parts.insert(0, LOADS_EXPLAINED)
+    said = [MACHINE.format_map(report.machine)] if found or report.groups() else []
+    if "kafka" in report.machine:
+        clients = "The clients are {client}, and Kafka's Java client. Rivven's TLS ran on `{tls engine}`."
+        said.append(clients.format_map(report.machine))
+    if any(_kafka_was_cold(load, each) for load, each in found if load.name in IN_SHORT):
+        said.append(
+            "In [some rows](#what-shared-the-cores) Kafka still compiled its code, which flatters Rivven."
+        )
+    return parts + ["\n".join(said)] * bool(said)
 
 
 def _found(report: Report) -> Found:
@@ -177,20 +196,27 @@ def _title(load: Load, figure: str) -> str:
     return f"{load.title}: {FIGURE_NAMES[figure]}, {load.unit_of(figure)}"
 
 
-def _headlines(report: Report) -> list[str]:
-    """The figures of the README, and the worst result of the whole run."""
+def _headlines(report: Report, names: Sequence[str]) -> list[str]:
+    """The figures of these loads of `IN_SHORT`, and the worst result of the whole run."""
     parts = []
     if report.incomplete:
         parts.append(
             f"**This run is incomplete.** It lacks all or a part of `{' '.join(report.incomplete)}`."
         )
-    found = [(load, each) for load, each in _found(report) if KAFKA in each.samples]
+    found = {load.name: (load, each) for load, each in _found(report) if KAFKA in each.samples}
     if not found:
         return parts
-    rows = [_row(load, each, figure) for load, each in found for figure in IN_THE_README.get(load.name, ())]
+    rows = []
+    for load, each in (found[name] for name in names if name in found):
+        rows += [_row(load, each, figure) for figure in IN_SHORT[load.name]]
+        if each.device_limits:
+            limit = (
+                f"{number(median(each.device_limits))}; Rivven has {each.share_of_device(SYNCED):.2f} of it"
+            )
+            rows.append(["the device's own limit for those bytes, MB/s", "", "", "", limit])
     legend = [
         "In brackets is Rivven's figure divided by Kafka's. It is bold where Rivven is worse.",
-        *_worst_loss(found),
+        *_worst_loss(list(found.values())),
         "The figures are of {kafka}, and of Rivven on Python {python}.".format_map(report.machine),
     ]
     parts += [table(["work", BETTER, *map(_label, USUAL)], rows)] if rows else []
@@ -216,160 +242,164 @@ def _worst_loss(found: Found) -> Iterator[str]:
         )
 
 
-def _row(load: Load, each: Comparison, figure: str) -> list[str]:
-    better = "higher" if figure == "rate" else "lower"
-    return [_title(load, figure), better, *(_cell(load, each, side, figure) for side in USUAL)]
+def _better(figure: str) -> str:
+    return "higher" if figure == "rate" else "lower"
 
 
-def _summary(report: Report) -> list[str]:
-    """The figures of the loads that users run."""
-    parts = []
-    found = [(load, each) for load, each in _found(report) if load.headline and KAFKA in each.samples]
-    for title, live in (("live load", True), ("large batches", False)):
-        rows = [
-            _row(load, each, figure)
-            for load, each in found
-            if bool(load.traffic) == live
-            for figure in load.headline
-        ]
-        parts += [table([title, BETTER, *map(_label, USUAL)], rows)] if rows else []
-    sentences = list(_sentences(report))
-    if found:
-        sentences.insert(0, "Syncs do not concern a fetch, so each is measured once.")
-    return parts + ["\n".join(sentences)] * bool(sentences) + _cloud(report)
+def _row(load: Load, each: Comparison, figure: str, *, spread: bool = False) -> list[str]:
+    cells = (_cell(load, each, side, figure, spread=spread) for side in USUAL)
+    return [_title(load, figure), _better(figure), *cells]
 
 
-def _cloud(report: Report) -> list[str]:
-    rows = [row for row in report.rows if row.group == CLOUD]
-    plain = {row.case: row.value for row in rows if row.broker == CLOUD_PLAIN}
-    lines = []
-    for row in (row for row in rows if row.broker == CLOUD_SIDE):
-        title = row.case.partition(":")[0]
-        if row.case in plain:
-            synced = f"{number(row.value)} ({row.value / plain[row.case]:.2f})"
-            lines.append([f"{title}: delay, {row.unit}", "lower", number(plain[row.case]), synced])
-        else:
-            lines.append([f"{title}: {row.unit}", "lower", "", number(row.value)])
-    legend = (
-        "The model grants 3,000 writes a second at 1 ms. In brackets is the synced figure divided by the one"
-        " without syncs. Writes are shown only with syncs, because otherwise the kernel makes them later."
-    )
-    return [table([CLOUD, BETTER, CLOUD_PLAIN, _label(SYNCED)], lines), legend] if lines else []
-
-
-def _cell(load: Load, each: Comparison, side: str, figure: str) -> str:
+def _cell(load: Load, each: Comparison, side: str, figure: str, *, spread: bool) -> str:
     if side not in each.samples:
         return ""
+    value = _figure(load, each, side, figure)
+    if side == KAFKA:
+        return value
     ratio = round(each.ratio(side, KAFKA, figure), 2)
     bold = "**" * is_worse(figure, ratio)
-    return _figure(load, each, side, figure) + f" ({bold}{ratio:.2f}{bold})" * (side != KAFKA)
+    rounds = f"; {_spread(each, side, KAFKA, figure)}" if spread else ""
+    return f"{value} ({bold}{ratio:.2f}{bold}{rounds})"
 
 
-def _sentences(report: Report) -> Iterator[str]:
-    rows = {row.case: row.value for row in report.rows if row.group == "start"}
-    if "idle memory" in rows:
-        start, memory = rows["to the first accepted produce"], rows["idle memory"]
-        yield f"A broker starts in {start:.2f} s and idles at {memory:.0f} MB."
-    if waits := [row.value for row in report.rows if row.group == "cluster" and row.case.startswith("kill")]:
-        yield f"A killed leader is replaced within {max(waits):.1f} s."
+def _spread(each: Comparison, side: str, peer: str, figure: str) -> str:
+    """The least and the greatest ratio of a single round."""
+    rounds = each.ratios(side, peer, figure)
+    return f"{min(rounds):.2f} to {max(rounds):.2f}"
 
 
-def _verdict(target: Target, ratio: float) -> list[str]:
-    bound = f"{'>=' if target.figure == 'rate' else '<='} {target.bound:g}"
-    return [number(ratio), bound + ", **missed**" * (not target.met(ratio))]
+def _ratio_with_spread(each: Comparison, side: str, peer: str, figure: str) -> str:
+    return f"{each.ratio(side, peer, figure):.2f} ({_spread(each, side, peer, figure)})"
 
 
-def _targets(found: Found) -> list[str]:
+def _other_figures(found: Found) -> list[str]:
     rows = [
-        [_title(load, target.figure), _label(target.side), _label(target.peer), *_verdict(target, ratio)]
+        _row(load, each, figure, spread=True)
         for load, each in found
+        if KAFKA in each.samples
+        for figure in load.figures
+        if figure not in IN_SHORT.get(load.name, ())
+    ]
+    said = (
+        "These are the figures that the first table lacks. After each ratio come the least and the greatest"
+        " of a single round. Syncs do not concern a fetch, and Rivven always syncs offsets, so each of those"
+        " is measured once."
+    )
+    return [said, table(["work", BETTER, *map(_label, USUAL)], rows)] if rows else []
+
+
+def _beside_synced_kafka(found: Found) -> list[str]:
+    """Rivven's own figure is here only if no table beside the Kafka without syncs has it."""
+    rows = [
+        [
+            _title(load, figure),
+            _better(figure),
+            _figure(load, each, KAFKA_SYNCED, figure),
+            "above" if KAFKA in each.samples else _figure(load, each, SYNCED, figure),
+            _ratio_with_spread(each, SYNCED, KAFKA_SYNCED, figure),
+        ]
+        for load, each in found
+        if KAFKA_SYNCED in each.samples
+        for figure in load.figures
+    ]
+    return [table(["work", BETTER, KAFKA_SYNCED, SYNCED, "ratio (single rounds)"], rows)] if rows else []
+
+
+def _encrypted(found: Found) -> list[str]:
+    rows = [
+        [_title(load, figure), _better(figure), _figure(load, each, ENCRYPTED, figure)]
+        + [_ratio_with_spread(each, ENCRYPTED, peer, figure) for peer in (SYNCED, KAFKA)]
+        for load, each in found
+        if {ENCRYPTED, KAFKA} <= set(each.samples)
+        for figure in load.figures
+    ]
+    head = ["work", BETTER, ENCRYPTED, "ratio to Rivven without encryption", "ratio to Kafka without syncs"]
+    return [table(head, rows)] if rows else []
+
+
+def _bound(target: Target, *, met: bool) -> str:
+    bound = f"{'>=' if target.figure == 'rate' else '<='} {target.bound:g}"
+    if target.or_of_device:
+        bound += f", or {target.or_of_device:g} of the device's limit"
+    return bound + ", **missed**" * (not met)
+
+
+def _targets(report: Report) -> list[str]:
+    rows = [
+        [
+            _title(load, target.figure),
+            _label(target.side),
+            _label(target.peer),
+            number(each.ratio(target.side, target.peer, target.figure)),
+            _bound(target, met=each.meets(target)),
+            f"{_spread(each, target.side, target.peer, target.figure)} in {len(each.samples[target.side])}",
+        ]
+        for load, each in _found(report)
         for target in load.targets
         if target.peer in each.samples
-        for ratio in [each.ratio(target.side, target.peer, target.figure)]
     ]
-    return [table(["work", "of", "as a multiple of", "ratio", "target"], rows)] if rows else []
+    for side, ratio in _widening(report).items():
+        title = "1,000 partitions, 200 records/s: processor time, µs/record"
+        bound = _bound(WIDE_TO_NARROW, met=WIDE_TO_NARROW.met(ratio))
+        rows.append([title, _label(side), "the same with 10 partitions", number(ratio), bound, ""])
+    return (
+        [table(["work", "of", "as a multiple of", "ratio", "target", "single rounds"], rows)] if rows else []
+    )
 
 
-def _widening(report: Report) -> dict[str, tuple[float, float]]:
-    """By side, the processor time with few partitions and with many."""
-    both = [report.comparisons[name] for name in (NARROW, WIDE) if name in report.comparisons]
-    sides = [side for side in USUAL if len(both) == 2 and all(side in each.samples for each in both)]
-    return {side: (both[0].median(side, "cost"), both[1].median(side, "cost")) for side in sides}
+def _widening(report: Report) -> dict[str, float]:
+    """For Rivven's sides, the processor time with many partitions divided by that with few."""
+    if not {NARROW, WIDE} <= set(report.comparisons):
+        return {}
+    few, many = report.comparisons[NARROW], report.comparisons[WIDE]
+    return {side: many.median(side, "cost") / few.median(side, "cost") for side in (RIVVEN, SYNCED)}
 
 
-def _partitions(report: Report) -> list[str]:
-    rows = []
-    for side, (few, many) in _widening(report).items():
-        ratio, target = _verdict(WIDE_TO_NARROW, many / few)
-        rows.append([_label(side), number(few), number(many), ratio, target * (side != KAFKA)])
-    head = [
-        "processor time at 200 records/s, µs/record",
-        "10 partitions",
-        "1,000 partitions",
-        "ratio",
-        "target",
-    ]
-    return [table(head, rows)] if rows else []
-
-
-def ratio_with_spread(each: Comparison, side: str, peer: str, figure: str) -> str:
-    """The ratio, and in brackets the least and the greatest of a single round."""
-    rounds = each.ratios(side, peer, figure)
-    return f"{each.ratio(side, peer, figure):.2f} ({min(rounds):.2f} to {max(rounds):.2f})"
-
-
-def _ratios(found: Found, peer: str) -> list[str]:
-    """A Kafka that syncs stands only beside the sides that sync."""
-    rows = []
-    for load, each in (pair for pair in found if peer in pair[1].samples):
-        ours = [side for side in each.samples if side.startswith(RIVVEN)]
-        for side in (side for side in ours if side.endswith(SYNCS) or peer == KAFKA):
-            for figure in load.figures:
-                values = (_figure(load, each, who, figure) for who in (side, peer))
-                spread = ratio_with_spread(each, side, peer, figure)
-                rows.append(
-                    [_title(load, figure), _label(side), *values, spread, str(len(each.samples[side]))]
-                )
-    head = ["work", "of", "Rivven", "Kafka", "ratio (least to greatest)", "rounds"]
-    return [table(head, rows)] if rows else []
+def _kafka_was_cold(load: Load, each: Comparison) -> bool:
+    return KAFKA in each.samples and each.cores(KAFKA, "compiler") >= WARM_COMPILER_CORES * load.nodes
 
 
 def _cores(found: Found) -> list[str]:
-    rows = [
-        [
-            load.title,
-            _label(side),
-            *(f"{each.cores(side, who):.2f}" for who in ("broker", "client", "compiler")),
-        ]
-        for load, each in found
-        for side in each.samples
-        if side in USUAL and (load.headline or load.traffic)
-    ]
-    head = ["work", "of", "cores of the brokers", "of the clients", "of Kafka's compiler"]
-    return ["Where the clients keep a core busy, they may be the limit.", table(head, rows)] if rows else []
+    rows = []
+    for load, each in (pair for pair in found if KAFKA in pair[1].samples):
+        clients = (f"{each.cores(side, 'client'):.2f}" if side in each.samples else "" for side in USUAL)
+        bold = "**" * _kafka_was_cold(load, each)
+        rows.append([load.title, *clients, f"{bold}{each.cores(KAFKA, 'compiler'):.2f}{bold}"])
+    said = (
+        "The cores that were busy beside the brokers. Where the clients keep one busy, they may be the limit."
+        " Kafka's compiler is bold where it had not come to rest in the time for the warm-up."
+    )
+    head = ["work", *(f"clients of {_label(side)}" for side in USUAL), "Kafka's compiler"]
+    return [said, table(head, rows)] if rows else []
 
 
 def _fast_paths(found: Found) -> list[str]:
-    rows = [
-        [load.title, _label(side), *fast_path_cells(each, side)]
+    counted = [
+        (load, side, each.fast_paths[side])
         for load, each in found
         for side in USUAL
         if side in each.fast_paths
     ]
-    said = "Per cent of the requests in one round, from `rivven_request_paths_total`."
-    return [said, table(["work", "of", *FAST_PATH_APIS], rows)] if rows else []
-
-
-def fast_path_cells(each: Comparison, side: str) -> list[str]:
-    shares = each.fast_paths.get(side, {})
-    return [f"{shares[api]:.0f}" if api in shares else "" for api in FAST_PATH_APIS]
+    rows = [
+        [load.title, _label(side), *(f"{shares[api]:.0f}" if api in shares else "" for api in FAST_PATH_APIS)]
+        for load, side, shares in counted
+        if min(shares.values()) < FAST_PATH_USUAL
+    ]
+    said = f"In each live load, `rivven_request_paths_total` counted at least {FAST_PATH_USUAL} % as fast"
+    if rows:
+        return [
+            f"{said}, but for these.",
+            table(["work", "of", *(f"{api}, %" for api in FAST_PATH_APIS)], rows),
+        ]
+    return [f"{said}."] if counted else []
 
 
 def _pythons(found: Found) -> list[str]:
     rows = [
         [_title(load, figure), _label(side), _figure(load, each, side, figure)]
         + [
-            ratio_with_spread(each, side, peer, figure)
+            _ratio_with_spread(each, side, peer, figure)
             for peer in (SYNCED if side.endswith(SYNCS) else RIVVEN, KAFKA)
         ]
         for load, each in found
@@ -383,13 +413,13 @@ def _pythons(found: Found) -> list[str]:
 
 def _profiles(report: Report) -> list[str]:
     rows, kinds = [], set()
-    wide = {side for side, (few, many) in _widening(report).items() if not WIDE_TO_NARROW.met(many / few)}
+    wide = {side for side, ratio in _widening(report).items() if not WIDE_TO_NARROW.met(ratio)}
     for load, each in _found(report):
         missed = {target.side for target in each.missed(load.targets)} | (
             wide if load.name == WIDE else set()
         )
         for side in (side for side in each.profiles if side in missed):
-            rows.append([load.title, _label(side), *profile_cells(each, side)])
+            rows.append([load.title, _label(side), *_profile_cells(each, side)])
             kinds.add("live" if load.traffic else load.title)
     limits = [
         f"- **{kind}:** {text}" for kind, text in LIMITS.items() if any(k.startswith(kind) for k in kinds)
@@ -399,7 +429,7 @@ def _profiles(report: Report) -> list[str]:
     return [part for part in parts if part] if rows else []
 
 
-def profile_cells(each: Comparison, side: str) -> list[str]:
+def _profile_cells(each: Comparison, side: str) -> list[str]:
     return [_shares(each.profiles[side][kind], count) for kind, count in SHARES_SHOWN.items()]
 
 

@@ -62,7 +62,7 @@ class Side:
     """Each reads the metrics of one node of Rivven."""
 
     def request_paths(self) -> Counter[tuple[str, str]]:
-        """The requests of all nodes so far, by API and path. Kafka and 0.5.0 count none."""
+        """The requests of all nodes so far, by API and path. Kafka counts none."""
         counts: Counter[tuple[str, str]] = Counter()
         for read in self.metrics:
             for api, request_path, count in _REQUEST_PATHS.findall(read()):

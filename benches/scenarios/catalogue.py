@@ -224,7 +224,7 @@ class Scenarios:
         compare(self._report, "event loops", base, new, pairs=6)
 
     def tls_engines(self) -> None:
-        """rustls beside `ssl`, and beside the last commit that had a record layer of its own."""
+        """rustls beside `ssl`."""
         tls_engines.measure(self._report, self._directory)
 
     def dirty_partitions(self) -> None:

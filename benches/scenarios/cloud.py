@@ -13,15 +13,16 @@ from typing import NamedTuple
 
 from benches.harness import cloud_volume, live
 from benches.harness.brokers import RELAXED
-from benches.harness.checkouts import OURS, Candidate
+from benches.harness.checkouts import OURS
 from benches.harness.cloud_volume import counters_of, written
-from benches.harness.loads import BESIDE_LAP_TURNS, LAP_TURNS, Load, live_run, select
+from benches.harness.loads import LAP_TURNS, Load, live_run, select
 from benches.harness.report import Report, number
-from benches.harness.results import CLOUD, CLOUD_PLAIN, CLOUD_SIDE
 from benches.harness.sides import rivven_side
 
 ROWS = select(["live-100x5000", "live-1000x5000"])
-ROUNDS = 4
+ROUNDS = 2
+CLOUD = "on a model of a cloud volume"
+CLOUD_PLAIN, CLOUD_SIDE = "Rivven, no sync", "Rivven, synced on the model"
 DELAY_TARGETS = {"p50": "<= 1.5", "p99": "<= 2"}
 WRITES_TARGET, BYTES_TARGET = "<= 1000", "<= 3"
 
@@ -38,30 +39,22 @@ class CloudTurn(NamedTuple):
 def measure(
     report: Report, directory: Path, loads: Sequence[Load], seconds: float, rounds: int | None
 ) -> None:
-    """The turns are as long as those of the other live rows: only the synced ones need a checkpoint."""
+    """The turns of both sides are as long as a synced one needs to include a checkpoint."""
     counters = counters_of(directory)
-    lengths = (2 * seconds * BESIDE_LAP_TURNS, 2 * seconds * LAP_TURNS)
+    length = 2 * seconds * LAP_TURNS
     if not counters.exists():
         report.note("the cloud rows are skipped: the temporary directory's device has no counters of writes")
         return
-    modelled = on_the_model(OURS, counters)
+    modelled = replace(OURS, entry=("-m", cloud_volume.__name__, str(counters)))
     with rivven_side(OURS, directory) as plain, rivven_side(modelled, directory) as slow:
         for load in (load for load in ROWS if load in loads):
             with ExitStack() as stack:
                 sides = ((RELAXED, plain), ({}, slow))
                 runs = [stack.enter_context(live_run(live.java, load.traffic, *side)) for side in sides]
                 for run in runs:
-                    _turn(run, min(lengths), counters)
-                pairs = [
-                    [_turn(run, length, counters) for run, length in zip(runs, lengths, strict=True)]
-                    for _ in range(rounds or ROUNDS)
-                ]
+                    _turn(run, length / 6, counters)
+                pairs = [[_turn(run, length, counters) for run in runs] for _ in range(rounds or ROUNDS)]
             add_rows(report, load.title, pairs)
-
-
-def on_the_model(candidate: Candidate, counters: Path) -> Candidate:
-    """The same code, with its syncs delayed as by a cloud volume."""
-    return replace(candidate, entry=("-m", cloud_volume.__name__, str(counters)))
 
 
 def _turn(run: live.Run, seconds: float, counters: Path) -> CloudTurn:

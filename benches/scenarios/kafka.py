@@ -11,24 +11,33 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from statistics import median
 
 from benches.harness import measures
 from benches.harness.checkouts import OURS, Candidate
-from benches.harness.comparisons import ENCRYPTED, ENCRYPTING, KAFKA, RIVVEN, SYNCS, Comparison, Sample
-from benches.harness.loads import WARMING, WIDE, Load, Turn
+from benches.harness.comparisons import (
+    ENCRYPTED,
+    ENCRYPTING,
+    KAFKA,
+    RIVVEN,
+    SYNCS,
+    WARM_COMPILER_CORES,
+    Comparison,
+    Sample,
+)
+from benches.harness.loads import IN_SHORT, WARMING, WIDE, Load, Turn
 from benches.harness.profiles import ALONE, LIBRARIES, WITH_CALLEES, busiest, profiled, python_stacks
 from benches.harness.report import Report, number
 from benches.harness.sides import Side, kafka_side, rivven_side
+from benches.scenarios import device_limit
 
-ROUNDS_MIN, SECONDS = 3, 0.5
-WARM_COMPILER_CORES = 0.05
-"""Kafka is warm when the compiler threads of a node use less than this during a turn."""
-FIRST_WARM_UP_S, WARM_UP_S = {1: 100, 3: 140}, 5
-"""At most so long for each second of a turn: before all loads, by nodes, and before each load."""
-REPLICAS_WARM_UP_S = 50
-"""The same before the headline with three replicas. Three Kafkas need long to compile their followers."""
-SIDE_S, PREPARING_S = 9, 6
-"""About what a load takes with the least rounds: for each side and second of a turn, and beside that."""
+SECONDS = 0.5
+FIRST_WARM_UP_S = {1: 80, 3: 140}
+"""At most so long for each second of a turn, before all loads, by nodes."""
+LONG_WARM_UP_S, WARM_UP_S = {1: 60, 3: 160}, {1: 16, 3: 60}
+"""The same before each load of `IN_SHORT`, and before each other load."""
+RESTFUL_TURNS = 2
+"""The compiler works in bursts, so it has to rest for so many turns in a row."""
 PROFILE_S, PROFILE_FUNCTIONS = 3, 30
 """For each second of a turn; and how many are kept."""
 
@@ -46,9 +55,9 @@ class Turns:
     rounds: int | None = None
     profile_all: bool = False
 
-    def measure(self, loads: Sequence[Load], planned_s: float) -> None:
-        """A load gets fewer rounds when the planned time would not suffice for the loads after it."""
-        end, size = time.monotonic() + planned_s, loads[0].nodes
+    def measure(self, loads: Sequence[Load]) -> None:
+        """A load that fails is marked as lacking, and the others still run."""
+        size = loads[0].nodes
         for load in loads:
             self.report.lacks(load.name)
         with ExitStack() as stack:
@@ -65,21 +74,13 @@ class Turns:
                 with self.attempt(f"warm-up-{size}"), ExitStack() as warming:
                     turns = [
                         warming.enter_context(load.on(brokers[KAFKA], KAFKA, 3 * self.seconds))
-                        for load in WARMING
+                        for load in WARMING[size]
                     ]
                     self._warm_up(turns, size, FIRST_WARM_UP_S[size])
-            # The short live rows go first, and so warm Kafka up further for the rows with targets.
-            loads = sorted(
-                loads, key=lambda load: not (load.traffic and load.rounds == ROUNDS_MIN) or load.laps
-            )
-            least_s = list(map(self._least_s, loads))
-            for place, load in enumerate(loads, 1):
+            # Shorter turns go first, and so warm Kafka up further for the long ones.
+            for load in sorted(loads, key=lambda load: (load.name not in IN_SHORT, load.stretch)):
                 with self.attempt(load.name):
-                    self._compare(load, brokers, end - sum(least_s[place:]))
-
-    def _least_s(self, load: Load) -> float:
-        longer = sum(2 * ROUNDS_MIN * (load.stretch(side) - 1) for side in load.sides if load.laps)
-        return (len(load.sides) * SIDE_S + longer) * self.seconds + PREPARING_S
+                    self.report.compared(self._compare(load, brokers))
 
     @contextmanager
     def attempt(self, name: str) -> Iterator[None]:
@@ -100,31 +101,20 @@ class Turns:
         names = [*load.sides, *(side.replace(RIVVEN, guest.name) for guest in guests for side in ours)]
         return {name: brokers[key] for name in names if (key := name.removesuffix(SYNCS)) in brokers}
 
-    def _compare(self, load: Load, brokers: Mapping[str, Side], end: float) -> None:
+    def _compare(self, load: Load, brokers: Mapping[str, Side]) -> Comparison:
+        """A load may check its work as it ends, so its figures count only after that."""
         sides = self._sides(load, brokers)
+        warm_up_s = (LONG_WARM_UP_S if load.name in IN_SHORT else WARM_UP_S)[load.nodes]
         with ExitStack() as stack:
             turns = {
                 name: stack.enter_context(load.on(side, name, self.seconds)) for name, side in sides.items()
             }
-            replicas_headline = load.nodes > 1 and load.traffic and load.headline
             for name, turn in turns.items():
                 if name.startswith(KAFKA):
-                    self._warm_up([turn], load.nodes, REPLICAS_WARM_UP_S if replicas_headline else WARM_UP_S)
+                    self._warm_up([turn], load.nodes, warm_up_s)
                 else:
                     turn()
-            found = Comparison(load.name, {name: [] for name in turns})
-            rounds = self.rounds or load.rounds
-            last_certain_round = min(rounds, ROUNDS_MIN) - 1
-            for count in range(rounds):
-                if count >= ROUNDS_MIN and not self.rounds and time.monotonic() > end:
-                    break
-                for name in reversed(turns) if count % 2 else turns:
-                    turn = partial(turns[name], load.stretch(name)) if load.laps else turns[name]
-                    if load.traffic and count == last_certain_round:
-                        turn = partial(counting_paths, turn, sides[name], found, name)
-                    found.samples[name].append(turn())
-                    sides[name].wait_until_idle(measures.SETTLE_SECONDS)
-            self.report.compared(found)
+            found = self._take_rounds(load, sides, turns)
             _print(load, found)
             wanted = {each.side for each in found.missed(load.targets)}
             for name in turns:
@@ -133,14 +123,28 @@ class Turns:
                     found.profiles[name] = self.profile(sides[name], turns[name])
                     for kind, shares in found.profiles[name].items() if self.profile_all else ():
                         print(f"{name}; % {kind}:", *(f"{n:6.1f} {f}" for f, n in shares.items()), sep="\n")
+        return found
+
+    def _take_rounds(self, load: Load, sides: Mapping[str, Side], turns: Mapping[str, Turn]) -> Comparison:
+        found = Comparison(load.name, {name: [] for name in turns})
+        rounds = self.rounds or load.rounds
+        for count in range(rounds):
+            for name in reversed(turns) if count % 2 else turns:
+                turn = partial(turns[name], load.stretch) if load.traffic else turns[name]
+                if load.traffic and count == rounds - 1:
+                    turn = partial(counting_paths, turn, sides[name], found, name)
+                found.samples[name].append(turn())
+                sides[name].wait_until_idle(measures.SETTLE_SECONDS)
+            if any(target.or_of_device for target in load.targets):
+                found.device_limits.append(device_limit.limit(self.directory, self.seconds / 2))
+        return found
 
     def _warm_up(self, turns: Sequence[Turn], size: int, turn_lengths: float) -> None:
-        deadline = time.monotonic() + turn_lengths * self.seconds
-        while True:
+        deadline, restful = time.monotonic() + turn_lengths * self.seconds, 0
+        while restful < RESTFUL_TURNS and time.monotonic() < deadline:
             samples = [turn() for turn in turns]
             rests = all(each.compiler < WARM_COMPILER_CORES * size * each.wall for each in samples)
-            if rests or time.monotonic() > deadline:
-                return
+            restful = restful + 1 if rests else 0
 
     def profile(self, side: Side, turn: Turn) -> dict[str, dict[str, float]]:
         """More turns: all processes under perf, and the first node's event loop under py-spy."""
@@ -186,3 +190,9 @@ def _print(load: Load, found: Comparison) -> None:
         for api, share in found.fast_paths.get(side, {}).items():
             said += f"; {api} {share:.0f} % fast"
         print(f"{load.name:30}{side:28}{said}", flush=True)
+    if found.device_limits:
+        print(f"{load.name:30}{'the device alone':28}{number(median(found.device_limits))} MB/s", flush=True)
+    for target in (each for each in load.targets if each.peer in found.samples):
+        ratio = found.ratio(target.side, target.peer, target.figure)
+        said = f"{target.figure}: {ratio:.2f} times that of {target.peer}; the target is {target.bound:g}"
+        print(f"{load.name:30}{target.side:28}{said}{'' if found.meets(target) else ', missed'}", flush=True)

@@ -1,4 +1,4 @@
-"""The processor time of TLS: rustls beside the record layer that it replaced, and beside `ssl`."""
+"""The processor time of TLS: rustls beside `ssl`."""
 
 from __future__ import annotations
 
@@ -7,32 +7,27 @@ from collections import defaultdict
 from contextlib import ExitStack
 from pathlib import Path
 
-from benches.harness.checkouts import ROOT, Candidate, candidate_of
+from benches.harness.checkouts import ROOT, Candidate
 from benches.harness.loads import select
+from benches.harness.measures import Pair
 from benches.harness.report import Report, number, table
 from benches.harness.sides import rivven_side
 
-OWN_RECORD_LAYER = "b705b5c1"
-"""The last commit whose wheel encrypted the records of TLS itself."""
 ROWS = ("default-produce", "default-fetch", "produce-tls-1", "connections-synced-50")
-STARTS = 3
+STARTS, ROUNDS = 3, 4
 """One process can be a little slower than another for all its life."""
 SECONDS = 0.2
 
 
 def measure(report: Report, directory: Path) -> None:
-    """The three brokers take turns, each in each place once per start. Ratios are taken within a round."""
-    candidates = [
-        Candidate("rustls", ROOT),
-        candidate_of(OWN_RECORD_LAYER, directory / OWN_RECORD_LAYER),
-        Candidate("ssl", ROOT, tls_engine="ssl"),
-    ]
-    places = range(len(candidates))
-    costs: dict[str, list[list[float]]] = defaultdict(lambda: [[] for _ in places])
+    """The two brokers take turns. Ratios are taken within a round."""
+    candidates = [Candidate("rustls", ROOT), Candidate("ssl", ROOT, tls_engine="ssl")]
+    names = [each.name for each in candidates]
+    costs: dict[str, Pair] = defaultdict(lambda: Pair([], []))
     for _ in range(STARTS):
         with ExitStack() as brokers:
             sides = [brokers.enter_context(rivven_side(each, directory)) for each in candidates]
-            if (engines := [side.tls_engines[0] for side in sides]) != ["rustls", "rustls", "ssl"]:
+            if (engines := [side.tls_engines[0] for side in sides]) != names:
                 raise RuntimeError(f"the brokers run TLS on {engines}; build the wheel first")
             for load in select(ROWS):
                 with ExitStack() as clients:
@@ -41,17 +36,14 @@ def measure(report: Report, directory: Path) -> None:
                     ]
                     for turn in turns:  # This warms them up.
                         turn()
-                    for first in places:
-                        for side in [*places[first:], *places[:first]]:
-                            costs[f"{load.title}, µs/{load.unit}"][side].append(turns[side]().cost)
-    names = [each.name for each in candidates]
-    head = ["processor time", *names, *(f"rustls / {name} (quartiles)" for name in names[1:])]
+                    for count in range(ROUNDS):
+                        for place in (1, 0) if count % 2 else (0, 1):
+                            costs[f"{load.title}, µs/{load.unit}"][place].append(turns[place]().cost)
     lines = [
-        [case, *(number(statistics.median(each)) for each in (ours, *others))]
-        + [_ratio(ours, theirs) for theirs in others]
-        for case, (ours, *others) in costs.items()
+        [case, *(number(statistics.median(each)) for each in pair), _ratio(*pair)]
+        for case, pair in costs.items()
     ]
-    report.section("TLS engines", table(head, lines))
+    report.section("TLS engines", table(["processor time", *names, "rustls / ssl (quartiles)"], lines))
 
 
 def _ratio(ours: list[float], theirs: list[float]) -> str:

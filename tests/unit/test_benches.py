@@ -4,11 +4,16 @@ from __future__ import annotations
 
 import os
 import platform
+import re
 import shutil
 import signal
 import subprocess
 import sys
 from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from dataclasses import replace
+from itertools import count
 from pathlib import Path
 from xml.etree import ElementTree
 
@@ -29,12 +34,13 @@ from benches.harness.comparisons import (
     Target,
     verdict,
 )
-from benches.harness.loads import LOADS, NARROW, select
+from benches.harness.loads import DEFAULT_LOADS, IN_SHORT, LAP_TURNS, LOADS, NARROW, Turn, select
 from benches.harness.profiles import ALONE, LIBRARIES, LOOP, WITH_CALLEES, busiest
 from benches.harness.report import Report
 from benches.harness.sides import Side
-from benches.scenarios import cloud, kafka, since_release
+from benches.scenarios import cloud, kafka
 from tests.architecture.wording import avoided, long_sentences
+from tools.site_links import anchors
 
 PAGES = (results.README, results.RESULTS)
 
@@ -56,6 +62,11 @@ def test_quick_benchmark_covers_each_kind_of_load_and_every_live_target() -> Non
     kinds = [{load.title.split(",")[0] for load in loads if not load.traffic} for loads in (quick, LOADS)]
     assert kinds[0] == kinds[1]
     assert all(load in quick for load in LOADS if load.traffic and load.targets)
+    assert all(load in quick for load in select(list(IN_SHORT)) if load.targets and "fetch" not in load.name)
+
+
+def test_default_benchmark_run_has_the_rows_of_the_readme_and_of_the_first_table() -> None:
+    assert set(results.IN_THE_README) <= set(IN_SHORT) <= {load.name for load in DEFAULT_LOADS}
 
 
 def test_benchmark_target_is_met_by_a_lower_cost_or_a_higher_rate() -> None:
@@ -125,13 +136,18 @@ def test_benchmark_summary_compares_with_kafka_without_fsync_and_highlights_wors
         in readme
     )
     assert "| produce, Java: speed, MB/s | higher | 200 | 400 (2.00) | 100 (**0.50**) |" in readme
-    assert "records/s, three replicas: processor time, µs/record | lower | 200 | 100 (0.50) |" in page
+    assert (
+        "records/s, three replicas: processor time, µs/record | lower | 200 | 100 (0.50; 0.50 to 0.50) |"
+        in page
+    )
     assert "5,000 records/s: delay, ms p99 | lower | 6.00 | 3.00 (0.50) | 12.00 (**2.00**) |" in readme
     assert results.FIGURES.findall(readme)[0].count("\n| ") == 2 + 5, "the head, and five figures"
     assert f"Rivven on Python {platform.python_version()}." in readme
-    assert "Kafka, synced" not in readme and "idles at 81 MB" in page and "## Limits" in readme
+    assert (
+        "Kafka, synced" not in readme and "| idle memory | Rivven | 81.00 |" in page and "## Limits" in readme
+    )
     synced = page.partition("## Beside a Kafka that syncs")[2].partition("##")[0]
-    assert "| produce, Java: speed, MB/s | Rivven, synced | 100 | 25.00 | 4.00 (" in synced
+    assert "| produce, Java: speed, MB/s | higher | 25.00 | above | 4.00 (" in synced
     assert "| Python 3.13, no sync | 0.50 | 0.50 (0.50 to 0.50) | 0.25 (" in page
     assert "incomplete" not in page and not avoided(readme + page) and not long_sentences(page)
     drawn = ElementTree.parse(root / results.PLOT).getroot()
@@ -152,8 +168,7 @@ def test_benchmark_ratio_is_the_quotient_of_the_figures_in_its_row(root: Path) -
     for side, rates in {KAFKA: (40, 64, 90), RIVVEN: (80, 130, 96)}.items():
         samples[side] = [Sample(wall=1, broker=1, work=1, rate=rate) for rate in rates]
     page = written(report, root)
-    assert "| higher | 64.00 | 96.00 (1.50) |" in page
-    assert "| 96.00 | 64.00 | 1.50 (1.07 to 2.03) |" in page
+    assert "| higher | 64.00 | 96.00 (1.50; 1.07 to 2.03) |" in page
 
 
 def test_benchmark_fast_path_share_counts_only_the_requests_of_the_turn(root: Path) -> None:
@@ -173,19 +188,63 @@ def test_benchmark_fast_path_share_counts_only_the_requests_of_the_turn(root: Pa
     assert "| 100 partitions, 5,000 records/s | Rivven, synced |  | 90 |" in written(report, root)
 
 
-def test_benchmark_beside_the_release_marks_a_gain_under_a_quarter_with_its_profile() -> None:
-    def compared(name: str, seconds_now: float) -> Comparison:
-        seconds = {since_release.RELEASE: 1, since_release.NOW: seconds_now}
-        samples = {side: [Sample(broker=each, work=1e4, p50=5e3)] for side, each in seconds.items()}
-        profile = {kind: {"append (log.py)": 40.0} for kind in (LIBRARIES, WITH_CALLEES, ALONE)}
-        return Comparison(name, samples, {since_release.NOW: profile})
+def test_benchmark_page_shows_each_figure_once_and_opens_with_one_screen(root: Path) -> None:
+    report, figures = whole_run(), count(100_003, 7)
+    for each in report.comparisons.values():
+        for side in each.samples:
+            each.samples[side] = [Sample(wall=1, broker=1, work=1, rate=next(figures), p50=1e3, p99=1e3)]
+    page = written(report, root)
+    cells = Counter(re.findall(r"\| (10\d,\d{3}) ", page))
+    rates = sum(len(report.comparisons[load.name].samples) for load in LOADS if "rate" in load.figures)
+    assert len(cells) == rates and set(cells.values()) == {1}
+    screen = page.partition("\n## ")[0]
+    assert all(f"| {load.title}: " in screen for load in select(list(IN_SHORT)))
+    assert len(screen.splitlines()) <= 40
+    assert set(re.findall(r"\]\(#([^)]+)\)", page)) <= anchors(root / results.RESULTS)
 
-    case = since_release.CASES[0]
-    text = since_release.section([(case, compared("met", 0.7)), (case, compared("short", 0.8))])
-    assert "| met: processor time, µs/record | 100 | 70.00 | 0.70 (0.70 to 0.70) | <= 0.75 |" in text
-    assert "| 100 | 80.00 | 0.80 (0.80 to 0.80) | <= 0.75, **missed** |" in text
-    assert "| short | `append` 40 |" in text and "| met | `append`" not in text
-    assert not avoided(text) and not long_sentences(text)
+
+def test_benchmark_target_of_javas_batches_also_holds_by_the_limit_of_the_device(root: Path) -> None:
+    report, target = whole_run(), "| 0.50 | >= 0.9, or 0.8 of the device's limit"
+    java = report.comparisons["java-default-produce"]
+    java.device_limits = [90, 130, 140]
+    page = written(report, root)
+    assert "| 130; Rivven has 0.77 of it |" in page and f"{target}, **missed** |" in page
+    java.device_limits = [90, 120, 140]
+    assert f"{target} |" in written(report, root)
+    assert_pages_show_the_results(root)
+
+
+def test_benchmark_page_says_where_kafka_was_not_warm(root: Path) -> None:
+    report = whole_run()
+    assert "flatters" not in written(report, root)
+    report.comparisons["commits-8"].samples[KAFKA][0].compiler = 0.2
+    page = written(report, root)
+    assert "flatters" in page and "| commits, 8 consumers that wait | 0.00 |  | 0.00 | **0.20** |" in page
+
+
+def test_benchmark_gives_all_sides_equal_turns_and_keeps_no_row_whose_check_fails(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stretches: list[int] = []
+
+    def turn(stretch: int = 1) -> Sample:
+        stretches.append(stretch)
+        return Sample(wall=1, broker=1, work=1, rate=1, p50=1, p99=1)
+
+    @contextmanager
+    def losing_records(*_: object) -> Iterator[Turn]:
+        yield turn
+        raise RuntimeError("the broker has fewer records")
+
+    for name in ("rivven_side", "kafka_side"):
+        monkeypatch.setattr(kafka, name, lambda *_: nullcontext(Side("a broker", [], {}, ("ssl",))))
+    monkeypatch.setattr(kafka, "WARMING", {1: []})
+    [live] = select(["live-100x5000"])
+    sound = replace(live, targets=(), prepared=lambda *_: nullcontext(turn))
+    failing = replace(sound, name="failing", stretch=1, prepared=losing_records)
+    kafka.Turns(report := Report("make bench"), tmp_path).measure([failing, sound])
+    assert stretches.count(LAP_TURNS) == live.rounds * len(live.sides) and set(stretches) == {1, LAP_TURNS}
+    assert list(report.comparisons) == [live.name] and report.incomplete == ["failing"]
 
 
 def test_benchmark_manual_names_the_python_of_the_image() -> None:
@@ -201,9 +260,14 @@ def test_missed_benchmark_target_is_marked_and_has_its_profile(root: Path) -> No
     assert "| Rivven, synced | Kafka, no sync | 2.00 | <= 1, **missed** |" in page
     assert "| Rivven, no sync | Kafka, no sync | 0.50 | <= 0.7 |" in page
     assert (
-        "| produce, Java: speed, MB/s | Rivven, synced | Kafka, no sync | 0.50 | >= 0.9, **missed** |" in page
+        "| Rivven, synced | Kafka, no sync | 0.50 | >= 0.9, or 0.8 of the device's limit, **missed** |"
+        in page
     )
-    assert "| Rivven, no sync | 50.00 | 100 | 2.00 | <= 1.3, **missed** |" in page
+    assert (
+        "commits/s | Rivven, synced | Kafka, no sync | 0.50 | >= 0.7, **missed** | 0.50 to 0.50 in 3 |"
+        in page
+    )
+    assert "| Rivven, no sync | the same with 10 partitions | 2.00 | <= 1.3, **missed** |" in page
     assert "| 100 partitions, 5,000 records/s | Rivven, synced | `append` 40 |" in page
     assert "| 100 partitions, 5,000 records/s | Rivven, no sync | `append`" not in page
     assert "- **live:**" in page
@@ -218,9 +282,10 @@ def test_benchmark_results_for_cloud_disks_are_marked_as_modelled_and_judged_aga
     page = written(report, root)
     assert_pages_show_the_results(root)
     readme = (root / results.README).read_text()
-    assert "| on a model of a cloud volume | better is | Rivven, no sync | Rivven, synced |" in page
-    assert "| 1,000 partitions, 5,000 records/s: delay, ms p50 | lower | 5.00 | 6.00 (1.20) |" in page
-    assert "| 1,000 partitions, 5,000 records/s: device writes/s | lower |  | 800 |" in page
+    assert "## On a model of a cloud volume" in page
+    assert "| 1,000 partitions, 5,000 records/s: delay, p50 | Rivven, no sync | 5.00 | ms p50 |" in page
+    assert "|  | Rivven, synced on the model | 6.00 | ms p50 |" in page
+    assert "records/s: writes | Rivven, synced on the model | 800 | device writes/s | <= 1000 |" in page
     assert "| 1.20 | times | <= 1.5 |" in page and "| 3.00 | times | <= 2, **missed** |" in page
     assert not avoided(readme + page) and not long_sentences(page)
 
@@ -251,7 +316,7 @@ def test_saved_benchmark_results_regenerate_the_same_pages_and_can_be_updated_wi
     assert written(saved, root) == page
     saved.add("start", "Rivven", "idle memory", 79, "MB", "<= 80")
     page = written(saved, root)
-    assert "81.00" not in page and "idles at 79 MB" in page
+    assert "81.00" not in page and "| idle memory | Rivven | 79.00 |" in page
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
