@@ -29,6 +29,7 @@ SECONDS = 3.0  # one throughput measurement; long enough for several segment flu
 DEFAULT_RUN = {
     "kafka": 1080,
     "cluster": 330,
+    "security": 240,
     "start_and_idle": 60,
     "fail_over": 120,
     "cloud": 240,
