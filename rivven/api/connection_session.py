@@ -124,8 +124,8 @@ class Session:
     """
     client_instance: ClientInstance | None = None
     prepared: Prepared | None = None
-    buckets: tuple[object, Sequence[RateBucket]] = (None, ())
-    """A cache of the quota token buckets that the connection's last request was charged to, with the key that
+    buckets: dict[str, tuple[object, Sequence[RateBucket]]] = field(default_factory=dict)
+    """For each kind of charge, the quota token buckets of the connection's last one, with the key that
     `Throttling` found them by.
     """
     may_postpone_produce: bool = True

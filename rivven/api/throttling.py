@@ -5,7 +5,7 @@ refused: its answer carries ``throttle_time_ms`` and the connection is not read 
 A fetch is also bounded beforehand, by its room (`fetch_quota`). A connection's first Produce follows no
 throttle, so it may have to wait beforehand (`first_produce_wait_ms`).
 
-A connection keeps the buckets of its last decoded request, and a repeated Produce has them in its topic
+A connection keeps the buckets of its last charge of each kind, and a repeated Produce has them in its topic
 handle. Both find them with `_buckets_on_arrival` and `_buckets_on_answer`, and charge them with `take`. The
 requests of a tenant also count in its `Meter`, and have the client quotas of their namespace instead of the
 root's.
@@ -18,7 +18,7 @@ import time
 import types
 from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Literal, NamedTuple, TypeVar
 
 from rivven.api.fetch_quota import FetchRoom, ThrottledFetch, next_quota_turns
 from rivven.api.request_context import RequestContext
@@ -78,7 +78,11 @@ TOPICS_KEPT = 8
 _OVERDRAWN_MS = round(WAIT_MAX_S * 1000)
 """The wait of a fetch, or of a connection's first Produce, that finds a quota overdrawn."""
 
-_MUTATING = (m.CreateTopicsRequest, m.CreatePartitionsRequest, m.DeleteTopicsRequest)
+_MUTATING = frozenset({m.CreateTopicsRequest, m.CreatePartitionsRequest, m.DeleteTopicsRequest})
+_SHARE_FETCH = int(ApiKey.SHARE_FETCH)
+
+_Charge = Literal["arrival", "produce", "fetch", "mutation", "other"]
+"""The kinds of charges that may have different buckets: a Produce when it arrives, and the answers."""
 
 PartitionsOf = Callable[[str], int]
 """A function that returns a topic's partition count, or 0 if there is no such topic."""
@@ -196,9 +200,9 @@ class Throttling:
         if subject is None:
             return 0
         sizes = _produced_bytes_by_topic(request)
-        piece_ms = self.take(self._buckets_on_arrival(subject, sizes), sizes, taken=usage.taken)
-        # A long Produce is charged piece by piece, and a later piece may have no topic with a quota.
-        usage.throttle_ms = max(usage.throttle_ms, piece_ms)
+        if buckets := self._cached_buckets(context, subject, "arrival", sizes):
+            # A long Produce is charged piece by piece, and a later piece may have no topic with a quota.
+            usage.throttle_ms = max(usage.throttle_ms, self.take(buckets, sizes, taken=usage.taken))
         if meter is None:
             return usage.throttle_ms
         # The topic handle counts what it appends, so this is the debt of the requests before.
@@ -209,40 +213,32 @@ class Throttling:
         subject, meter = context.access.subject, usage.meter
         if subject is None:
             return 0
-        fetched = (
-            _fetched_bytes_by_topic(response)
-            if isinstance(response, m.FetchResponse)
-            else context.fetched or None
-        )
-        sizes = _produced_bytes_by_topic(request) if isinstance(request, m.ProduceRequest) else fetched or {}
-        if usage.mutations and _were_all_items_refused(response):
-            usage.mutations = 0  # Otherwise a caller without any right could use up a namespace's rate.
         # A share fetch that got nothing waits too, or it would be repeated until the debt is paid.
-        fetches = fetched is not None or context.api_key == ApiKey.SHARE_FETCH
-        if context.limited_topics:
-            sizes = dict.fromkeys(context.limited_topics, 0) | sizes
-        buckets = self._cached_answer_buckets(
-            context, subject, sizes, fetches=fetches, mutates=usage.mutations > 0
-        )
+        if type(response) is m.FetchResponse or context.api_key == _SHARE_FETCH:
+            return self.charge_fetch(context, _fetched_bytes_by_topic(context, response), usage.busy_s)
+        kind: _Charge = "other"
+        sizes: dict[str, int] = {}
+        if type(request) is m.ProduceRequest:
+            kind, sizes = "produce", _produced_bytes_by_topic(request)
+        elif usage.mutations and _were_all_items_refused(response):
+            usage.mutations = 0  # Otherwise a caller without any right could use up a namespace's rate.
+        elif usage.mutations:
+            kind = "mutation"
         throttle_ms = usage.throttle_ms
-        if buckets:
+        if buckets := self._cached_buckets(context, subject, kind, sizes):
             throttle_ms = max(throttle_ms, self.take(buckets, sizes, usage.busy_s, usage.mutations))
-            if fetches and throttle_ms:
-                self._note_throttled_fetch(context, buckets, sizes, throttle_ms)
         if meter is not None:
-            size = sum((fetched or {}).values()) if fetches else None
-            produces = isinstance(request, m.ProduceRequest)
-            if (tenant_ms := meter.answered(usage.busy_s, size, usage.mutations, produces)) > throttle_ms:
-                throttle_ms = tenant_ms
-                if fetches:
-                    self._remember_throttle(context, "", sizes)
-        return min(throttle_ms, GROUP_THROTTLE_MS_MAX) if context.api_key in GROUP_APIS else throttle_ms
+            tenant_ms = meter.answered(usage.busy_s, None, usage.mutations, kind == "produce")
+            throttle_ms = max(throttle_ms, tenant_ms)
+        if throttle_ms > GROUP_THROTTLE_MS_MAX and context.api_key in GROUP_APIS:
+            return GROUP_THROTTLE_MS_MAX
+        return throttle_ms
 
     def charge_fetch(self, context: RequestContext, sizes: Mapping[str, int], busy_s: float) -> int:
-        """As `charge`, for a Fetch that was not decoded. `sizes` has the bytes of each answered topic."""
+        """As `charge`, for a Fetch or a ShareFetch. `sizes` has the bytes of each answered topic."""
         subject = context.access.subject
         assert subject is not None
-        buckets = self._cached_answer_buckets(context, subject, sizes, fetches=True, mutates=False)
+        buckets = self._cached_buckets(context, subject, "fetch", sizes)
         throttle_ms = self.take(buckets, sizes, busy_s) if buckets else 0
         if throttle_ms:
             self._note_throttled_fetch(context, buckets, sizes, throttle_ms)
@@ -291,24 +287,22 @@ class Throttling:
             topics = session.throttled_fetch.topics  # An incremental response without records names none.
         session.throttled_fetch = ThrottledFetch(self._clock.monotonic(), quota, topics)
 
-    def _cached_answer_buckets(
-        self,
-        context: RequestContext,
-        subject: Subject,
-        sizes: Mapping[str, int],
-        *,
-        fetches: bool,
-        mutates: bool,
+    def _cached_buckets(
+        self, context: RequestContext, subject: Subject, kind: _Charge, sizes: Mapping[str, int]
     ) -> Sequence[RateBucket]:
-        """Like `_buckets_on_answer`, but the connection keeps the result for its next request of the same
-        kind.
-        """
-        asked = (self._version, subject, fetches, mutates, *sizes)
-        known, buckets = context.session.buckets
-        if asked != known:
-            buckets = self._buckets_on_answer(subject, sizes, fetches=fetches, mutates=mutates)
-            if len(sizes) <= TOPICS_KEPT:
-                context.session.buckets = asked, buckets
+        """Returns the buckets of a charge. The connection keeps them for its next charge of this kind."""
+        asked, kept = (self._version, subject, *sizes), context.session.buckets
+        known, buckets = kept.get(kind, (None, ()))
+        if asked == known:
+            return buckets
+        if kind == "arrival":
+            buckets = self._buckets_on_arrival(subject, sizes)
+        else:
+            buckets = self._buckets_on_answer(
+                subject, sizes, fetches=kind == "fetch", mutates=kind == "mutation"
+            )
+        if len(sizes) <= TOPICS_KEPT:
+            kept[kind] = asked, buckets
         return buckets
 
     def produce_quotas(
@@ -468,8 +462,11 @@ def _produced_bytes_by_topic(request: m.ProduceRequest) -> dict[str, int]:
     return sizes
 
 
-def _fetched_bytes_by_topic(response: m.FetchResponse) -> dict[str, int]:
-    sizes: dict[str, int] = {}
+def _fetched_bytes_by_topic(context: RequestContext, response: object) -> dict[str, int]:
+    """The bytes that a Fetch or a ShareFetch returns. The topics that have bounded it are never missing."""
+    sizes = dict.fromkeys(context.limited_topics, 0)
+    if not isinstance(response, m.FetchResponse):
+        return sizes | (context.fetched or {})
     for topic in response.responses:
         name = topic.topic if len(topic.topic) <= TOPIC_CHARACTERS_KEPT else _truncate_topic_name(topic.topic)
         size = sizes.get(name, 0)

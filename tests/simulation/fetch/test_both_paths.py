@@ -466,7 +466,7 @@ async def test_fast_and_general_path_give_the_same_answers_and_effects(seed, cap
         ),
         (TailFetch, "wake", lambda *_: None),
         (WantedPartition, "may_read", lambda want, _topic: want.role is not None),
-        (Throttling, "charge_fetch", lambda *_: 0),
+        (TailFetch, "_charge", lambda *_: 0),
     ],
 )
 async def test_comparison_of_both_paths_detects_a_missing_guard(owner, name, broken, monkeypatch):

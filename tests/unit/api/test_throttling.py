@@ -225,3 +225,25 @@ def test_quota_buckets_of_a_connection_follow_changes_of_quotas_and_topics() -> 
     stored.append((3, {}))
     throttling.refresh()
     assert not throttled("a")
+
+
+def test_connection_that_alternates_between_apis_finds_its_quota_buckets_once_for_each_change() -> None:
+    stored, reads = [(1, {(("user", "bob"),): {PRODUCE_BYTES: 1.0}})], list[None]()
+    quotas = Quotas(lambda: reads.append(None) or stored[-1], RequestRates())
+    throttling, context = Throttling(quotas, SystemClock(), Heard(), len), requests.context()
+
+    def throttled(topic: str) -> bool:
+        request, usage = produce(1000, topic), Usage()
+        throttling.charge_produced(context, usage, request)
+        assert throttling.charge(context, Usage(), m.EndTxnRequest(), m.EndTxnResponse()) == 0
+        return throttling.charge(context, usage, request, None) > 0
+
+    assert not throttled("a")
+    reads.clear()
+    assert not throttled("a") and not reads
+    stored.append((2, {(("topic", "a"),): {PRODUCE_BYTES: 1.0}}))
+    throttling.refresh()
+    assert [throttled(topic) for topic in "aaba"] == [True, True, False, True]
+    stored.append((3, {}))
+    throttling.refresh()
+    assert not throttled("a")
