@@ -48,7 +48,6 @@ Limit (Requests and connections): a request other than Produce, in bytes. Refusa
 
 _PREFIX: Final = Struct(">hhi")
 _HEADER: Final = Struct(">hhih")
-_CLIENT_ID_LENGTH: Final = Struct(">h")
 _CORRELATION: Final = Struct(">i")
 _API_VERSIONS: Final = int(ApiKey.API_VERSIONS)
 _SIZE_AND_CORRELATION: Final = Struct(">ii")
@@ -75,23 +74,24 @@ def parse_request_header(frame: Buffer) -> tuple[RequestHeader, int]:
     An unknown API or version raises UnsupportedApi, except ApiVersions above our maximum: of that only the
     first eight bytes are read and the position is the end of the frame, as the layout is unknown (KIP-511).
     """
-    api_key, version, correlation_id = peek_request_header(frame)
-    flexible = OFFERED.get((api_key, version))
-    if flexible is None:
-        if api_key == _API_VERSIONS:
-            return RequestHeader(api_key, version, correlation_id, None), len(frame)
-        raise UnsupportedApi(f"API key {api_key} version {version} is not offered by this broker")
     try:
-        (length,) = _CLIENT_ID_LENGTH.unpack_from(frame, 8)
+        api_key, version, correlation_id, length = _HEADER.unpack_from(frame)
+        flexible = OFFERED[api_key, version]
         pos = 10 + max(length, 0)
         if length < -1 or pos > len(frame):
             raise ProtocolError("the request's client id is longer than the bytes that remain")
         client_id = str(frame[10:pos], "utf-8") if length >= 0 else None
         if flexible:
             pos = _skip_tags(frame, pos)
-    except FOREIGN_BYTES_ERRORS as error:
-        raise ProtocolError(f"request header: {malformed(error)}") from None
-    return RequestHeader(api_key, version, correlation_id, client_id), pos
+    except (KeyError, *FOREIGN_BYTES_ERRORS) as error:
+        api_key, version, correlation_id = peek_request_header(frame)
+        if (api_key, version) in OFFERED:
+            raise ProtocolError(f"request header: {malformed(error)}") from None
+        if api_key == _API_VERSIONS:
+            return RequestHeader(api_key, version, correlation_id, None), len(frame)
+        raise UnsupportedApi(f"API key {api_key} version {version} is not offered by this broker") from None
+    # RequestHeader's own constructor is Python code, and slower.
+    return tuple.__new__(RequestHeader, (api_key, version, correlation_id, client_id)), pos
 
 
 def peek_request_header(frame: Buffer) -> tuple[int, int, int]:
