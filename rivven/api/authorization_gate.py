@@ -62,10 +62,12 @@ class GatedRequest(ABC, Generic[_Answer]):
     """False if the request is known to change nothing, so that `intents` need not be called."""
 
     @abstractmethod
-    def resources(self, rule: Permission | Split) -> Iterable[tuple[str, object]]:
-        """Returns the name of each resource that an authorisation rule is about, with the item of the request
-        that names it.
-        """
+    def resource(self, rule: Permission) -> str:
+        """Returns the name of the resource on which the whole request needs a permission."""
+
+    @abstractmethod
+    def items(self, rule: Split) -> Iterable[tuple[str, object]]:
+        """Returns each item of the request that a `Split` rule is about, behind the name of its resource."""
 
     @abstractmethod
     def deny(self, rule: Permission | Split, denied: list[Any], allowed: list[Any]) -> None:
@@ -145,31 +147,33 @@ class Gate:
         """Apply the request's `Permission` and `Split` rules in order, and pass what is denied to
         `request.deny`.
 
-        Yields after each decision, so that a long request can pause.
+        Yields after each item, so that a long request can pause.
         """
         access = request.access
         for rule in request.rules:
-            if not isinstance(rule, (Split, Permission)):
-                continue  # The handler checks `Each` and `Filter`. The other rules name no resource.
-            shortcut = rule.unless if isinstance(rule, Split) else None
-            allowed, denied = [], []
-            # A request may name an existing topic by its id, and then the broker has found the name.
-            by_id = rule.resource_type is _TOPIC and rule.operation is not _CREATE
-            for name, item in request.resources(rule):
-                form = SentAction if item is None or not by_id else Action
-                if shortcut is not None and request.cluster_right_suffices(name):
-                    granted = access.allowed_with(shortcut, name, form)
-                else:
-                    granted = access.decide(rule.operation, rule.resource_type, name, form).allowed
-                if granted:
-                    allowed.append(item)
-                else:
-                    denied.append(item)
-                yield
-            if denied:
-                request.deny(rule, denied, allowed)
-                if isinstance(rule, Permission):
+            # The handler checks `Each` and `Filter`. The remaining rules name no resource.
+            if isinstance(rule, Permission):
+                name = request.resource(rule)
+                if not access.decide(rule.operation, rule.resource_type, name, SentAction).allowed:
+                    request.deny(rule, [], [])
                     return
+            elif isinstance(rule, Split):
+                allowed, denied = [], []
+                # A request may name an existing topic by its id, and then the broker has found the name.
+                by_id = rule.resource_type is _TOPIC and rule.operation is not _CREATE
+                form = Action if by_id else SentAction
+                for name, item in request.items(rule):
+                    if rule.unless is not None and request.cluster_right_suffices(name):
+                        granted = access.allowed_with(rule.unless, name, form)
+                    else:
+                        granted = access.decide(rule.operation, rule.resource_type, name, form).allowed
+                    if granted:
+                        allowed.append(item)
+                    else:
+                        denied.append(item)
+                    yield
+                if denied:
+                    request.deny(rule, denied, allowed)
 
     def perform(self, request: GatedRequest[_Answer]) -> Awaitable[_Answer]:
         """Run an authorised request's handler.

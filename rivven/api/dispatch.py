@@ -14,7 +14,7 @@ A decoded request is a *call* (`KafkaRequest`).
 | frame                            | way                                                                  |
 |----------------------------------|----------------------------------------------------------------------|
 | a repeated Produce or a Fetch    | offered to `session.prepared`, which does not decode it (`fast_paths`) |
-| any other short Produce          | `_decode` starts it at once, and a callback gets the response        |
+| any other short Produce          | `_decode_produce` starts it at once, and a callback gets the answer  |
 | everything else                  | the connection runs the coroutine `_answer_frame`, which may wait    |
 
 A request is *long* if it cannot be decoded in one step. `accept` then raises LongRequest before it authorises
@@ -96,6 +96,7 @@ _API_NAMES = {key: key.name for key in ApiKey}  # Reading an enum's name costs t
 _API_VERSIONS = int(ApiKey.API_VERSIONS)
 _OWN_HANDLERS = (Reach.NAMESPACE, Reach.TENANT)
 _AUTHENTICATED = SaslState.AUTHENTICATED
+_CLUSTER = ResourceType.CLUSTER
 
 PendingAnswer = Callable[[], Awaitable[tuple[Buffers | None, Lease | None]]]
 """An async function that produces a response, together with the memory that is reserved for it (a `Lease`).
@@ -153,12 +154,13 @@ class KafkaRequest(GatedRequest[Answer]):
     def __str__(self) -> str:
         return self.row.key.name
 
-    def resources(self, rule: Permission | Split) -> Iterable[tuple[str, Struct | str | None]]:
-        if rule.resource_type is ResourceType.CLUSTER:
-            return [(CLUSTER_NAME, None)]
+    def resource(self, rule: Permission) -> str:
+        if rule.resource_type is _CLUSTER:
+            return CLUSTER_NAME
+        return getattr(self.request, self.row.entities[rule.resource_type].name) or ""
+
+    def items(self, rule: Split) -> Iterable[tuple[str, Struct | str]]:
         marked = self.row.entities[rule.resource_type]
-        if not marked.is_list:
-            return [(getattr(self.request, marked.name) or "", None)]
         items = getattr(self.request, marked.name) or ()
         if self.context.api_version >= marked.ids_from:
             return map(self._resolve_topic_name, items)
@@ -288,7 +290,12 @@ class Dispatch:
                         return None
                     known = each
                     break
-        return self._decode(session, frame, produced, mute, failed, known=known)
+        key = None if session.expects_raw_token else frame[0:2].tobytes()
+        if key == PRODUCE_KEY:
+            return self._decode_produce(session, frame, produced, mute, failed, known=known)
+        if key == _FETCH_KEY:
+            self._metrics.took_path(_FETCH, "general")
+        return partial(self._answer_frame, session, frame, mute)
 
     def _accept_fetch(self, session: Session, prepared: Prepared, frame: memoryview) -> PreparedFetch | None:
         """Offer a Fetch to the connection's fast path. Returns that path if it has accepted the frame."""
@@ -325,7 +332,7 @@ class Dispatch:
         if subject is not None and (wait_ms := self._throttling.first_produce_wait_ms(subject)):
             raise Postponed(wait_ms)
 
-    def _decode(
+    def _decode_produce(
         self,
         session: Session,
         frame: memoryview,
@@ -335,13 +342,7 @@ class Dispatch:
         *,
         known: PreparedProduce | None,
     ) -> PendingAnswer | None:
-        """Decode and serve a frame. `known` is the prepared Produce that has declined it, if any."""
-        if session.expects_raw_token:
-            return partial(self._answer_frame, session, frame, mute)
-        if frame[0:2] != PRODUCE_KEY:
-            if frame[0:2] == _FETCH_KEY:
-                self._metrics.took_path(_FETCH, "general")
-            return partial(self._answer_frame, session, frame, mute)
+        """Decode and serve a Produce. `known` is the prepared one that has declined it, if any."""
         if session.may_postpone_produce:  # No fast path exists before the first Produce.
             session.may_postpone_produce = False
             self._postpone_if_in_debt(session, frame)

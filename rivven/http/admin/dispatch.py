@@ -199,13 +199,15 @@ class _RouteRequest(GatedRequest[BaseModel | Raw | Problem | None]):
     def __str__(self) -> str:
         return f"{self._route.method} {self._route.path}"
 
-    def resources(self, rule: Permission | Split) -> list[tuple[str, Any]]:
-        assert isinstance(rule, Permission)
+    def resource(self, rule: Permission) -> str:
         name, translation = fill_template(rule.name, self._call.path), self._call.translation
         if translation is not None and rule.resource_type in ENTITIES:
             of_topic = rule.resource_type is ResourceType.TOPIC
             name = translation.stored_topic(name) if of_topic else translation.stored(name)
-        return [(name, None)]
+        return name
+
+    def items(self, rule: Split) -> list[tuple[str, object]]:
+        raise AssertionError("a route has no rule that splits its request")
 
     def deny(self, rule: Permission | Split, _denied: list[Any], _allowed: list[Any]) -> None:
         assert isinstance(rule, Permission)
