@@ -38,6 +38,14 @@ class Tasks:
         task.add_done_callback(self._on_task_done)
         return task
 
+    def forget(self, task: asyncio.Task[Any]) -> None:
+        """End the supervision of a task that has done all its work, as its own last step.
+
+        That spares a callback and an iteration of the event loop, which counts for a task per request.
+        """
+        task.remove_done_callback(self._on_task_done)
+        del self._tasks[task]
+
     async def cancel_all(self) -> None:
         """Cancel what still runs and wait until each has ended."""
         tasks = list(self._tasks)

@@ -837,6 +837,7 @@ class ClientConnection:
         """Run an exclusive request and send its response. Any failure closes the connection, because later
         responses could not be sent before the missing one."""
         task, key = self._exclusive, self._exclusive_key
+        assert isinstance(task, asyncio.Task)
         try:
             try:
                 buffers, lease = await pending()
@@ -879,15 +880,21 @@ class ClientConnection:
             )
         if lease is not None and buffers and FileSpan in map(type, buffers):
             self._start_span_sender()
-        self._complete_request(frame.sequence, buffers)
+        # One commit round ends many requests. Records leave at once, because they hold shared memory.
+        self._complete_request(frame.sequence, buffers, gather=lease is None)
         self._metrics.answered(key, seconds)
         if self._queue:
             self._start_ready_requests()
         if self._queue or self._out or self._mute.active or not self._reader_on:
             self._update_reading()
+        self._tasks.forget(task)
 
-    def _complete_request(self, sequence: int, buffers: Buffers | None) -> None:
-        """Send the responses that are now in order, at once or at the end of this loop iteration."""
+    def _complete_request(self, sequence: int, buffers: Buffers | None, *, gather: bool = False) -> None:
+        """Send the responses that are now in order, at once or at the end of this loop iteration.
+
+        With `gather`, and while requests are being started, only the iteration's first response leaves at
+        once (`response_batching`).
+        """
         if self._memory.held:
             self._memory.answered(sequence)
         for buffer in self._core.complete(sequence, buffers):
@@ -896,10 +903,10 @@ class ClientConnection:
                 self._out_bytes += len(buffer)
         if self._out and not self._writer_on:
             more = self._produces or (self._queue and self._queue[0].data[0:2] == PRODUCE_KEY)
-            first = self._first_answer
-            if not more and not (self._pumping and first.taken):
+            first, gather = self._first_answer, gather or self._pumping
+            if not more and not (gather and first.taken):
                 self._flush()
-                if self._pumping:
+                if gather:
                     first.take(self._loop)
             elif not self._flush_due:  # More answers may follow in this turn, and one send takes them all.
                 self._flush_due = True

@@ -99,6 +99,35 @@ async def test_first_response_of_an_event_loop_turn_is_sent_at_once_and_later_on
     assert waited == [not first] * 2
 
 
+@pytest.mark.parametrize("leased", [False, True])
+async def test_handlers_that_end_together_send_all_responses_but_the_first_after_the_last_handler(
+    wired: Wired, leased: bool
+) -> None:
+    other, synced, responses = Wired(), asyncio.Event(), MemoryBudget(MIB)
+    other.connection._first_answer = wired.first_answer
+    started = []
+
+    async def commit(context: RequestContext, _request: Any) -> Any:
+        context.access.used = True
+        context.lease = responses.lease_fair_share(1000, 1) if leased else None
+        started.append(context)
+        await synced.wait()
+        return m.MetadataResponse()
+
+    for number, each in enumerate((wired, other), 1):
+        each.metadata = commit
+        await each.send(metadata(number))
+        await until(lambda number=number: len(started) == number)
+    asyncio.get_running_loop().call_soon(synced.set)
+    await synced.wait()  # This goes on right after both handlers.
+    assert [wired.nothing_to_read(), other.nothing_to_read()] == [False, not leased]
+    assert len(wired.tasks) == len(other.tasks) == 0
+    other.connection.drain()  # A response that waits for the end of the iteration is not lost.
+    assert await wired.answers(1) + await other.answers(1) == [1, 2]
+    assert other.is_closed
+    await other.end()
+
+
 async def test_connection_reads_no_more_requests_than_may_be_in_flight() -> None:
     wired = Wired(in_flight=3)
     for number in range(3):
