@@ -38,7 +38,6 @@ def with_retries(step: Callable[[], T], pause: Callable[[float], object] | None 
 
     Raises the step's errors, but a descriptor shortage only after TRIES_MAX attempts.
     """
-    wait = threading.Event().wait if pause is None else pause
     for tried in range(TRIES_MAX):
         try:
             return step()
@@ -47,5 +46,7 @@ def with_retries(step: Callable[[], T], pause: Callable[[float], object] | None 
                 raise
             if tried == 0:
                 _log.warning("out of descriptors, what has to reach the disk waits: %s", error)
+        # Every commit round calls this function, so nothing is prepared before a shortage.
+        wait = pause or threading.Event().wait
         wait(PAUSE_SECONDS)
     return step()
