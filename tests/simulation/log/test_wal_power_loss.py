@@ -10,6 +10,7 @@ import struct
 import pytest
 
 from rivven.errors import RivvenError
+from rivven.log import wal
 from tests.seeds import seeds
 from tests.simulation.log.sharing import Sharing
 from tests.simulation.log.wal_rules import RULES, switch_off, with_wal
@@ -61,6 +62,25 @@ def test_wal_loses_nothing_and_revives_nothing_deleted_in_random_power_losses(
     replayed = with_wal(monkeypatch)
     simulate(range(first, first + SEEDS_PER_TEST))
     assert replayed
+
+
+@pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
+@pytest.mark.slow_variants
+def test_wal_loses_nothing_if_it_pauses_between_the_syncs_of_its_segments(
+    first: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pauses, is_ahead = [], wal.WriteAheadLog._is_ahead
+
+    def noted(log: wal.WriteAheadLog, synced_bytes: int) -> bool:
+        pauses.append(is_ahead(log, synced_bytes))
+        return pauses[-1]
+
+    with_wal(monkeypatch)
+    monkeypatch.setattr(wal, "STEP_BYTES", 1)
+    monkeypatch.setattr(wal, "PACE", 0.25)
+    monkeypatch.setattr(wal.WriteAheadLog, "_is_ahead", noted)
+    simulate(range(first, first + SEEDS_PER_TEST))
+    assert any(pauses)
 
 
 @pytest.mark.parametrize("rule", [rule for rule in RULES if rule != FOR_FOLLOWERS])
