@@ -288,4 +288,7 @@ class Committer:
     def _run_deferred_callbacks(self) -> None:
         held, self._held = self._held, {}
         for callback in held:
-            callback()
+            try:
+                callback()
+            except Exception:  # noqa: BLE001 - the others write for other logs, and nothing would call them again
+                _log.exception("%r failed after a commit round", callback)

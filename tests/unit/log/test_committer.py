@@ -137,6 +137,21 @@ def test_callbacks_of_a_group_commit_run_before_the_next_one_begins() -> None:
     assert seen == [False] and s.rounds == [1, 1]
 
 
+def test_exception_from_one_callback_of_a_group_commit_holds_up_neither_the_others_nor_the_next_round(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    s = _Setup(1)
+    s.write(0)
+    s.threads.step()
+    seen: list[bool] = []
+    s.committer.after_round(lambda: 1 / 0)
+    s.committer.after_round(lambda: seen.append(True))
+    s.write(0)
+    s.threads.run_until_idle()
+    assert seen and s.rounds == [1, 1]
+    assert "ZeroDivisionError" in caplog.text
+
+
 def test_exception_from_one_log_in_a_group_commit_does_not_block_the_others(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
