@@ -115,6 +115,8 @@ class Markers:
 
         async def send(node_id: int, targets: list[tuple[_Target, UUID]]) -> None:
             for start in range(0, len(targets), MARKERS_AT_ONCE):
+                if start:  # Markers that are refused at once, as for lack of replicas, have awaited nothing.
+                    await asyncio.sleep(0)
                 some = dict(targets[start : start + MARKERS_AT_ONCE])
                 if wanted():
                     sent = ((topic_id, index) for (_, index, _), topic_id in some.items())

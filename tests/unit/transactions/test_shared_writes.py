@@ -109,6 +109,21 @@ async def test_marker_that_times_out_does_not_hide_the_outcomes_of_the_others(no
     assert await writing == [ErrorCode.REQUEST_TIMED_OUT, ErrorCode.NONE, ErrorCode.NOT_LEADER_OR_FOLLOWER]
 
 
+async def test_markers_that_are_all_refused_at_once_do_not_share_one_turn_of_the_loop(node, monkeypatch):
+    monkeypatch.setattr(markers, "MARKERS_AT_ONCE", 4)
+    writer, partitions, tried = node.transactions.markers, [("t", index) for index in range(12)], []
+    for each in partitions:  # A later epoch has fenced the producer.
+        node.plane.replicas.leader(*each).append_marker(1, 5, Marker(False, 0), node.plane.clock.now_ms())
+    write = writer.write
+    monkeypatch.setattr(writer, "write", lambda *arguments: tried.append(arguments) or write(*arguments))
+    ended = TransactionEnded(ProducerEpoch(1, 0), Marker(True, 0))
+    delivering = asyncio.ensure_future(writer.deliver(ended, frozenset(partitions), 0, lambda: True))
+    await asyncio.sleep(0)
+    assert len(tried) == 4
+    await delivering
+    assert len(tried) == 12
+
+
 async def test_batch_is_admitted_at_once_only_while_its_partition_is_durably_in_the_transaction(node):
     transactions, first, second = node.transactions, *map(node.plane.replicas.leader, "tt", (0, 1))
     producer = await begin_transaction(node, [("t", 0)])
