@@ -422,7 +422,7 @@ class BatchReading:
             self.input.begins[topic_partition] = offset
         goes_back = offset < self.ledger.processed.get(topic_partition, 0)
         self._move(topic_partition, offset)
-        self.ledger.forget_confirmed(topic_partition)
+        self.ledger.forget_confirmed(topic_partition, goes_back=goes_back)
         self._store()
         if goes_back:
             self._commit_lowered([topic_partition])

@@ -28,7 +28,7 @@ class OffsetLedger:
         self.confirmed: Offsets = {}
         """The offsets that the group is known to have."""
         self._awaited: dict[PartitionByName, int | None] = {}
-        """For partitions that are unconfirmed since a seek: the offset that was last sent to the group."""
+        """The offset that was last sent for each partition that is unconfirmed since a backward seek."""
 
     def start_at(self, offsets: Mapping[PartitionByName, int]) -> None:
         """Sets the offsets of partitions that were assigned or sought."""
@@ -81,17 +81,19 @@ class OffsetLedger:
         for partition in offsets:
             self._awaited.pop(partition, None)
 
-    def forget_confirmed(self, partition: PartitionByName) -> None:
-        """Notes a seek. Answers to earlier commits may still arrive, and no longer count."""
+    def forget_confirmed(self, partition: PartitionByName, *, goes_back: bool) -> None:
+        """Notes a seek. If it goes back, a late answer to an earlier commit must not hide that the group's
+        offset is too high."""
         self.confirmed.pop(partition, None)
-        self._awaited[partition] = None
+        if goes_back:
+            self._awaited[partition] = None
 
     def note_sent(self, offsets: Mapping[PartitionByName, int]) -> None:
         """Notes an asynchronous commit of the consumer's own."""
         self._awaited |= {partition: at for partition, at in offsets.items() if partition in self._awaited}
 
     def note_answer(self, offsets: Mapping[PartitionByName, int]) -> None:
-        """Notes that an asynchronous commit has succeeded. After a seek, only the one sent since counts."""
+        """Notes that an asynchronous commit has succeeded. After a backward seek, only the last counts."""
         self.confirm(
             {partition: at for partition, at in offsets.items() if self._awaited.get(partition, at) == at}
         )
