@@ -41,6 +41,8 @@ class Term:
         self._term_ended_error = False
         self._waiting: dict[Committed, asyncio.TimerHandle] = {}
         """The callbacks of appends that are not committed yet, each with the timer that ends the term."""
+        self._deferred: Callable[[], None] | None = None
+        """The journal's write that waits for the running sync."""
 
     @property
     def current(self) -> bool:
@@ -76,9 +78,21 @@ class Term:
         # Followers copy a batch as soon as it is written. So it waits only for a sync of this very log, which
         # would hold up its write anyway, and only behind an append whose timer ends the term if that hangs.
         if self._waiting and self.partition.log.writer.syncing:
-            self.partition.before_sync(write)
+            self._deferred = write
+            self.partition.before_sync(self._write_deferred)
         else:
             asyncio.get_running_loop().call_soon(write)
+
+    def _write_deferred(self) -> None:
+        write = self._deferred
+        self._deferred = None
+        if write is not None:
+            write()
+
+    def _release_unguarded_write(self) -> None:
+        """Ends the wait for a sync once no timer is left that would end the term if that sync hangs."""
+        if self._deferred is not None and not self._waiting:
+            asyncio.get_running_loop().call_soon(self._write_deferred)
 
     def append_internal(self, batch: bytearray, now_ms: int) -> int:
         return self._writable().append_internal(batch, now_ms)
@@ -110,6 +124,7 @@ class Term:
                 callback(error)
                 if error is not None:
                     loop.call_soon(self._end_on_unknown_outcome)
+                self._release_unguarded_write()
 
         self._waiting[callback] = loop.call_later(COMMIT_SECONDS, self._end_on_unknown_outcome)
         self.partition.when_committed(last_offset, settled)
@@ -122,6 +137,7 @@ class Term:
         for callback, timer in waiting.items():
             timer.cancel()
             callback(_term_ended_error())
+        self._release_unguarded_write()
 
     def _end_on_unknown_outcome(self) -> None:
         """Ends the term because an append's outcome is unknown. The owner then loads the shard anew."""

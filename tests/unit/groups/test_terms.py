@@ -13,7 +13,7 @@ from rivven.groups.service import GroupCoordinator
 from rivven.groups.settings import GroupSettings
 from rivven.shards import leader_term
 from rivven.shards.service import CoordinatorLoading, CoordinatorUnavailable, NotCoordinator
-from tests.unit.cluster.data_plane import DataPlane
+from tests.unit.cluster.data_plane import DataPlane, append
 from tests.unit.cluster.held_copy import HeldCopy
 from tests.unit.groups.commands import JOIN
 
@@ -152,6 +152,22 @@ async def test_offset_commits_that_arrive_while_their_log_is_synced_share_a_batc
     shard.copy.commit()
     assert await asyncio.gather(*waiting) == [(ErrorCode.NONE,)] * 4
     assert await shard.plane.record_counts(shard.copy) == [1, 3]
+
+
+async def test_offset_commit_behind_a_hanging_sync_is_written_once_no_other_timer_runs(shard):
+    first = await shard.waiting(COMMIT)
+    append(shard.copy, b"like an index, which has no timer")
+    await shard.plane.turns()
+    second = asyncio.ensure_future(shard.groups.submit(COMMIT))
+    await shard.plane.turns()
+    assert shard.copy.log_end_offset == 2
+    shard.copy.commit()
+    await shard.plane.turns()
+    assert first.done()
+    assert shard.copy.log_end_offset == 3
+    shard.elect(2)
+    with pytest.raises(NotCoordinator):
+        await second
 
 
 async def test_offset_commits_are_refused_without_enough_replicas(shard):
