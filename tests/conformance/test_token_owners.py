@@ -18,7 +18,7 @@ from tests.conformance.client import Client, batch, fresh
 from tests.conformance.scram import scram_hash
 from tests.conformance.sharing import send_dead_letters
 from tests.conformance.web import web_of
-from tests.features.dead_letters.queues import letters, queue, reject_all
+from tests.features.dead_letters.queues import copies, letters, queue, reject_all
 from tests.shipped.broker import ShippedBroker
 
 pytestmark = pytest.mark.slow
@@ -198,3 +198,20 @@ def test_dead_letters_set_with_a_token_copy_nothing_that_its_owner_is_denied(sit
         reject_all(admin, name)
         site.broker.until(lambda: f"{name}' wait: User:kc-{user} lacks Read" in site.broker.logged())
         assert letters(admin, name) == []
+
+
+@pytest.mark.parametrize("taken", ["name", "group"])
+def test_dead_letters_set_with_a_jwt_do_not_pass_to_a_local_namesake(site, issuer, taken):
+    user, group = fresh(), fresh()
+    with Client(site.broker.connection()) as admin, site.client(issuer.token(user, groups=[group])) as client:
+        served, held = queue(admin, b"a"), queue(admin, b"b")
+        for kind in ResourceType.GROUP, ResourceType.TOPIC:
+            admin.allow(f"kc-{user}", Operation.ALL, kind, "*")
+        assert [send_dead_letters(client, name, f"dlq.{name}") for name in (served, held)] == [0, 0]
+        assert copies(reject_all(admin, served)) == [b"a"]
+        local = {"name": f"kc-{user}"} if taken == "name" else {"name": fresh(), "groups": [f"kc-{group}"]}
+        assert web_of(site.broker).post("/v1/users", local).status == 201
+        reject_all(admin, held)
+        refusal = f"{held}' wait: User:kc-{user} is external, and its {taken}"
+        site.broker.until(lambda: refusal in site.broker.logged())
+        assert letters(admin, held) == []
