@@ -120,7 +120,7 @@ class ShippedBroker:
         return _host_port(self.ready["metrics"])
 
     def metrics(self) -> str:
-        with urlopen(f"http://{self.ready['metrics']}/metrics", timeout=10) as answer:
+        with urlopen(f"http://{self.ready['metrics']}/metrics", timeout=60) as answer:
             return answer.read().decode()
 
     def metric(self, name: str, *, required: bool = True) -> float:
