@@ -127,7 +127,8 @@ def test_installed_package_serves_a_client_and_the_start_reports_an_unused_one(
         (folder / "bob").write_text(
             "".join(f"{key}={value}\n" for key, value in newcomer.librdkafka().items())
         )
-        failed = execute([RIVVEN, "--command-config", str(folder / "bob"), "topic", "list"])
+        as_bob = [RIVVEN, "--command-config", str(folder / "bob"), "--timeout", "60"]
+        failed = execute([*as_bob, "topic", "list"], timeout=120)
         assert failed.returncode == 10
         assert "its password provider is unavailable" in failed.stderr
 
