@@ -57,6 +57,16 @@ LIMITS = {
     " time saved. The clients need the same cores, and their lingering of up to 5 ms is in every delay. A"
     " synced record waits for the end of the running commit round and for the next. Their write-back also"
     " needs those cores.",
+    "commits": "Each commit is a request of its own on the general path, and eight consumers that wait leave"
+    " a sync few commits to share. The loop's core is full, and apart from the send no function has more than"
+    " a few per cent of it. It would take decoding, the gate and the answer in compiled code.",
+    "transactions": "A transaction is a Produce and a marker for each of its partitions, and several requests"
+    " to two coordinators. They take the general path, and each step waits for a commit round, which"
+    " Kafka does not have. It would take that path in compiled code.",
+    "sends": "Few records share a commit round, and each round wakes a thread and then the loop. That is the"
+    " difference between the sides with and without syncs.",
+    "bulk": "Each batch is decompressed to check its records, as in Kafka. A large one goes to a thread for"
+    " that, so that the loop stays free. Rivven also pays for the write-back of what it syncs.",
     "small requests": "A request with one batch shares the cost of its pass and its answer with no other."
     " One thread runs all of them, and Kafka uses more than one core."
     " It would take the whole request in compiled code, or `--processes` with free cores.",
