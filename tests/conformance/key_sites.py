@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import shutil
+import time
 from contextlib import contextmanager
 
 import pytest
@@ -13,6 +14,7 @@ from tests.conformance.encrypted import EncryptedUse
 from tests.conformance.keys_commands import KeysCommand
 from tests.shipped.broker import BrokerDidNotStart, ShippedBroker
 from tests.shipped.openbao import OpenBao, openbao_program
+from tests.shipped.waiting import until
 
 READ_SECONDS = 30.0
 
@@ -94,6 +96,19 @@ class KeySite:
     def assert_all_records_are_there(self):
         use = EncryptedUse(self.broker)
         assert {topic: use.read(topic, READ_SECONDS) for topic in self.records} == self.records
+
+    def restart_check(self):
+        """The node's verdict on a restart. The route answers "checking" while that takes long."""
+        began, waited = time.monotonic(), 0.0
+
+        def finished():
+            nonlocal waited
+            path = f"/v1/cluster/restart-check?check=recent&wait_secs=20&max_age_secs={waited:.3f}"
+            [node] = self.keys.web.get(path).json["nodes"]
+            waited = time.monotonic() - began  # The next question takes the run that the first has begun.
+            return node["verdict"] != "checking" and node
+
+        return until(finished, 240)
 
     def assert_survives_a_crash(self):
         self.broker.kill()

@@ -74,7 +74,7 @@ class KeyHistory(Scenario):
         return True
 
     def _verdict(self):
-        [node] = self.site.keys.web.get("/v1/cluster/restart-check?check=recent").json["nodes"]
+        node = self.site.restart_check()
         assert node["verdict"] in ("would_start", "would_fail"), node
         return node["verdict"] == "would_start"
 

@@ -112,7 +112,7 @@ def test_rewrap_writes_lost_and_outdated_key_files_again_but_overwrites_no_unkno
 
 
 def verdict(site):
-    [node] = site.keys.web.get("/v1/cluster/restart-check?check=recent").json["nodes"]
+    node = site.restart_check()
     return node["verdict"], " ".join(problem["reason"] for problem in node["problems"])
 
 
