@@ -43,6 +43,7 @@ SHARES_SHOWN = {LIBRARIES: 4, WITH_CALLEES: 10, ALONE: 6}
 FAST_PATH_APIS, FAST_PATH_USUAL = ("Produce", "Fetch"), 98
 IN_THE_README = ("live-100x5000", "replicas-live-100x1000", "java-default-produce")
 """The loads of `IN_SHORT` that the README shows too."""
+FALLEN_BEHIND_US = 100_000
 BETTER = "better is"
 LOADS_EXPLAINED = (
     "Rivven syncs to disk before it acknowledges, and Apache Kafka by default does not."
@@ -58,8 +59,9 @@ LIMITS = {
     " synced record waits for the end of the running commit round and for the next. Their write-back also"
     " needs those cores.",
     "commits": "Each commit is a request of its own on the general path, and eight consumers that wait leave"
-    " a sync few commits to share. The loop's core is full, and apart from the send no function has more than"
-    " a few per cent of it. It would take decoding, the gate and the answer in compiled code.",
+    " a sync few commits to share. The loop's core is full, and apart from the send and the loop itself no"
+    " function has more than a few per cent of it."
+    " It would take decoding, the gate and the answer in compiled code.",
     "transactions": "A transaction is a Produce and a marker for each of its partitions, and several requests"
     " to two coordinators. They take the general path, and each step waits for a commit round, which"
     " Kafka does not have. It would take that path in compiled code.",
@@ -70,12 +72,12 @@ LIMITS = {
     "small requests": "A request with one batch shares the cost of its pass and its answer with no other."
     " One thread runs all of them, and Kafka uses more than one core."
     " It would take the whole request in compiled code, or `--processes` with free cores.",
-    "one record": "The client and the kernel take most of a round trip, for both brokers. Only compiled code"
-    " could shorten the rest.",
+    "one record": "Nothing shares the cost of the request, and the broker's part is mostly Python."
+    " Only compiled code could shorten that.",
     "produce": "The kernel copies each byte from the socket and into new pages of its cache, on the cores"
     " that the client needs too. Replicas share one disk. It would take a machine for each node and the"
     " client. The Java client's batches of 16 KiB also cost the interpreter's time for each."
-    " A synced topic is also bound by the disk, for which a Kafka without syncs does not wait.",
+    " A synced topic also waits for its commit rounds, which a Kafka without syncs does not have.",
     "fetch": "With TLS each byte is read, encrypted and copied into the socket; it would take TLS in the"
     " kernel. Without TLS, the interpreter's time for each request and partition remains.",
     "recompress": "Both brokers spend their time in the same C codecs. Only a lower level would cost less.",
@@ -226,11 +228,19 @@ def _headlines(report: Report, names: Sequence[str]) -> list[str]:
             rows.append(["the device's own limit for those bytes, MB/s", "", "", "", limit])
     legend = [
         "In brackets is Rivven's figure divided by Kafka's. It is bold where Rivven is worse.",
+        *_fallen_behind([found[name] for name in names if name in found]),
         *_worst_loss(list(found.values())),
         "The figures are of {kafka}, and of Rivven on Python {python}.".format_map(report.machine),
     ]
     parts += [table(["work", BETTER, *map(_label, USUAL)], rows)] if rows else []
     return [*parts, "\n".join(legend)]
+
+
+def _fallen_behind(found: Found) -> Iterator[str]:
+    """Yields a sentence about each load at a fixed rate whose delay only shows that Kafka fell behind."""
+    for load, each in found:
+        if load.traffic and load.traffic.rate and each.median(KAFKA, "p50") >= FALLEN_BEHIND_US:
+            yield f"Kafka did not keep up in *{load.title}*, so those ratios say little."
 
 
 def _worst_loss(found: Found) -> Iterator[str]:
