@@ -105,7 +105,7 @@ class KeySite:
             nonlocal waited
             path = f"/v1/cluster/restart-check?check=recent&wait_secs=20&max_age_secs={waited:.3f}"
             [node] = self.keys.web.get(path).json["nodes"]
-            waited = time.monotonic() - began  # The next question takes the run that the first has begun.
+            waited = time.monotonic() - began + 1  # The next question takes the run that the first has begun.
             return node["verdict"] != "checking" and node
 
         return until(finished, 240)
