@@ -215,3 +215,16 @@ def test_dead_letters_set_with_a_jwt_do_not_pass_to_a_local_namesake(site, issue
         refusal = f"{held}' wait: User:kc-{user} is external, and its {taken}"
         site.broker.until(lambda: refusal in site.broker.logged())
         assert letters(admin, held) == []
+
+
+def test_dead_letters_set_with_a_token_go_on_when_its_owner_is_created(site):
+    user = fresh()
+    token, _ = site.token(owner=f"User:{user}")
+    with Client(site.broker.connection()) as admin:
+        name = queue(admin, b"a")
+        for kind in ResourceType.GROUP, ResourceType.TOPIC:
+            admin.allow(user, Operation.ALL, kind, "*")
+        with site.client(token) as client:
+            assert send_dead_letters(client, name, f"dlq.{name}") == 0
+        assert web_of(site.broker).post("/v1/users", {"name": user}).status == 201
+        assert copies(reject_all(admin, name)) == [b"a"]

@@ -168,6 +168,8 @@ class DeadLetterWriter(Struct, frozen=True):
     """For a token of an external user: the owner's groups, which only limit it."""
     is_provided: bool = False
     """Whether this is a user of the password provider, who logged in with a password or a token."""
+    may_become_local: bool = False
+    """Whether this is a token that was made for a name without a user, so that a later local user owns it."""
 
 
 class AlterGroupConfigs(Command[None], frozen=True, omit_defaults=True):

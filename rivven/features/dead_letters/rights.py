@@ -29,7 +29,7 @@ from rivven.identity.users import User
 from rivven.protocol.namespaces import realm_of, strip_namespace_prefix
 from rivven.rights.authorizer import Subject
 from rivven.rights.request_access import Access
-from rivven.types import Operation, Principal, ResourceType
+from rivven.types import ANONYMOUS, Operation, Principal, ResourceType
 
 _log = logging.getLogger("rivven.coordinator")
 
@@ -68,7 +68,13 @@ def writer_from_login(s: Services, who: Subject, credential_kind: str) -> DeadLe
     login = who.host, who.listener, who.mechanism, who.tls, who.scope
     owner_groups = () if groups is None else who.owner_groups
     is_provided = credential_kind == PROVIDER or _has_token_of_provided_user(s, who)
-    return DeadLetterWriter(str(who.principal), *login, groups, owner_groups, is_provided)
+    may_become_local = groups is not None and _has_token_of_future_user(s, who)
+    return DeadLetterWriter(str(who.principal), *login, groups, owner_groups, is_provided, may_become_local)
+
+
+def _has_token_of_future_user(s: Services, who: Subject) -> bool:
+    token = (s.realms.of(who.principal.realm) or s).tokens.find(who.token_id)
+    return token is not None and not token.external_owner
 
 
 def _has_token_of_provided_user(s: Services, who: Subject) -> bool:
@@ -104,7 +110,7 @@ def writer_access(s: Services, group_id: str, writer: DeadLetterWriter) -> Acces
         if isinstance(left, str):
             raise InvalidConfig(f"{plain} {left}; let another user set {DEAD_LETTER_TOPIC}")
         groups = left
-    elif taken := _name_taken_locally(s, principal, groups):
+    elif not writer.may_become_local and (taken := _name_taken_locally(s, principal, groups)):
         raise InvalidConfig(
             f"{plain} is external, and {taken} has become local; let another user set {DEAD_LETTER_TOPIC}"
         )
@@ -118,7 +124,7 @@ def writer_access(s: Services, group_id: str, writer: DeadLetterWriter) -> Acces
 
 def _name_taken_locally(s: Services, principal: Principal, groups: tuple[str, ...]) -> str | None:
     """Names the user or group of an external login whose rights are now meant for a local one."""
-    if _local_user(s, principal) is not None:
+    if principal.name != ANONYMOUS.name and _local_user(s, principal) is not None:
         return "its name"
     local = (s.realms.of(principal.realm) or s.authentication).external_names.local
     return next((f"its group {group}" for group in groups if local.is_group(group)), None)
