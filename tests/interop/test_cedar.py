@@ -163,33 +163,32 @@ def test_one_cedar_permit_allows_an_idempotent_producer_and_nothing_else(world: 
 
 def test_adding_or_removing_a_cedar_forbid_takes_effect_within_a_second(world: World) -> None:
     producer = Producer(world.settings(message_timeout_ms=5000))
-    reports: list[KafkaError | None] = []
+    reports: list[tuple[float, KafkaError | None]] = []
 
     def delivered(error: KafkaError | None, _message: object) -> None:
-        reports.append(error)
+        reports.append((running_time(), error))
 
-    def produce_until_refused() -> None:
+    def denied_at() -> float:
+        """Produce without pause; when the first refusal came."""
         start = running_time()
-        while not reports or reports[-1] is None:
+        while not reports or reports[-1][1] is None:
             assert running_time() < start + WAIT, world.broker.tail()
             producer.produce("mine", b"value", on_delivery=delivered)
             producer.flush(WAIT)
+        return reports[-1][0]
 
     producer.produce("mine", b"value", on_delivery=delivered)
     producer.flush(WAIT)
-    assert reports == [None]
+    assert [error for _at, error in reports] == [None]
     frozen = '@id("frozen") forbid(principal, action == Action::"Write", resource == Topic::"mine");'
     world.write(ONE_PERMIT + frozen)
-    produce_until_refused()
-    assert denied(reports[-1])
-
-    def seconds_to_load(count: int) -> float:
-        others = (frozen.replace("mine", "theirs").replace("fro", f"n{each}") for each in range(count))
-        world.write(ONE_PERMIT + "".join(others))
-        return world.until("rivven_policies", 1 + count)
-
-    # A busy machine may delay some changes. A slow check of the files would delay all.
-    assert any(seconds_to_load(count) <= LIVE_SECONDS_MAX for count in range(2, 12))
+    changed = running_time()
+    assert denied_at() - changed <= LIVE_SECONDS_MAX
+    assert denied(reports[-1][1])
+    world.write(
+        ONE_PERMIT + frozen.replace("mine", "theirs") + frozen.replace("mine", "other").replace("fro", "a")
+    )
+    assert world.until("rivven_policies", 3) <= LIVE_SECONDS_MAX
     assert world.produce("mine") is None
 
 
@@ -219,12 +218,12 @@ def test_broken_cedar_policies_are_reported_and_the_previous_ones_stay_in_force(
     failures = world.broker.metric("rivven_policy_reload_failures_total")
     said = len(world.broker.log.read_text(errors="replace"))
     world.write(broken)
-    world.until("rivven_policy_reload_failures_total", failures + 1)
+    assert world.until("rivven_policy_reload_failures_total", failures + 1) <= LIVE_SECONDS_MAX
     assert world.produce("mine") is None
     assert world.broker.metric("rivven_policy_last_success_timestamp_seconds") == since
     assert_logs(world.broker, "those from before stay in force", after=said)
     world.write(ONE_PERMIT.replace("mine", "theirs"))
-    world.until("rivven_policy_last_success_timestamp_seconds", since + 0.001)
+    assert world.until("rivven_policy_last_success_timestamp_seconds", since + 0.001) <= LIVE_SECONDS_MAX
     assert world.produce("theirs") is None
 
 

@@ -202,15 +202,8 @@ def test_changed_roles_file_takes_effect_within_a_second(world: World) -> None:
         "roles:\n  writer:\n    permissions:\n      - {resource: 'topic:orders-*', actions: [produce]}\n"
         "bindings:\n  writer: {users: [filed]}\n"
     )
-
-    def seconds_to_grant() -> float:
-        world.write("roles: {}\n")
-        within(LIVE_SECONDS_MAX, lambda: not may())
-        world.write(text)
-        return within(LIVE_SECONDS_MAX, may)
-
-    # A busy machine may delay some changes. A slow check of the file would delay all.
-    assert any(seconds_to_grant() <= LIVE_SECONDS_MAX for _ in range(10))
+    world.write(text)
+    assert within(LIVE_SECONDS_MAX, may) < LIVE_SECONDS_MAX + 0.7  # each question makes a TLS connection
     assert world.produce(account, "orders-1") is None
     world.write(text.replace("produce", "prdouce"))
     assert_logs(world.broker, "rbac.yaml:4: No such action 'prdouce'")
