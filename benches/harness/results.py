@@ -57,7 +57,8 @@ LIMITS = {
     " partitions. A broker that answers sooner also gets more and smaller fetches, which use some of the"
     " time saved. The clients need the same cores, and their lingering of up to 5 ms is in every delay. A"
     " synced record waits for the end of the running commit round and for the next. Their write-back also"
-    " needs those cores.",
+    " needs those cores. Where the loop is full, a round also waits for the GIL before and after its sync,"
+    " and for the end of the request that runs.",
     "commits": "Each commit is a request of its own on the general path, and eight consumers that wait leave"
     " a sync few commits to share. The loop's core is full, and apart from the send and the loop itself no"
     " function has more than a few per cent of it."

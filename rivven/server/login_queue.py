@@ -28,7 +28,7 @@ class LoginLine:
         self._waiting: deque[Callable[[], None]] = deque()
 
     def take_step(self, ask_again: Callable[[], None]) -> bool:
-        """Whether a login may advance now. If not, `resend_end_offset` is called once it may."""
+        """Whether a login may advance now. If not, `ask_again` is called once it may."""
         if self._steps >= STEPS_PER_TURN:
             self._waiting.append(ask_again)
             return False
