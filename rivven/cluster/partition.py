@@ -413,9 +413,11 @@ class Partition:
         """Calls `write` when the running commit round ends, so that its appends still join the next one.
         If they need not wait for that, it is called in the next turn of the loop.
         """
-        committer = self.log.context.committer
-        if committer.running and self.log.config.flush_messages == 1:
-            committer.after_round(write)
+        context = self.log.context
+        # The next round would begin before the writer thread has written.
+        needs_thread = context.slow or self.log.writer.in_checkpoint
+        if context.committer.running and self.log.config.flush_messages == 1 and not needs_thread:
+            context.committer.after_round(write)
         else:
             asyncio.get_running_loop().call_soon(write)
 

@@ -10,8 +10,8 @@ Everything here runs on the event loop. A request passes through these stages:
 3. `_complete_request` gives the response to the core, which releases responses in request order into `_out`.
 4. `_flush` sends `_out`, and then releases the memory leases of the responses.
 
-Each read ends with `after_read`. The log takes the results of its threads there, so that a finished sync is
-acknowledged before the next connection is read.
+Each read ends with `after_read`. The log takes the results of its threads there, so that a finished commit
+round ends, and the next begins, before another connection is read.
 
 `_may_read` lists the reasons to stop reading, which bound the memory that a connection takes. A *muted*
 connection is over its quota. A *paced* one belongs to a tenant that has sent a burst, and starts requests

@@ -57,6 +57,12 @@ Kafka's tools read the topic with max.message.bytes of about 1 MiB. Only a singl
 itself, such as a group of thousands, goes beyond.
 """
 
+GATHERED_BYTES_MAX = 32 << 10
+"""From this size on, appends do not wait for the running commit round to end.
+
+The log gives a batch of 64 KiB to its writer thread, and the next round would begin before that has written.
+"""
+
 RECORD_OVERHEAD_BYTES = 74
 """The most bytes that a record adds to its key, value and principal: lengths, deltas and a topic id."""
 
@@ -103,6 +109,7 @@ class PartitionJournal(Journal):
         """
         self.records_loaded = 0
         self._unwritten: list[_Append] = []
+        self._unwritten_bytes = 0
         self._written = 0
         """Batches in the log that are not committed yet."""
         self._refused: list[_Append] = []
@@ -156,7 +163,10 @@ class PartitionJournal(Journal):
             self._write_batch([append], records[0].part)
             return append.future
         self._unwritten.append(append)
-        if len(self._unwritten) == 1:
+        self._unwritten_bytes += append.size
+        if self._unwritten_bytes >= GATHERED_BYTES_MAX:
+            asyncio.get_running_loop().call_soon(self._write)
+        elif len(self._unwritten) == 1:
             self._store.before_sync(self._write)
         return append.future
 
@@ -179,6 +189,7 @@ class PartitionJournal(Journal):
         """Write the appends that have gathered, in as few batches as the size limit allows."""
         appends = self._unwritten
         self._unwritten = []
+        self._unwritten_bytes = 0
         batch: list[_Append] = []
         size = 0
         for append in appends:

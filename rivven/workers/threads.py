@@ -86,7 +86,7 @@ class LoopThreads:
             _log.warning("a result arrived after the event loop had closed")
 
     def run_posted(self) -> None:
-        """Run the callbacks that have been posted so far. Call this only as a loop callback's last step.
+        """Run the callbacks that have been posted so far. No request or posted callback may be running.
 
         The loop itself would first serve every socket that is ready. On a busy broker that takes several
         times as long as a sync, and a commit round that has ended would hold up the next for all that time.

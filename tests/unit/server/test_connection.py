@@ -438,7 +438,7 @@ async def test_connection_yields_the_event_loop_after_a_few_socket_reads_with_ha
     assert reads == 4
 
 
-async def test_sync_that_ends_during_a_read_is_acknowledged_before_the_loop_goes_on(wired: Wired) -> None:
+async def test_result_of_a_thread_is_taken_at_the_end_of_the_next_read(wired: Wired) -> None:
     threads = LoopThreads(asyncio.get_running_loop())
     wired.after_read = threads.run_posted
     await wired.send(produce(1))

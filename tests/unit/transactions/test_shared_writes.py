@@ -79,6 +79,25 @@ async def test_commits_that_gather_during_a_sync_keep_the_bound_of_a_batch(node,
     assert (node.rounds, await batches(node, 0)) == (2, [2, 2, 1])
 
 
+@pytest.mark.parametrize("reason", ["slow disk", "checkpoint", "large batch"])
+async def test_commits_that_need_the_writer_thread_do_not_miss_the_next_sync(node, reason):
+    await begin_a_sync(node)
+    log = node.plane.replicas.leader(GROUP_TOPIC, 0).log
+    log.context.slow = reason == "slow disk"
+    log.writer.in_checkpoint = int(reason == "checkpoint")
+    metadata = "x" * 4000 if reason == "large batch" else ""
+    offsets = tuple(OffsetToCommit("t", index, 7, 0, metadata) for index in range(12))
+    replies = [asyncio.ensure_future(node.groups.submit(CommitOffsets(ON_SHARD[0], offsets))) for _ in "ab"]
+    for _ in range(2):
+        append(node.plane.replicas.leader("t", 1), b"it begins the next sync at once")
+        await node.plane.turns()
+        log.context.writer.close()  # A simulated worker runs its jobs then.
+        await node.plane.turns()
+        log.context.committer.worker.jobs.popleft()()
+        await node.plane.turns()
+    assert [reply.result() for reply in replies] == [STORED * 12] * 2
+
+
 async def test_refused_commit_fails_none_of_those_that_arrive_with_it(node):
     await begin_a_sync(node)
     replies = [commit(node, ON_SHARD[0], generation=generation) for generation in (-1, 3, -1)]
