@@ -3,7 +3,8 @@
 gzip is the standard library's zlib, the other three are cramjam (docs/adr/0004-records-and-codecs.md),
 imported on first use so that a broker that opens no batch never loads it. Output is readable by the oldest
 Java client: snappy in xerial framing, lz4 as frames of independent 64 KiB blocks. More is accepted as input:
-snappy raw or xerial, lz4 frames of any flags, concatenated members and frames.
+snappy raw or xerial, lz4 frames of any flags, concatenated members and frames. `is_portable` tells which of
+that input may be stored as it is.
 
 No decoder can resume in a larger buffer, so the size is read from the compressed data first, and a batch is
 inflated once. That size is only a hint, which a client may forge. The end of the buffer enforces the limit,
@@ -51,7 +52,8 @@ _LZ4_BLOCK_BYTES = 64 * 1024
 _LZ4_BLOCK_BOUND = _LZ4_BLOCK_BYTES + 1024
 """The largest compressed lz4 block, because incompressible data grows by 1 byte in 255."""
 _LZ4_STORED = 0x80000000
-_LZ4_INDEPENDENT, _LZ4_BLOCK_SUMS, _LZ4_SIZED = 0x20, 0x10, 0x08
+_LZ4_INDEPENDENT, _LZ4_BLOCK_SUMS, _LZ4_SIZED, _LZ4_CONTENT_SUM = 0x20, 0x10, 0x08, 0x04
+_LZ4_MAGIC = _LZ4_HEADER[:4]
 _ZSTD_BLOCK_BYTES = 128 * 1024
 _BLOCKS_COUNTED_MAX = 64
 """Blocks inspected to estimate the output size: 4 MiB of lz4 as clients write it, or 8 MiB of zstd."""
@@ -149,9 +151,52 @@ def inflate_into(codec: int, data: memoryview, room: memoryview) -> Buffer | Non
         return None
 
 
-def lz4_is_linked(data: memoryview) -> bool:
-    """Whether an lz4 frame has linked (dependent) blocks, which Kafka's Java reader refuses."""
-    return len(data) >= len(_LZ4_HEADER) and not data[4] & _LZ4_INDEPENDENT
+def is_portable(codec: int, data: memoryview, inflated_bytes: int) -> bool:
+    """Whether every client can read a batch body, which has just been inflated to `inflated_bytes`.
+
+    librdkafka stops at a second frame of lz4 or snappy, and silently skips the records of a second gzip
+    member. Kafka's Java reader refuses linked lz4 blocks. Both read concatenated zstd frames.
+    """
+    if codec == GZIP:
+        return _is_one_gzip_member(data, inflated_bytes)
+    if codec == SNAPPY:
+        return _is_one_snappy_frame(data)
+    if codec == LZ4:
+        return _is_one_independent_lz4_frame(data, inflated_bytes)
+    return True
+
+
+def _is_one_gzip_member(data: memoryview, inflated_bytes: int) -> bool:
+    """If the last member has all the bytes and the first has any, they are the same."""
+    if _gzip_size(data) != inflated_bytes:
+        return False
+    return bool(zlib.decompressobj(_GZIP_WINDOW_BITS).decompress(data, 1))
+
+
+def _is_one_snappy_frame(data: memoryview) -> bool:
+    if bytes(data[: len(_XERIAL_MAGIC)]) != _XERIAL_MAGIC:
+        return True
+    blocks = _xerial_blocks(data)
+    return len(_XERIAL_HEADER) + _int32.size * len(blocks) + sum(map(len, blocks)) == len(data)
+
+
+def _is_one_independent_lz4_frame(data: memoryview, inflated_bytes: int) -> bool:
+    """A frame with far more blocks than its size needs does not count, so that this loop stays short."""
+    if data[: len(_LZ4_MAGIC)] != _LZ4_MAGIC:
+        return False
+    try:
+        flags = data[4]
+        if not flags & _LZ4_INDEPENDENT:
+            return False
+        position = len(_LZ4_HEADER) + (8 if flags & _LZ4_SIZED else 0)
+        for _ in range(_BLOCKS_COUNTED_MAX + 4 * inflated_bytes // _LZ4_BLOCK_BYTES):
+            (size,) = _uint32_little.unpack_from(data, position)
+            if size == 0:
+                return position + 4 + (4 if flags & _LZ4_CONTENT_SUM else 0) == len(data)
+            position += 4 + (size & (_LZ4_STORED - 1)) + (4 if flags & _LZ4_BLOCK_SUMS else 0)
+    except (IndexError, struct_error):  # The header has a field that no client writes.
+        pass
+    return False
 
 
 def _too_large_error(limit: int) -> InflateLimitExceeded:

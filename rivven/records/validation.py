@@ -39,7 +39,7 @@ from rivven.records.compression import (
     ZSTD,
     compress,
     inflate_into,
-    lz4_is_linked,
+    is_portable,
 )
 from rivven.records.decode_errors import RecordsUnreadable
 from rivven.records.limits import RecordLimits
@@ -199,21 +199,18 @@ def check_inline(batch: memoryview, header: BatchHeader, rules: RecordRules, roo
         if not few:
             return None
         body: BytesLike = batch[HEADER_BYTES:]
-    elif (
-        len(batch) > INLINE_BYTES_MAX
-        or not (few or (has_native_checks() and rules.limits is None))
-        or _is_linked_lz4(header, batch)
-    ):
+    elif len(batch) > INLINE_BYTES_MAX or not (few or (has_native_checks() and rules.limits is None)):
         return None
     else:
         # Bound the inflating that a client can cause with few bytes.
         if len(batch) < _SMALL_BYTES:
             room = room[: len(batch) * INLINE_RATIO_MAX]
+        codec, compressed = header[5] & CODEC_MASK, batch[HEADER_BYTES:]
         try:
-            inflated = inflate_into(header[5] & CODEC_MASK, batch[HEADER_BYTES:], room)
+            inflated = inflate_into(codec, compressed, room)
         except RecordsUnreadable as error:
             raise _decode_error(error) from None
-        if inflated is None:
+        if inflated is None or not is_portable(codec, compressed, len(inflated)):
             return None
         body = inflated
         found = largest_timestamp(body, 0, header, rules)
@@ -228,11 +225,6 @@ def check_inline(batch: memoryview, header: BatchHeader, rules: RecordRules, roo
     except RecordsUnreadable as error:
         raise _decode_error(error) from None
     return checked.largest_timestamp if checked.in_sequence else None
-
-
-def _is_linked_lz4(header: BatchHeader, batch: BytesLike) -> bool:
-    """Whether the batch is lz4 with linked blocks, which librdkafka and Rivven read but Java refuses."""
-    return header[5] & CODEC_MASK == LZ4 and lz4_is_linked(memoryview(batch)[HEADER_BYTES:])
 
 
 class NeedsPython(Exception):
@@ -272,7 +264,8 @@ def open_and_validate(
             largest, in_sequence = check_records(header, bytes(body), record_rules)
     except RecordsUnreadable as error:
         raise _decode_error(error) from None
-    if codec is None and in_sequence and not _is_linked_lz4(header, batch):
+    compressed = memoryview(batch)[HEADER_BYTES:]
+    if codec is None and in_sequence and is_portable(header.codec, compressed, len(body)):
         if largest == header.max_timestamp:
             return None
         patched = bytearray(batch)

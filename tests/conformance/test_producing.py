@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+
 import pytest
+from confluent_kafka import Consumer, TopicPartition
 
 from rivven.errors import ErrorCode as E
 from rivven.protocol import messages as m
@@ -240,6 +243,26 @@ def test_batches_are_stored_with_the_codec_that_the_producer_used(
     assert stored[17 : len(sent)] == sent[17:], "opaque: only base offset and leader epoch are stamped"
     assert (header.base_offset, header.leader_epoch, header.codec) == (50, 0, CODECS[codec])
     assert [record.value for record in read_all(stored)][:50] == [b"value %d" % index for index in range(50)]
+
+
+@pytest.mark.parametrize("codec", ["gzip", "snappy", "lz4", "zstd"])
+def test_librdkafka_reads_all_records_of_a_batch_that_was_sent_as_two_compressed_frames(
+    broker, admin: Client, topic: str, codec: str
+) -> None:
+    values, number = [b"value %d" % index for index in range(4)], CODECS[codec]
+    plain = batch(*values)
+    middle = len(batch(*values[:2]))
+    frames = compress(number, plain[61:middle]) + compress(number, plain[middle:])
+    sent = assemble_batch(parse_header(plain)._replace(attributes=number), frames)
+    assert code(admin, topic, bytes(sent)) is E.NONE
+    admin.produced(topic, b"next")
+    with closing(
+        Consumer(broker.connection().librdkafka(group_id=topic, enable_auto_commit=False))
+    ) as reader:
+        reader.assign([TopicPartition(topic, 0, 0)])
+        for value in (*values, b"next"):
+            message = reader.poll(60)
+            assert (message.error(), message.value()) == (None, value)
 
 
 @pytest.mark.parametrize("target", ["gzip", "snappy", "lz4", "zstd", "uncompressed"])

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 
 import cramjam
+import lz4.frame
 import pytest
 from crc32c import crc32c
 
@@ -252,6 +253,43 @@ def test_lz4_that_java_clients_refuse_is_rewritten_in_a_form_they_accept() -> No
     assert list(read_records(stored, 0, parse_header(stored))) == list(
         read_records(plain, 0, parse_header(plain))
     )
+
+
+_SKIPPABLE_LZ4_FRAME = bytes.fromhex("502a4d1804000000") + b"\x20" * 4
+_CONCATENATED = {
+    "two halves": lambda codec, body: compress(codec, body[:100]) + compress(codec, body[100:]),
+    "an empty one first": lambda codec, body: compress(codec, b"") + compress(codec, body),
+    "an empty one last": lambda codec, body: compress(codec, body) + compress(codec, b""),
+}
+
+
+def _with_body(codec: int, compressed: bytes) -> bytearray:
+    return assemble_batch(parse_header(batch())._replace(attributes=codec), compressed)
+
+
+@pytest.mark.usefixtures("checks")
+@pytest.mark.parametrize("codec", [GZIP, SNAPPY, LZ4])
+@pytest.mark.parametrize("frames", _CONCATENATED)
+def test_batch_of_several_compressed_frames_is_stored_as_one(codec: int, frames: str) -> None:
+    data = _with_body(codec, _CONCATENATED[frames](codec, bytes(batch()[61:])))
+    assert look(data) is None
+    assert open_and_validate(data, ANY, None, 1 << 20) == batch(codec=codec)
+
+
+def test_lz4_with_a_skippable_frame_or_very_many_blocks_is_stored_as_one_plain_frame() -> None:
+    body = bytes(batch()[61:])
+    frame = compress(LZ4, body)
+    a_block_for_each_byte = frame[:7] + b"".join(b"\x01\x00\x00\x80%c" % byte for byte in body) + bytes(4)
+    for compressed in (_SKIPPABLE_LZ4_FRAME + frame, frame + _SKIPPABLE_LZ4_FRAME, a_block_for_each_byte):
+        assert open_and_validate(_with_body(LZ4, compressed), ANY, None, 1 << 20) == batch(codec=LZ4)
+
+
+@pytest.mark.parametrize("option", ["store_size", "content_checksum", "block_checksum"])
+def test_one_lz4_frame_with_optional_fields_is_stored_as_it_is(option: str) -> None:
+    options = {"block_linked": False, "store_size": False, option: True}
+    data = _with_body(LZ4, lz4.frame.compress(bytes(batch()[61:]), **options))
+    assert look(data) == NOW + 2
+    assert open_and_validate(data, ANY, None, 1 << 20) is None
 
 
 def test_batch_is_recompressed_only_if_the_topic_demands_another_codec() -> None:
