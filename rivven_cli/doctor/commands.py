@@ -71,6 +71,7 @@ def doctor(session: CliSession, topic: str | None, output: str) -> int:
     For an administrator it also shows each node's sync latency, reports when a disk is the bottleneck, and
     searches the audit trail for valid tokens. Each node also checks whether it would start again, and whether
     it runs the configuration in its file. With a backup in a bucket, it says whether a restore would succeed.
+    These checks are left out unless the profile or --admin-url names the Admin API.
     """
     connection = session.connection
     ids, profile = session.client_ids(), connection.profile
