@@ -58,7 +58,7 @@ LIMITS = {
     " time saved. The clients need the same cores, and their lingering of up to 5 ms is in every delay. A"
     " synced record waits for the end of the running commit round and for the next. Their write-back also"
     " needs those cores. Where the loop is full, a round also waits for the GIL before and after its sync,"
-    " and for the end of the request that runs.",
+    " and then for the loop's iteration to end. Ending it sooner would leave fewer requests to share a sync.",
     "commits": "Each commit is a request of its own on the general path, and eight consumers that wait leave"
     " a sync few commits to share. The loop's core is full, and apart from the send and the loop itself no"
     " function has more than a few per cent of it."

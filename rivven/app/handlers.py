@@ -115,7 +115,6 @@ def serve_kafka(
         request_budget=requests,
         clock=s.clock,
         metrics=s.metrics,
-        after_read=s.storage.threads.run_posted,
     )
 
 

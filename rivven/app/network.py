@@ -59,12 +59,8 @@ class Network:
         request_budget: MemoryBudget,
         clock: Clock,
         metrics: Metrics,
-        after_read: Callable[[], None],
     ) -> None:
-        """Start to accept on every bound address. Raises StartFailed for unusable certificates.
-
-        `after_read` is called each time that a connection has been read.
-        """
+        """Start to accept on every bound address. Raises StartFailed for unusable certificates."""
         config = self._config
         limits = ConnectionLimits(
             frame_bytes_max=int_setting(config, "socket.request.max.bytes"),
@@ -92,7 +88,6 @@ class Network:
                 request_budget=request_budget,
                 clock=clock,
                 observer=metrics,
-                after_read=after_read,
                 trusted_proxies=settings.trusted_proxies,
                 proxies_only=settings.tls_ends_at_proxy,
             )

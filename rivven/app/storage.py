@@ -6,7 +6,6 @@ import asyncio
 import os
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING
 from uuid import UUID
@@ -107,11 +106,6 @@ class Storage:
     def _dry_run_view(self, files: Files) -> Files:
         return files if self._dry_run is None else self._dry_run.view(files)
 
-    @cached_property
-    def threads(self) -> LoopThreads:
-        """The threads of the log directory."""
-        return LoopThreads(asyncio.get_running_loop())
-
     @property
     def is_new(self) -> bool:
         return is_new(self._config)
@@ -137,7 +131,7 @@ class Storage:
             self.directory = LogDirectory.open(
                 str(config.data_dir),
                 self._dry_run_view(OsFiles()),
-                self.threads,
+                LoopThreads(asyncio.get_running_loop()),
                 self._clock,
                 node_id=config.node.id,
                 cluster_id=cluster_id,

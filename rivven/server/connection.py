@@ -10,9 +10,6 @@ Everything here runs on the event loop. A request passes through these stages:
 3. `_complete_request` gives the response to the core, which releases responses in request order into `_out`.
 4. `_flush` sends `_out`, and then releases the memory leases of the responses.
 
-Each read ends with `after_read`. The log takes the results of its threads there, so that a finished commit
-round ends, and the next begins, before another connection is read.
-
 `_may_read` lists the reasons to stop reading, which bound the memory that a connection takes. A *muted*
 connection is over its quota. A *paced* one belongs to a tenant that has sent a burst, and starts requests
 only in the time slices that dispatch gives it. `check_progress` takes shared memory back from a peer that has
@@ -127,7 +124,6 @@ class ClientConnection:
 
     __slots__ = (
         "__weakref__",
-        "_after_read",
         "_certificates",
         "_checked_activity",
         "_clock",
@@ -190,7 +186,6 @@ class ClientConnection:
         requests_in_flight_max: int,
         first_answer: FirstAnswer,
         observer: Metrics,
-        after_read: Callable[[], None],
         closed: Callable[[ClientConnection], None],
         certificates: CertificateIdentities | None = None,
         logins: LoginLine | None = None,
@@ -211,7 +206,6 @@ class ClientConnection:
         self._memory = FrameMemory(request_budget, unauthenticated_budget, self._update_reading)
         self._in_flight_max = requests_in_flight_max
         self._metrics = observer
-        self._after_read = after_read
         self._closed = closed
         self._loop = asyncio.get_running_loop()
         self._descriptor = transport.socket.fileno()
@@ -585,7 +579,6 @@ class ClientConnection:
                 self._end_input()
             else:
                 self.abort(f"connection lost: {error.strerror or error}", level=logging.DEBUG)
-        self._after_read()
 
     def _missing_bytes(self) -> int:
         """Returns the bytes that the incoming frame still lacks, for the socket's low-water mark.

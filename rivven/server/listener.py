@@ -111,7 +111,6 @@ class Listener:
         request_budget: MemoryBudget,
         clock: Clock,
         observer: Metrics,
-        after_read: Callable[[], None],
         trusted_proxies: Sequence[str] = (),
         proxies_only: bool = False,
     ) -> None:
@@ -130,7 +129,6 @@ class Listener:
         self._unauthenticated_budget = MemoryBudget(UNAUTHENTICATED_MEMORY_BYTES)
         self._clock = clock
         self._metrics = observer
-        self._after_read = after_read
         self._tasks = Tasks()
         self._emptied = asyncio.Event()
         # All connections share it, because each read is processed before the next.
@@ -274,7 +272,6 @@ class Listener:
             requests_in_flight_max=self._limits.requests_in_flight_max,
             first_answer=self._first_answer,
             observer=self._metrics,
-            after_read=self._after_read,
             closed=self._forget,
             certificates=self._certificates,
             logins=self._logins,

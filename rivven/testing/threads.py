@@ -41,15 +41,9 @@ class StepThreads:
     Without `random_`, the loop runs first, and then the workers in turn.
     """
 
-    overtaking = False
-    """Whether `random_` may also run a posted callback before the loop's earlier ones, as
-    `LoopThreads.run_posted` does. That gives each seed another history.
-    """
-
     def __init__(self, random_: random.Random | None = None) -> None:
         self._random = random_
         self._loop: deque[Job] = deque()
-        self._posted: deque[Job] = deque()
         self._workers: list[StepWorker] = []
         self._timers: list[_Timer] = []
         self._now = 0.0
@@ -61,12 +55,7 @@ class StepThreads:
         return worker
 
     def post(self, callback: Job) -> None:
-        self._posted.append(callback)
-        self._loop.append(self._run_oldest)
-
-    def _run_oldest(self) -> None:
-        if self._posted:
-            self._posted.popleft()()
+        self._loop.append(callback)
 
     def soon(self, callback: Job) -> None:
         self._loop.append(callback)
@@ -82,8 +71,6 @@ class StepThreads:
         if not queues:
             return False
         if self._random is not None:
-            if self.overtaking and self._posted:
-                queues.append(self._posted)
             queue = self._random.choice(queues)
         elif self._loop:
             queue = self._loop

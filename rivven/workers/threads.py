@@ -12,9 +12,7 @@ import logging
 import queue
 import resource
 import threading
-from collections import deque
 from collections.abc import Callable
-from contextvars import Context
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
@@ -51,10 +49,7 @@ class Threads(Protocol):
         ...
 
     def post(self, callback: Job) -> None:
-        """Run a callback on the loop; callable from any thread.
-
-        Posted callbacks keep their order among themselves, but may overtake those that were given to `soon`.
-        """
+        """Run a callback on the loop; callable from any thread."""
         ...
 
     def soon(self, callback: Job) -> None:
@@ -71,33 +66,16 @@ class LoopThreads:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        self._posted: deque[Job] = deque()
-        """The loop has a scheduled call of `_run_oldest` for each of these, so none is forgotten."""
 
     def worker(self, name: str, size: int = 1) -> Worker:
         return ThreadWorker(name) if size == 1 else SharedThreads(name, size)
 
     def post(self, callback: Job) -> None:
-        self._posted.append(callback)
         try:
-            self._loop.call_soon_threadsafe(self._run_oldest)
+            self._loop.call_soon_threadsafe(callback)
         except RuntimeError:
             # The loop is closed, so no callback can run. Only an interrupted shutdown gets here.
             _log.warning("a result arrived after the event loop had closed")
-
-    def run_posted(self) -> None:
-        """Run the callbacks that have been posted so far. No request or posted callback may be running.
-
-        The loop itself would first serve every socket that is ready. On a busy broker that takes several
-        times as long as a sync, and a commit round that has ended would hold up the next for all that time.
-        """
-        if self._posted:
-            for _ in range(len(self._posted)):
-                self._run_oldest()
-
-    def _run_oldest(self) -> None:
-        if self._posted:
-            Context().run(self._posted.popleft())  # It must not act as the request that ran before it.
 
     def soon(self, callback: Job) -> None:
         self._loop.call_soon(callback)

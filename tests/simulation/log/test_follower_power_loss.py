@@ -21,7 +21,6 @@ from rivven.log.partition_notes import PartitionNotes
 from rivven.log.retention import delete_records_before
 from rivven.records.batch import BatchHeader, iterate_batches, parse_header, patch_offset_and_epoch
 from rivven.testing.files import PowerCut
-from rivven.testing.threads import StepThreads
 from tests.seeds import seeds
 from tests.simulation.log.wal_rules import switch_off, with_wal
 from tests.simulation.log.world import PRODUCERS, World
@@ -166,15 +165,6 @@ def simulate(seeds: range) -> Counter[str]:
         follower = Follower(seed, seen)
         follower.go_through(4, follower.live)
     return seen
-
-
-@pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
-@pytest.mark.slow
-def test_follower_keeps_its_prefix_if_the_results_of_threads_overtake_other_callbacks(
-    first: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(StepThreads, "overtaking", True)
-    assert simulate(range(first, first + SEEDS_PER_TEST))
 
 
 @pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])

@@ -11,7 +11,6 @@ import pytest
 
 from rivven.errors import RivvenError
 from rivven.log import wal
-from rivven.testing.threads import StepThreads
 from tests.seeds import seeds
 from tests.simulation.log.sharing import Sharing
 from tests.simulation.log.wal_rules import RULES, switch_off, with_wal
@@ -82,17 +81,6 @@ def test_wal_loses_nothing_if_it_pauses_between_the_syncs_of_its_segments(
     monkeypatch.setattr(wal.WriteAheadLog, "_is_ahead", noted)
     simulate(range(first, first + SEEDS_PER_TEST))
     assert any(pauses)
-
-
-@pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
-@pytest.mark.slow
-def test_wal_loses_nothing_if_the_results_of_threads_overtake_other_callbacks(
-    first: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    replayed = with_wal(monkeypatch)
-    monkeypatch.setattr(StepThreads, "overtaking", True)
-    simulate(range(first, first + SEEDS_PER_TEST))
-    assert replayed
 
 
 @pytest.mark.parametrize("rule", [rule for rule in RULES if rule != FOR_FOLLOWERS])

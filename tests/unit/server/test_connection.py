@@ -16,7 +16,6 @@ from rivven.protocol.api import ApiKey
 from rivven.server import connection
 from rivven.server.connection import ConnectionState
 from rivven.server.transport import PlainTransport, TlsTransport, WouldBlock
-from rivven.workers.threads import LoopThreads
 from tests.unit.server.world import Wired, framed, metadata, produce
 from tests.unit.waiting import until
 
@@ -436,15 +435,3 @@ async def test_connection_yields_the_event_loop_after_a_few_socket_reads_with_ha
     wired.peer.send((4000).to_bytes(4, "big") + bytes(2000))
     wired.connection._on_readable()
     assert reads == 4
-
-
-async def test_result_of_a_thread_is_taken_at_the_end_of_the_next_read(wired: Wired) -> None:
-    threads = LoopThreads(asyncio.get_running_loop())
-    wired.after_read = threads.run_posted
-    await wired.send(produce(1))
-    await wired.arrived(1)
-    threads.post(lambda: wired.produced[0](m.ProduceResponse()))
-    wired.peer.send(produce(2)[:2])
-    wired.connection._on_readable()
-    assert wired.connection.idle
-    assert await wired.answers(1) == [1]

@@ -86,7 +86,6 @@ class Wired:
         self.closed: list[ClientConnection] = []
         self.tasks = Tasks()
         self.first_answer = FirstAnswer()
-        self.after_read = lambda: None
         self._arrived = asyncio.Event()
         rows = [
             Row(m.ProduceRequest, Reach.DATA, PRODUCE_RULES, start=lambda *call: self.produce(*call)),
@@ -119,7 +118,6 @@ class Wired:
             requests_in_flight_max=in_flight,
             first_answer=self.first_answer,
             observer=observer or Silent(),
-            after_read=lambda: self.after_read(),
             closed=self.closed.append,
             logins=logins,
         )
