@@ -52,7 +52,8 @@ _LZ4_BLOCK_BYTES = 64 * 1024
 _LZ4_BLOCK_BOUND = _LZ4_BLOCK_BYTES + 1024
 """The largest compressed lz4 block, because incompressible data grows by 1 byte in 255."""
 _LZ4_STORED = 0x80000000
-_LZ4_INDEPENDENT, _LZ4_BLOCK_SUMS, _LZ4_SIZED, _LZ4_CONTENT_SUM = 0x20, 0x10, 0x08, 0x04
+_LZ4_INDEPENDENT, _LZ4_BLOCK_SUMS, _LZ4_SIZED = 0x20, 0x10, 0x08
+_LZ4_CONTENT_SUM, _LZ4_DICTIONARY = 0x04, 0x01
 _LZ4_MAGIC = _LZ4_HEADER[:4]
 _ZSTD_BLOCK_BYTES = 128 * 1024
 _BLOCKS_COUNTED_MAX = 64
@@ -176,6 +177,8 @@ def _is_one_gzip_member(data: memoryview, inflated_bytes: int) -> bool:
 def _is_one_snappy_frame(data: memoryview) -> bool:
     if bytes(data[: len(_XERIAL_MAGIC)]) != _XERIAL_MAGIC:
         return True
+    if data[: len(_XERIAL_HEADER)] != _XERIAL_HEADER:  # aiokafka takes another version for raw snappy.
+        return False
     blocks = _xerial_blocks(data)
     return len(_XERIAL_HEADER) + _int32.size * len(blocks) + sum(map(len, blocks)) == len(data)
 
@@ -186,15 +189,17 @@ def _is_one_independent_lz4_frame(data: memoryview, inflated_bytes: int) -> bool
         return False
     try:
         flags = data[4]
-        if not flags & _LZ4_INDEPENDENT:
+        if not flags & _LZ4_INDEPENDENT or flags & _LZ4_DICTIONARY:
             return False
         position = len(_LZ4_HEADER) + (8 if flags & _LZ4_SIZED else 0)
         for _ in range(_BLOCKS_COUNTED_MAX + 4 * inflated_bytes // _LZ4_BLOCK_BYTES):
             (size,) = _uint32_little.unpack_from(data, position)
             if size == 0:
                 return position + 4 + (4 if flags & _LZ4_CONTENT_SUM else 0) == len(data)
+            if size == _LZ4_STORED:  # Java's reader takes an empty stored block for the frame's end.
+                return False
             position += 4 + (size & (_LZ4_STORED - 1)) + (4 if flags & _LZ4_BLOCK_SUMS else 0)
-    except (IndexError, struct_error):  # The header has a field that no client writes.
+    except (IndexError, struct_error):  # The frame is truncated.
         pass
     return False
 

@@ -13,7 +13,7 @@ from rivven.config.topic_settings import TopicConfig
 from rivven.errors import CorruptMessage, ErrorCode, InvalidRecord, RivvenError
 from rivven.records import record_checks
 from rivven.records.batch import Record, assemble_batch, build_batch, crc_matches, parse_header, read_records
-from rivven.records.compression import CODECS, GZIP, LZ4, NONE, SNAPPY, ZSTD, compress
+from rivven.records.compression import CODECS, GZIP, LZ4, NONE, SNAPPY, ZSTD, compress, is_portable
 from rivven.records.limits import RECORD_ERRORS_MAX, RecordLimits
 from rivven.records.record_checks import RecordRules, TimestampOutOfRange, has_native_checks
 from rivven.records.validation import (
@@ -282,6 +282,17 @@ def test_lz4_with_a_skippable_frame_or_very_many_blocks_is_stored_as_one_plain_f
     a_block_for_each_byte = frame[:7] + b"".join(b"\x01\x00\x00\x80%c" % byte for byte in body) + bytes(4)
     for compressed in (_SKIPPABLE_LZ4_FRAME + frame, frame + _SKIPPABLE_LZ4_FRAME, a_block_for_each_byte):
         assert open_and_validate(_with_body(LZ4, compressed), ANY, None, 1 << 20) == batch(codec=LZ4)
+
+
+def test_frames_with_fields_that_some_consumers_misread_are_stored_without_them() -> None:
+    body = bytes(batch()[61:])
+    lz4_frame, snappy_frame = compress(LZ4, body), compress(SNAPPY, body)
+    empty_stored_block = lz4_frame[:7] + b"\x00\x00\x00\x80" + lz4_frame[7:]
+    other_version = snappy_frame[:8] + bytes(8) + snappy_frame[16:]
+    for codec, compressed in ((LZ4, empty_stored_block), (SNAPPY, other_version)):
+        assert open_and_validate(_with_body(codec, compressed), ANY, None, 1 << 20) == batch(codec=codec)
+    with_dictionary = lz4_frame[:4] + bytes([lz4_frame[4] | 1]) + lz4_frame[5:]
+    assert not is_portable(LZ4, memoryview(with_dictionary), len(body))
 
 
 @pytest.mark.parametrize("option", ["store_size", "content_checksum", "block_checksum"])
