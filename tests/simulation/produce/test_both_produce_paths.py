@@ -25,6 +25,7 @@ from rivven.api.produce_fast_path import prepare_produce
 from rivven.api.throttling import RealmLimits, Throttling
 from rivven.config.settings import LONG_MAX
 from rivven.core.tasks import Tasks
+from rivven.core.time_slices import TimeSlice
 from rivven.features.data_rules import enforcer
 from rivven.features.data_rules.topic_rules import TopicRules
 from rivven.log.bulk_append import NOT_APPENDED, AppendPass
@@ -246,6 +247,8 @@ async def run_history(seed):
         patch.setattr(topic_log_access, "can_bulk_append", can_bulk_append)
         patch.setattr(AppendPass, "append", append)
         patch.setattr(enforcer, "LOOP_SECONDS_MAX", 1e9)
+        # On a busy machine one broker's data rule would pause, and refuse its batch after another is stored.
+        patch.setattr(TimeSlice, "over", lambda _: False)
         patch.setattr("rivven.api.produce_fast_path.PAUSE_REQUESTS", 0)  # Every frame is offered to it.
         try:
             for broker in brokers:
