@@ -77,6 +77,10 @@ _uint32_little = Struct("<I")
 _uint64_little = Struct("<Q")
 
 
+class _JoinedMembers(bytes):
+    """The content of several gzip members. Only inflating shows where one ends, so the result says it."""
+
+
 def compress(codec: int, data: Buffer, level: int | None = None) -> bytes:
     """Compress a batch body. `level` is honoured by gzip (1-9) and zstd (1-22) and has no meaning
     elsewhere."""
@@ -152,26 +156,19 @@ def inflate_into(codec: int, data: memoryview, room: memoryview) -> Buffer | Non
         return None
 
 
-def is_portable(codec: int, data: memoryview, inflated_bytes: int) -> bool:
-    """Whether every client can read a batch body, which has just been inflated to `inflated_bytes`.
+def is_portable(codec: int, data: memoryview, inflated: Buffer) -> bool:
+    """Whether every client can read a batch body. `inflated` is what `inflate` has returned for it.
 
     librdkafka stops at a second frame of lz4 or snappy, and silently skips the records of a second gzip
     member. Kafka's Java reader refuses linked lz4 blocks. Both read concatenated zstd frames.
     """
     if codec == GZIP:
-        return _is_one_gzip_member(data, inflated_bytes)
+        return not isinstance(inflated, _JoinedMembers)
     if codec == SNAPPY:
         return _is_one_snappy_frame(data)
     if codec == LZ4:
-        return _is_one_independent_lz4_frame(data, inflated_bytes)
+        return _is_one_independent_lz4_frame(data, len(inflated))
     return True
-
-
-def _is_one_gzip_member(data: memoryview, inflated_bytes: int) -> bool:
-    """If the last member has all the bytes and the first has any, they are the same."""
-    if _gzip_size(data) != inflated_bytes:
-        return False
-    return bool(zlib.decompressobj(_GZIP_WINDOW_BITS).decompress(data, 1))
 
 
 def _is_one_snappy_frame(data: memoryview) -> bool:
@@ -240,7 +237,7 @@ def _inflate_gzip(data: Buffer, limit: int) -> bytes:
         parts.append(part)
         data = inflate.unused_data
         if not data:
-            return b"".join(parts)
+            return part if len(parts) == 1 else _JoinedMembers(b"".join(parts))
     raise RecordsUnreadable(f"the batch consists of more than {GZIP_MEMBERS_MAX} concatenated gzip streams")
 
 

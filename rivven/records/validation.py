@@ -210,7 +210,7 @@ def check_inline(batch: memoryview, header: BatchHeader, rules: RecordRules, roo
             inflated = inflate_into(codec, compressed, room)
         except RecordsUnreadable as error:
             raise _decode_error(error) from None
-        if inflated is None or not is_portable(codec, compressed, len(inflated)):
+        if inflated is None or not is_portable(codec, compressed, inflated):
             return None
         body = inflated
         found = largest_timestamp(body, 0, header, rules)
@@ -265,7 +265,7 @@ def open_and_validate(
     except RecordsUnreadable as error:
         raise _decode_error(error) from None
     compressed = memoryview(batch)[HEADER_BYTES:]
-    if codec is None and in_sequence and is_portable(header.codec, compressed, len(body)):
+    if codec is None and in_sequence and is_portable(header.codec, compressed, body):
         if largest == header.max_timestamp:
             return None
         patched = bytearray(batch)

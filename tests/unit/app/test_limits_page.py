@@ -91,6 +91,7 @@ REFUSES_NOBODY = {
     "features.tiered_storage.backup.object_format:OBJECT_BYTES_MAX": "above the metadata's own limits",
     "groups.groups:INT64_MAX": "a number of the protocol",
     "shards.journal:BATCH_BYTES_MAX": "how offsets are written",
+    "shards.journal:GATHERED_BYTES_MAX": "how offsets are written",
     "cluster.membership.metadata_log:REPEATS_MAX": "how often a node repeats a command of its own accord",
     "config.load:KAFKA_SETTINGS_MAX": "how many settings get advice in one report",
     "config.settings:*": "numbers of the protocol",

@@ -292,7 +292,7 @@ def test_frames_with_fields_that_some_consumers_misread_are_stored_without_them(
     for codec, compressed in ((LZ4, empty_stored_block), (SNAPPY, other_version)):
         assert open_and_validate(_with_body(codec, compressed), ANY, None, 1 << 20) == batch(codec=codec)
     with_dictionary = lz4_frame[:4] + bytes([lz4_frame[4] | 1]) + lz4_frame[5:]
-    assert not is_portable(LZ4, memoryview(with_dictionary), len(body))
+    assert not is_portable(LZ4, memoryview(with_dictionary), body)
 
 
 @pytest.mark.parametrize("option", ["store_size", "content_checksum", "block_checksum"])
