@@ -1,5 +1,6 @@
 """The engine against `json`, on random documents and rules: only selected fields differ."""
 
+import json
 import random
 
 import pytest
@@ -67,3 +68,10 @@ def test_json_masking_preserves_every_byte_outside_the_selected_fields(seed):
     for _ in range(10):
         frame = f'[{document(rng)}, {{"secret" : @}},{document(rng)}]'.encode()
         assert rules.masked(frame.replace(b"@", b'"x"')) == frame.replace(b"@", b'"****"')
+
+
+@pytest.mark.parametrize("opening", [r"\u007b", r"\u0020{", r" \u000A{"])
+def test_json_that_is_encoded_twice_is_masked_if_it_begins_with_an_escape(opening):
+    twice = f'"{opening}\\"card\\":\\"4111\\"}}"'
+    masked = Rules(MaskField(fields=("card",))).masked(json.dumps({"payload": twice}).encode())
+    assert json.loads(json.loads(json.loads(masked)["payload"])) == {"card": "****"}
