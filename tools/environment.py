@@ -2,8 +2,8 @@
 
 Runs on the machine's own Python, before anything is installed, so it uses the standard library only and must
 not import the project. It installs exactly what the locks name (`--require-hashes`) and does nothing when
-they have not changed since. An environment whose installation was interrupted, or that came along with a
-moved or copied folder, is made anew.
+they have not changed since. An environment whose installation was interrupted, that came along with a
+moved or copied folder, or that has another version of Python, is made anew.
 Usage: `python3 tools/environment.py TARGET [DIRECTORY]`, the directory being `.venv` in the project. The
 targets are `run` and `dev`, and the same with the Raft engine as `cluster` and `optimised`. The target `test`
 is `optimised` with an engine that is built sooner and runs slower. The target `docs` installs only what
@@ -25,12 +25,17 @@ import re
 import shutil
 import subprocess
 import sys
+import sysconfig
 import tempfile
 
 if sys.platform == "win32":
     sys.exit("rivven: on Windows, Rivven needs WSL: run `wsl --install`, and install Rivven inside it")
 
 ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+
+PYTHON_MIN = (3, 11, 2)
+# The newest version for which the locked packages have wheels: see docs/reference/packages.md.
+PYTHON_MAX = (3, 14)
 
 # Lock files that must install, in order; the first list is what a user of the broker gets.
 REQUIRED = {
@@ -68,6 +73,8 @@ ENGINE_SOURCES = (
     "native/protobuf-build/Cargo.toml",
     "native/protobuf-build/src/*.rs",
 )
+# Names a folder for the engine's wheels that several clones share. .ci/run sets it.
+WHEELS_VARIABLE = "RIVVEN_ENGINE_WHEELS"
 # .ci/run sets the first, and CI services set the second.
 CI_VARIABLES = ("RIVVEN_REQUIRE_INTEROP", "CI")
 RUST_MIN = (1, 85)
@@ -101,12 +108,26 @@ def fail(line):
     raise SystemExit(2)
 
 
+def unsupported_python():
+    """What this Python is, if the locked packages do not run on it; otherwise None."""
+    version = "%d.%d.%d" % tuple(sys.version_info[:3])
+    if sys.version_info[:3] < PYTHON_MIN or sys.version_info[:2] > PYTHON_MAX:
+        return version
+    if sys.implementation.name != "cpython":
+        return "%s %s" % (sys.implementation.name, version)
+    if sysconfig.get_config_var("Py_GIL_DISABLED"):
+        return "the free-threaded build of " + version
+    return None
+
+
 def check_python():
-    """The two things a machine can lack, each with the package that brings it."""
-    if sys.version_info < (3, 11):
+    """Stop before anything is installed, because pip would compile for minutes and then fail."""
+    unsupported = unsupported_python()
+    if unsupported:
+        needed = "%d.%d.%d to %d.%d" % (PYTHON_MIN + PYTHON_MAX)
         fail(
-            "Python 3.11 or newer is needed, this is %d.%d; name another with `make PYTHON=python3.12 ...`"
-            % sys.version_info[:2]
+            "Python %s is needed, this is %s; install one, and name it as in `make run PYTHON=python%d.%d`"
+            % (needed, unsupported, *PYTHON_MAX)
         )
     for module in ("venv", "ensurepip"):
         try:
@@ -143,7 +164,8 @@ def engine_digest():
 
 def engine_folder(optimised):
     """Where the engine's wheel is kept. Tests take the optimised one if it is there."""
-    kept = os.path.join(ROOT, "native", "target", "wheel-" + engine_digest()[:16])
+    wheels = os.environ.get(WHEELS_VARIABLE) or os.path.join(ROOT, "native", "target")
+    kept = os.path.join(wheels, "wheel-" + engine_digest()[:16])
     return kept if optimised or os.path.isdir(kept) else kept + "-for-tests"
 
 
@@ -198,12 +220,14 @@ class Environment(object):
         self.python = os.path.join(directory, "bin", "python")
 
     def usable(self):
-        """Whether it is there, whole, and was made for this place.
+        """Whether it is there, whole, and was made for this place and this version of Python.
 
         The path of an environment is written into its commands, and the project's into it: one that came
         with a copy of the folder would run the original's code.
         """
         if not os.path.exists(self.python) or os.path.exists(self._path(UNFINISHED)):
+            return False
+        if not os.path.isdir(self._path("lib/python%d.%d" % sys.version_info[:2])):
             return False
         made_for = self._made_for()
         return made_for is None or os.path.realpath(made_for) == os.path.realpath(self.directory)

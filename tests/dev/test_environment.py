@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 
 from tests.shipped.waiting import until
+from tools import pythons, wheels
 
 ROOT = Path(__file__).parents[2]
 SCRIPT = ROOT / "tools" / "environment.py"
@@ -47,14 +48,47 @@ def test_setup_names_the_package_that_provides_a_missing_python_module(
     assert "apt-get install python3-venv" in one_line(capsys)
 
 
-def test_setup_refuses_an_old_python_in_one_line(
-    environment: ModuleType, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    monkeypatch.setattr(sys, "version_info", (3, 9, 2))
-    with pytest.raises(SystemExit) as ended:
-        environment.check_python()
+@pytest.mark.parametrize("version", [(3, 9, 2), (3, 11, 1), (3, 15, 0), (4, 0, 0)], ids=str)
+def test_setup_refuses_an_unsupported_python_before_it_installs_anything(
+    environment, version, tmp_path, monkeypatch, capsys
+):
+    monkeypatch.setattr(environment, "SIGNALS", ())
+    with monkeypatch.context() as patch, pytest.raises(SystemExit) as ended:
+        patch.setattr(sys, "version_info", version)
+        environment.main(["run", str(tmp_path / "venv")])
     assert ended.value.code == 2
-    assert "Python 3.11 or newer is needed, this is 3.9" in one_line(capsys)
+    said = one_line(capsys)
+    assert f"Python 3.11.2 to 3.14 is needed, this is {'.'.join(map(str, version))};" in said
+    assert "PYTHON=python3.14" in said
+    assert not (tmp_path / "venv").exists()
+
+
+@pytest.mark.parametrize("version", [(3, 11, 2), (3, 14, 9)], ids=str)
+def test_setup_accepts_the_oldest_and_the_newest_supported_python(environment, version, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(sys, "version_info", version)
+        assert environment.unsupported_python() is None
+
+
+def test_setup_refuses_a_free_threaded_python(environment, monkeypatch):
+    monkeypatch.setattr(environment.sysconfig, "get_config_var", {"Py_GIL_DISABLED": 1}.get)
+    assert "free-threaded" in environment.unsupported_python()
+
+
+def test_newest_python_of_the_setup_is_the_newest_whose_wheels_are_checked(environment):
+    assert wheels.pythons()[-1] == ".".join(map(str, environment.PYTHON_MAX))
+    assert pythons.SUPPORTED[-1] == environment.PYTHON_MAX
+
+
+def test_virtual_environment_of_another_python_version_is_not_used(environment, tmp_path):
+    """Otherwise `PYTHON=` would have no effect after a first attempt."""
+    (tmp_path / "bin").mkdir()
+    (tmp_path / "bin/python").touch()
+    (tmp_path / "lib/python3.15").mkdir(parents=True)
+    made = environment.Environment(str(tmp_path))
+    assert not made.usable()
+    (tmp_path / "lib/python3.15").rename(tmp_path / "lib/python{}.{}".format(*sys.version_info))
+    assert made.usable()
 
 
 def test_repeated_setup_installs_nothing_again() -> None:
@@ -106,7 +140,7 @@ class Workshop:
         monkeypatch.setattr(environment, "SIGNALS", ())
         monkeypatch.setattr(environment, "prepare", lambda target, made: None)
         monkeypatch.setenv("PATH", f"{root}/bin", prepend=":")
-        for name in environment.CI_VARIABLES:
+        for name in (*environment.CI_VARIABLES, environment.WHEELS_VARIABLE):
             monkeypatch.delenv(name, raising=False)
         self.maturin = 'for out; do :; done; mkdir -p "$out"; touch "$out/e.whl"'
 
@@ -138,6 +172,18 @@ def test_raft_engine_is_built_once_for_each_state_of_its_sources(workshop: Works
     assert "install --no-index" in only and only.endswith("/e.whl")
     (workshop.root / "native/src/lib.rs").write_text("")
     assert "maturin build" in workshop.calls("test")
+
+
+def test_clones_share_the_wheel_of_the_raft_engine_by_its_digest(workshop, tmp_path_factory, monkeypatch):
+    shared = tmp_path_factory.mktemp("cache") / "wheels"
+    monkeypatch.setenv(workshop.environment.WHEELS_VARIABLE, str(shared))
+    assert "maturin build" in workshop.calls("test")
+    clone = Workshop(workshop.environment, tmp_path_factory.mktemp("clone"), monkeypatch)
+    monkeypatch.setenv(workshop.environment.WHEELS_VARIABLE, str(shared))
+    [only] = clone.calls("test").splitlines()
+    assert "install --no-index" in only and str(shared) in only
+    (clone.root / "native/src/lib.rs").write_text("")
+    assert "maturin build" in clone.calls("test")
 
 
 def test_make_cluster_never_uses_the_raft_engine_built_for_tests(workshop: Workshop) -> None:
