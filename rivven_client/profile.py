@@ -26,6 +26,12 @@ FILE_BYTES_MAX = 1_048_576  # a client file has ten lines; stops a wrong path fr
 DEV_PROPERTIES = Path("data/dev/client.properties")
 _DEV_CLUSTER_PROPERTIES = Path("data-cluster/dev/client.properties")
 
+IGNORED_DEFAULTS = "RIVVEN_IGNORED_DEFAULTS"
+"""The variable that lists, one on a line, the files that supply no profile unless a caller names it.
+
+The plugin for pytest sets it. It is a variable so that it also reaches the programs that a test starts.
+"""
+
 SECRETS = frozenset(
     {
         "sasl.password",
@@ -206,6 +212,11 @@ def profiles_path(env: Mapping[str, str]) -> Path:
     return (Path(base) if base else Path.home() / ".config") / "rivven" / "profiles.yaml"
 
 
+def default_files(env: Mapping[str, str], directory: Path) -> list[Path]:
+    """The files in which `find_profile` looks when it is given no name."""
+    return [profiles_path(env), directory / DEV_PROPERTIES, directory / _DEV_CLUSTER_PROPERTIES]
+
+
 def find_profile(
     *,
     command_config: Path | None = None,
@@ -225,7 +236,8 @@ def find_profile(
     found = stored_profile(command_config, profile or env.get("RIVVEN_PROFILE"), env, directory or Path())
     if found is None:
         if not servers:
-            raise NoProfile("no server to connect to")
+            why = " (a test with `rivven_broker` has no default profile)" if IGNORED_DEFAULTS in env else ""
+            raise NoProfile(f"no server to connect to{why}")
         return Profile("command line", {"bootstrap.servers": servers})
     if servers:
         found = found.with_servers(servers)
@@ -240,14 +252,18 @@ def stored_profile(
     """Returns the profile that `find_profile` finds in files, or None if there is none."""
     if command_config is not None:
         return read_properties(command_config)
-    stored = profiles_path(env)
-    if name or stored.is_file():
+    ignored = env.get(IGNORED_DEFAULTS, "").split("\n")
+
+    def is_default(file: Path) -> bool:
+        return os.path.realpath(file) not in ignored and file.is_file()
+
+    stored, *files = default_files(env, directory)
+    if name or is_default(stored):
         found = read_profile(stored, name, env)
         if found is not None:
             return found
-    files = [directory / name for name in (DEV_PROPERTIES, _DEV_CLUSTER_PROPERTIES)]
     # Every start replaces a file in its folder, so the newer folder is that of the last started broker.
-    dev = max(filter(Path.is_file, files), key=lambda file: file.parent.stat().st_mtime_ns, default=None)
+    dev = max(filter(is_default, files), key=lambda file: file.parent.stat().st_mtime_ns, default=None)
     return None if dev is None else read_properties(dev)
 
 

@@ -2,18 +2,19 @@
 
 A test marked `@pytest.mark.rivven(topics=["orders"])` gets a broker with these arguments of `Broker`. Tests
 with the same arguments share a process, which is reset before each test. The fixtures of wider scopes have
-brokers of their own, which are not reset.
+brokers of their own, which are not reset. No test with one of these fixtures finds the default profile.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, suppress
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
 from rivven import NEEDS_WSL
+from rivven.testing.own_defaults import OwnDefaults
 from rivven.testing.processes import running_launcher
 
 if TYPE_CHECKING:
@@ -30,7 +31,7 @@ _launcher: list[object] = []
 def pytest_configure(config: pytest.Config) -> None:
     """Registers the fixtures. They are built here, since this module must import without pytest."""
     config.addinivalue_line("markers", f"{MARK}(**options): the broker that rivven_broker gives this test")
-    config.pluginmanager.register(_fixtures(), "rivven-fixtures")
+    config.pluginmanager.register(_fixtures(OwnDefaults(config)), "rivven-fixtures")
     config.add_cleanup(_launcher.clear)
 
 
@@ -38,8 +39,12 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     """Starts the launcher early, so that it imports the broker while pytest collects and runs tests."""
     if _launcher or item.config.option.collectonly or sys.platform == "win32":
         return
-    if any(name.startswith("rivven_broker") for name in getattr(item, "fixturenames", ())):
+    if _uses_a_broker(item):
         _launcher.append(running_launcher())
+
+
+def _uses_a_broker(item: pytest.Item) -> bool:
+    return any(name.startswith("rivven_broker") for name in getattr(item, "fixturenames", ()))
 
 
 class _Pool:
@@ -68,8 +73,23 @@ class _Pool:
             broker.stop()
 
 
-def _fixtures() -> ModuleType:
+def _fixtures(defaults: OwnDefaults) -> ModuleType:
     import pytest
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+        """Surrounds all fixtures of a test, because the user's own may connect before ours is set up."""
+        try:
+            if _uses_a_broker(item):
+                defaults.hide()
+            return (yield)
+        finally:
+            defaults.restore()
+
+    def pytest_fixture_setup(fixturedef: pytest.FixtureDef[Any]) -> None:
+        """Covers a test that asks for a fixture only while it runs, by `getfixturevalue`."""
+        if fixturedef.argname.startswith("rivven_broker"):
+            defaults.hide()
 
     def skip_on_windows() -> None:
         if sys.platform == "win32":
@@ -106,6 +126,8 @@ def _fixtures() -> ModuleType:
 
     found = ModuleType("rivven_fixtures")  # pytest discovers fixtures in modules.
     found.__dict__.update(
+        pytest_runtest_protocol=pytest_runtest_protocol,
+        pytest_fixture_setup=pytest_fixture_setup,
         _rivven_brokers=_rivven_brokers,
         rivven_broker=rivven_broker,
         rivven_broker_factory=rivven_broker_factory,

@@ -22,6 +22,8 @@ LOG_NAME = "log"
 START_SECONDS_MAX = 30.0
 """The time limit for a test broker's start. It takes under a second, but CI machines may be overloaded."""
 
+_OF_A_REAL_BROKER = ("RIVVEN_DATA_DIR", "RIVVEN_LISTENERS__", "RIVVEN_CLUSTER__")
+
 
 class _Launcher:
     def __init__(self, log: Path | None) -> None:
@@ -89,7 +91,7 @@ class BrokerProcess:
             return
         with suppress(OSError, ValueError):
             self._pid = int(self._alive.recv(32))
-            self._alive.sendall(json.dumps([str(self._directory), dict(os.environ)]).encode() + b"\n")
+            self._alive.sendall(json.dumps([str(self._directory), _environment()]).encode() + b"\n")
 
     def _await_launcher(self) -> bool:
         """Wait until the broker writes or the launcher ends. False if neither happens in time."""
@@ -119,6 +121,13 @@ class BrokerProcess:
         self.orders.close()
         self._alive.close()
         self._launcher = None
+
+
+def _environment() -> dict[str, str]:
+    """Returns our variables, without those that would give a test broker the data or place of a real one."""
+    return {
+        name: value for name, value in os.environ.items() if not name.upper().startswith(_OF_A_REAL_BROKER)
+    }
 
 
 def fork_on_request(requests: socket.socket) -> tuple[Path, socket.socket]:

@@ -13,7 +13,13 @@ WITHOUT_OUR_PLUGINS = [
 """Options that leave out the plugins which only this project's tests use. Their imports take seconds."""
 
 
-def run_tests(tmp_path: Path, files: dict[str, str], workers: str, python: str = sys.executable) -> None:
+def run_tests(
+    tmp_path: Path,
+    files: dict[str, str],
+    workers: str,
+    python: str = sys.executable,
+    variables: dict[str, str] | None = None,
+) -> None:
     """These tests as a project's own, and nothing of the brokers is left."""
     for name, text in files.items():
         (tmp_path / name).write_text(text)
@@ -21,7 +27,7 @@ def run_tests(tmp_path: Path, files: dict[str, str], workers: str, python: str =
     done = subprocess.run(
         [python, "-m", "pytest", "-q", "-n", workers, *WITHOUT_OUR_PLUGINS, "."],
         cwd=tmp_path,
-        env={"PATH": "/usr/bin:/bin", "TMPDIR": str(tmp_path / "tmp")},
+        env={"PATH": "/usr/bin:/bin", "TMPDIR": str(tmp_path / "tmp"), **(variables or {})},
         capture_output=True,
         text=True,
         timeout=200,
