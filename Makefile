@@ -1,4 +1,4 @@
-# Everything a person or CI does with the project. Needs python3 (3.11 or newer) and make; the rest installs itself.
+# Everything a person or CI does with the project. Needs python3 (3.11.2 to 3.14) and make; the rest installs itself.
 PYTHON ?= python3
 MAKEFLAGS += --no-print-directory
 VENV ?= .venv
@@ -17,6 +17,9 @@ MARKS ?= not slow and not nightly
 
 # With `DURATIONS=file`, `make test` writes there how long each test file took, and prints the slowest.
 TIMED = $(if $(DURATIONS),-p tools.durations --file-durations=$(DURATIONS))
+
+# With `DEADLINE=seconds since 1970`, it starts only a few essential tests after that time, and names the others.
+LIMITED = $(if $(DEADLINE),-p tools.deadline --deadline=$(DEADLINE))
 
 # The budget of `make soak`, and how many jobs it and `make nightly` run at once.
 MINUTES ?= 30
@@ -51,13 +54,13 @@ quick:  ## lint, types, the nearest tests and one seed of each simulation for wh
 	@$(PYTHON) tools/environment.py test $(VENV)
 	@$(BIN)/python -m tools.quick $(if $(BASE),--base $(BASE)) $(ARGS)
 
-test:  ## the test suite without its slow and nightly parts; ends with the list of skips
+test:  ## the test suite without its slow and nightly parts; ends with the tools that were missing
 	@$(PYTHON) tools/environment.py test $(VENV)
 	@test -d tests/conformance/__pycache__ || { for part in $(if $(TESTS),"$(TESTS)",tests/unit --ignore=tests/unit); \
 		do $(PYTEST) --collect-only $$part >/dev/null & done; wait; }
-	PYTHONHASHSEED=0 $(PYTEST) $(PARALLEL) $(TIMED) -m "$(MARKS)" $(TESTS)
+	PYTHONHASHSEED=0 $(PYTEST) $(PARALLEL) $(TIMED) $(LIMITED) -m "$(MARKS)" $(TESTS)
 
-slow:  ## the tests that start many processes or run many seeds; CI runs them after `make test`
+slow:  ## the tests that start many processes or run many seeds; CI runs them until its deadline
 	@$(MAKE) test MARKS="slow and not nightly"
 
 lint:  ## format, lint, types and import contracts

@@ -1,4 +1,4 @@
-"""What all tests share: private directories, as the broker demands, a clean environment, optional clients.
+"""What all tests share: isolation, private directories, as the broker demands, and optional clients.
 
 A client that is not installed skips its tests with the reason; `RIVVEN_REQUIRE_INTEROP=1` makes that fail.
 """
@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 from hypothesis import settings
 
-from tests import leaks
+from tests import isolation, leaks, skips
 from tests.effort import SHARE
 from tests.heap import freeze_heap, warn_of_garbage
 from tests.interop.programs import JavaPrograms, NodePrograms, java_programs, node_programs
@@ -27,27 +27,8 @@ from tests.shipped.client_certificates import ClientAuthority
 from tests.shipped.command import LAUNCHER
 from tests.shipped.issuer import ScriptedIssuer
 from tests.shipped.pki import Pki, make_pki
+from tools.deadline import NOT_RUN
 
-# The broker and the CLI read these; a developer's own values must not reach a test. Without bytecode every
-# command that a test starts would compile what it imports. Unbuffered output would hide a missing flush.
-_FOREIGN = (
-    "RIVVEN_",
-    "PYTHONWARNINGS",
-    "PYTHONDONTWRITEBYTECODE",
-    "PYTHONUNBUFFERED",
-    "PYTHONHASHSEED",  # `make test` fixes the order of sets for the simulations. Brokers get their own.
-    "NOTIFY_SOCKET",
-    "OTEL_",
-)
-# These steer the suite itself.
-_OURS = (
-    "RIVVEN_EVENT_LOOP",
-    "RIVVEN_SERVER__TLS_ENGINE",
-    "RIVVEN_PURE_PYTHON",
-    "RIVVEN_REQUIRE_INTEROP",
-    "RIVVEN_FUZZ_SECONDS",
-    "RIVVEN_REAUTH_SECONDS",
-)
 _FORK = os.environ.get("RIVVEN_TEST_FORK") != "0"
 
 _DOWNLOADED = {"java", "kafka_scripts", "node"}
@@ -105,6 +86,8 @@ def pytest_configure(config: pytest.Config) -> None:
     settings.load_profile("shared")
     config.stash[_STDERR] = os.dup(2)  # Nothing captures it yet.
     config.pluginmanager.register(leaks)  # pytest calls no hook of this file for a session fixture.
+    config.pluginmanager.register(isolation)
+    config.pluginmanager.register(skips)
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -150,7 +133,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     has_engine = importlib.util.find_spec("rivven_raft") is not None
     for item in items:
         if not has_engine and item.get_closest_marker("cluster"):
-            item.add_marker(pytest.mark.skip("the Raft engine is not built; `make test` says why"))
+            item.add_marker(skips.WITHOUT_ENGINE)
         function = item.nodeid.partition("[")[0]
         for mark in ("slow", "nightly"):
             if function in seen and item.get_closest_marker(f"{mark}_variants"):
@@ -168,11 +151,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 @pytest.fixture(autouse=True, scope="session")
-def _clean_environment() -> Iterator[None]:
-    for name in list(os.environ):
-        if name.startswith(_FOREIGN) and name not in _OURS:
-            del os.environ[name]
-    os.environ["AWS_EC2_METADATA_DISABLED"] = "true"  # No test may ask a metadata service for credentials.
+def _launcher() -> Iterator[None]:
     LAUNCHER.use_environment()
     yield
     LAUNCHER.close()
@@ -224,7 +203,8 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
     report = yield
     required = os.environ.get("RIVVEN_REQUIRE_INTEROP") == "1"
     needs_more = item.get_closest_marker("interop") or item.get_closest_marker("cluster")
-    if report.skipped and required and needs_more and not hasattr(report, "wasxfail"):
+    is_excused = hasattr(report, "wasxfail") or NOT_RUN in dict(item.user_properties)
+    if report.skipped and required and needs_more and not is_excused:
         reason = call.excinfo.value if call.excinfo else "skipped"
         report.outcome = "failed"
         report.longrepr = f"RIVVEN_REQUIRE_INTEROP=1 and this was skipped: {reason}"

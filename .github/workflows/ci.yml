@@ -15,7 +15,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [lint, docs, unit, simulations, features, clients, brokers, variants, lowest, image]
+        stage: [lint, docs, newcomer, unit, simulations, features, clients, brokers, variants, lowest, image]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     # .ci/run installs Debian's packages. The tests of pods and of the image need root and namespaces.

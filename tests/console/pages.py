@@ -6,7 +6,6 @@ import json
 import os
 import re
 import subprocess
-from pathlib import Path
 
 from tests.architecture.source import ROOT
 from tests.shipped.browser import Browser
@@ -64,7 +63,7 @@ class Console(Browser):
             small = subprocess.check_output(
                 ["pngquant", "--nofs", "--speed=1", "64", "-"], input=self.screenshot()
             )
-            Path(SCREENSHOTS, f"{name}.png").write_bytes(small)
+            (ROOT / SCREENSHOTS / f"{name}.png").write_bytes(small)
             self.screen(width, height, scheme)
 
     def raw_values(self):

@@ -5,6 +5,7 @@ import re
 import shutil
 import subprocess
 import sys
+import time
 
 import pytest
 import yaml
@@ -16,7 +17,10 @@ from tests.architecture.source import ROOT
 
 @pytest.fixture
 def ci(tmp_path):
-    """Returns the exit code, and the calls of make. What would be installed is only noted in `installed`."""
+    """Returns the exit code, and the calls of make and of the newcomer.
+
+    What would be installed is only noted in `installed`, and the deadlines that make gets in `deadlines`.
+    """
 
     def program(name, script=""):
         path = tmp_path / name
@@ -24,21 +28,23 @@ def ci(tmp_path):
         path.write_text(f"#!/bin/sh\n{script}\n")
         path.chmod(0o755)
 
-    for name in (".venv/bin/python", "bin/python3", "bin/apt-get"):
+    for name in (".venv/bin/python", "bin/apt-get"):
         program(name)
+    noted = 'echo "$*" >> calls; case "$*" in $FAILING) exit 1; esac'
+    program("bin/python3", f'if [ "$1" = tools/newcomer.py ]; then {noted}; fi')
     program("bin/id", "echo 1000")
     program("bin/sudo", 'echo "$*" >> installed')
     program("bin/go", 'echo "go version go${GO:-1.26.0} linux/amd64"')
     program("bin/micromamba", 'echo "micromamba $*" >> installed')
-    program("bin/make", 'echo "$*" >> calls; case "$*" in $FAILING) exit 1; esac')
+    program("bin/make", f'echo "$1 $DEADLINE" >> deadlines; {noted}')
     for name in ("bash", "cat", "dirname", "grep", "rm"):
         (tmp_path / "bin" / name).symlink_to(shutil.which(name))
     shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
 
     def run(*arguments, failing="nothing", **variables):
         (tmp_path / "build/engine").mkdir(parents=True, exist_ok=True)
-        (tmp_path / "calls").write_text("")
-        (tmp_path / "installed").write_text("")
+        for name in ("calls", "installed", "deadlines"):
+            (tmp_path / name).write_text("")
         environment = {"PATH": str(tmp_path / "bin"), "HOME": str(tmp_path), "FAILING": failing, **variables}
         command = [tmp_path / ".ci/run", *arguments]
         done = subprocess.run(command, env=environment, capture_output=True, check=False)
@@ -47,12 +53,32 @@ def ci(tmp_path):
     return run
 
 
-def test_ci_runs_all_tests_after_the_cheap_stages(ci):
+def test_ci_runs_the_cheap_stages_then_the_readmes_commands_then_the_slow_tests(ci):
     code, calls = ci()
-    assert code == 0 and calls[:2] == ["lint", "docs"]
-    runs = [call for call in calls if call.startswith("test MARKS=not nightly ") and "DURATIONS" in call]
-    assert sorted(calls[2:]) == sorted([*runs, *ci("variants")[1]])
-    assert_each_test_folder_is_selected_once(runs)
+    assert code == 0
+    assert calls[:4] == ["lint", "docs", "tools/newcomer.py", "test DURATIONS=reports/durations/test.txt"]
+    slow = "slow WORKERS=5 DURATIONS=reports/durations/slow.txt"
+    assert sorted(calls[4:]) == sorted([slow, *ci("variants")[1]])
+
+
+@pytest.mark.parametrize(("variables", "minutes"), [({}, 50), ({"CI_MINUTES": "08"}, 8)])
+def test_only_the_slow_tests_and_the_variants_have_a_deadline(ci, tmp_path, variables, minutes):
+    began = int(time.time()) - 1
+    ci(**variables)
+    given = [line.split() for line in (tmp_path / "deadlines").read_text().splitlines()]
+    assert given[:3] == [["lint"], ["docs"], ["test"]]
+    [deadline] = {int(deadline) for _, deadline in given[3:]}
+    assert began <= deadline - minutes * 60 <= time.time()
+
+
+@pytest.mark.parametrize(("arguments", "minutes"), [((), "none"), (("brokers",), "1"), (("variants",), "1")])
+def test_single_stages_and_a_run_for_a_release_have_no_deadline(ci, tmp_path, arguments, minutes):
+    assert ci(*arguments, CI_MINUTES=minutes)[0] == 0
+    assert not re.search(r"\d", (tmp_path / "deadlines").read_text())
+
+
+def test_mistyped_deadline_is_refused(ci):
+    assert ci(CI_MINUTES="1h") == (2, [])
 
 
 def test_failure_in_a_cheap_ci_stage_stops_the_run(ci):
@@ -60,16 +86,22 @@ def test_failure_in_a_cheap_ci_stage_stops_the_run(ci):
     assert ci(failing="docs") == (1, ["lint", "docs"])
 
 
+@pytest.mark.parametrize("failing", ["*newcomer*", "test DURATIONS*", "slow*", "*tests/unit/rules*"])
+def test_failed_test_fails_the_ci_run(ci, failing):
+    assert ci(failing=failing)[0] == 1
+
+
 @pytest.mark.parametrize(
     ("failing", "stage"),
     [
+        ("*newcomer*", "newcomer"),
         ("*TESTS=tests/architecture*", "unit"),
         ("*--ignore=tests/unit*", "brokers"),
         ("*tests/unit/rules*", "variants"),
     ],
 )
-def test_failed_test_fails_the_ci_run(ci, failing, stage):
-    assert ci(failing=failing)[0] == ci(stage, failing=failing)[0] == 1
+def test_failed_test_fails_its_ci_stage(ci, failing, stage):
+    assert ci(stage, failing=failing)[0] == 1
 
 
 def test_ci_builds_the_image_in_a_separate_stage(ci):

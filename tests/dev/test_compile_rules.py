@@ -17,7 +17,6 @@ from tests.shipped.waiting import until
 from tools import compile_rules
 
 ASK = "from rivven.rules.engine import COMPILED; print(COMPILED)"
-ENVIRONMENT = {name: value for name, value in os.environ.items() if name != "RIVVEN_PURE_PYTHON"}
 
 
 def has_compiler():
@@ -33,7 +32,8 @@ needs_compiler = pytest.mark.skipif(not has_compiler(), reason="needs a compiler
 
 def python(*arguments, cwd, **variables):
     command = [sys.executable, *arguments]
-    return subprocess.run(command, cwd=cwd, env=ENVIRONMENT | variables, capture_output=True, text=True)
+    inherited = {name: value for name, value in os.environ.items() if name != "RIVVEN_PURE_PYTHON"}
+    return subprocess.run(command, cwd=cwd, env=inherited | variables, capture_output=True, text=True)
 
 
 @pytest.fixture

@@ -6,17 +6,19 @@ import os
 import re
 import signal
 import subprocess
+import sys
 from pathlib import Path
 
 from tests.shipped.dev import DevBroker
 
 ROOT = Path(__file__).parents[2]
+OF_THIS_PYTHON = (f"PYTHON={sys.executable}", f"VENV={sys.prefix}")
 LINES_MAX = 200  # a start prints about twenty
 
 
 def test_make_run_serves_in_the_foreground_and_shows_what_to_type(tmp_path: Path) -> None:
     process = subprocess.Popen(
-        ["make", "-s", "run", f"ARGS=--port 0 --data-dir {tmp_path / 'data'}"],
+        ["make", "-s", "run", *OF_THIS_PYTHON, f"ARGS=--port 0 --data-dir {tmp_path / 'data'}"],
         cwd=ROOT,
         env=DevBroker(tmp_path).environment,
         stdout=subprocess.PIPE,

@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import IO, Any
 
 from rivven_client.client_thread import in_thread
+from tests.isolation import completed
 
 RIVVEN = Path(sys.executable).with_name("rivven")
 
@@ -129,7 +130,7 @@ LAUNCHER = Launcher()
 
 
 def _start(command: Command, streams: Sequence[IO[Any]], cwd: Path | None, env: Environment) -> Process:
-    env = os.environ if env is None else env
+    env = os.environ if env is None else completed(env)
     if LAUNCHER.accepts(command, env):
         return LAUNCHER.fork(command, streams, Path(cwd or ".").absolute(), env)
     return subprocess.Popen(command, stdin=streams[0], stdout=streams[1], stderr=streams[2], cwd=cwd, env=env)

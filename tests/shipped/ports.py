@@ -18,11 +18,9 @@ WORKERS_MAX = 18  # 28000 and above stay for runs without workers
 
 
 def _range_of(worker: str) -> range:
-    """`RIVVEN_TEST_FIRST_WORKER` gives the workers of a second run ranges of their own."""
     number = WORKERS_MAX
     if worker.startswith("gw"):
-        first_worker = int(os.environ.get("RIVVEN_TEST_FIRST_WORKER", "0"))
-        number = (first_worker + int(worker.removeprefix("gw"))) % WORKERS_MAX
+        number = int(worker.removeprefix("gw")) % WORKERS_MAX
     first = FIRST + PER_WORKER * number
     return range(first, first + PER_WORKER)
 

@@ -1,0 +1,46 @@
+"""Ends a run with one line for each tool whose absence has skipped tests. `-rs` lists each skip instead.
+
+A skip for a tool begins with the tool's name and "is not installed". How to get it is said here, once.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+
+import pytest
+
+_REMEDIES = {
+    "Rust": "the Raft engine of clusters needs cargo 1.85 or newer, and a C compiler",
+    "a C compiler": "Debian's packages gcc and python3-dev",
+    "Java": "Debian's packages default-jdk-headless and maven",
+    "Node.js": "Debian's packages nodejs and npm",
+    "PostgreSQL": "Debian's package postgresql",
+    "python-ldap": "it compiles with Debian's packages gcc, python3-dev, libldap-dev and libsasl2-dev",
+    "SeaweedFS": "the tests fetch it with micromamba",
+}
+"""Where the name of the tool does not already say what to install."""
+
+_MISSING = re.compile(r"(?:Skipped: )?(.+?) is not installed")
+
+WITHOUT_ENGINE = pytest.mark.skip("Rust is not installed, or the Raft engine did not build")
+
+
+def summary(reasons: list[str]) -> list[str]:
+    """The lines for the reasons of all skipped tests."""
+    tools = Counter(found[1] for reason in reasons if (found := _MISSING.match(reason)))
+    lines = []
+    for tool, count in tools.most_common():
+        remedy = f": {_REMEDIES[tool]}" if tool in _REMEDIES else ""
+        lines.append(f"{count:5} without {tool}{remedy}")
+    if others := len(reasons) - tools.total():
+        lines.append(f"{others:5} that do not apply to this system or user; PYTEST_ADDOPTS=-rs lists them")
+    return lines
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    reasons = [report.longrepr[2] for report in terminalreporter.stats.get("skipped", ())]
+    if reasons and not terminalreporter.hasopt("s"):
+        terminalreporter.section("skipped tests")
+        for line in summary(reasons):
+            terminalreporter.write_line(line)
