@@ -46,6 +46,7 @@ ITERATIONS = 4096
 """The lowest iteration count that SCRAM allows. Test passwords protect nothing."""
 
 _POLL_SECONDS = 0.005
+_RESET_ATTEMPTS = 3
 
 SETTINGS: Mapping[str, object] = {
     "group.initial.rebalance.delay.ms": 0,
@@ -313,11 +314,20 @@ class Broker(FaultsOnDemand):
         Returns the number of removed group members, whose clients may still run and rejoin. Raises
         BrokerFailed.
         """
-        try:
-            members: int = self._send_command("reset")["members"]
-        except ValueError as refused:
-            raise BrokerFailed(f"{refused}\n{self._log()}") from None
-        self._create_topics()
+        from rivven_client.failures import ClientFailed, FailureKind
+
+        members = 0
+        for attempts_left in reversed(range(_RESET_ATTEMPTS)):
+            try:
+                members += self._send_command("reset")["members"]
+                self._create_topics()
+                break
+            except ValueError as refused:
+                raise BrokerFailed(f"{refused}\n{self._log()}") from None
+            except ClientFailed as failed:
+                # The last request of a client that has just closed can create a topic again, with defaults.
+                if failed.kind is not FailureKind.EXISTS or not attempts_left:
+                    raise
         return members
 
     def _read_records(self, topic: str, begin: Mapping[int, int], namespace: str | None) -> list[Received]:

@@ -15,6 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from confluent_kafka import Producer
 
 from rivven.testing import Broker, BrokerFailed, server
 from rivven.testing.plugin import MARK
@@ -360,3 +361,17 @@ def test_clients_left_open_by_a_failed_test_do_not_fail_the_next_test(_rivven_br
         assert broker.records("left-open") == []
     broker.stop()
     assert _rivven_brokers.broker(options).records("left-open") == []
+
+
+def test_reset_restores_a_topic_that_a_late_request_has_created_with_defaults(monkeypatch) -> None:
+    with Broker(topics={"orders": 3}) as broker:
+        create_topics, late = broker._create_topics, Producer(broker.settings_for("confluent"))
+
+        def after_a_late_request() -> None:
+            monkeypatch.undo()
+            until(lambda: late.list_topics("orders", 30).topics["orders"].partitions)
+            create_topics()
+
+        monkeypatch.setattr(broker, "_create_topics", after_a_late_request)
+        broker.reset()
+        assert len(late.list_topics("orders", 30).topics["orders"].partitions) == 3
