@@ -73,6 +73,7 @@ RULES = (
         {
             "rivven_shared.clock": "is the place",
             "rivven.ldap.provider": "a plug-in gets no Clock; it only passes the date to a pure function",
+            "rivven.ldap.transport": "a plug-in gets no Clock; deadlines of a blocking socket",
             "rivven.telemetry.loop_stalls": "its thread measures the loop itself",
             "rivven.testing.broker": "waits for another process, in tests",
             "rivven_cli.*": "a process of seconds, driven by its user",
@@ -198,6 +199,7 @@ RULES = (
             "rivven.server.transport": "makes none, and only asks a given one whether it is a client's",
             "rivven.server.rustls": "makes none, and only asks a given one whether it is a client's",
             "rivven.tls.files": "a parser of certificates, for no connection",
+            "rivven.ldap.transport": "a plug-in imports only rivven.plugins; directories need more suites",
             "rivven.tls.config_verification": "asks OpenSSL what a client would say, for no connection",
             "rivven_client.*": "a client is not the broker",
         },

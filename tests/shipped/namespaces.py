@@ -21,7 +21,7 @@ from tests.shipped.command import LAUNCHER
 
 _CLONE_NEWNET = 0x4000_0000
 _CURRENT = "/proc/thread-self/ns/net"
-_ROUTER = 0
+ROUTER = 0
 
 
 def address(host):
@@ -35,8 +35,8 @@ def private_network(hosts):
     if sys.platform != "linux" or not shutil.which("ip"):
         pytest.skip("network namespaces need Linux and ip (Debian package iproute2)")
     with ExitStack() as stack:
-        network = Network({host: stack.enter_context(_new_namespace()) for host in (_ROUTER, *hosts)})
-        with network.inside(_ROUTER):
+        network = Network({host: stack.enter_context(_new_namespace()) for host in (ROUTER, *hosts)})
+        with network.inside(ROUTER):
             Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
             for host in hosts:
                 network.connect(host)
@@ -59,10 +59,10 @@ class Network:
 
     def connect(self, host):
         namespace, gateway = f"/proc/{os.getpid()}/fd/{self._namespaces[host].fileno()}", f"10.0.{host}.1"
-        self._ip(_ROUTER, f"link add name host{host} type veth peer name uplink netns {namespace}")
-        for place, device, own in ((_ROUTER, f"host{host}", gateway), (host, "uplink", address(host))):
-            self._ip(place, f"address add {own}/24 dev {device}", f"link set {device} up", "link set lo up")
-        self._ip(host, f"route add default via {gateway}")
+        self.ip(ROUTER, f"link add name host{host} type veth peer name uplink netns {namespace}")
+        for place, device, own in ((ROUTER, f"host{host}", gateway), (host, "uplink", address(host))):
+            self.ip(place, f"address add {own}/24 dev {device}", f"link set {device} up", "link set lo up")
+        self.ip(host, f"route add default via {gateway}")
 
     @contextmanager
     def cut(self, pairs, port=None):
@@ -70,13 +70,13 @@ class Network:
         it drops only those to that port, so that connections which the second host makes still work."""
         only = f"ipproto 6 dport {port}" if port else ""
         rules = [f"iif host{source} to {address(target)} {only} blackhole" for source, target in pairs]
-        self._ip(_ROUTER, *(f"rule add {rule}" for rule in rules))
+        self.ip(ROUTER, *(f"rule add {rule}" for rule in rules))
         try:
             yield
         finally:
-            self._ip(_ROUTER, *(f"rule delete {rule}" for rule in rules))
+            self.ip(ROUTER, *(f"rule delete {rule}" for rule in rules))
 
-    def _ip(self, host, *commands):
+    def ip(self, host, *commands):
         with self.inside(host):
             subprocess.run(
                 ["ip", "-batch", "-"], input="\n".join(commands), text=True, check=True, timeout=60
