@@ -1,4 +1,4 @@
-# What programs and people rely on, as released with f9bf25dd: an entry may join, none may leave.
+# What programs and people rely on, as released with 409de0c4: an entry may join, none may leave.
 
 commands:
   rivven: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout --version
@@ -8,10 +8,10 @@ commands:
   topic: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   topic add-partitions: >-
     --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
-    --timeout -o name total
+    --timeout --yes -o -y name total
   topic alter: >-
     --admin-url --bootstrap-server --command-config --config --dry-run --namespace --output --profile
-    --replicas --replication-factor --set --tenant --timeout --unset -o -r name
+    --replicas --replication-factor --set --tenant --timeout --unset --yes -o -r -y name
   topic create: >-
     --admin-url --bootstrap-server --command-config --config --dry-run --namespace --output --partitions
     --profile --replicas --replication-factor --set --tenant --timeout --validate-only -o -p -r more name
@@ -45,8 +45,9 @@ commands:
     --timeout -o name
   produce: >-
     --admin-url --bootstrap-server --command-config --compression --context --encode --encode-keys --file
-    --header --input-format --json --keep-partitions --key --key-separator --key-subject --namespace --output
-    --partition --profile --schema-version --subject --tenant --timeout --tombstone -k -o -p topic values
+    --header --header-line --input-format --json --keep-partitions --key --key-separator --key-subject
+    --namespace --output --partition --partitioner --profile --schema-version --subject --tenant --timeout
+    --tombstone -k -o -p topic values
   consume: >-
     --admin-url --bootstrap-server --command-config --context --count --decode --exit-at-end --follow --format
     --from-beginning --grep --group --headers --keys --namespace --offset --output --partition --profile --raw
@@ -62,8 +63,9 @@ commands:
     --admin-url --bootstrap-server --command-config --namespace --output --profile --streams --tenant
     --timeout -o
   group reset-offsets: >-
-    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --share
-    --shift-by --tenant --timeout --to-earliest --to-latest --to-offset --to-time --topic --yes -o -y name
+    --admin-url --bootstrap-server --command-config --dry-run --export --from-file --namespace --output
+    --partition --profile --share --shift-by --tenant --timeout --to-current --to-earliest --to-latest
+    --to-offset --to-time --topic --yes -o -p -y name
   transaction: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   transaction abort: >-
     --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
@@ -95,8 +97,8 @@ commands:
     --timeout -o key name
   schema: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   schema check: >-
-    --admin-url --bootstrap-server --command-config --context --must-exist --namespace --normalize --output
-    --profile --reference --tenant --timeout --type --version -o file subject
+    --admin-url --bootstrap-server --command-config --context --lift --must-exist --namespace --normalize
+    --output --profile --reference --tenant --timeout --type --version -o file subject
   schema compatibility: >-
     --admin-url --bootstrap-server --command-config --context --namespace --output --policy --profile --reset
     --set --tenant --timeout -o subject
@@ -113,8 +115,8 @@ commands:
     --tenant --timeout --version -o subject
   schema import: >-
     --admin-url --bootstrap-server --command-config --dry-run --from --from-ca --from-certificate
-    --from-password-file --from-token-file --from-user --keep-settings --namespace --output --profile --tenant
-    --timeout -o
+    --from-password-file --from-token-file --from-user --keep-settings --lift --namespace --output --profile
+    --tenant --timeout -o
   schema list: >-
     --admin-url --bootstrap-server --command-config --context --deleted --namespace --output --prefix
     --profile --tenant --timeout -o
@@ -122,8 +124,8 @@ commands:
     --admin-url --bootstrap-server --command-config --context --force --namespace --output --profile --reset
     --set --tenant --timeout -o subject
   schema register: >-
-    --admin-url --bootstrap-server --command-config --context --namespace --normalize --output --profile
-    --reference --tenant --timeout --type -o file subject
+    --admin-url --bootstrap-server --command-config --context --lift --namespace --normalize --output
+    --profile --reference --tenant --timeout --type -o file subject
   schema versions: >-
     --admin-url --bootstrap-server --command-config --context --deleted --namespace --output --profile
     --tenant --timeout -o subject
@@ -131,7 +133,7 @@ commands:
     --admin-url --bootstrap-server --check --command-config --config --namespace --profile --tenant --timeout
   apply: >-
     --admin-url --allow-delete --bootstrap-server --command-config --dry-run --file --list-sets --name
-    --namespace --output --profile --prune --recursive --secrets --tenant --timeout -R -f -o
+    --namespace --output --profile --prune --recursive --secrets --take-over --tenant --timeout -R -f -o
   export: --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
   top: >-
     --admin-url --bootstrap-server --command-config --count --internal --interval --namespace --output
@@ -169,8 +171,8 @@ commands:
     --admin-url --bootstrap-server --command-config --dry-run --namespace --no-wait --output --profile
     --tenant --throttle --timeout --undo --wait --within -o node
   cluster elect: >-
-    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
-    --timeout --topic --unclean --yes -o -y
+    --admin-url --all-topics --bootstrap-server --command-config --dry-run --namespace --output --profile
+    --tenant --timeout --topic --unclean --yes -o -y
   cluster info: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
   cluster join: --config --data-dir --processes --ready-file members
@@ -179,19 +181,20 @@ commands:
     --tenant --throttle --timeout --within --yes -o -y
   cluster recover: --config --data-dir --dry-run --output --yes -o -y
   cluster remove: >-
-    --admin-url --bootstrap-server --command-config --dry-run --force --namespace --output --profile --tenant
-    --timeout --yes -o -y node
+    --admin-url --bootstrap-server --command-config --dry-run --force --namespace --output --profile
+    --save-trail --tenant --timeout --yes -o -y node
   cluster replace: >-
     --admin-url --bootstrap-server --command-config --dry-run --force --namespace --output --profile --tenant
     --timeout --yes -o -y node
-  cluster restore: --config --data-dir --dry-run --force --keyring --output --without -o
-  cluster secret: --output -o
+  cluster restore: >-
+    --accept-shorter-defaults --config --data-dir --dry-run --force --keyring --output --rehearse --without -o
+  cluster secret: --id-of --output -o
   cluster shrink: >-
     --admin-url --bootstrap-server --command-config --dry-run --if-exists --if-installed --namespace --output
-    --profile --tenant --timeout --to --within --yes -o -y
+    --profile --save-trail --tenant --timeout --to --within --yes -o -y
   cluster status: >-
-    --admin-url --bootstrap-server --command-config --namespace --no-wait --nodes --output --profile --tenant
-    --timeout --wait --within -o
+    --admin-url --bootstrap-server --command-config --namespace --no-restart-check --no-wait --nodes --output
+    --profile --tenant --timeout --wait --within -o
   cluster upgrade: >-
     --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
     --timeout --yes -o -y
@@ -355,11 +358,11 @@ commands:
     --action --admin-url --allow --bootstrap-server --command-config --deny --dry-run --host --namespace
     --output --pattern --principal --profile --resource --tenant --timeout -o
   acl list: >-
-    --admin-url --all-matching --bootstrap-server --command-config --namespace --output --principal --profile
-    --resource --tenant --timeout -o
+    --admin-url --all-matching --bootstrap-server --command-config --host --namespace --output --principal
+    --profile --resource --tenant --timeout -o
   acl remove: >-
-    --action --admin-url --allow --bootstrap-server --command-config --deny --dry-run --namespace --output
-    --pattern --principal --profile --resource --tenant --timeout --yes -o -y
+    --action --admin-url --allow --bootstrap-server --command-config --deny --dry-run --host --namespace
+    --output --pattern --principal --profile --resource --tenant --timeout --yes -o -y
   role: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   role create: >-
     --admin-url --bootstrap-server --command-config --description --grant --namespace --output --permission
@@ -397,7 +400,7 @@ commands:
   authz: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   authz explain: >-
     --action --admin-url --bootstrap-server --client-id --command-config --from-address --group --listener
-    --mechanism --namespace --output --principal --profile --resource --tenant --timeout -o
+    --mechanism --namespace --output --principal --profile --resource --tenant --timeout --token-id -o
   authz replay: --acls --audit-log --limit --output --policies --rbac --roles --schema --since -o
   authz show: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
@@ -408,8 +411,9 @@ commands:
     --timeout -o action resource
   user: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   user create: >-
-    --admin-url --bootstrap-server --command-config --generate --group --iterations --mechanism --namespace
-    --output --password-file --profile --replace --tenant --timeout -o name
+    --admin-url --bootstrap-server --client-file --client-format --command-config --generate --group
+    --iterations --mechanism --namespace --output --password-file --profile --replace --tenant --timeout -o
+    name
   user delete: >-
     --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
     --timeout --yes -o -y name
@@ -435,11 +439,11 @@ commands:
   auth hash-password: --argon2id --iterations --mechanism --output --password-file -o
   auth token: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   auth token create: >-
-    --admin-url --allow-cidr --bootstrap-server --command-config --name --namespace --network --output --owner
-    --profile --scope --tenant --timeout --ttl -o
+    --admin-url --allow-cidr --bootstrap-server --client-file --client-format --command-config --name
+    --namespace --network --output --owner --profile --scope --tenant --timeout --ttl -o
   auth token list: >-
-    --admin-url --all --bootstrap-server --command-config --namespace --output --owner --profile --tenant
-    --timeout -o
+    --admin-url --all --bootstrap-server --command-config --creator --namespace --output --owner --profile
+    --tenant --timeout -o
   auth token revoke: >-
     --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
     --timeout --yes -o -y token_
@@ -447,7 +451,9 @@ commands:
     --admin-url --bootstrap-server --command-config --dry-run --namespace --output --overlap --profile
     --tenant --timeout -o token_
   policy: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
-  policy check: --output --rbac --schema -o directory
+  policy check: >-
+    --admin-url --bootstrap-server --command-config --live --namespace --output --profile --rbac --schema
+    --tenant --timeout -o directory
   policy list: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
   policy schema: --output -o
@@ -509,8 +515,8 @@ commands:
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --topics
     -o
   keys reencrypt: >-
-    --admin-url --bootstrap-server --command-config --follow --namespace --no-wait --output --profile --tenant
-    --timeout --topic --wait -o
+    --admin-url --bootstrap-server --command-config --follow --namespace --no-wait --output --plain --profile
+    --tenant --timeout --topic --wait -o
   keys rewrap: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
   keys rotate: >-
@@ -524,7 +530,8 @@ commands:
     --timeout --topic --yes -o -y
   keys verify-certificate: --output --public-key -o file
   tls: ''
-  tls crl: --ca --ca-key --dir --dry-run --out --output --passphrase-file --reason --revoke --valid-for -o
+  tls crl: >-
+    --ca --ca-key --dir --dry-run --out --output --passphrase-file --reason --retire --revoke --valid-for -o
   tls expiry: --expires-within --output --within -o files
   tls init-ca: >-
     --ask-passphrase --cn --dir --force --key-type --output --passphrase-file --permit --valid-for -o
@@ -562,8 +569,8 @@ commands:
     --admin-url --bootstrap-server --command-config --context --file --latest-per-key --memory-limit
     --namespace --output --profile --raw --since --tenant --timeout --until -o sql
   schema create: >-
-    --admin-url --bootstrap-server --command-config --context --namespace --normalize --output --profile
-    --reference --tenant --timeout --type -o file subject
+    --admin-url --bootstrap-server --command-config --context --lift --namespace --normalize --output
+    --profile --reference --tenant --timeout --type -o file subject
   schema describe: >-
     --admin-url --bootstrap-server --command-config --context --deleted --id --namespace --output --profile
     --tenant --timeout --version -o subject
@@ -629,8 +636,8 @@ commands:
     --action --admin-url --allow --bootstrap-server --command-config --deny --dry-run --host --namespace
     --output --pattern --principal --profile --resource --tenant --timeout -o
   acl delete: >-
-    --action --admin-url --allow --bootstrap-server --command-config --deny --dry-run --namespace --output
-    --pattern --principal --profile --resource --tenant --timeout --yes -o -y
+    --action --admin-url --allow --bootstrap-server --command-config --deny --dry-run --host --namespace
+    --output --pattern --principal --profile --resource --tenant --timeout --yes -o -y
   authz describe: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
     principal
@@ -711,6 +718,34 @@ commands:
   erase reapply: >-
     --admin-url --bootstrap-server --command-config --dead-letters --dry-run --namespace --no-dead-letters
     --no-writes-since-restore --output --profile --public-key --tenant --timeout --yes -o -y certificates
+  setup: --ca --certificate --key --name --out --output --use -o hosts
+  transform describe: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o name
+  auth try-login: --config --look-up --output --password-file -o name
+  cluster alter: >-
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --set --tenant
+    --timeout --unset --yes -o -y
+  cluster check-restart: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  cluster check-secret: >-
+    --accepts --admin-url --bootstrap-server --command-config --namespace --output --profile --refuses
+    --tenant --timeout --uses --within -o
+  cluster prepare-secret: --config --new --old --output -o
+  cluster rotate-shared: >-
+    --admin-url --also --bootstrap-server --command-config --dry-run --force --leaked --namespace --output
+    --profile --tenant --timeout --yes -o -y
+  tls renew: >-
+    --ca --ca-key --change-ca --dir --keep-key --key --key-passphrase-file --key-type --output
+    --passphrase-file --valid-for -o cert_path
+  keys move: >-
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout -o
+  keys passphrase: >-
+    --admin-url --bootstrap-server --command-config --config --data-dir --namespace --old-passphrase-file
+    --output --profile --remove --tenant --timeout -o
+  audit save: >-
+    --admin-url --bootstrap-server --command-config --from --key --namespace --node --output --profile
+    --tenant --timeout -o directory
 
 exit_codes: {OK: 0, FAILED: 1, USAGE: 2, CONFIG: 3, ADDRESS: 4, DATA_DIRECTORY: 5, NO_CREDENTIALS: 6,
   STORAGE: 7, KEYS: 8, UNFINISHED: 9, UNREACHABLE: 10, AUTHENTICATION: 11, DENIED: 12, NOT_FOUND: 13,
@@ -872,6 +907,23 @@ routes:
   /v1/groups/{id}/held-letters/{topic}: GET PUT
   /v1/audit/needs: GET
   /v1/bridges/{name}/promotion: GET
+  /v1/expiries: GET
+  /v1/cluster/restart-check: GET
+  /v1/cluster/config-check: GET
+  /v1/cluster/settings: PATCH
+  /v1/groups/{id}/lag: GET
+  /v1/roles/{name}/sources: GET
+  /v1/revocations/matches: GET
+  /v1/revocations/warnings: GET
+  /v1/audit/shares: GET
+  /v1/audit/trails: GET
+  /v1/audit/copies: POST
+  /v1/known-names: GET
+  /v1/keys/passphrase: POST
+  /v1/keys/move: POST
+  /v1/cluster/secret-check: GET
+  /v1/cluster/shared-secrets/rotate: POST
+  /v1/rules/warnings: GET
 
 configuration: >-
   admin.advertised_url admin.allowed_cidrs admin.bind admin.console admin.enabled admin.forwarded_header
@@ -887,32 +939,36 @@ configuration: >-
   audit.output[].required audit.output[].security_protocol audit.output[].topic audit.output[].transport
   audit.output[].type audit.output[].username audit.overflow audit.queue_events audit.retention.max_age_days
   audit.retention.max_bytes audit.retention.max_files audit.rotation.compress audit.rotation.max_age_hours
-  audit.rotation.max_bytes auth.mechanism auth.mtls.denied auth.mtls.denied_file auth.mtls_mapping.prefix
-  auth.mtls_mapping.rules auth.mtls_mapping.type auth.oidc.issuers auth.oidc.issuers[].algorithms
-  auth.oidc.issuers[].audiences auth.oidc.issuers[].ca_path auth.oidc.issuers[].clock_skew_secs
-  auth.oidc.issuers[].discovery_url auth.oidc.issuers[].group_prefix auth.oidc.issuers[].group_roles
-  auth.oidc.issuers[].groups_claim auth.oidc.issuers[].issuer auth.oidc.issuers[].jwks_refresh_secs
-  auth.oidc.issuers[].jwks_url auth.oidc.issuers[].prefix auth.oidc.issuers[].principal_claim
-  auth.oidc.issuers[].token_path auth.oidc.issuers[].token_types auth.oidc.issuers_file
-  auth.oidc.kubernetes.api_server auth.oidc.kubernetes.audiences auth.oidc.kubernetes.ca_path
-  auth.oidc.kubernetes.former_issuer_secs auth.oidc.kubernetes.token_path auth.scram.decoy_shapes
-  auth.scram.decoy_shapes[].iterations auth.scram.decoy_shapes[].salt_bytes auth.scram.iterations
-  auth.scram.min_iterations auth.users_file authorization.allow_everyone_if_no_acl_found
-  authorization.authorizers authorization.cedar.policy_dir authorization.cedar.schema_path
-  authorization.rbac.file authorization.shadow.acl.file authorization.shadow.allow_everyone_if_no_acl_found
-  authorization.shadow.authorizers authorization.shadow.cedar.policy_dir
-  authorization.shadow.cedar.schema_path authorization.shadow.rbac.file authorization.shadow.super_users
-  authorization.super_users auto.create.topics.enable broker cleanup.policy client_metrics.authorization
-  client_metrics.ca_path client_metrics.endpoint clock.leap.hold.ms cluster.accepted_secret cluster.balance
-  cluster.balance_bytes_per_sec cluster.balance_down_secs cluster.balance_full_percent cluster.balance_moves
-  cluster.balance_pause_secs cluster.data_residency.allow_cross_region cluster.data_residency.allowed_regions
-  cluster.enrolment cluster.former_region cluster.found cluster.isolated cluster.join
-  cluster.listener.advertised cluster.listener.bind cluster.lost_disk cluster.region cluster.secret
-  cluster.session_timeout_secs cluster.tls.ca_path cluster.tls.cert_path cluster.tls.key_password
-  cluster.tls.key_path cluster.transport cluster.voters compression.gzip.level compression.lz4.level
-  compression.type compression.zstd.level connection.failed.authentication.delay.ms connections.max.idle.ms
-  connections.max.reauth.ms consumer.assignment.interval.ms consumer.assignor.offload.enable
-  consumer.heartbeat.interval.ms consumer.session.timeout.ms data_dir data_governance.pii_detection.actions
+  audit.rotation.max_bytes auth.mechanism auth.mechanism_settings auth.mtls.denied auth.mtls.denied_file
+  auth.mtls_mapping.prefix auth.mtls_mapping.rules auth.mtls_mapping.type auth.oidc.issuers
+  auth.oidc.issuers[].algorithms auth.oidc.issuers[].audiences auth.oidc.issuers[].ca_path
+  auth.oidc.issuers[].clock_skew_secs auth.oidc.issuers[].discovery_url auth.oidc.issuers[].group_prefix
+  auth.oidc.issuers[].group_roles auth.oidc.issuers[].groups_claim auth.oidc.issuers[].issuer
+  auth.oidc.issuers[].jwks_refresh_secs auth.oidc.issuers[].jwks_url auth.oidc.issuers[].prefix
+  auth.oidc.issuers[].principal_claim auth.oidc.issuers[].token_path auth.oidc.issuers[].token_types
+  auth.oidc.issuers_file auth.oidc.kubernetes.api_server auth.oidc.kubernetes.audiences
+  auth.oidc.kubernetes.ca_path auth.oidc.kubernetes.former_issuer_secs auth.oidc.kubernetes.token_path
+  auth.password_provider.cache_secs auth.password_provider.group_prefix auth.password_provider.name
+  auth.password_provider.prefix auth.password_provider.recheck_secs auth.password_provider.settings
+  auth.password_provider.threads auth.password_provider.timeout_secs auth.removal_grace_secs
+  auth.scram.decoy_shapes auth.scram.decoy_shapes[].iterations auth.scram.decoy_shapes[].salt_bytes
+  auth.scram.iterations auth.scram.min_iterations auth.users_file authorization.allow_everyone_if_no_acl_found
+  authorization.authorizer_settings authorization.authorizers authorization.cedar.policy_dir
+  authorization.cedar.schema_path authorization.rbac.file authorization.shadow.acl.file
+  authorization.shadow.allow_everyone_if_no_acl_found authorization.shadow.authorizers
+  authorization.shadow.cedar.policy_dir authorization.shadow.cedar.schema_path authorization.shadow.rbac.file
+  authorization.shadow.super_users authorization.super_users auto.create.topics.enable broker cleanup.policy
+  client_metrics.authorization client_metrics.ca_path client_metrics.endpoint clock.leap.hold.ms
+  cluster.accepted_secret cluster.balance cluster.balance_bytes_per_sec cluster.balance_down_secs
+  cluster.balance_full_percent cluster.balance_moves cluster.balance_pause_secs
+  cluster.data_residency.allow_cross_region cluster.data_residency.allowed_regions cluster.enrolment
+  cluster.former_region cluster.found cluster.isolated cluster.join cluster.listener.advertised
+  cluster.listener.bind cluster.lost_disk cluster.region cluster.secret cluster.session_timeout_secs
+  cluster.tls.ca_path cluster.tls.cert_path cluster.tls.key_password cluster.tls.key_path cluster.transport
+  cluster.voters compression.gzip.level compression.lz4.level compression.type compression.zstd.level
+  connection.failed.authentication.delay.ms connections.max.idle.ms connections.max.reauth.ms
+  consumer.assignment.interval.ms consumer.assignor.offload.enable consumer.heartbeat.interval.ms
+  consumer.session.timeout.ms data_dir data_governance.pii_detection.actions
   data_governance.pii_detection.actions[].severity data_governance.pii_detection.actions[].type
   data_governance.pii_detection.enabled data_governance.pii_detection.patterns
   data_governance.pii_detection.patterns[].check data_governance.pii_detection.patterns[].name
@@ -962,16 +1018,16 @@ configuration: >-
   metrics.enabled min.cleanable.dirty.ratio min.compaction.lag.ms min.insync.replicas node.id node.rack
   num.partitions offset.metadata.max.bytes offsets.retention.check.interval.ms offsets.retention.minutes
   offsets.topic.num.partitions preallocate processes.count processes.keys processes.peer_port
-  processes.port_step producer.id.expiration.check.interval.ms producer.id.expiration.ms
-  queued.max.request.bytes rate_limiting.enabled rate_limiting.global.burst
+  processes.port_step processes.previous_keys producer.id.expiration.check.interval.ms
+  producer.id.expiration.ms queued.max.request.bytes rate_limiting.enabled rate_limiting.global.burst
   rate_limiting.global.requests_per_second rate_limiting.per_client.burst
   rate_limiting.per_client.requests_per_second rate_limiting.per_topic.burst
   rate_limiting.per_topic.requests_per_second remote.copy.lag.bytes remote.copy.lag.ms remote.log.copy.disable
   remote.log.delete.on.disable remote.log.storage.system.enable remote.storage.enable replica.lag.time.max.ms
-  retention.bytes retention.ms sasl.server.max.receive.size schema_registry.bind schema_registry.names
-  security.ip_allowlist.cidrs security.ip_allowlist.enabled segment.bytes segment.index.bytes
-  segment.jitter.ms segment.ms server.tls.ca_path server.tls.cert_path server.tls.certificates
-  server.tls.certificates[].cert_path server.tls.certificates[].key_password
+  restart_check_interval_secs retention.bytes retention.ms sasl.server.max.receive.size schema_registry.bind
+  schema_registry.names security.ip_allowlist.cidrs security.ip_allowlist.enabled segment.bytes
+  segment.index.bytes segment.jitter.ms segment.ms server.tls.ca_path server.tls.cert_path
+  server.tls.certificates server.tls.certificates[].cert_path server.tls.certificates[].key_password
   server.tls.certificates[].key_path server.tls.ciphers server.tls.client_auth server.tls.crl_expired
   server.tls.crl_path server.tls.enabled server.tls.key_password server.tls.key_path server.tls.min_version
   server.tls.sni server.tls.sni.NAME.cert_path server.tls.sni.NAME.key_password server.tls.sni.NAME.key_path
@@ -982,15 +1038,33 @@ configuration: >-
   storage.check_bytes_per_second storage.check_interval_secs storage.encryption.algorithm
   storage.encryption.data_key_lifetime_secs storage.encryption.data_keys_max storage.encryption.enabled
   storage.encryption.file.passphrase storage.encryption.file.path storage.encryption.hot_tail_bytes
-  storage.encryption.key_directory storage.encryption.key_rotation_days storage.encryption.key_source
-  storage.encryption.kms.access_key_id storage.encryption.kms.ca_path storage.encryption.kms.credentials
-  storage.encryption.kms.deletion_days storage.encryption.kms.endpoint_url storage.encryption.kms.external_id
-  storage.encryption.kms.key_id storage.encryption.kms.provider storage.encryption.kms.region
-  storage.encryption.kms.role_arn storage.encryption.kms.secret_access_key storage.encryption.kms.timeout_secs
-  storage.encryption.options storage.encryption.pkcs11.key storage.encryption.pkcs11.module
-  storage.encryption.pkcs11.pin storage.encryption.pkcs11.timeout_secs storage.encryption.pkcs11.token
-  storage.encryption.provider_timeout_secs storage.encryption.reencrypt_bytes_per_second
-  storage.encryption.vault.address storage.encryption.vault.auth.jwt_path storage.encryption.vault.auth.method
+  storage.encryption.key_directory storage.encryption.key_names storage.encryption.key_rotation_days
+  storage.encryption.key_source storage.encryption.kms.access_key_id storage.encryption.kms.ca_path
+  storage.encryption.kms.credentials storage.encryption.kms.deletion_days storage.encryption.kms.endpoint_url
+  storage.encryption.kms.external_id storage.encryption.kms.key_id storage.encryption.kms.provider
+  storage.encryption.kms.region storage.encryption.kms.role_arn storage.encryption.kms.secret_access_key
+  storage.encryption.kms.timeout_secs storage.encryption.options storage.encryption.pkcs11.key
+  storage.encryption.pkcs11.module storage.encryption.pkcs11.pin storage.encryption.pkcs11.timeout_secs
+  storage.encryption.pkcs11.token storage.encryption.previous.file.passphrase
+  storage.encryption.previous.file.path storage.encryption.previous.key_source
+  storage.encryption.previous.kms.access_key_id storage.encryption.previous.kms.ca_path
+  storage.encryption.previous.kms.credentials storage.encryption.previous.kms.deletion_days
+  storage.encryption.previous.kms.endpoint_url storage.encryption.previous.kms.external_id
+  storage.encryption.previous.kms.key_id storage.encryption.previous.kms.provider
+  storage.encryption.previous.kms.region storage.encryption.previous.kms.role_arn
+  storage.encryption.previous.kms.secret_access_key storage.encryption.previous.kms.timeout_secs
+  storage.encryption.previous.options storage.encryption.previous.pkcs11.key
+  storage.encryption.previous.pkcs11.module storage.encryption.previous.pkcs11.pin
+  storage.encryption.previous.pkcs11.timeout_secs storage.encryption.previous.pkcs11.token
+  storage.encryption.previous.vault.address storage.encryption.previous.vault.auth.jwt_path
+  storage.encryption.previous.vault.auth.method storage.encryption.previous.vault.auth.mount
+  storage.encryption.previous.vault.auth.role storage.encryption.previous.vault.auth.role_id
+  storage.encryption.previous.vault.auth.secret_id storage.encryption.previous.vault.auth.token
+  storage.encryption.previous.vault.ca_path storage.encryption.previous.vault.key
+  storage.encryption.previous.vault.mount storage.encryption.previous.vault.namespace
+  storage.encryption.previous.vault.timeout_secs storage.encryption.provider_timeout_secs
+  storage.encryption.reencrypt_bytes_per_second storage.encryption.vault.address
+  storage.encryption.vault.auth.jwt_path storage.encryption.vault.auth.method
   storage.encryption.vault.auth.mount storage.encryption.vault.auth.role storage.encryption.vault.auth.role_id
   storage.encryption.vault.auth.secret_id storage.encryption.vault.auth.token storage.encryption.vault.ca_path
   storage.encryption.vault.key storage.encryption.vault.mount storage.encryption.vault.namespace
@@ -1019,6 +1093,13 @@ names:
   rivven.audit.sinks: >-
     AUDIT AuditSink AuditUnavailable BATCH_BYTES_MAX BATCH_LINES_MAX Delivery FAILURE NO_SPACE Opened
     QueueLimits RETRY_SECONDS SinkBroken SinkFailed SinkQueue ThreadDelivery
+  rivven.plugins: >-
+    AclSource Action AuditEvent AuditSink AuthContext Authenticated Authenticator AuthenticatorFactory
+    Authorizer AuthorizerFactory AuthorizerSettings Challenge Credentials Decision Deferred Destruction
+    Entropy Identity KekInfo KekState KeyGone KeyLifecycle KeyMismatch KeyProvider KeyProviderError KeyRefused
+    Line Opened Operation PasswordProvider PluginSettings Principal ProviderAnswer ProviderUnavailable Refused
+    Rejected ResourceType Secret SinkBroken SinkFailed Step Subject Unavailable UserLookup Verdict WrappedKey
+    associated_data report_step
   rivven.security.authn.authenticator: >-
     AuthContext Authenticated Authenticator CERTIFICATE_MECHANISM Challenge Credential Credentials Deferred
     NO_CREDENTIAL Rejected TRANSFORM
@@ -1031,6 +1112,9 @@ names:
   rivven.testing: Broker BrokerFailed
   rivven.testing.authorizers: AllowAll DenyAll
   rivven.testing.canary: SHORTEST disguises leaks
+  rivven.testing.checks: >-
+    build_plugin check_audit_output check_authorizer check_key_provider check_mechanism
+    check_password_provider check_provider_outage
   rivven.testing.files: CrashFiles Fault PAGE_BYTES PowerCut
   rivven.testing.journal: MemoryJournal
   rivven.testing.segment_keys: >-
