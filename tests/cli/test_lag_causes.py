@@ -21,7 +21,7 @@ from tests.console.visitor import Visitor
 from tests.shipped.apache_kafka import ApacheKafka
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import SIXTH_RELEASE, program_of
 from tests.shipped.tenants import api_of, make_tenant
 from tests.shipped.waiting import until
 
@@ -382,7 +382,7 @@ def start_other_broker(kind, request, directory):
         return
     (directory / "broker").mkdir()
     broker = ShippedBroker(directory / "broker", settings=SETTINGS)
-    broker.program = program_of(RELEASED, directory)
+    broker.program = program_of(SIXTH_RELEASE, directory)
     with broker:
         yield broker.connection().librdkafka(), ["--admin-url", broker.admin_url()]
 
@@ -421,7 +421,7 @@ def test_command_shows_the_same_lag_with_another_broker_and_says_what_is_missing
 @pytest.mark.cluster
 def test_node_names_an_older_coordinator_and_still_gives_the_lag(tmp_path):
     cluster = ShippedCluster(tmp_path / "cluster", 2)
-    cluster[1].program = program_of(RELEASED, tmp_path)
+    cluster[1].program = program_of(SIXTH_RELEASE, tmp_path)
     with cluster, cluster.client(1) as kafka:
         topic = cluster.create_topic(replicas=[[1]])
         kafka.produced(topic, b"a", b"b", b"c")

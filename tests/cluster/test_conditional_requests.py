@@ -17,7 +17,7 @@ from tests.shipped.broker import ADMIN, ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import execute
 from tests.shipped.connection import Account
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import SIXTH_RELEASE, program_of
 from tests.shipped.issuer import ScriptedIssuer
 from tests.shipped.tenants import admin_of, make_tenant
 
@@ -205,9 +205,9 @@ def test_precondition_is_never_ignored_and_tells_a_stranger_nothing(cluster):
 
 
 @pytest.mark.nightly
-def test_beside_a_released_controller_a_stale_change_is_refused_and_a_fresh_one_warns(tmp_path):
+def test_beside_a_controller_of_0_6_0_a_stale_change_is_refused_and_a_fresh_one_warns(tmp_path):
     cluster = ShippedCluster(tmp_path, 2)
-    released = program_of(RELEASED, tmp_path)
+    released = program_of(SIXTH_RELEASE, tmp_path)
     execute(["rm", "-rf", *cluster[1].directory.glob("broker-data*")], check=True)
     cluster[1].admin = cluster[2].admin = Account(ADMIN, initialise(cluster[1], released))
     cluster[1].program = released

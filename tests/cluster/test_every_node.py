@@ -10,7 +10,7 @@ from rivven_client.admin import rest
 from tests.cli.in_process import run_command
 from tests.conformance.client import Client
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import SIXTH_RELEASE, program_of
 from tests.shipped.relay import Relay
 from tests.shipped.tenants import api_of
 
@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.cluster, pytest.mark.timeout(300)]
 
 
 @pytest.mark.nightly_variants
-@pytest.mark.parametrize("commit", [None, RELEASED])
+@pytest.mark.parametrize("commit", [None, SIXTH_RELEASE])
 def test_commands_ask_each_node_once_or_fail(tmp_path, commit):
     cluster = ShippedCluster(tmp_path, 2)
     first, second = cluster.nodes.values()

@@ -7,7 +7,7 @@ from tests.cluster.processes import Machine
 from tests.conformance.web import web_of
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import SIXTH_RELEASE, program_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly, pytest.mark.timeout(300)]
 
@@ -17,9 +17,9 @@ def expiry_checks(broker):
     return [f"{row['result']} {row['tried']}: {row['found']}" for row in rows if row["check"] == "expiry"]
 
 
-def test_node_of_the_last_release_tells_its_certificates_and_a_silent_node_is_named(tmp_path):
+def test_node_of_0_6_0_tells_its_certificates_and_a_silent_node_is_named(tmp_path):
     cluster = ShippedCluster(tmp_path)
-    cluster[1].program = program_of(RELEASED, tmp_path)
+    cluster[1].program = program_of(SIXTH_RELEASE, tmp_path)
     with cluster:
         cluster.wait_whole()
         checks = "\n".join(expiry_checks(cluster[2]))

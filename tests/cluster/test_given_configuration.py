@@ -9,7 +9,7 @@ from tests.cli.in_process import Terminal
 from tests.shipped.broker import FOR_EARLIER_COMMITS
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import RIVVEN
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import SIXTH_RELEASE, program_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -194,10 +194,10 @@ def test_other_listener_name_and_crowded_rack_are_named(tmp_path):
 
 
 @pytest.mark.nightly
-def test_upgrade_from_the_last_release_passes_the_wait_at_each_step(tmp_path):
+def test_upgrade_from_0_6_0_passes_the_wait_at_each_step(tmp_path):
     nodes = ShippedCluster(tmp_path / "nodes", settings=FOR_EARLIER_COMMITS)
     for node in nodes.nodes.values():
-        node.program = program_of(RELEASED, tmp_path)
+        node.program = program_of(SIXTH_RELEASE, tmp_path)
     with nodes:
         for key in (2, 1, 3):
             status = Terminal(nodes[1]).json(WAIT)

@@ -12,13 +12,13 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from itertools import cycle
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 
+from rivven import __version__
 from rivven.audit.repeated_change_counts import WRITTEN_FIRST
 from rivven.protocol import messages as m
-from rivven.protocol.api import ApiKey
-from rivven.protocol.scram import ScramMechanism, salted_password
 from rivven.shards.live_records import INDEX_AFTER_MIN, INDEX_HEADER, tail_length
 from tests.conformance.bearer import put
 from tests.conformance.client import read_all
@@ -27,18 +27,18 @@ from tests.conformance.sharing import ACCEPT, RELEASE, Sharer, configure
 from tests.conformance.transactional import Transactional, settled, stable_offset, worst
 from tests.conformance.web import web_of
 from tests.durability.transacting import PROTOCOL, AnyNode, read_by_librdkafka
+from tests.golden.released.access import set_sha_512_password
 from tests.golden.released.sites import create, initialise
 from tests.shipped.broker import ADMIN, ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import RIVVEN, execute
 from tests.shipped.connection import Account
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import RELEASED, SIXTH_RELEASE, program_of
 from tests.shipped.tenants import api_of
 from tests.shipped.wal import WIDE, make_live
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(480)]
 
-RELEASED_LEVEL = 10
 COMMITS = 100
 """Each has an offset for every partition of the wide topic."""
 TRANSACTIONS = 60
@@ -48,11 +48,27 @@ SETTINGS = {"offsets.topic.num.partitions": 1, "transaction.state.log.num.partit
 SMALL_AUDIT_FILES = {"allowed": "each", "rotation": {"max_bytes": 65_536}}
 
 
+class Release(NamedTuple):
+    commit: str
+    version: str
+    level: int
+
+    @property
+    def knows_identities(self) -> bool:
+        """Whether it reads an owner's groups and the mark of a newer password."""
+        return self.level >= 11
+
+
+PREVIOUS = Release(RELEASED, "0.7.0", level=11)
+SIXTH = Release(SIXTH_RELEASE, "0.6.0", level=10)
+
+
 class Installation:
     """A single node or three, in directories that the release has initialised."""
 
-    def __init__(self, directory: Path, size: int, encrypted: bool, auth: dict) -> None:
-        self.released = program_of(RELEASED, directory)
+    def __init__(self, directory: Path, release: Release, size: int, encrypted: bool, auth: dict) -> None:
+        self.release = release
+        self.released = program_of(release.commit, directory)
         extra = {"auth": auth, "audit": SMALL_AUDIT_FILES, "storage": {"encryption": {"enabled": encrypted}}}
         options = {"settings": SETTINGS, "protocols": (PROTOCOL,), "extra": extra}
         if size == 1:
@@ -79,7 +95,10 @@ class Installation:
                 node.wait_until_ready()
             if self.cluster:
                 self.cluster.wait_whole()
-                assert api_of(self.nodes[0]).get("/v1/cluster")["level"] == RELEASED_LEVEL
+                assert api_of(self.nodes[0]).get("/v1/cluster")["level"] == self.release.level
+            for node in self.nodes:
+                version = __version__ if node.program == RIVVEN else self.release.version
+                assert api_of(node).get("/v1/cluster")["version"] == version
             self.connections = [node.connection(PROTOCOL) for node in self.nodes]
             with AnyNode(self.connections) as client:
                 yield client
@@ -187,7 +206,7 @@ class Usage:
 
 
 class Identities:
-    """What only this version stores: an owner's groups, a departure, a newer password, counted changes."""
+    """What 0.6.0 does not store: an owner's groups, a departure, a newer password, counted changes."""
 
     def __init__(self, directory: Path, issuer) -> None:
         self.issuer = issuer
@@ -203,21 +222,13 @@ class Identities:
         web = web_of(node).with_token(self.issuer.token("eve", groups=["temps"]))
         self.external = web.post("/v1/tokens", {"name": "job"}).json
 
-    def make(self, nodes: list[ShippedBroker], client: AnyNode) -> None:
+    def make(self, nodes: list[ShippedBroker], client: AnyNode, stores_all: bool) -> None:
         web = web_of(nodes[0])
         self.make_external_token(nodes[0])
-        assert self.external["info"]["owner_groups"] == (["kc-temps"] if len(nodes) == 1 else [])
+        assert self.external["info"]["owner_groups"] == (["kc-temps"] if stores_all else [])
         self.suspended = web.post("/v1/tokens", {"name": "job", "owner": "User:leaver"}).json
         client.create_user("changer", OLD_PASSWORD)
-        kind, mechanism, salt = m.AlterUserScramCredentialsRequest, ScramMechanism.SCRAM_SHA_512, b"s" * 16
-        newer = kind.ScramCredentialUpsertion(
-            name="changer",
-            mechanism=mechanism.code,
-            iterations=4096,
-            salt=salt,
-            salted_password=salted_password(mechanism, NEW_PASSWORD, salt, 4096),
-        )
-        assert worst(client.call(ApiKey.ALTER_USER_SCRAM_CREDENTIALS, 0, kind(upsertions=[newer]))) == 0
+        set_sha_512_password(client, "changer", NEW_PASSWORD)
         for node in nodes:
             node.until(lambda node=node: admits(node, self.suspended))
         self.write_users()
@@ -267,20 +278,26 @@ def count_wide_records(client: AnyNode) -> list[int]:
 
 
 @pytest.mark.parametrize(
-    ("size", "encrypted"),
+    ("release", "size", "encrypted"),
     [
-        pytest.param(1, False, id="single-plain"),
-        pytest.param(1, True, id="single-encrypted", marks=pytest.mark.nightly),
-        pytest.param(3, True, id="cluster-encrypted", marks=pytest.mark.cluster),
-        pytest.param(3, False, id="cluster-plain", marks=[pytest.mark.cluster, pytest.mark.nightly]),
+        pytest.param(PREVIOUS, 1, False, id="single-plain"),
+        pytest.param(PREVIOUS, 1, True, id="single-encrypted", marks=pytest.mark.nightly),
+        pytest.param(PREVIOUS, 3, True, id="cluster-encrypted", marks=pytest.mark.cluster),
+        pytest.param(
+            PREVIOUS, 3, False, id="cluster-plain", marks=[pytest.mark.cluster, pytest.mark.nightly]
+        ),
+        pytest.param(SIXTH, 1, False, id="0.6.0-single", marks=pytest.mark.nightly),
+        pytest.param(SIXTH, 3, True, id="0.6.0-cluster", marks=[pytest.mark.cluster, pytest.mark.nightly]),
     ],
 )
 def test_previous_release_serves_and_verifies_what_a_clean_stop_under_load_leaves(
-    tmp_path, issuer, size, encrypted
+    tmp_path, issuer, release, size, encrypted
 ):
     identities = Identities(tmp_path, issuer)
-    installation = Installation(tmp_path, size, encrypted, identities.auth)
+    installation = Installation(tmp_path, release, size, encrypted, identities.auth)
     nodes, usage = installation.nodes, Usage(installation)
+    stores_all = size == 1 or release.knows_identities  # A single node has no level.
+    password_at_release = NEW_PASSWORD if release.knows_identities else OLD_PASSWORD
     with installation.running(installation.released) as client:
         usage.create_topics(client)
 
@@ -297,8 +314,8 @@ def test_previous_release_serves_and_verifies_what_a_clean_stop_under_load_leave
         usage.go_on(client)
         make_live(installation.connections[0], "wide", *nodes)
         record_counts = count_wide_records(client)
-        identities.make(nodes, client)
-        identities.check(nodes, NEW_PASSWORD if size == 1 else OLD_PASSWORD)
+        identities.make(nodes, client, stores_all)
+        identities.check(nodes, NEW_PASSWORD if stores_all else OLD_PASSWORD)
     for node in nodes:
         assert (b"leaver" in (node.data / "file-names.json").read_bytes()) != encrypted
     assert any(list(node.data.glob("audit/audit.log.0*")) for node in nodes), "no trail has rotated"
@@ -308,12 +325,12 @@ def test_previous_release_serves_and_verifies_what_a_clean_stop_under_load_leave
         assert count_wide_records(client) == record_counts
         usage.assert_ledger_is_read()
         usage.go_on(client)
-        identities.check(nodes, OLD_PASSWORD)
+        identities.check(nodes, password_at_release)
         identities.check_trail(nodes)
     if size > 1:
         with installation.running(RIVVEN, installation.released):
             identities.make_external_token(nodes[0])
-            identities.check(nodes, OLD_PASSWORD)
+            identities.check(nodes, password_at_release)
 
     with installation.running(RIVVEN) as client:
         usage.go_on(client)

@@ -1,18 +1,18 @@
-"""Drains while some nodes have the previous release, under a controller of either release."""
+"""Drains while some nodes run 0.6.0, under a controller of either version."""
 
 import pytest
 from confluent_kafka import Producer
 
 from tests.cli.operating import Cli
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import SIXTH_RELEASE, program_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly, pytest.mark.timeout(400)]
 
 
 def test_dry_run_of_an_undo_says_what_the_controllers_release_will_do_and_an_old_node_is_drained(tmp_path):
     cluster = ShippedCluster(tmp_path / "nodes", 4)
-    old, new = program_of(RELEASED, tmp_path), cluster[2].program
+    old, new = program_of(SIXTH_RELEASE, tmp_path), cluster[2].program
     for node in (1, 3):
         cluster[node].program = old
     with cluster:

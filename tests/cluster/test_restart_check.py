@@ -16,7 +16,7 @@ from tests.cluster.machines import Site
 from tests.dev.runbook import blocks
 from tests.shipped.broker import BrokerDidNotStart, ShippedBroker
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import SIXTH_RELEASE, program_of
 from tests.shipped.ports import free_port
 from tests.shipped.restarts import checked, command, reasons
 
@@ -135,8 +135,8 @@ def test_guide_prints_what_it_shows_and_its_guard_lets_a_mended_node_restart(tmp
 
 
 @pytest.mark.nightly
-def test_guard_passes_over_nodes_of_the_last_release_and_finds_the_verdict_of_a_newer_one(tmp_path):
-    released = program_of(RELEASED, tmp_path)
+def test_guard_passes_over_nodes_of_0_6_0_and_finds_the_verdict_of_a_newer_one(tmp_path):
+    released = program_of(SIXTH_RELEASE, tmp_path)
     cluster = ShippedCluster(tmp_path / "cluster")
     for node in cluster.nodes.values():
         node.program, newest = released, node.program

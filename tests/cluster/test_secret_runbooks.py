@@ -20,7 +20,7 @@ from tests.cluster.rounds import ROUNDS, Rounds
 from tests.shipped import trail
 from tests.shipped.broker import BrokerDidNotStart, ShippedBroker
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import SIXTH_RELEASE, program_of
 from tests.shipped.tenants import api_of, make_tenant, rivven_as
 from tests.unit.peers.nodes import Authority
 
@@ -191,9 +191,9 @@ def test_with_the_operators_authority_a_valid_certificate_and_the_old_secret_adm
 
 
 @pytest.mark.nightly
-def test_member_of_the_released_version_is_not_proven_and_stops_the_rotation(tmp_path):
+def test_member_of_0_6_0_is_not_proven_and_stops_the_rotation(tmp_path):
     cluster = ShippedCluster(tmp_path, 2)
-    cluster[1].program = program_of(RELEASED, tmp_path)
+    cluster[1].program = program_of(SIXTH_RELEASE, tmp_path)
     with cluster:
         uses, newer = f"--uses {cluster.sections[1]['secret']} --within 0", {1: cluster[2]}
         assert "upgrade all nodes" in run(cluster, f"check-secret {uses}", 16).stderr

@@ -9,7 +9,7 @@ from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, C
 from rivven_client.failures import ClientFailed
 from tests.cluster.machines import JOIN, Site, section, until
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import SIXTH_RELEASE, program_of
 from tests.shipped.tenants import api_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(400)]
@@ -88,10 +88,10 @@ def test_each_kind_of_unclean_election_keeps_the_records_that_a_stale_replica_ha
 
 
 @pytest.mark.nightly
-def test_unclean_election_never_picks_the_empty_replica_while_some_nodes_have_the_previous_release(tmp_path):
+def test_unclean_election_never_picks_the_empty_replica_while_some_nodes_run_0_6_0(tmp_path):
     cluster = ShippedCluster(tmp_path / "nodes")
     cluster.patch(1, "from rivven.cluster.metadata import nodes\nnodes.LEVELS = (1, 10)")
-    cluster[3].program = program_of(RELEASED, tmp_path)
+    cluster[3].program = program_of(SIXTH_RELEASE, tmp_path)
     with cluster:
         assert cluster[1].stop() == 0
         cluster[1].program = cluster[2].program

@@ -36,6 +36,7 @@ from tests.shipped.earlier import (
     FOURTH_RELEASE,
     RELEASED,
     SECOND_RELEASE,
+    SIXTH_RELEASE,
     THIRD_RELEASE,
     program_of,
 )
@@ -148,6 +149,7 @@ def finish(client, node, name):
         (RELEASED, False, False),
         (RELEASED, False, True),
         (RELEASED, True, False),
+        (SIXTH_RELEASE, True, False),
         (FIFTH_RELEASE, True, False),
         (FOURTH_RELEASE, True, False),
         (THIRD_RELEASE, True, False),

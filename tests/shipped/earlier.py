@@ -8,8 +8,10 @@ from pathlib import Path
 
 import pytest
 
-RELEASED = "f9bf25dd"
-"""0.6.0, which knows cluster level 10."""
+RELEASED = "409de0c4"
+"""0.7.0, which knows cluster level 11."""
+SIXTH_RELEASE = "f9bf25dd"
+"""0.6.0, which knows cluster level 10: no restart check, conditional requests or address ranges."""
 FIFTH_RELEASE = "baa3ebb4"
 """0.5.0, which knows cluster level 9: no compressed audit files, spare deliveries or held letters."""
 FOURTH_RELEASE = "86ef8d14"

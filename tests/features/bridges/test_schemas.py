@@ -23,7 +23,7 @@ from tests.conformance.client import Client
 from tests.features.bridges.sites import PATIENT, SECONDS, Site, told_to_bridge
 from tests.shipped.broker import FOR_EARLIER_COMMITS, ShippedBroker
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import RELEASED, SIXTH_RELEASE, program_of
 from tests.shipped.registry import RegistryHttp, confluent_client, record, user_with
 from tests.shipped.tenants import make_tenant, rivven_as
 
@@ -209,9 +209,9 @@ def test_import_confirms_the_ids_that_it_copies_or_finds_equal(source, target, t
 
 
 @pytest.mark.nightly
-def test_bridges_from_and_to_the_last_release_copy_records_and_reserve_the_ids_in_them(tmp_path):
+def test_bridges_from_and_to_0_6_0_copy_records_and_reserve_the_ids_in_them(tmp_path):
     old = ShippedBroker(tmp_path / "old", settings=FOR_EARLIER_COMMITS)
-    old.program = program_of(RELEASED, tmp_path)
+    old.program = program_of(SIXTH_RELEASE, tmp_path)
     old.init()
     new = ShippedBroker(tmp_path / "new", settings=FOR_EARLIER_COMMITS)
     paid, value = record("order", name="shop.Paid"), {"order": "seven"}

@@ -314,6 +314,7 @@ def write(commit, kind, program, directory):
         site.notes["access"] = access.fill(
             site.brokers[0], site.connections[0], site.issuer, int(time.time()) - 1
         )
+        access.restrict(site.brokers[0], site.connections[0], site.issuer, site.notes["access"])
         site.notes["erasures"] = fill_people(site, client)
         if kind == "one-killed":  # The power fails, and the last records are only in the write-ahead log.
             make_live(site.connections[0], client.create_topic("wide", WIDE), *site.brokers)

@@ -15,7 +15,14 @@ from tests.golden.released.features import OLD, TENANTS, Features
 from tests.shipped.broker import ADMIN
 from tests.shipped.command import RIVVEN
 from tests.shipped.connection import Account
-from tests.shipped.earlier import FIFTH_RELEASE, FOURTH_RELEASE, RELEASED, THIRD_RELEASE, program_of
+from tests.shipped.earlier import (
+    FIFTH_RELEASE,
+    FOURTH_RELEASE,
+    RELEASED,
+    SIXTH_RELEASE,
+    THIRD_RELEASE,
+    program_of,
+)
 from tests.shipped.tenants import admin_of, api_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(400)]
@@ -24,6 +31,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(400)]
 @pytest.fixture(
     params=[
         RELEASED,
+        pytest.param(SIXTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(FIFTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(FOURTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(THIRD_RELEASE, marks=pytest.mark.nightly),

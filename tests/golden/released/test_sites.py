@@ -16,7 +16,14 @@ from tests.features.dead_letters.queues import letters
 from tests.golden.released import access, unfinished
 from tests.golden.released.sites import KINDS, Site
 from tests.shipped.command import RIVVEN, execute
-from tests.shipped.earlier import FIFTH_RELEASE, FOURTH_RELEASE, RELEASED, SECOND_RELEASE, THIRD_RELEASE
+from tests.shipped.earlier import (
+    FIFTH_RELEASE,
+    FOURTH_RELEASE,
+    RELEASED,
+    SECOND_RELEASE,
+    SIXTH_RELEASE,
+    THIRD_RELEASE,
+)
 from tests.shipped.tenants import api_of
 from tests.shipped.waiting import until
 
@@ -29,9 +36,10 @@ ARCHIVES = [
         id=f"{commit}-{kind}",
         marks=[pytest.mark.cluster] * (kind != "one-killed") + [pytest.mark.nightly] * (commit != RELEASED),
     )
-    for commit in (RELEASED, FIFTH_RELEASE, FOURTH_RELEASE, THIRD_RELEASE, SECOND_RELEASE)
+    for commit in (RELEASED, SIXTH_RELEASE, FIFTH_RELEASE, FOURTH_RELEASE, THIRD_RELEASE, SECOND_RELEASE)
     for kind in KINDS
 ]
+since_409de0c4 = pytest.mark.parametrize("site", ARCHIVES[: -5 * len(KINDS)], indirect=True, scope="module")
 since_f9bf25dd = pytest.mark.parametrize("site", ARCHIVES[: -4 * len(KINDS)], indirect=True, scope="module")
 since_baa3ebb4 = pytest.mark.parametrize("site", ARCHIVES[: -3 * len(KINDS)], indirect=True, scope="module")
 since_86ef8d14 = pytest.mark.parametrize("site", ARCHIVES[: -2 * len(KINDS)], indirect=True, scope="module")
@@ -149,6 +157,11 @@ def test_delayed_and_retrying_jobs_of_a_release_are_delivered_when_due(site):
 @since_f9bf25dd
 def test_users_and_tokens_of_a_release_keep_their_rights_and_revoked_ones_stay_out(site):
     access.assert_unchanged(site.brokers[-1], site.issuer, site.notes["access"])
+
+
+@since_409de0c4
+def test_denied_networks_and_groups_revoked_names_and_replaced_passwords_of_a_release_stay_out(site):
+    access.assert_still_restricted(site.brokers[-1], site.issuer, site.notes["access"])
 
 
 @since_baa3ebb4
