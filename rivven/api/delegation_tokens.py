@@ -108,7 +108,7 @@ class DelegationTokenHandlers:
                 lifetime_ms=lifetime_ms,
                 validity_ms=self._expiry_ms,
                 made_with=context.session.credential,
-                creator_groups=context.subject.groups,
+                creator_groups=context.subject.all_groups,
                 renewers=tuple(
                     dict.fromkeys(Principal("User", renewer.principal_name) for renewer in request.renewers)
                 ),

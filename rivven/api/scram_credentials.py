@@ -10,7 +10,6 @@ from rivven.cluster.metadata.commands import AlterScram, ScramDeletion, ScramUps
 from rivven.cluster.metadata.service import MetadataService
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
-from rivven.identity.lockouts import explain_own_lockout
 from rivven.identity.users import Users, check_user_name
 from rivven.protocol import messages as m
 from rivven.protocol.scram import ITERATIONS_MIN, ScramMechanism
@@ -99,12 +98,11 @@ class CredentialHandlers:
     ) -> m.AlterUserScramCredentialsResponse:
         """Set and delete credentials; one result per user, whose changes happen together or not at all."""
         turn = current_time_slice()
-        own_groups = () if context.subject is None else context.subject.groups
         results: dict[str, RivvenError | None] = {}
         changes: dict[str, list[_Deletion | _Upsertion]] = {}
         async for some in turn.slices(_credential_changes(request), USERS_AT_ONCE):
             for entry in some:
-                results[entry.name] = results.get(entry.name) or self._refusal(entry, own_groups)
+                results[entry.name] = results.get(entry.name) or self._refusal(entry)
                 changes.setdefault(entry.name, []).append(entry)
         allowed: list[str] = []
         async for checked in turn.slices(results.items()):
@@ -131,7 +129,7 @@ class CredentialHandlers:
         user = self._users.find(name)
         return user.mechanisms if user is not None else ()
 
-    def _refusal(self, change: _Deletion | _Upsertion, own_groups: tuple[str, ...]) -> RivvenError | None:
+    def _refusal(self, change: _Deletion | _Upsertion) -> RivvenError | None:
         """Returns the error for a credential change that this handler refuses, or None to let the metadata
         decide.
         """
@@ -146,8 +144,6 @@ class CredentialHandlers:
             check_user_name(change.name)
         except ValueError as error:
             return RivvenError(str(error), ErrorCode.UNACCEPTABLE_CREDENTIAL)
-        if reason := explain_own_lockout(self._users, [change.name], own_groups):
-            return RivvenError(reason, ErrorCode.UNACCEPTABLE_CREDENTIAL)
         if change.iterations < self._min_iterations:
             return RivvenError(
                 f"SCRAM needs at least {self._min_iterations} iterations (auth.scram.min_iterations)",

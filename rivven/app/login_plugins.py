@@ -51,9 +51,7 @@ def start_password_provider(s: Services, section: PasswordProviderConfig) -> Non
     own.provider = own.passwords.provider = logins
     logins.on_groups.append(s.tokens.owners.logged_in)
     logins.on_change.append(lambda why: s.sessions.recheck_soon(why))
-    s.sessions.validators.append(
-        lambda subject, credential: logins.no_longer_valid(credential, subject.groups)
-    )
+    s.sessions.validators.append(logins.session_problem)
     assert own.services.tokens is not None
     own.services.tokens.origins[PROVIDER] = logins.no_longer_valid
     if calls.lookup_problem:

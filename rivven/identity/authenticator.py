@@ -105,7 +105,7 @@ class Authenticated:
     credential: Credential = NO_CREDENTIAL
     scope: tuple[str, ...] | None = None
     owner_groups: GroupSets = ()
-    """The groups of a token's owner that only limit it: see `Subject.owner_groups`."""
+    """The groups that count only for denials: see `Subject.owner_groups`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,7 +14,7 @@ import contextvars
 import traceback
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, TypeVar
 
 from rivven.core.tasks import Tasks
@@ -31,7 +31,7 @@ from rivven.identity.authenticator import (
     Rejected,
     Step,
 )
-from rivven.identity.external_principal_names import ExternalNames
+from rivven.identity.external_principal_names import ExternalGroups, ExternalNames
 from rivven.identity.plugin_threads import PluginThreads
 from rivven.types import Principal
 from rivven_shared.names.principals import GROUP, ROLE, USER
@@ -57,11 +57,15 @@ def identity_problem(
     names: ExternalNames, principal: Principal, groups: tuple[str, ...], credential: Credential
 ) -> str | None:
     """Returns why an installed mechanism may not give this identity, or None."""
-    if credential.is_stored and (principal.kind, principal.name) == (USER, credential.id):
+    if _is_local_login(principal, credential):
         return None  # Like any session of a local user, it ends if it has other groups than the user.
     if principal.kind in (GROUP, ROLE) or ":" in principal.kind:
         return f"a login cannot be of the type {principal.kind!r}"
-    return names.problem(principal.name, groups)
+    return names.login_problem(principal.name, ExternalGroups(groups, ()))
+
+
+def _is_local_login(principal: Principal, credential: Credential) -> bool:
+    return credential.is_stored and (principal.kind, principal.name) == (USER, credential.id)
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,6 +124,9 @@ class _GuardedExchange:
         names = self._mechanism.names_in(step.principal.realm)
         if names is None:
             return Rejected("there is no such tenant")
+        if not _is_local_login(step.principal, step.credential):
+            groups = names.split_groups(step.groups)
+            step = replace(step, groups=groups.granting, owner_groups=step.owner_groups + groups.owner_groups)
         problem = identity_problem(names, step.principal, step.groups, step.credential)
         return step if problem is None else Rejected(f"the mechanism's identity is refused: {problem}")
 

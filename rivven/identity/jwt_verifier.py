@@ -135,18 +135,19 @@ class JwtVerifier:
             issued_at_ms=identity.issued_at_ms,
             user=user,
         )
-        groups = tuple(issuer.group_name(group) for group in identity.groups)
-        problem = self._revoked(credential) or self._names.problem(user, groups)
+        groups = self._names.split_groups([issuer.group_name(group) for group in identity.groups])
+        problem = self._revoked(credential) or self._names.login_problem(user, groups)
         if not user.startswith(issuer.prefix):
             problem = f"{issuer.principal_claim}: {quote_untrusted(user)} does not begin with {issuer.prefix}"
         if problem is not None:
             return Rejected(f"{problem} (issuer {issuer.issuer})")
         principal = Principal("User", user)
         for observer in self.on_login:
-            observer(principal, credential, groups)
+            observer(principal, credential, groups.all)
         return Authenticated(
             principal,
             expires_at_ms=identity.expires_at_ms,
-            groups=groups,
+            groups=groups.granting,
+            owner_groups=groups.owner_groups,
             credential=credential,
         )

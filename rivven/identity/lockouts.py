@@ -1,47 +1,33 @@
-"""Finds the logins that a new local user or group would lock out.
+"""Says what a new local user or group takes away from other logins.
 
-A local name wins over two other kinds of name, so that nobody from outside can pose as a local user:
+A local name wins, so that nobody from outside can pose as a local user or gain a local group's rights:
 
-- a JWT or a certificate is refused if its user, or one of its groups, has the name of a local user or group
+- an external user of that name is refused, and an external group of that name becomes deny-only
   (`external_principal_names`);
 - a user with a name like `bob@acme/prod` takes that login from the user `bob` of the tenant `acme`.
 
-The broker has no list of a provider's users and groups. It knows those that rules name, and those that are
-connected to this node. So these findings are warnings, and only the caller's own lockout is refused.
+The broker has no list of a source's users and groups. It knows those that rules name, and those that are
+connected to this node. So these findings are warnings.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 
+from rivven.config.password_provider import PasswordProviderConfig
 from rivven.identity.authenticator import PROVIDER
 from rivven.identity.issuers import TrustedIssuer
 from rivven.identity.sessions import LiveSession
-from rivven.identity.users import Users
 from rivven.protocol.namespaces import tenant_of
 from rivven_shared.names.principals import GROUP, USER
 from rivven_shared.realms import split_login
 
 _EXTERNAL = ("jwt", "certificate", PROVIDER)
 
-
-def find_new_names(users: Users, names: Iterable[str]) -> list[str]:
-    """Returns those of the names that no local user or group has yet."""
-    groups = users.known_groups()
-    return [name for name in dict.fromkeys(names) if users.find(name) is None and name not in groups]
-
-
-def explain_own_lockout(users: Users, names: Iterable[str], own_groups: Collection[str]) -> str:
-    """Returns why the caller may not give these names to local users or groups, or "".
-
-    Such a caller could not log in to take the change back.
-    """
-    for name in find_new_names(users, (name for name in names if name in own_groups)):
-        return (
-            f"you are in the external group {name}, and a local user or group of that name would lock out"
-            " all its members; choose another name"
-        )
-    return ""
+_LOSSES = {
+    USER: "the local user {0} locks out the external user {0}",
+    GROUP: "the local group {0} takes its rights from the external group {0}",
+}
 
 
 def find_connected_principals(sessions: Iterable[LiveSession], tenant: str) -> set[str]:
@@ -57,28 +43,28 @@ def find_connected_principals(sessions: Iterable[LiveSession], tenant: str) -> s
     return found
 
 
-def describe_external_lockouts(
-    names: Iterable[str],
-    issuers: Sequence[TrustedIssuer],
-    in_rules: Container[str],
-    connected: Container[str],
-) -> Iterator[str]:
-    """Yields a sentence for each external user or group that has, or may have, one of these new local names.
+def external_prefixes(
+    issuers: Sequence[TrustedIssuer], provider: PasswordProviderConfig | None
+) -> tuple[str, ...]:
+    """Returns the beginnings of the principals that these sources can supply, such as ``Group:corp-``."""
+    prefixes = [f"{USER}:{issuer.prefix}" for issuer in issuers]
+    prefixes += [f"{GROUP}:{issuer.group_prefix}" for issuer in issuers if issuer.groups_claim]
+    if provider is not None:
+        prefixes += [f"{USER}:{provider.prefix}", f"{GROUP}:{provider.own_group_prefix}"]
+    return tuple(prefixes)
 
-    `in_rules` and `connected` hold principals, such as ``Group:staff``.
-    """
-    prefixes = {
-        USER: tuple(issuer.prefix for issuer in issuers),
-        GROUP: tuple(issuer.group_prefix for issuer in issuers if issuer.groups_claim),
-    }
-    for name in names:
-        for kind, starts in prefixes.items():
-            principal, word = f"{kind}:{name}", kind.lower()
-            outcome = f"the local name {name} locks out the external {word} {name}"
-            if principal in connected:
-                yield f"{outcome}, which is connected now"
-            elif principal in in_rules and name.startswith(starts):
-                yield f"{outcome}, if an identity provider has one: a role or rule names {word}:{name}"
+
+def describe_external_losses(
+    principals: Iterable[str], prefixes: tuple[str, ...], in_rules: Container[str], connected: Container[str]
+) -> Iterator[str]:
+    """Yields a sentence for each of these new local principals that is, or may be, an external one too."""
+    for principal in principals:
+        kind, _, name = principal.partition(":")
+        loss = _LOSSES[kind].format(name)
+        if principal in connected:
+            yield f"{loss}, which is connected now"
+        elif principal in in_rules and principal.startswith(prefixes):
+            yield f"{loss}, if a provider has one: a role or rule names {kind.lower()}:{name}"
 
 
 def describe_taken_login(name: str, tenants: Container[str]) -> Iterator[str]:

@@ -17,10 +17,13 @@ class Identity:
     """A user who may log in.
 
     `name` must be the directory's own spelling, whatever was typed. Otherwise `ANN` escapes a rule for `ann`.
+    `deny_only_groups` are groups that the directory cannot vouch for, such as those of another domain. A rule
+    that denies them something applies to the user, and one that grants them something does not.
     """
 
     name: str
     groups: Collection[str] = ()
+    deny_only_groups: Collection[str] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,9 +31,14 @@ class Refused:
     """The directory has said no: the password is wrong, or the user is unknown or disabled.
 
     `reason` is for the log and the audit trail. No client sees it.
+
+    The broker does not send a refused password again for 15 minutes, so that it locks no account. Set
+    `password_was_tried` to False if the refusal came before any check of the password, as for an unknown or
+    disabled user. That user can then log in as soon as the directory allows it.
     """
 
     reason: str
+    password_was_tried: bool = True
 
 
 @dataclass(frozen=True, slots=True)

@@ -64,7 +64,7 @@ class ProviderCalls:
     ) -> ProviderAnswer:
         """Asks whether this is the user's password. `on_step` is called on the provider's threads."""
         if not name or not password or "\0" in name + password:
-            return Refused("the name or the password is empty, or contains NUL")
+            return Refused("the name or the password is empty, or contains NUL", password_was_tried=False)
         answer = await self._ask(self._logins, on_step, self._provider.check_password, name, password)
         return _clean_reason(answer, password)
 
@@ -158,10 +158,10 @@ def _check_answer(answer: object) -> ProviderAnswer:
     if not isinstance(answer, Identity):
         return Unavailable(f"it returned a {type(answer).__name__}, not Identity, Refused or Unavailable")
     with suppress(TypeError):
-        groups = tuple(answer.groups)
-        all_texts = all(isinstance(name, str) and name for name in (answer.name, *groups))
-        if all_texts and not isinstance(answer.groups, str):
-            return Identity(answer.name, groups)
+        groups, deny_only = tuple(answer.groups), tuple(answer.deny_only_groups)
+        all_texts = all(isinstance(name, str) and name for name in (answer.name, *groups, *deny_only))
+        if all_texts and not any(isinstance(each, str) for each in (answer.groups, answer.deny_only_groups)):
+            return Identity(answer.name, groups, deny_only)
     return Unavailable("its Identity needs a name and a collection of groups, all texts that are not empty")
 
 

@@ -4,7 +4,8 @@ A login passes these steps:
 
 1. What may be a secret of this broker never leaves it: see `why_kept_local`.
 2. A password that was correct a moment ago needs no call. It is remembered as a keyed hash, whose key only
-   this process has. Logins with the same name and password share one call.
+   this process has. Logins with the same name and password share one call. A password that was refused
+   needs none either: see `refused_passwords`.
 3. The node catches up with the cluster's metadata and repeats step 1, because the name may be a new user's.
 4. Calls wait in bounded numbers, and addresses take turns.
 5. The identity is made from the `Standing` of its user, and its names must not be local ones.
@@ -18,7 +19,6 @@ from __future__ import annotations
 import asyncio
 import hmac
 import math
-import unicodedata
 from collections import Counter, OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
@@ -34,11 +34,13 @@ from rivven.identity.authenticator import PROVIDER, Authenticated, Credential, L
 from rivven.identity.authenticator_services import AuthenticationServices
 from rivven.identity.bearer import OWN_PREFIX
 from rivven.identity.connection_admission import peer_of
-from rivven.identity.external_principal_names import GROUPS_MAX, ExternalNames
+from rivven.identity.external_principal_names import GROUPS_MAX, ExternalGroups, ExternalNames, fold_name
 from rivven.identity.password_provider import Identity, ProviderAnswer, Refused, Unavailable
 from rivven.identity.passwords import PASSWORD_LENGTH_MIN
 from rivven.identity.provider_calls import ProviderCalls
+from rivven.identity.refused_passwords import REFUSAL_SECS, Attempt, RefusedPasswords
 from rivven.identity.users import group_change
+from rivven.rights.authorizer import Subject
 from rivven.telemetry import Metrics
 from rivven.text import HIDDEN
 from rivven.types import Principal
@@ -67,6 +69,10 @@ ROUNDS_PER_RECHECK = 3
 
 UNAVAILABLE_TEXT = "the password cannot be checked now; try again"
 
+_REFUSED_BEFORE = Refused(
+    f"it is not asked: it has refused this password in the last {REFUSAL_SECS // 60} minutes"
+)
+
 Key = TypeVar("Key")
 Value = TypeVar("Value")
 
@@ -77,6 +83,7 @@ class Standing(NamedTuple):
     groups: tuple[str, ...] | None
     asked_at: float
     asked_at_ms: int
+    deny_only_groups: tuple[str, ...] = ()
 
 
 class ClusterView(NamedTuple):
@@ -117,6 +124,9 @@ class ProviderLogins:
         """By the hash of name and password: the provider's spelling of the name, and when it was asked."""
         self._accepted_at: OrderedDict[str, float] = OrderedDict()
         """By the name as it was typed: when its newest password in `_correct` was asked about."""
+        self._newest_password: OrderedDict[str, tuple[float, Attempt]] = OrderedDict()
+        """By the provider's spelling of the name: the only password that the cache serves, and its time."""
+        self.refused = RefusedPasswords(clock, secret)
         self._standings: OrderedDict[str, Standing] = OrderedDict()
         self.users_looked_up = 0
         """How many users the rechecks ask about. A refusal that is forgotten would end no session."""
@@ -125,7 +135,7 @@ class ProviderLogins:
         self._turns = WeakValueDictionary[str, asyncio.Semaphore]()
         self._local_names: tuple[int, frozenset[str]] | None = None
         self.on_groups: list[LoginObserver] = []
-        """Called with each new statement of a user's groups."""
+        """Called with each new statement of a user's groups, the deny-only ones included."""
         self.on_change: list[Callable[[str], object]] = []
         """Called with a reason when a standing has changed, so that sessions are checked again."""
         metrics.watch_password_provider(lambda: len(self._asking))
@@ -138,8 +148,10 @@ class ProviderLogins:
 
     async def verify(self, user: str, password: str, host: str) -> Authenticated | Rejected:
         """Checks a login for which `why_kept_local` has no reason."""
+        if self.refused.attempt_of(user, password) in self.refused:
+            return self._conclude(user, _REFUSED_BEFORE)
         digest = hmac.digest(self._secret, f"{user}\0{password}".encode(), "sha256")
-        if (name := self._find_cached_name(digest)) is not None:
+        if (name := self._find_cached_name(digest, password)) is not None:
             self._metrics.password_provider_cache_hit()
             return self._admit(name)
         # The cache has just told that this is not the password which it remembers. Unless that counts as a
@@ -177,10 +189,13 @@ class ProviderLogins:
             self._local_names = users.version, frozenset(map(fold_name, users.names()))
         return self._local_names[1]
 
-    def _find_cached_name(self, digest: bytes) -> str | None:
+    def _find_cached_name(self, digest: bytes, password: str) -> str | None:
         if digest not in self._correct:
             return None
         name, asked_at = self._correct[digest]
+        newest = self._newest_password.get(name)
+        if newest is None or newest[1] != self.refused.attempt_of(name, password):
+            return None
         standing = self._standings.get(name)
         may_log_in = standing is not None and standing.groups is not None
         return name if may_log_in and self._is_fresh(asked_at) else None
@@ -191,12 +206,13 @@ class ProviderLogins:
     async def _ask_in_turn(self, digest: bytes, user: str, password: str, peer: str) -> ProviderAnswer:
         # An address fills the provider's queue only as far as its threads, so others wait one round at most.
         turns = self._turns.setdefault(peer, asyncio.Semaphore(self.section.threads))
+        lock = self.refused.lock_of(self.refused.attempt_of(user, password))
         asked_at = self._clock.monotonic()
         try:
             if own_answer := await self._answer_without_asking(user, password):
                 return own_answer
-            async with asyncio.timeout(self.section.timeout_secs), turns:
-                answer = await self._ask(user, password)
+            async with asyncio.timeout(self.section.timeout_secs), lock, turns:
+                answer = await self._ask(user, password, peer)
         except TimeoutError:
             self._metrics.password_provider_answered("login", "unavailable")
             return Unavailable(f"no answer within {self.section.timeout_secs:g} s")
@@ -207,14 +223,26 @@ class ProviderLogins:
         if isinstance(answer, Identity) and self._cache_secs:
             _remember(self._correct, digest, (answer.name, asked_at))
             _remember(self._accepted_at, user, asked_at)
+            self._note_password(answer.name, password, asked_at)
         return answer
 
-    async def _ask(self, user: str, password: str) -> ProviderAnswer:
+    def _note_password(self, name: str, password: str, asked_at: float) -> None:
+        """Stops serving a user's former password from the cache."""
+        before = self._newest_password.get(name)
+        if before is None or before[0] <= asked_at:
+            _remember(self._newest_password, name, (asked_at, self.refused.attempt_of(name, password)))
+
+    async def _ask(self, user: str, password: str, peer: str) -> ProviderAnswer:
+        attempt = self.refused.attempt_of(user, password)
+        if attempt in self.refused:  # Another spelling of the name was asked about meanwhile.
+            return _REFUSED_BEFORE
         asked = self._clock.monotonic(), self._clock.now_ms()
         answer = await self.calls.check_password(user, password)
         self._metrics.password_provider_answered("login", _outcome_of(answer))
         if isinstance(answer, Identity):
-            self._note(answer.name, Standing(self.section.group_names(answer.groups), *asked))
+            self._note(answer.name, self._standing_from(answer, *asked))
+        elif isinstance(answer, Refused) and answer.password_was_tried:
+            self.refused.remember(attempt, peer)
         return answer
 
     def _conclude(self, user: str, answer: ProviderAnswer) -> Authenticated | Rejected:
@@ -234,9 +262,15 @@ class ProviderLogins:
         if standing is None or standing.groups is None:
             return Rejected("the password provider has refused the user during the login")
         credential = self._credential_of(name, standing)
-        if problem := self._names.problem(credential.id, standing.groups):
+        groups = self.groups_of(standing)
+        if problem := self._names.login_problem(credential.id, groups):
             return Rejected(f"the password provider's answer is refused: {problem}")
-        return Authenticated(Principal(USER, credential.id), groups=standing.groups, credential=credential)
+        return Authenticated(
+            Principal(USER, credential.id),
+            groups=groups.granting,
+            owner_groups=groups.owner_groups,
+            credential=credential,
+        )
 
     def _credential_of(self, name: str, standing: Standing) -> Credential:
         return Credential(
@@ -252,6 +286,16 @@ class ProviderLogins:
     def standing_of(self, name: str) -> Standing | None:
         """Returns the standing of a user, by the provider's spelling of the name."""
         return self._standings.get(name)
+
+    def groups_of(self, standing: Standing) -> ExternalGroups:
+        """Returns the groups that a login with this standing gets now."""
+        return self._names.split_groups(standing.groups or (), standing.deny_only_groups)
+
+    def _standing_from(self, answer: Identity | Refused, asked_at: float, asked_at_ms: int) -> Standing:
+        if isinstance(answer, Refused):
+            return Standing(None, asked_at, asked_at_ms)
+        prefixed = self.section.group_names
+        return Standing(prefixed(answer.groups), asked_at, asked_at_ms, prefixed(answer.deny_only_groups))
 
     def name_of(self, principal: Principal) -> str | None:
         """Returns the provider's spelling of a principal's name, or None if it cannot be the provider's."""
@@ -279,7 +323,7 @@ class ProviderLogins:
             return "is disabled or deleted"
         else:
             stored = tuple(group for group in stored if group in standing.groups)
-        problem = self._names.problem(principal.name, stored)
+        problem = self._names.login_problem(principal.name, self._names.split_groups(stored))
         return stored if problem is None else f"cannot act: {problem}"
 
     async def look_up_if_unknown(self, principal: Principal) -> None:
@@ -299,8 +343,7 @@ class ProviderLogins:
             answer = Refused("the user has another name now")
         self._metrics.password_provider_answered("lookup", _outcome_of(answer))
         if not isinstance(answer, Unavailable):
-            groups = self.section.group_names(answer.groups) if isinstance(answer, Identity) else None
-            self._note(name, Standing(groups, *asked))
+            self._note(name, self._standing_from(answer, *asked))
         return answer
 
     def _note(self, name: str, standing: Standing) -> None:
@@ -308,13 +351,30 @@ class ProviderLogins:
         if before is not None and before.asked_at > standing.asked_at:
             return
         _remember(self._standings, name, standing, self.users_looked_up)
-        credential, groups = self._credential_of(name, standing), standing.groups
-        if groups is not None and len(groups) <= GROUPS_MAX and not self._names.problem(credential.id):
+        credential, groups = self._credential_of(name, standing), self.groups_of(standing).all
+        if (
+            standing.groups is not None
+            and len(groups) <= GROUPS_MAX
+            and not self._names.problem(credential.id)
+        ):
             for observer in self.on_groups:
                 observer(Principal(USER, credential.id), credential, groups)
-        if before is not None and before.groups != groups:
+        if before is None:
+            return
+        if before.groups != standing.groups or before.deny_only_groups != standing.deny_only_groups:
             for changed in self.on_change:
                 changed("the password provider has changed a user")
+
+    def session_problem(self, subject: Subject, credential: Credential) -> str | None:
+        """Returns why a session must end, or None."""
+        if credential.kind != PROVIDER:
+            return None
+        if problem := self.no_longer_valid(credential, subject.groups):
+            return problem
+        standing = self._standings.get(credential.subject)
+        if standing is not None and self.groups_of(standing).owner_groups != subject.owner_groups:
+            return "the user's deny-only groups have changed"
+        return None
 
     def no_longer_valid(self, credential: Credential, groups: Sequence[str] | None = None) -> str | None:
         """Returns why a session with these groups, or a token made in one, is no longer valid, or None."""
@@ -328,9 +388,10 @@ class ProviderLogins:
             return self._names.problem(credential.id, tuple(groups or ()))
         if standing.groups is None:
             return "the password provider refuses the user"
-        if change := group_change(groups, standing.groups):
+        present = self.groups_of(standing)
+        if change := group_change(groups, present.granting):
             return f"the user {change}"
-        return self._names.problem(credential.id, standing.groups)
+        return self._names.login_problem(credential.id, present)
 
 
 def _remember(kept: OrderedDict[Key, Value], key: Key, value: Value, extra_room: int = 0) -> None:
@@ -357,10 +418,6 @@ def why_login_is_local(
     if is_token or is_jwt or has_token(folded):
         return "the name or the password is a token"
     return None
-
-
-def fold_name(name: str) -> str:
-    return unicodedata.normalize("NFKC", name).casefold().strip()
 
 
 def _outcome_of(answer: ProviderAnswer) -> str:

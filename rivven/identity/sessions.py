@@ -113,7 +113,7 @@ class Sessions:
         subject = session.subject
         if subject is not None and not subject.principal.realm:
             for observer in self.on_login:
-                observer(subject.principal, session.credentials[0], subject.groups)
+                observer(subject.principal, session.credentials[0], subject.all_groups)
         self._check(session)
 
     def remove(self, session: LiveSession) -> None:

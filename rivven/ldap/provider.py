@@ -47,12 +47,14 @@ class LdapProvider:
 
     def check_password(self, name: str, password: str) -> ProviderAnswer:
         if not name.strip() or not name.isprintable() or not password:
-            return Refused("the name or the password is empty, or the name is not printable")
+            return Refused(
+                "the name or the password is empty, or the name is not printable", password_was_tried=False
+            )
         log_in = self._find_then_bind if self._settings.bind_dn else self._bind_then_read
         try:
             return self._ask_servers(lambda url: log_in(url, name, password))
         except _Ambiguous as error:
-            return Refused(str(error))
+            return Refused(str(error), password_was_tried=False)
 
     def look_up(self, name: str) -> ProviderAnswer:
         if self.lookup_problem:
@@ -159,10 +161,11 @@ class LdapProvider:
         """Returns the entry of an enabled user, and the directory's spelling of the name."""
         user = self._find_entry(connection, typed)
         if user is None:
-            return _NoEntry(f"no entry in {self._settings.user_folder} has this name and matches user_filter")
+            reason = f"no entry in {self._settings.user_folder} has this name and matches user_filter"
+            return _NoEntry(reason, password_was_tried=False)
         report_step(f"found {user.dn}")
         if state := why_disabled(user, time.time()):
-            return Refused(f"{user.dn} is {state}")
+            return Refused(f"{user.dn} is {state}", password_was_tried=False)
         attribute = self._settings.user_attribute
         name = own_name(user, attribute)
         if name is None:

@@ -39,8 +39,9 @@ class Subject:
     token_id: str = ""
     """The API token of the login, for the audit trail. No decision depends on it."""
     owner_groups: GroupSets = ()
-    """The groups of a token's owner that the token lacks. They give it nothing, but it may do only what it
-    could also do with each of these sets in place of `groups`.
+    """Groups that count only for denials: those of a token's owner, or all of a login that has deny-only
+    groups. They give nothing, but the subject may do only what it could also do with each of these sets in
+    place of `groups`.
     """
     with_suspended_roles: bool = False
     """Set only by the chain, for a second question whose answer can take rights away, but gives none."""
@@ -58,8 +59,13 @@ class Subject:
         way_in = (self.listener, self.mechanism, self.tls, self.client_id)
         object.__setattr__(self, "session_key", (key, self.scope, *way_in))
 
+    @property
+    def all_groups(self) -> tuple[str, ...]:
+        """The groups whose denials apply, sorted."""
+        return tuple(sorted(set(self.groups).union(*self.owner_groups)))
+
     def as_owner(self, groups: tuple[str, ...]) -> Subject:
-        """The token's owner, with one of the sets of `owner_groups`."""
+        """The same subject, with one of the sets of `owner_groups`."""
         return replace(self, groups=groups, owner_groups=())
 
 

@@ -13,8 +13,8 @@
 ERASE is the exception to step 2: super users are asked like others. Only engines with a true attribute
 `grants_erase` can allow it, because they do so only by a grant that names it.
 
-For a token with `Subject.owner_groups`, each engine is also asked about the owner with those groups, and its
-strictest verdict counts. The same goes for a user's suspended roles, so that their denials stay.
+`Subject.owner_groups` count only for denials: each engine is also asked about the subject with those groups,
+and its strictest verdict counts. The same goes for a user's suspended roles, so that their denials stay.
 
 The cache
 ---------

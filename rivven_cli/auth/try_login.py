@@ -17,10 +17,10 @@ from rivven_cli.passwords import ask_password, password_file_option, read_passwo
 if TYPE_CHECKING:
     from rivven.config.models import Config
     from rivven.config.password_provider import PasswordProviderConfig
-    from rivven.identity.external_principal_names import ExternalNames
+    from rivven.identity.external_principal_names import ExternalGroups, ExternalNames
     from rivven.identity.password_provider import ProviderAnswer
 
-_LOCAL_NAME_HINT = "set auth.password_provider.prefix or group_prefix, or rename the local user or group"
+_LOCAL_NAME_HINT = "set auth.password_provider.prefix, or rename the local user"
 
 
 @click.command("try-login")
@@ -66,12 +66,15 @@ def try_login(name: str, file: Path, password_file: Path | None, look_up: bool, 
         click.echo(f"- {visible(text)}", err=output != "table")
 
     principal, groups = _admit(_ask_provider(section, name, password, show_step), section, names)
-    facts = {"principal": f"User:{principal}", "groups": list(groups)}
+    facts = {"principal": f"User:{principal}", "groups": list(groups.granting)}
+    if groups.deny_only:
+        facts["deny_only_groups"] = list(groups.deny_only)
     show_one(output, facts if output == "table" else facts | {"steps": steps})
 
 
 def _refuse_local_login(name: str, password: str, local: _ConfiguredNames) -> None:
-    from rivven.identity.provider_logins import fold_name, why_login_is_local
+    from rivven.identity.external_principal_names import fold_name
+    from rivven.identity.provider_logins import why_login_is_local
 
     folded = frozenset(map(fold_name, local.users | local.super_users))
     if reason := why_login_is_local(name, password, folded, has_token=lambda _: False):
@@ -104,7 +107,7 @@ def _ask_provider(
 
 def _admit(
     answer: ProviderAnswer, section: PasswordProviderConfig, names: ExternalNames
-) -> tuple[str, tuple[str, ...]]:
+) -> tuple[str, ExternalGroups]:
     """Returns the names by which rules know the user and the groups. Raises CommandFailed."""
     from rivven.identity.password_provider import Refused, Unavailable
 
@@ -112,8 +115,11 @@ def _admit(
         raise CommandFailed(f"the provider is unavailable: {answer.reason}", code=Exit.UNREACHABLE)
     if isinstance(answer, Refused):
         raise CommandFailed(f"the login is refused: {answer.reason}", code=Exit.AUTHENTICATION)
-    principal, groups = section.principal_name(answer.name), section.group_names(answer.groups)
-    if problem := names.problem(principal, groups):
+    principal = section.principal_name(answer.name)
+    groups = names.split_groups(
+        section.group_names(answer.groups), section.group_names(answer.deny_only_groups)
+    )
+    if problem := names.login_problem(principal, groups):
         hint = _LOCAL_NAME_HINT if " is that of " in problem else ""
         raise CommandFailed(f"the broker refuses the answer: {problem}", hint, Exit.AUTHENTICATION)
     return principal, groups

@@ -200,19 +200,22 @@ def test_dead_letters_set_with_a_token_copy_nothing_that_its_owner_is_denied(sit
         assert letters(admin, name) == []
 
 
-@pytest.mark.parametrize("taken", ["name", "group"])
-def test_dead_letters_set_with_a_jwt_do_not_pass_to_a_local_namesake(site, issuer, taken):
+@pytest.mark.parametrize(("taken", "reason"), [("name", "is external, and its name"), ("group", "lacks")])
+def test_dead_letters_set_with_a_jwt_do_not_pass_to_a_local_namesake(site, issuer, taken, reason):
     user, group = fresh(), fresh()
     with Client(site.broker.connection()) as admin, site.client(issuer.token(user, groups=[group])) as client:
         served, held = queue(admin, b"a"), queue(admin, b"b")
-        for kind in ResourceType.GROUP, ResourceType.TOPIC:
-            admin.allow(f"kc-{user}", Operation.ALL, kind, "*")
+        admin.allow(f"kc-{user}", Operation.ALL, ResourceType.GROUP, "*")
+        for topic in (served, held, f"dlq.{served}", f"dlq.{held}"):
+            site.rivven(
+                f"acl create --principal group:kc-{group} --resource topic:{topic} --operation all --allow"
+            )
         assert [send_dead_letters(client, name, f"dlq.{name}") for name in (served, held)] == [0, 0]
         assert copies(reject_all(admin, served)) == [b"a"]
         local = {"name": f"kc-{user}"} if taken == "name" else {"name": fresh(), "groups": [f"kc-{group}"]}
         assert web_of(site.broker).post("/v1/users", local).status == 201
         reject_all(admin, held)
-        refusal = f"{held}' wait: User:kc-{user} is external, and its {taken}"
+        refusal = f"{held}' wait: User:kc-{user} {reason}"
         site.broker.until(lambda: refusal in site.broker.logged())
         assert letters(admin, held) == []
 

@@ -167,8 +167,7 @@ def _audit_details(call: AdminRequest) -> dict[str, Fact]:
 
 def _caller_as_author(call: AdminRequest) -> BridgeAuthor:
     who = call.subject
-    groups = tuple(sorted(set(who.groups).union(*who.owner_groups)))
-    return BridgeAuthor(str(who.principal), groups, who.host, who.listener, who.mechanism, who.tls)
+    return BridgeAuthor(str(who.principal), who.all_groups, who.host, who.listener, who.mechanism, who.tls)
 
 
 class _BridgeHandlers:

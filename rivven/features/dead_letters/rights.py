@@ -110,24 +110,25 @@ def writer_access(s: Services, group_id: str, writer: DeadLetterWriter) -> Acces
         if isinstance(left, str):
             raise InvalidConfig(f"{plain} {left}; let another user set {DEAD_LETTER_TOPIC}")
         groups = left
-    elif not writer.may_become_local and (taken := _name_taken_locally(s, principal, groups)):
+    elif not writer.may_become_local and _is_name_taken_locally(s, principal):
         raise InvalidConfig(
-            f"{plain} is external, and {taken} has become local; let another user set {DEAD_LETTER_TOPIC}"
+            f"{plain} is external, and its name has become local; let another user set {DEAD_LETTER_TOPIC}"
         )
     login = writer.mechanism, writer.tls, CLIENT_ID, writer.scope
     owner_groups = writer.owner_groups
-    if writer.groups is not None and (newest := (realm or s).tokens.owners.newest_login(principal)):
-        owner_groups += (newest.latest,)
+    if writer.groups is not None:
+        external = (realm or s.authentication).external_names.split_groups(groups)
+        groups = external.granting
+        owner_groups += external.owner_groups
+        if newest := (realm or s).tokens.owners.newest_login(principal):
+            owner_groups += (newest.latest,)
     subject = Subject(principal, writer.host, writer.listener, groups, *login, owner_groups=owner_groups)
     return Access(subject, s.chain) if realm is None else realm.gate.access(Filter(), subject, CLIENT_ID)
 
 
-def _name_taken_locally(s: Services, principal: Principal, groups: tuple[str, ...]) -> str | None:
-    """Names the user or group of an external login whose rights are now meant for a local one."""
-    if principal.name != ANONYMOUS.name and _local_user(s, principal) is not None:
-        return "its name"
-    local = (s.realms.of(principal.realm) or s.authentication).external_names.local
-    return next((f"its group {group}" for group in groups if local.is_group(group)), None)
+def _is_name_taken_locally(s: Services, principal: Principal) -> bool:
+    """Whether the rights of an external login's name are now meant for a local user."""
+    return principal.name != ANONYMOUS.name and _local_user(s, principal) is not None
 
 
 def _local_user(s: Services, principal: Principal) -> User | None:

@@ -7,6 +7,7 @@ the origin is still valid.
 from __future__ import annotations
 
 import json
+from itertools import chain
 from typing import Any
 
 from rivven.features.tenants.signing_keys import ALGORITHM, TenantKey, TenantKeySet, base64url
@@ -53,13 +54,16 @@ def write_token(key: TenantKey, identity: Authenticated) -> str:
     named: dict[str, Any] = {"kind": origin.kind, "id": origin.id, "version": origin.version}
     if origin.issuer:
         named |= {"iss": origin.issuer, "sub": origin.subject, "iat_ms": origin.issued_at_ms}
+    groups = identity.groups
+    if origin.kind == "jwt":  # Each login with the token finds the deny-only ones among them anew.
+        groups = tuple(dict.fromkeys(chain(groups, *identity.owner_groups)))
     claims = {
         "iss": credential.issuer,
         "aud": AUDIENCE,
         "sub": identity.principal.name,
         "tid": tenant,
         **({"ns": namespace, "nsid": credential.version} if namespace else {}),
-        "groups": identity.groups,
+        "groups": groups,
         "perms": identity.scope,
         "jti": credential.id,
         "iat": credential.issued_at_ms // 1000,

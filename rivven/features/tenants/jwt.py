@@ -34,6 +34,7 @@ from rivven.features.tenants.issuer_guard import IssuerGuard
 from rivven.features.tenants.issuers import TenantIssuers
 from rivven.features.tenants.signing_keys import TenantKeySet, base64url
 from rivven.identity.authenticator import Authenticated, Credential, Deferred, Entropy, Rejected, Step
+from rivven.identity.external_principal_names import ExternalNames
 from rivven.identity.jwks import Jwks
 from rivven.identity.jwt_claims import ClaimRefused
 from rivven.identity.jwt_format import MalformedJwt, UnverifiedJwt, parse_jwt, quote_untrusted
@@ -43,7 +44,7 @@ from rivven.identity.tokens import in_ranges
 from rivven.keys.secret_rotation import SigningSecret
 from rivven.protocol.namespaces import tenant_of
 from rivven.rights.authorizer import Subject
-from rivven.types import GroupSets
+from rivven.types import GroupSets, Principal
 
 KEY_SETS_KEPT = 1_024
 """The number of tenants' key sets that are cached. Deriving one again takes 0.2 ms."""
@@ -139,8 +140,12 @@ class TenantJwts:
             identity = read_token(jwt, self.keys(tenant), self._issuer(tenant), now_ms)
         except ClaimRefused as error:
             return Rejected(str(error))
+        if names := self._external_names(identity.principal, identity.credential):
+            groups = names.split_groups(identity.groups)
+            identity = replace(identity, groups=groups.granting, owner_groups=groups.owner_groups)
         subject = Subject(identity.principal, host, groups=identity.groups)
-        if owner_groups := self._owner_groups(subject, identity.credential):
+        limits = identity.owner_groups + self._owner_groups(subject, identity.credential)
+        if owner_groups := tuple(dict.fromkeys(limits)):
             identity = replace(identity, owner_groups=owner_groups)
             subject = replace(subject, owner_groups=owner_groups)
         if problem := self._session_problem(subject, identity.credential):
@@ -150,6 +155,20 @@ class TenantJwts:
                 identity, selected
             )  # A tenant-wide token is valid in each of its namespaces.
         return identity
+
+    def _external_names(self, principal: Principal, credential: Credential) -> ExternalNames | None:
+        """Returns the rules for the names of a token that was exchanged for a JWT, and None for any other."""
+        tenant, origin = self.live.of(tenant_of(principal.realm)), credential.origin
+        if tenant is None or origin is None or origin.kind != "jwt":
+            return None
+        return tenant.external_names
+
+    def _has_present_owner_groups(self, subject: Subject, credential: Credential) -> bool:
+        present = set(self._owner_groups(subject, credential))
+        if names := self._external_names(subject.principal, credential):
+            # The token's own groups limit it too, while one of them is deny-only.
+            present.update(each for each in subject.owner_groups if names.split_groups(each).deny_only)
+        return present == set(subject.owner_groups)
 
     def _owner_groups(self, subject: Subject, credential: Credential) -> GroupSets:
         """The groups that limit an exchanged token: those that limit its API token, or a newer JWT's."""
@@ -178,7 +197,7 @@ class TenantJwts:
         if revoked := _issuers(realm).revoked(replace(credential, kind="jwt")):
             return f"the exchanged token is {revoked}"
         problem = self._origin_problem(realm.tenant, subject, origin)
-        if problem is None and subject.owner_groups != self._owner_groups(subject, credential):
+        if problem is None and not self._has_present_owner_groups(subject, credential):
             return "the groups of the exchanged token's owner have changed"
         return problem and f"the origin of the exchanged token: {problem}"
 

@@ -278,7 +278,7 @@ def _token_terms(call: AdminRequest[TokenRequest], owner: Principal) -> TokenTer
         scope=None if asked.scope is None else tuple(asked.scope),
         allowed_cidrs=tuple(asked.allowed_cidrs),
         made_with=call.identity.credential,
-        creator_groups=call.subject.groups,
+        creator_groups=call.subject.all_groups,
     )
 
 

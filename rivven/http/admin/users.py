@@ -70,7 +70,7 @@ class ChangedUser(UserInfo):
     """A user after a change."""
 
     warnings: list[str] = Field(
-        default=[], description="New groups that seem misspelt, or lock somebody out."
+        default=[], description="Groups that seem misspelt, or change an external group's rights."
     )
 
 
@@ -121,7 +121,9 @@ class PasswordSet(BaseModel):
         repr=False, description="The random password, shown once; null for a given one."
     )
     rights: list[str] = Field(default=[], description="The roles and ACLs that already apply to a new user.")
-    warnings: list[str] = Field(default=[], description="New names that seem misspelt, or lock somebody out.")
+    warnings: list[str] = Field(
+        default=[], description="New names that seem misspelt, or displace external ones."
+    )
 
 
 class RightsQuery(BaseModel):
@@ -140,7 +142,7 @@ class UserRights(BaseModel):
     tokens: list[str] = Field(description="The valid API tokens that it owns, or has made for others.")
     lockouts: list[str] = Field(
         default=[],
-        description="Whom the user and the groups would lock out, as far as their names are new.",
+        description="Who would lose a login or rights to the names that are new.",
         exclude_if=lambda value: not value,
     )
 
@@ -188,7 +190,7 @@ class UserRoutes:
             raise Problem(
                 409, "there is a user of this name already", error=ErrorCode.DUPLICATE_RESOURCE.name
             )
-        self._refuse_own_lockout(call, [name, *call.body.groups])
+        self._refuse_own_group(call, call.body.groups)
         locked_out = self._find_lockouts(name, call.body.groups)
         check_room(self._metadata.image, 1)  # before its password costs a second of processor time
         made = await self._set_password(name, call.body.password, new=True, groups=tuple(call.body.groups))
@@ -213,20 +215,50 @@ class UserRoutes:
         )
 
     def _find_lockouts(self, user: str, groups: Sequence[str]) -> list[str]:
-        """Says whom this user would lock out, if it existed and were in these groups."""
+        """Says who would lose a login or rights, if this user existed and were in these groups."""
         found: list[str] = []
+        new = [f"Group:{group}" for group in self._find_new_groups(groups)]
         if self._users.find(user) is None:
             tenants = [self._tenant] if self._tenant else self._metadata.image.realms.tenants
             found += lockouts.describe_taken_login(user, tenants)
-        if names := lockouts.find_new_names(self._users, [user, *groups]):
+            new.append(f"User:{user}")
+        if new:
             connected = lockouts.find_connected_principals(self._sessions.all(), self._tenant)
-            issuers, in_rules = self._authentication.issuers.all(), self._grants.find_named_principals()
-            found += lockouts.describe_external_lockouts(names, issuers, in_rules, connected)
+            in_rules = self._grants.find_named_principals()
+            found += lockouts.describe_external_losses(new, self._external_prefixes(), in_rules, connected)
         return found
 
-    def _refuse_own_lockout(self, call: AdminRequest, names: Sequence[str]) -> None:
-        if reason := lockouts.explain_own_lockout(self._users, names, call.subject.groups):
-            raise Problem(422, reason)
+    def _find_new_groups(self, groups: Sequence[str]) -> list[str]:
+        """Returns those of the groups that no local user is in."""
+        known = self._users.known_groups()
+        return [group for group in dict.fromkeys(groups) if group not in known]
+
+    def _external_prefixes(self) -> tuple[str, ...]:
+        provider = None if self._tenant else self._passwords.provider
+        return lockouts.external_prefixes(
+            self._authentication.issuers.all(), provider.section if provider else None
+        )
+
+    def _refuse_own_group(self, call: AdminRequest, groups: Sequence[str]) -> None:
+        """The caller might lose the right to take the change back."""
+        for group in self._find_new_groups(groups):
+            if group in call.subject.groups:
+                raise Problem(
+                    422,
+                    f"you are in the external group {group}, and a local group of that name would take its"
+                    " rights from all its members; choose another name",
+                )
+
+    def _find_released_groups(self, groups: Sequence[str]) -> list[str]:
+        """Says which of the groups that a user has left now give their rights to an external group."""
+        released = [f"Group:{group}" for group in self._find_new_groups(groups)]
+        in_rules = self._grants.find_named_principals() if released else set()
+        return [
+            f"no local user is left in {group.removeprefix('Group:')}, so its roles and rules now apply to"
+            " the external group of that name, if a provider has one"
+            for group in released
+            if group in in_rules and group.startswith(self._external_prefixes())
+        ]
 
     def _rights(self, name: str, groups: Sequence[str]) -> list[str]:
         return abbreviate_lines(self._grants.of_user(name, groups))
@@ -256,12 +288,14 @@ class UserRoutes:
             tuple(body.remove_groups),
             demote=body.super_user is False,
         )
-        self._refuse_own_lockout(call, body.add_groups)
+        self._refuse_own_group(call, body.add_groups)
         locked_out = self._find_lockouts(name, body.add_groups)
+        left = [group for group in self._require_user(name).groups if group in body.remove_groups]
         await call.submit(self._metadata, command)
         warnings = self._grants.misspelling_warnings([f"Group:{group}" for group in body.add_groups])
+        released = self._find_released_groups(left)
         changed = self._user_info(self._require_user(name))
-        return ChangedUser(**changed.model_dump(), warnings=[*warnings, *locked_out])
+        return ChangedUser(**changed.model_dump(), warnings=[*warnings, *locked_out, *released])
 
     async def delete(self, call: AdminRequest) -> None:
         """Delete a user with all its credentials, settings and roles, and end its sessions."""

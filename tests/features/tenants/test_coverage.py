@@ -178,20 +178,21 @@ def test_scope_of_an_exchanged_token_says_in_which_namespace_each_right_holds(si
     assert "tenant.manage" not in asked.json()["scope"]
 
 
-def test_new_local_name_says_which_external_group_it_locks_out(site, tmp_path):
+def test_new_local_name_says_which_external_group_it_takes_rights_from(site, tmp_path):
     (files := tmp_path / "set.yaml").write_text(json.dumps({"users": [{"name": "app", "groups": ["qa"]}]}))
-    assert "locks out the external group qa" in site.alice(f"apply -f {files} --dry-run").out
-    assert "locks out the external group qa" in site.alice("user create qa --generate").err
-    assert not accepted(site.broker, site.issuer.token("tester", groups=["qa"]), "acme/prod")
-    assert "locks out" not in site.alice("user create qa-app --generate").err
+    assert "from the external group qa" in site.alice(f"apply -f {files} --dry-run").out
+    assert "external" not in site.alice("user create qa --generate").err
+    assert "from the external group qa" in site.alice("user groups qa --add qa").err
+    assert accepted(site.broker, site.issuer.token("tester", groups=["qa"]), "acme/prod")
+    assert "no local user is left in qa" in site.alice("user groups qa --remove qa").err
+    assert "external" not in site.alice("user create qa-app --generate").err
     with login(site.broker, site.issuer.token("nora", groups=["ops", "night"]), "acme/prod") as nora:
         assert "which is connected now" in site.alice("user groups qa-app --add night --dry-run").err
         assert re.search(r"user:nora +acme/prod", site.operator("session list").out)
-        with pytest.raises(AssertionError, match="external group ops"):
-            nora.create_user("ops")
+        nora.create_user("ops")
     token = site.issuer.token("nora", groups=["ops"])
-    for body in ({"name": "ops"}, {"name": "app", "groups": ["ops"]}):
-        assert http(site.broker, "POST", "/v1/tenants/acme/users", token, json=body).status_code == 422
+    body = {"name": "app", "groups": ["ops"]}
+    assert http(site.broker, "POST", "/v1/tenants/acme/users", token, json=body).status_code == 422
     assert accepted(site.broker, token, "acme/prod")
 
 

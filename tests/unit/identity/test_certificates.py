@@ -143,11 +143,11 @@ def test_certificate_with_a_local_name_is_refused_unless_a_prefix_sets_it_apart(
     for local, files, word in (
         (Local(users=["shop"]), shop, "local user"),
         (Local(super_users=["shop"]), shop, "super user"),
-        (Local(), group, "local group"),
         (Local(), authority.issue("ANONYMOUS"), "means something else"),
         (Local(), authority.issue("a\nb"), "means something else"),
     ):
         assert word in reason(authentication(local).verify(files.der, NOW_MS))
+    assert isinstance(authentication(Local()).verify(group.der, NOW_MS), Authenticated)
     assert isinstance(
         authentication(Local(users=["shop"]), prefix="x:").verify(shop.der, NOW_MS), Authenticated
     )

@@ -103,12 +103,23 @@ def test_jwt_signed_with_the_key_of_another_issuer_is_refused() -> None:
     assert "signature: " in world.refused(forged)
 
 
-@pytest.mark.parametrize("name", ["alice", "root", "staff", "*", "ANONYMOUS", "a\nb"])
+@pytest.mark.parametrize("name", ["alice", "root", "*", "ANONYMOUS", "a\nb"])
 def test_jwt_verifier_refuses_a_token_that_claims_a_local_name(name: str) -> None:
     world = World(replace(ISSUER, prefix="", group_prefix=""))
     assert "(issuer https://issuer.example)" in world.refused(token(subject=name))
-    assert "the group name" in world.refused(token(subject="bob", groups=["fine", name]))
     assert world.accepted(token(subject="bob")).principal == Principal("User", "bob")
+
+
+@pytest.mark.parametrize("name", ["*", "ANONYMOUS", "a\nb"])
+def test_jwt_verifier_refuses_a_group_whose_name_means_something_else(name: str) -> None:
+    world = World(replace(ISSUER, prefix="", group_prefix=""))
+    assert "the group name" in world.refused(token(subject="bob", groups=["fine", name]))
+
+
+def test_claimed_group_with_the_name_of_a_local_group_is_deny_only() -> None:
+    world = World(replace(ISSUER, prefix="", group_prefix=""))
+    login = world.verify(token(subject="staff", groups=["alice", "root", "staff"]))
+    assert (login.groups, login.owner_groups) == (("alice", "root"), (("alice", "root", "staff"),))
 
 
 def test_jwt_verifier_refuses_a_revoked_token() -> None:

@@ -149,7 +149,7 @@ class ConsentRoutes:
             label=f"bridge {asked.name}",
             scope=scope,
             made_with=call.identity.credential,
-            creator_groups=call.subject.groups,
+            creator_groups=call.subject.all_groups,
             namespace=realm,
             consent=Consent(
                 asked.name, region, tuple(asked.topics), tuple(asked.groups), tuple(asked.unmask)

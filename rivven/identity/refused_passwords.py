@@ -1,0 +1,104 @@
+"""Remembers the passwords that the provider has refused, so that repeating one locks no account.
+
+Clients repeat a wrong password many times a minute, and a directory counts each try against the account.
+
+- An entry is a keyed hash of name and password. Only this process has the key, and nothing is stored.
+- Spellings of a name that differ in case or spaces share their entries, as they share a directory's account.
+- An entry ends only by age, or when an administrator clears it. So no flood can push one out.
+- Once half of the room is taken, each address gets only a little of the rest.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+from collections import Counter, OrderedDict
+from typing import NamedTuple
+from weakref import WeakValueDictionary
+
+from rivven.clock import Clock
+from rivven.identity.external_principal_names import fold_name
+
+REFUSAL_SECS = 15 * 60
+"""How long a refused password is not sent to the provider again. A repetition does not prolong that."""
+
+REFUSALS_MAX = 40_000
+"""Pool (Workers): refused passwords that a node remembers. Refusal: the password provider is asked each time.
+Share: half, and then 100 for each address. Kept in: identity.refused_passwords.
+"""
+
+_SHARE_OF_AN_ADDRESS = 100
+
+
+class Attempt(NamedTuple):
+    """The keyed hashes that stand for a name and a password."""
+
+    name: bytes
+    password: bytes
+
+
+class _Refusal(NamedTuple):
+    at: float
+    peer: str
+
+
+class RefusedPasswords:
+    """The refusals of one node. It runs on the event loop."""
+
+    def __init__(self, clock: Clock, secret: bytes) -> None:
+        self._clock = clock
+        self._secret = secret
+        self._refusals: OrderedDict[Attempt, _Refusal] = OrderedDict()
+        """The oldest comes first."""
+        self._count_of_peer = Counter[str]()
+        self._locks = WeakValueDictionary[Attempt, asyncio.Lock]()
+
+    def attempt_of(self, user: str, password: str) -> Attempt:
+        name = self._hash_name(user)
+        return Attempt(name, hmac.digest(self._secret, b"password\0" + name + password.encode(), "sha256"))
+
+    def lock_of(self, attempt: Attempt) -> asyncio.Lock:
+        """Returns the lock to hold while asking, so that another spelling waits for the answer."""
+        return self._locks.setdefault(attempt, asyncio.Lock())
+
+    def __contains__(self, attempt: Attempt) -> bool:
+        self._drop_expired()
+        return attempt in self._refusals
+
+    def remember(self, attempt: Attempt, peer: str) -> None:
+        if attempt in self or not self._has_room_for(peer):
+            return
+        self._refusals[attempt] = _Refusal(self._clock.monotonic(), peer)
+        self._count_of_peer[peer] += 1
+
+    def clear(self, user: str) -> int:
+        """Forgets the refused passwords of a name, and returns their number."""
+        self._drop_expired()
+        name = self._hash_name(user)
+        attempts = [attempt for attempt in self._refusals if attempt.name == name]
+        for attempt in attempts:
+            self._drop(attempt)
+        return len(attempts)
+
+    def _hash_name(self, user: str) -> bytes:
+        words = fold_name(user).split()
+        return hmac.digest(self._secret, b"name\0" + " ".join(words).encode(), "sha256")
+
+    def _has_room_for(self, peer: str) -> bool:
+        if len(self._refusals) < REFUSALS_MAX // 2:
+            return True
+        return len(self._refusals) < REFUSALS_MAX and self._count_of_peer[peer] < _SHARE_OF_AN_ADDRESS
+
+    def _drop_expired(self) -> None:
+        now = self._clock.monotonic()
+        while self._refusals:
+            attempt, refusal = next(iter(self._refusals.items()))
+            if now - refusal.at < REFUSAL_SECS:
+                return
+            self._drop(attempt)
+
+    def _drop(self, attempt: Attempt) -> None:
+        peer = self._refusals.pop(attempt).peer
+        self._count_of_peer[peer] -= 1
+        if not self._count_of_peer[peer]:
+            del self._count_of_peer[peer]
