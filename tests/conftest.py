@@ -133,7 +133,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     has_engine = importlib.util.find_spec("rivven_raft") is not None
     for item in items:
         if not has_engine and item.get_closest_marker("cluster"):
-            item.add_marker(skips.WITHOUT_ENGINE)
+            item.add_marker(pytest.mark.skip(skips.NO_ENGINE))
         function = item.nodeid.partition("[")[0]
         for mark in ("slow", "nightly"):
             if function in seen and item.get_closest_marker(f"{mark}_variants"):
@@ -218,7 +218,7 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
 def kcat() -> str:
     path = shutil.which("kcat") or shutil.which("kafkacat")
     if path is None:
-        pytest.skip("kcat is not installed (Debian package kcat)")
+        pytest.skip("kcat is not installed")
     return path
 
 

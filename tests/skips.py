@@ -17,13 +17,16 @@ _REMEDIES = {
     "Node.js": "Debian's packages nodejs and npm",
     "PostgreSQL": "Debian's package postgresql",
     "python-ldap": "it compiles with Debian's packages gcc, python3-dev, libldap-dev and libsasl2-dev",
-    "SeaweedFS": "the tests fetch it with micromamba",
+    "helm": "the tests fetch it with micromamba",
+    "kustomize": "the tests fetch it with micromamba or Go",
+    "weed": "the tests fetch SeaweedFS with micromamba",
 }
 """Where the name of the tool does not already say what to install."""
 
 _MISSING = re.compile(r"(?:Skipped: )?(.+?) is not installed")
 
-WITHOUT_ENGINE = pytest.mark.skip("Rust is not installed, or the Raft engine did not build")
+NO_ENGINE = "Rust is not installed, or the Raft engine did not build"
+NO_COMPILER = "a C compiler is not installed, or Python's headers are missing"
 
 
 def summary(reasons: list[str]) -> list[str]:

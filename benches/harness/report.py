@@ -6,6 +6,7 @@ import datetime
 import operator
 import os
 import platform
+import shutil
 import subprocess
 import sys
 from collections.abc import Callable
@@ -137,6 +138,8 @@ def _processor() -> str:
 
 def commit_of(checkout: Path) -> str:
     """The short name of the commit that is checked out there."""
+    if shutil.which("git") is None:
+        return "unknown"
     done = subprocess.run(
         ["git", "rev-parse", "--short", "HEAD"], cwd=checkout, capture_output=True, text=True, check=False
     )

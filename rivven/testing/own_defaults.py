@@ -11,10 +11,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    import pytest
+from pathlib import Path
 
 _NAMING_A_BROKER = ("RIVVEN_PROFILE", "RIVVEN_SERVERS", "RIVVEN_ADMIN_URL")
 
@@ -22,9 +19,10 @@ _NAMING_A_BROKER = ("RIVVEN_PROFILE", "RIVVEN_SERVERS", "RIVVEN_ADMIN_URL")
 class OwnDefaults:
     """The defaults of the person who runs pytest."""
 
-    def __init__(self, config: pytest.Config) -> None:
+    def __init__(self, *directories: Path) -> None:
+        """`make run` may have been run in one of the `directories`."""
         self._inherited = dict(os.environ)
-        self._directories = (config.invocation_params.dir, config.rootpath)
+        self._directories = directories
         self._before: dict[str, str | None] = {}
         """The former values of the variables that `hide` has changed."""
 

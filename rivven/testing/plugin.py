@@ -31,7 +31,8 @@ _launcher: list[object] = []
 def pytest_configure(config: pytest.Config) -> None:
     """Registers the fixtures. They are built here, since this module must import without pytest."""
     config.addinivalue_line("markers", f"{MARK}(**options): the broker that rivven_broker gives this test")
-    config.pluginmanager.register(_fixtures(OwnDefaults(config)), "rivven-fixtures")
+    defaults = OwnDefaults(config.invocation_params.dir, config.rootpath)
+    config.pluginmanager.register(_fixtures(defaults), "rivven-fixtures")
     config.add_cleanup(_launcher.clear)
 
 

@@ -224,6 +224,7 @@ RULES = (
             "rivven.rules.compiled": "RIVVEN_PURE_PYTHON, which counts before any configuration is read",
             "rivven_cli.*": "profiles and overrides",
             "rivven_client.profile": "secrets as env:NAME",
+            "rivven.testing.own_defaults": "hides the user's brokers from a test",
             "rivven.testing.processes": "hands it to a forked broker",
             "rivven_client.credentials": "how to connect, where a program does not say it",
         },

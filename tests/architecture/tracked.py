@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 
 import pytest
@@ -11,6 +12,8 @@ from tests.architecture.source import ROOT
 
 def tracked() -> list[str]:
     """Paths git knows, without those deleted in the working tree."""
+    if shutil.which("git") is None:
+        pytest.skip("git is not installed")
     done = subprocess.run(["git", "ls-files", "-z"], cwd=ROOT, capture_output=True, text=True, check=False)
     if done.returncode != 0:
         pytest.skip("not a git checkout: nothing to compare with")

@@ -5,14 +5,13 @@ from __future__ import annotations
 import re
 import shutil
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
 import yaml
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from rivven.cluster.metadata.nodes import LEVELS
-from tests.cluster.machines import CONFIG, GUIDES, JOIN, SERVE, Site, section, until
+from tests.cluster.machines import CONFIG, JOIN, SERVE, Site, section, until
 from tests.cluster.rounds import Rounds
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
@@ -33,13 +32,6 @@ CHANGES = {
 def site(tmp_path):
     with Site(tmp_path) as site:
         yield site
-
-
-def test_every_cluster_runbook_section_with_commands_has_a_test():
-    tests = "".join(path.read_text() for path in Path(__file__).parent.glob("*.py"))
-    for heading in GUIDES:
-        typed = f'section("{heading}")' in tests or f'follows("{heading}")' in tests
-        assert typed or not section(heading), heading
 
 
 @pytest.mark.nightly

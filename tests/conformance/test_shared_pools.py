@@ -23,6 +23,7 @@ from tests.conformance.web import web_of
 from tests.conformance.wire import Closed
 from tests.shipped.dense_batches import many_headers, many_records
 from tests.shipped.waiting import until
+from tests.skips import NO_COMPILER
 
 pytestmark = pytest.mark.slow
 
@@ -128,9 +129,7 @@ def test_one_user_cannot_take_all_fetch_sessions(admin, greedy):
 
 
 @pytest.mark.nightly
-@pytest.mark.skipif(
-    not has_native_checks(), reason="such a batch needs the record checks in C, which need a C compiler"
-)
+@pytest.mark.skipif(not has_native_checks(), reason=NO_COMPILER)
 def test_slow_compaction_of_one_topic_does_not_delay_other_topics(broker, admin, greedy):
     settings = {"cleanup.policy": "compact", "segment.ms": "1", "min.cleanable.dirty.ratio": "0"}
     slow, other = admin.create_topic(**settings), admin.create_topic(**settings)

@@ -14,6 +14,7 @@ import pytest
 from rivven.rules import compiled
 from tests.architecture.source import ROOT
 from tests.shipped.waiting import until
+from tests.skips import NO_COMPILER
 from tools import compile_rules
 
 ASK = "from rivven.rules.engine import COMPILED; print(COMPILED)"
@@ -27,7 +28,7 @@ def has_compiler():
     return True
 
 
-needs_compiler = pytest.mark.skipif(not has_compiler(), reason="needs a compiler and the headers of Python")
+needs_compiler = pytest.mark.skipif(not has_compiler(), reason=NO_COMPILER)
 
 
 def python(*arguments, cwd, **variables):

@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from tests.architecture.source import ROOT
+from tests.deployment.programs import required
 from tools import deadline
 
 PAST, FAR = "0", "99999999999"
@@ -65,7 +66,7 @@ def test_failing_test_fails_a_run_with_a_deadline(tmp_path, failing, until):
 
 @pytest.mark.slow
 def test_before_the_deadline_all_run_essential_ones_first_and_then_the_last_changed(tmp_path):
-    git = ["git", "-C", tmp_path, "-c", "user.name=t", "-c", "user.email=t@example.com"]
+    git = [required("git"), "-C", tmp_path, "-c", "user.name=t", "-c", "user.email=t@example.com"]
     subprocess.run([*git, "init", "-q"], check=True)
     (tmp_path / "tests").mkdir()
     for name in ("tests/test_b.py", "tests/test_c.py"):

@@ -81,7 +81,7 @@ def test_skips_are_summed_up_in_one_line_for_each_missing_tool():
     reasons = [
         *["Skipped: kcat is not installed"] * 2,
         "kcat is not installed: the second step was not typed",
-        skips.WITHOUT_ENGINE.args[0],
+        skips.NO_ENGINE,
         "Skipped: it takes root",
         "Skipped: no ::1 on this machine",
     ]

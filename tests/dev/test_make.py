@@ -12,7 +12,8 @@ from pathlib import Path
 from tests.shipped.dev import DevBroker
 
 ROOT = Path(__file__).parents[2]
-OF_THIS_PYTHON = (f"PYTHON={sys.executable}", f"VENV={sys.prefix}")
+VENV = os.path.relpath(sys.prefix, ROOT)
+OF_THIS_PYTHON = (f"PYTHON={sys.executable}", f"VENV={VENV}")
 LINES_MAX = 200  # a start prints about twenty
 
 
@@ -41,7 +42,7 @@ def test_make_run_serves_in_the_foreground_and_shows_what_to_type(tmp_path: Path
     assert re.search(r"^    password  \S{20,}", text, re.MULTILINE), text
     # The command as it is typed in this directory, not a name that no shell would find.
     assert re.search(
-        r"^    (\.venv/bin/)?rivven --command-config \S+ topic create hello$", text, re.MULTILINE
+        rf"^    ({re.escape(VENV)}/bin/)?rivven --command-config \S+ topic create hello$", text, re.MULTILINE
     ), text
 
 

@@ -10,6 +10,8 @@ from types import ModuleType
 
 import pytest
 
+from tests.skips import NO_COMPILER
+
 ROOT = Path(__file__).parents[2]
 
 
@@ -29,7 +31,7 @@ def build() -> ModuleType:
 
 @pytest.mark.skipif(
     not shutil.which("cc") or not Path(sysconfig.get_path("include"), "Python.h").exists(),
-    reason="needs a compiler and the headers of Python",
+    reason=NO_COMPILER,
 )
 def test_native_checks_are_built_when_a_c_compiler_is_available(build: ModuleType, tmp_path: Path) -> None:
     target = tmp_path / "native.abi3.so"

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.architecture.source import ROOT
+from tests.deployment.programs import required
 from tools import quick
 
 FILES = {
@@ -33,6 +34,7 @@ def commit():
 
 @pytest.fixture
 def repository(tmp_path, monkeypatch):
+    required("git")
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("GIT_CONFIG_GLOBAL", "/dev/null")
     for name, text in FILES.items():

@@ -227,7 +227,7 @@ def node_programs() -> tuple[NodePrograms | None, str]:
     """The installed Node.js clients, or the reason why there are none."""
     for tool in ("node", "npm"):
         if shutil.which(tool) is None:
-            return None, f"{tool} is not installed (Debian packages nodejs and npm)"
+            return None, f"Node.js is not installed: {tool} is missing"
     directory = CLIENTS / "node"
     with _once(directory, ["package.json", "package-lock.json"], "node_modules") as needed:
         if needed:
@@ -254,7 +254,7 @@ def java_programs() -> tuple[JavaPrograms | None, str]:
     """The compiled Java program and the tools' class path, or the reason why there are none."""
     for tool in ("java", "javac", "mvn"):
         if shutil.which(tool) is None:
-            return None, f"{tool} is not installed (a JDK 17 and Maven)"
+            return None, f"Java is not installed: {tool} is missing"
     directory = CLIENTS / "java"
     sources = ["pom.xml", "tools/pom.xml", *JAVA_SOURCES]
     with _once(directory, sources, "target") as needed:

@@ -20,7 +20,7 @@ from tests.shipped.connection import Connection
 pytestmark = [
     pytest.mark.nightly,
     pytest.mark.timeout(900),
-    pytest.mark.skipif(not all(map(shutil.which, ("javac", "mvn"))), reason="needs a JDK 17 and Maven"),
+    pytest.mark.skipif(not all(map(shutil.which, ("javac", "mvn"))), reason="Java is not installed"),
 ]
 
 MANUAL = Path(__file__).parents[2] / "docs/reference/configuration.md"

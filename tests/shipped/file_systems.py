@@ -5,6 +5,7 @@ Mounting takes root on Linux; elsewhere the test is skipped and says so.
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 import sys
@@ -96,6 +97,8 @@ def _mounted(target: Path, *arguments: str) -> Iterator[None]:
 
 
 def _run(*command: str) -> None:
+    if os.geteuid() != 0:
+        pytest.skip("only root can mount a file system")
     try:
         done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
     except FileNotFoundError:

@@ -64,7 +64,7 @@ def require(program: str) -> str:
     path = shutil.which(program, path=f"{os.environ['PATH']}:/usr/sbin")
     if path is None or find_spec("ldap") is None:
         required = os.environ.get("RIVVEN_REQUIRE_INTEROP") == "1"
-        (pytest.fail if required else pytest.skip)(f"{program} or python-ldap is not installed")
+        (pytest.fail if required else pytest.skip)(f"{'python-ldap' if path else program} is not installed")
     return path
 
 

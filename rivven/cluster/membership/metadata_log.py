@@ -63,7 +63,6 @@ from rivven.core.tasks import Tasks
 from rivven.core.time_slices import iterate_with_pauses, time_slice_owner
 from rivven.errors import ErrorCode, RivvenError
 from rivven.machine.local_journal import LocalJournal
-from rivven.machine.raft_member import RaftMember
 from rivven.machine.replicated_runner import CommitUnknown, NotLeading, ReplicatedRunner
 
 _log = logging.getLogger("rivven.cluster")
@@ -138,6 +137,9 @@ class MetadataLog:
         clock: AgreedClock,
         failed: Callable[[str], None],
     ) -> None:
+        # Only this needs the Raft engine. The modules that import our constants also load without it.
+        from rivven.machine.raft_member import RaftMember
+
         self._links = links
         self._clock = clock
         self._tasks = Tasks()

@@ -102,7 +102,7 @@ def test_wasm_module_is_signed_trusted_imported_and_revoked_on_the_command_line(
     assert "is revoked" in run(broker, tmp_path, "wasm import other.wasm", code=16)
 
 
-@pytest.mark.skipif(not shutil.which("openssl"), reason="needs openssl")
+@pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")
 def test_wasm_module_can_be_signed_with_a_key_generated_by_openssl(tmp_path):
     (tmp_path / "m.wasm").write_bytes(code())
     (tmp_path / "password").write_text("a password\n")

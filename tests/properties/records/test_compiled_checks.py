@@ -35,10 +35,9 @@ from rivven.records.record_checks import (
 )
 from rivven.records.validation import validate_produce
 from tests.effort import examples
+from tests.skips import NO_COMPILER
 
-pytestmark = pytest.mark.skipif(
-    not has_native_checks(), reason="rivven/records/native.c was not compiled: there was no compiler"
-)
+pytestmark = pytest.mark.skipif(not has_native_checks(), reason=NO_COMPILER)
 
 numbers = st.integers(INT64_MIN, INT64_MAX) | st.sampled_from([-1, 0, 1, INT64_MIN, INT64_MAX, 2**62])
 times = st.integers(-1, 2**62)

@@ -46,7 +46,6 @@ def generated_files() -> dict[str, str]:
     ],
 )
 def test_generated_configuration_docs_are_up_to_date(name: str) -> None:
-    pytest.importorskip("rivven_raft", reason="the page of limits reads constants of clusters")
     wanted = generated_files()[name]
     assert (ROOT / name).read_text(encoding="utf-8") == wanted, "run `python tools/write_docs.py`"
 

@@ -27,7 +27,7 @@ from tests.shipped.command import RIVVEN, execute
 
 pytestmark = pytest.mark.skipif(
     sys.platform != "linux" or os.geteuid() != 0,
-    reason="installing a service, even in a sandbox, needs root on Linux",
+    reason="only root on Linux can give files to other users",
 )
 
 SERVICE, OTHER = 54321, 54322

@@ -26,6 +26,7 @@ from rivven.records.validation import (
     target_codec,
     validate_produce,
 )
+from tests.skips import NO_COMPILER
 
 NOW = 1_700_000_000_000
 KEYED = tuple(RecordRules(keyed=True))
@@ -40,7 +41,7 @@ def checks(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> s
     if request.param == "python":
         monkeypatch.setattr(record_checks, "_native", None)
     elif not has_native_checks():
-        pytest.skip("rivven/records/native.c was not compiled: there was no compiler")
+        pytest.skip(NO_COMPILER)
     return str(request.param)
 
 

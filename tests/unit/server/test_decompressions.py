@@ -10,6 +10,7 @@ import pytest
 from rivven.records.batch import HEADER_BYTES, Record, assemble_batch, build_batch, parse_header
 from rivven.records.compression import GZIP, LZ4, SNAPPY, ZSTD, compress
 from rivven.records.record_checks import has_native_checks
+from tests.skips import NO_COMPILER
 from tests.unit.server.prepared import AtOnce, produce_frame
 from tests.unit.server.prepared import nodes as nodes
 
@@ -77,7 +78,7 @@ def decoded(monkeypatch):
     return sizes
 
 
-@pytest.mark.skipif(not has_native_checks(), reason="needs the record checks in C, which need a C compiler")
+@pytest.mark.skipif(not has_native_checks(), reason=NO_COMPILER)
 @pytest.mark.parametrize(("codec", "pack"), FORMATS.values(), ids=FORMATS.keys())
 async def test_produced_batch_is_decompressed_once_and_in_this_process(
     nodes, decoded, monkeypatch, codec, pack

@@ -8,9 +8,10 @@ from collections import deque
 import pytest
 
 from rivven.server.transport import RECORD_BYTES, WouldBlock
+from tests.skips import NO_ENGINE
 from tests.unit.server.tls_links import Link, Server
 
-rustls = pytest.importorskip("rivven.server.rustls")
+rustls = pytest.importorskip("rivven.server.rustls", reason=NO_ENGINE)
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells how much room a socket has")

@@ -39,6 +39,7 @@ from rivven.rights.tenant_meters import Meters
 from rivven.testing.files import Fault
 from rivven.types import Principal
 from tests.effort import sample
+from tests.skips import NO_COMPILER
 from tests.unit.api.requests import context, fetch, produce
 from tests.unit.cluster.data_plane import NOW_MS, View, append, batch_of
 from tests.unit.server.prepared import (
@@ -381,7 +382,7 @@ async def test_repeated_produce_under_tenant_quotas_makes_few_extra_calls(nodes)
     assert (meter.requests, meter.records.total) == (4, 4)
 
 
-@pytest.mark.skipif(not has_native_checks(), reason="needs the record checks in C, which need a C compiler")
+@pytest.mark.skipif(not has_native_checks(), reason=NO_COMPILER)
 @pytest.mark.parametrize("prepares", [True, False])
 async def test_each_additional_batch_in_a_produce_costs_few_calls_outside_the_log(nodes, prepares):
     node, calls = await nodes({}, prepares), []

@@ -10,6 +10,7 @@ from rivven.features.data_rules.topic_rules import TopicRules
 from rivven.protocol.api import ApiKey
 from rivven.records.batch import Record, build_batch
 from rivven.records.compression import CODECS
+from rivven.records.record_checks import has_native_checks
 from rivven.rules.rule import DataRule, MaskField, Validate
 from rivven.telemetry import Metrics
 from rivven.workers.jobs import WorkersBusy
@@ -42,7 +43,8 @@ async def test_produce_makes_no_data_rule_call_when_there_is_no_rule_on_write(no
     calls = await calls_of_a_repeated_produce(plain)
     assert not [name for name in calls if "rule" in name.lower()]
     of_handle = {name.partition(".")[2] for name in calls if name.startswith("TopicHandle.")}
-    assert of_handle == {"check", "append_all", "append", "_await_commit", "_count_appended"}
+    in_python = set() if has_native_checks() else {"_validate_batch", "_check_unusual_batch"}
+    assert of_handle == {"check", "append_all", "append", "_await_commit", "_count_appended", *in_python}
     assert await calls_of_a_repeated_produce(masked_on_read) == calls
 
 

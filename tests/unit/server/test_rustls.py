@@ -17,10 +17,11 @@ from cryptography.hazmat.primitives import serialization
 from rivven.server.transport import CIPHERTEXT_BYTES_AT_FIRST, DATALESS_BYTES_MAX, WouldBlock, tls_reason
 from rivven.tls import pki
 from rivven.tls.engines import rustls_pair
+from tests.skips import NO_ENGINE
 from tests.unit.server.tls_links import ENGINES, Link, Server
 from tests.unit.server.tls_records import ALERT, DATA, HANDSHAKE, Client13
 
-rivven_raft = pytest.importorskip("rivven_raft")
+rivven_raft = pytest.importorskip("rivven_raft", reason=NO_ENGINE)
 rustls = pytest.importorskip("rivven.server.rustls")
 
 
@@ -274,7 +275,7 @@ def patiently(transport, call, *arguments):
         select.select([transport.socket], [], [], 0.05)
 
 
-@pytest.mark.skipif(not shutil.which("openssl"), reason="only the command openssl can choose a suite")
+@pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")
 @pytest.mark.parametrize("suite", ["AES_128_GCM_SHA256", "AES_256_GCM_SHA384", "CHACHA20_POLY1305_SHA256"])
 def test_each_rustls_cipher_suite_carries_data_both_ways(server, suite):
     with socket.create_server(("127.0.0.1", 0)) as listener:

@@ -6,12 +6,10 @@ import pytest
 
 from rivven.config.tls import TlsConfig
 from rivven.tls.contexts import context_of
-from tests.unit.server.tls_links import ENGINES, Link, Server
-
-pytest.importorskip("rivven_raft")
+from tests.unit.server.tls_links import Link, Server
 
 
-@pytest.mark.parametrize("engine", ENGINES)
+@pytest.mark.parametrize("engine", ["ssl", pytest.param("rustls", marks=pytest.mark.cluster)])
 @pytest.mark.parametrize("name", ["prod--acme.b1.example", "prod--acme.other.example", None])
 def test_both_tls_engines_report_the_sni_name_when_it_also_selects_a_certificate(tmp_path, engine, name):
     server = Server(tmp_path)

@@ -5,6 +5,7 @@ import socket
 import ssl
 import time
 from collections import deque
+from functools import cached_property
 from pathlib import Path
 
 from rivven.config.tls import TlsConfig
@@ -27,7 +28,12 @@ class Server:
         self.files = read_files(tls, "server.tls")
         self.context = context_of(tls, self.files)
         self.context.sni_callback = note_server_name
-        self.settings_for = rustls_of(tls, self.files, "server.tls")
+        self._tls = tls
+
+    @cached_property
+    def settings_for(self):
+        """Only this needs rustls."""
+        return rustls_of(self._tls, self.files, "server.tls")
 
     def client_context(self) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -45,14 +51,14 @@ class Link:
     """The client's end. The server takes what is sent at once, in pieces whose sizes `cuts` gives."""
 
     def __init__(self, server: Server, engine: str, cuts=None, rooms=None) -> None:
-        from rivven.server.rustls import RustlsTransport
-
         ours, self.socket = socket.socketpair()
         ours.setblocking(False)
         self.socket.setblocking(False)
         if engine == "ssl":
             self.transport = TlsTransport(ours, server.context)
         else:
+            from rivven.server.rustls import RustlsTransport
+
             self.transport = RustlsTransport(ours, server.context, server.settings_for)
         self.cuts, self.rooms = cuts or (lambda: 1 << 16), rooms or (lambda: 1 << 16)
         self.open = False

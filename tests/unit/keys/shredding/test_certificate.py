@@ -149,7 +149,8 @@ def test_erasure_certificate_check_refuses_unusable_public_keys() -> None:
             verify(a_certificate(), wrong)
 
 
-@pytest.mark.skipif(not (shutil.which("jq") and shutil.which("openssl")), reason="needs jq and openssl")
+@pytest.mark.skipif(not shutil.which("jq"), reason="jq is not installed")
+@pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")
 def test_erasure_certificate_can_be_verified_with_jq_and_openssl(tmp_path: Path) -> None:
     erasure = replace(an_erasure(), topic="bestellungen-ü\u2028")
     (tmp_path / "certificate.json").write_bytes(a_certificate(erasure))
