@@ -13,7 +13,7 @@ WORKERS ?= 4
 PARALLEL := -n $(WORKERS) --dist loadfile --no-loadscope-reorder --max-worker-restart 0
 
 # Which tests `make test` selects. `MARKS=` runs all of them.
-MARKS ?= not slow and not nightly
+MARKS ?= not medium and not slow and not nightly
 
 # With `DURATIONS=file`, `make test` writes there how long each test file took, and prints the slowest.
 TIMED = $(if $(DURATIONS),-p tools.durations --file-durations=$(DURATIONS))
@@ -54,14 +54,14 @@ quick:  ## lint, types, the nearest tests and one seed of each simulation for wh
 	@$(PYTHON) tools/environment.py test $(VENV)
 	@$(BIN)/python -m tools.quick $(if $(BASE),--base $(BASE)) $(ARGS)
 
-test:  ## the test suite without its slow and nightly parts; ends with the tools that were missing
+test:  ## the test suite without its long parts; ends with the tools that were missing
 	@$(PYTHON) tools/environment.py test $(VENV)
 	@test -d tests/conformance/__pycache__ || { for part in $(if $(TESTS),"$(TESTS)",tests/unit --ignore=tests/unit); \
 		do $(PYTEST) --collect-only $$part >/dev/null & done; wait; }
 	PYTHONHASHSEED=0 $(PYTEST) $(PARALLEL) $(TIMED) $(LIMITED) -m "$(MARKS)" $(TESTS)
 
 slow:  ## the tests that start many processes or run many seeds; CI runs them until its deadline
-	@$(MAKE) test MARKS="slow and not nightly"
+	@$(MAKE) test MARKS="(medium or slow) and not nightly"
 
 lint:  ## format, lint, types and import contracts
 	@$(PYTHON) tools/environment.py dev $(VENV)
@@ -73,7 +73,7 @@ lint:  ## format, lint, types and import contracts
 check: lint  ## the same and the fast tests
 	$(PYTEST) $(PARALLEL) -q -m "$(MARKS)" tests/unit tests/architecture tests/golden
 
-coverage:  ## the tests of `make test`, with a floor for line and branch coverage
+coverage:  ## the tests of `make test` and the medium ones, with a floor for line and branch coverage
 	@$(PYTHON) tools/environment.py dev $(VENV)
 	@$(PYTHON) tools/environment.py test $(VENV)
 	RIVVEN_PURE_PYTHON=1 PYTHONHASHSEED=0 $(PYTEST) $(PARALLEL) -q --cov --timeout 600 -m "not slow and not nightly"

@@ -144,7 +144,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     # tests/dev/test_soak_jobs.py demands a job for each of them.
     config.nightly_files = {item.path for item in items if item.get_closest_marker("nightly")}
     # tests/dev/test_readme_features.py demands that some are not among them.
-    short = (item for item in items if not any(map(item.get_closest_marker, ("slow", "nightly"))))
+    short = (item for item in items if not any(map(item.get_closest_marker, ("medium", "slow", "nightly"))))
     config.long_functions = seen - {item.nodeid.partition("[")[0] for item in short}
     yield
     if part := config.getoption("part", None):

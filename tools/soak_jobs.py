@@ -154,8 +154,8 @@ LONG = [
     ("interop/test_reauthentication.py", "RIVVEN_REAUTH_SECONDS=60", 1),
 ]
 
-# For each folder under tests/: the source that it is about, and into how many jobs the tests of `make test`
-# and those of `make slow` are divided. A folder that is not named has one job of each kind.
+# For each folder under tests/: the source that it is about, and into how many jobs the tests of
+# `make coverage` and the slow ones are divided. A folder that is not named has one job of each kind.
 FOLDERS = {
     "cli": ("rivven_cli/ rivven_client/ http", 2, 3),
     "client": ("rivven_client/ examples/ testing api groups", 2, 3),

@@ -1,7 +1,7 @@
 """Runs `rivven` commands in the test's own process against a shipped broker.
 
 A new process for each command takes about ten times as long, which is why most tests of commands are slow
-ones. These helpers are for tests that are cheap enough for `make test`.
+ones. These helpers are for tests that are cheap enough for `make quick`.
 """
 
 from __future__ import annotations

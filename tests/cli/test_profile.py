@@ -43,6 +43,7 @@ def home(tmp_path: Path) -> Home:
     return Home(tmp_path)
 
 
+@pytest.mark.medium
 def test_profile_stores_a_piped_password_and_uses_it_for_later_commands(
     home: Home, broker: ShippedBroker
 ) -> None:
@@ -138,6 +139,7 @@ def test_profile_create_prompts_once_for_the_password_without_echo(home: Home) -
     assert (home.directory / "rivven/typed.sasl.password").read_text() == "Canary-41!\n"
 
 
+@pytest.mark.medium
 def test_client_properties_file_becomes_a_profile_that_does_not_contain_its_secret(
     home: Home, broker: ShippedBroker
 ) -> None:

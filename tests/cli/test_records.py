@@ -41,6 +41,7 @@ def cli(user: Connection, tmp_path: Path) -> Cli:
     return Cli(user, tmp_path)
 
 
+@pytest.mark.medium
 def test_produce_command_accepts_the_json_that_consume_prints(
     cli: Cli, reference: Reference, make_topic: Callable[..., str]
 ) -> None:
@@ -66,6 +67,7 @@ def test_produce_command_accepts_the_json_that_consume_prints(
     assert reference.read(kept) == reference.read(source)
 
 
+@pytest.mark.medium
 def test_produce_command_writes_many_lines_from_files_and_pipes_once_and_in_order(
     cli: Cli, reference: Reference, topic: str, tmp_path: Path
 ) -> None:
@@ -80,6 +82,7 @@ def test_produce_command_writes_many_lines_from_files_and_pipes_once_and_in_orde
     assert [item.value for item in reference.read(topic)] == lines + lines
 
 
+@pytest.mark.medium
 def test_produce_command_sends_buffered_lines_when_its_input_pipe_pauses(
     cli: Cli, reference: Reference, topic: str
 ) -> None:
@@ -113,6 +116,7 @@ def test_produce_command_stops_at_an_invalid_line_and_reports_how_many_were_writ
     assert [item.value for item in reference.read(topic)] == [b"1", b"2"]
 
 
+@pytest.mark.medium
 def test_produce_command_reads_hand_written_files_correctly_or_explains_the_problem(
     cli: Cli, reference: Reference, topic: str, tmp_path: Path
 ) -> None:
@@ -130,6 +134,7 @@ def test_produce_command_reads_hand_written_files_correctly_or_explains_the_prob
     assert written == [(b"k", b'{"id":1}'), (None, b"a"), (None, b"b"), (None, b"c"), (None, b"")]
 
 
+@pytest.mark.medium
 def test_produce_command_reports_oversized_records_and_missing_topics(
     cli: Cli, make_topic: Callable[..., str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -161,6 +166,7 @@ def test_consume_command_format_strings_print_the_same_as_kcat(cli: Cli, kcat: s
     assert ours.count(b"\n") == 3
 
 
+@pytest.mark.medium
 def test_consume_command_grep_shows_and_counts_only_matching_records(cli: Cli, topic: str) -> None:
     cli.ok("produce", topic, "--key-separator", ":", content=b"a:one\nb:two\nc:three\nd:four\n")
     read = ["consume", topic, "--from-beginning", "--exit-at-end"]

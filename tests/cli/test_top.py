@@ -9,6 +9,7 @@ import select
 import subprocess
 from pathlib import Path
 
+import pytest
 from confluent_kafka import Consumer, Producer
 
 from tests.shipped.broker import RIVVEN, ShippedBroker
@@ -18,6 +19,7 @@ from tests.shipped.connection import Connection
 SECONDS_MAX = 30.0
 
 
+@pytest.mark.medium
 def test_top_command_prints_cluster_statistics_as_machine_readable_data(
     user: Connection, topic: str, tmp_path: Path
 ) -> None:
@@ -47,6 +49,7 @@ def test_top_command_prints_cluster_statistics_as_machine_readable_data(
     assert "admin.url" in views[-1]["connections_unknown"]
 
 
+@pytest.mark.medium
 def test_top_command_shows_an_interactive_screen_until_q_is_pressed(
     broker: ShippedBroker, topic: str, tmp_path: Path
 ) -> None:

@@ -83,6 +83,7 @@ def test_consumer_batch_returns_the_records_before_an_undecodable_value(login, t
         assert [*seen, next(consumer).value] == [0, 1, 3]
 
 
+@pytest.mark.medium
 def test_pausing_a_consumer_neither_skips_nor_commits_prefetched_records(broker, login, topic):
     write(login, topic)
     with sync.Consumer(topic, group=topic, **login) as consumer:
@@ -96,6 +97,7 @@ def test_pausing_a_consumer_neither_skips_nor_commits_prefetched_records(broker,
     assert broker.lag(topic) == 6
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("strategy", ["range", "cooperative-sticky"])
 def test_consumer_assignment_hook_may_seek(login, topic, strategy):
     write(login, topic)
@@ -105,6 +107,7 @@ def test_consumer_assignment_hook_may_seek(login, topic, strategy):
         assert next(consumer).offset == 7
 
 
+@pytest.mark.medium
 def test_consumer_start_time_is_ignored_for_a_group_with_committed_offsets(login, topic):
     write(login, topic)
     with sync.Admin(**login) as admin:
@@ -113,6 +116,7 @@ def test_consumer_start_time_is_ignored_for_a_group_with_committed_offsets(login
         assert next(consumer).offset == 0
 
 
+@pytest.mark.medium
 def test_consumer_rebalance_repeats_and_skips_no_record(broker, login, topic):
     write(login, topic, range(3))
     assignments = []
@@ -131,6 +135,7 @@ def test_consumer_rebalance_repeats_and_skips_no_record(broker, login, topic):
         assert next(consumer).offset == 3
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("group", [None, "renewing"])
 @pytest.mark.slow_variants
 async def test_consumer_position_and_pause_survive_a_certificate_change(

@@ -1,4 +1,4 @@
-"""The columns, times and warnings of `Query`, over a few records, so that `make test` can afford them."""
+"""The columns, times and warnings of `Query`, over a few records, so that `make quick` can afford them."""
 
 import json
 from datetime import UTC, date, datetime
@@ -41,6 +41,7 @@ def rows(query):
     return [tuple(row.values()) for row in query.read_all().to_pylist()]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("sql", "expected"),
     [
@@ -94,6 +95,7 @@ def test_statement_that_is_not_one_query_of_existing_topics_is_refused(login, sq
         Query(sql, **login)
 
 
+@pytest.mark.medium
 def test_query_command_writes_the_same_rows_as_json_and_as_parquet(login, tmp_path):
     from pyarrow.parquet import read_table
 

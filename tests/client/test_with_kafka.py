@@ -29,6 +29,7 @@ def _topics(login):
             admin.create_topic(name, partitions=1)
 
 
+@pytest.mark.medium
 async def test_uncommitted_sdk_records_are_never_seen_on_rivven_or_kafka(login):
     async with Producer(transactional_id="one", **login) as producer:
         async with producer.transaction():
@@ -46,6 +47,7 @@ async def test_uncommitted_sdk_records_are_never_seen_on_rivven_or_kafka(login):
             await asyncio.wait_for(anext(consumer), 1)
 
 
+@pytest.mark.medium
 async def test_sdk_transaction_commits_consumed_offsets_and_produced_records_together(login):
     """A copier that is interrupted between its records and its places copies each record once."""
     async with Producer(**login) as producer:
@@ -76,6 +78,7 @@ async def test_sdk_transaction_commits_consumed_offsets_and_produced_records_tog
         assert [(await anext(consumer)).value for _ in range(100)] == [str(number) for number in range(100)]
 
 
+@pytest.mark.medium
 def test_synchronous_sdk_works_on_rivven_and_kafka_without_an_event_loop(login):
     with sync.ResilientClient(**login) as client:
         client.admin.create_topic("plain", partitions=2)

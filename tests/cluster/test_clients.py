@@ -37,6 +37,7 @@ def read(cluster, consumer, count):
     return messages
 
 
+@pytest.mark.medium
 def test_librdkafka_administers_all_nodes(cluster):
     admin, name = AdminClient(cluster.connection().librdkafka()), fresh()
     described = admin.describe_cluster().result(60)

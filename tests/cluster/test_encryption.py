@@ -55,6 +55,7 @@ def listed(keys):
     return entry
 
 
+@pytest.mark.medium
 def test_no_disk_has_plaintext_and_shredding_waits_for_an_absent_node(tmp_path):
     with ShippedCluster(tmp_path, extra=encrypted()) as cluster:
         keys = KeysCommand(cluster[2])

@@ -47,6 +47,7 @@ def reset(node):
     )
 
 
+@pytest.mark.medium
 def test_api_tokens_revocations_and_scram_salts_of_unknown_users_are_the_same_on_all_nodes(tmp_path):
     cluster = ShippedCluster(tmp_path, 2)
     cluster[1].change(cluster=None)

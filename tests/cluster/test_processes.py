@@ -140,6 +140,7 @@ def test_server_processes_act_as_one_service_and_crash_independently(tmp_path, m
             machine.kill()
 
 
+@pytest.mark.medium
 def test_refused_multi_process_start_leaves_a_working_single_node(tmp_path):
     machine = Machine(broker := ShippedBroker(tmp_path))
     with socket.create_server(("127.0.0.1", machine.port + 4)):
@@ -151,6 +152,7 @@ def test_refused_multi_process_start_leaves_a_working_single_node(tmp_path):
         assert "peers" not in broker.ready
 
 
+@pytest.mark.medium
 def test_dev_server_runs_transactions_across_its_processes(tmp_path):
     server = DevBroker(tmp_path, port=free_ports(12))
     server.server_environment.pop("RIVVEN_LISTENERS__1__BIND", None)

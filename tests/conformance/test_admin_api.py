@@ -187,6 +187,7 @@ def routes_of(web: Web) -> list[tuple[str, str, str]]:
     ]
 
 
+@pytest.mark.medium
 def test_every_admin_route_refuses_a_user_without_rights(web: Web, user: Account) -> None:
     """The body is broken on purpose: whoever may not use a route must not hear that."""
     routes = routes_of(web)
@@ -252,6 +253,7 @@ def delaying(own_directory: Path) -> Iterator[ShippedBroker]:
         broker.kill()  # A stop would wait for the delayed answers.
 
 
+@pytest.mark.medium
 def test_admin_api_accepts_the_right_password_during_a_guessing_attack(delaying: ShippedBroker) -> None:
     """From the same address: failures are answered late, not successes."""
     web = web_of(delaying)

@@ -48,6 +48,7 @@ def requests(broker: ShippedBroker, api_events: list[Event]) -> list[Event]:
     return [event for event in events(broker) if event["request_id"] in ids]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("key", CHANGING, ids=lambda key: key.name)
 def test_every_mutating_api_writes_intent_and_result_to_the_audit_trail(
     broker: ShippedBroker, admin: Client, key: ApiKey
@@ -337,6 +338,7 @@ def test_audit_chain_survives_kill_9_under_load(own_directory: Path) -> None:
     assert len(found.splitlines()) >= confirmed > 0
 
 
+@pytest.mark.medium
 def test_truncated_audit_log_is_detected_at_the_next_start(own_directory: Path) -> None:
     with ShippedBroker(own_directory) as own:
         with Client(own.connection()) as client:

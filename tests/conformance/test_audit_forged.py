@@ -29,6 +29,7 @@ def written_anew(lines: list[bytes], *, drop: str) -> bytes:
     return b"".join(made)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("changed", [False, True])
 def test_forged_unsigned_audit_log_is_detected_without_a_saved_chain_hash(
     own_directory: Path, changed: bool

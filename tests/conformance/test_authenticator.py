@@ -172,6 +172,7 @@ def test_sasl_tokens_replayed_in_another_exchange_do_not_log_in(mechanism: Mecha
     assert not any(isinstance(replay.step(item, 0), Authenticated) for item in sent)
 
 
+@pytest.mark.medium
 @every
 @settings(max_examples=50)
 @given(tokens=st.lists(st.binary(max_size=300) | st.text(max_size=100).map(str.encode), max_size=5))
@@ -183,6 +184,7 @@ def test_random_sasl_tokens_neither_crash_the_authenticator_nor_log_in(
         assert isinstance(authenticator.step(token, 0), Challenge | Rejected)
 
 
+@pytest.mark.medium
 @every
 @settings(max_examples=50)
 @given(position=st.integers(0, 2**16), change=st.integers(1, 255), which=st.integers(0, 1))

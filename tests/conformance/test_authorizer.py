@@ -92,6 +92,7 @@ def every() -> Iterator[Callable[[], Authorizer]]:
         yield make
 
 
+@pytest.mark.medium
 @given(subject=subjects, questions=st.lists(actions, max_size=8))
 def test_authorizer_returns_one_repeatable_decision_per_action_in_order(
     subject: Subject, questions: list[Action]

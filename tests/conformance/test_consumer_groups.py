@@ -244,6 +244,7 @@ def test_consumer_group_assignment_follows_changes_of_the_topic(admin):
     assert (member.beat(), member.acknowledge(), member.assigned) == (0, 0, {admin.topic_id(name): [0]})
 
 
+@pytest.mark.medium
 def test_consumer_group_members_are_unaffected_by_a_broker_kill(admin, broker, plain):
     name, first = first_member(admin)
     second = Member(admin, name, subscribed_topic_regex=name)

@@ -25,6 +25,7 @@ def test_protected_topic_cannot_be_deleted_by_name_or_id_until_the_setting_chang
     assert protect(admin, name, "none") == admin.delete_topic(name) == 0
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", ["consumer", "pattern", "share", "streams"])
 def test_while_read_protection_refuses_deletion_while_a_group_member_reads_the_topic(admin, kind):
     name, unread = (admin.create_topic(deletion_protection="while_read") for _ in range(2))

@@ -311,6 +311,7 @@ def client(
         yield client
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("engine", "held"), MATRIX)
 def test_each_api_works_with_exactly_its_permission(
     client: Client, module_admin: Client, names: Names, missing: Names, held: list[Grant]
@@ -397,6 +398,7 @@ def test_request_for_a_denied_and_an_allowed_topic_serves_only_the_allowed_one(
 # -- the whole table under an authorizer that denies everybody -----------------------------------------------
 
 
+@pytest.mark.medium
 async def test_deny_all_authorizer_refuses_every_api_even_for_super_users(
     own_directory: Path, missing: Names, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -51,6 +51,7 @@ def described(client, name):
     return [each.partition_index for topic in group.topics for each in topic.partitions]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("start", ["latest", "by_duration:PT0S"])
 @pytest.mark.parametrize("first", ["heartbeat", "fetch", "another member"])
 def test_a_share_group_reads_added_partitions_from_their_start(admin, start, first):

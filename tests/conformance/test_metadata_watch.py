@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from rivven.types import CLUSTER_NAME, Operation, Permission, ResourceType
 from tests.conformance.web import web_of
 from tests.shipped.broker import ShippedBroker
@@ -38,6 +40,7 @@ def test_metadata_snapshot_is_refused_if_one_topic_is_hidden_from_the_caller(bro
     assert {caller.get(path).status for path in (watch, "/v1/metadata", "/v1/cluster/rebalance")} == {403}
 
 
+@pytest.mark.medium
 def test_metadata_watch_cannot_resume_across_the_restart_of_a_single_node(own_directory):
     with ShippedBroker(own_directory / "broker") as broker:
         watch = watch_from_now(web_of(broker))

@@ -51,6 +51,7 @@ def test_share_fetch_acquires_ranges_according_to_the_batch_size(admin):
     assert [(each.first_offset, each.last_offset) for each in ranges] == [(0, 3), (4, 7), (8, 9)]
 
 
+@pytest.mark.medium
 def test_share_fetch_answers_all_partitions_even_with_many_ranges(admin):
     name, both = admin.create_topic(partitions=2), {"partitions": (0, 1)}
     assert configure(admin, name, auto_offset_reset="earliest") == 0
@@ -84,6 +85,7 @@ def test_share_group_locks_each_record_for_one_member_and_settles_it_separately(
     assert (one.acknowledge(share_session_epoch=-1), two.fetch()) == (0, [(b"d", 2)])
 
 
+@pytest.mark.medium
 def test_parked_share_fetch_gets_a_record_whose_lock_expires(admin):
     _, one, two = queue(admin, b"a", record_lock_duration_ms=100)
     assert (one.wait(), one.answer.acquisition_lock_timeout_ms) == ([(b"a", 1)], 100)
@@ -106,6 +108,7 @@ def test_share_session_rotates_its_partitions_and_can_forget_them(admin):
     assert one.wait(partitions=(), forgotten_topics_data=[gone], min_bytes=1 << 20) == [(b"1", 1)]
 
 
+@pytest.mark.medium
 def test_share_group_fetches_and_acknowledges_70_partitions_at_once(admin):
     (name, one, _), indexes = queue(admin, name=admin.create_topic(partitions=70)), range(70)
     for index in indexes:
@@ -212,6 +215,7 @@ def test_share_group_offset_reset_too_large_to_write_is_refused(admin):
     )
 
 
+@pytest.mark.medium
 def test_only_an_empty_share_group_can_be_reset_or_deleted(admin):
     name, one, two = queue(admin, b"a", b"b")
     changes = reset(one.names, 1), delete_offsets(one.names), m.DeleteGroupsRequest(groups_names=[name])
@@ -281,6 +285,7 @@ def test_share_fetch_gets_no_more_bytes_than_its_quota_allows(admin, user, reade
     assert len(one.wait()) == 1
 
 
+@pytest.mark.medium
 def test_one_user_cannot_occupy_all_share_sessions(admin, reader):
     name, one, two = reader
     for number in range(5):
@@ -290,6 +295,7 @@ def test_one_user_cannot_occupy_all_share_sessions(admin, reader):
     assert two.wait() == [(b"a", 1)]
 
 
+@pytest.mark.medium
 def test_share_group_keeps_acknowledgements_locks_and_counts_across_a_broker_kill(admin, broker, plain):
     name, one, two = queue(admin, b"a", b"b", b"c")
     assert one.wait() and one.acknowledge((1, 2, ACCEPT, RELEASE)) == 0

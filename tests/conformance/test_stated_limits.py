@@ -111,6 +111,7 @@ def test_kafka_request_past_a_limit_gets_the_documented_error(admin: Client, wha
     assert KAFKA[what](admin, value_of(limit) + 1) == int(code[1])
 
 
+@pytest.mark.medium
 def test_request_with_too_many_elements_closes_only_its_connection(plain: Connection, admin: Client) -> None:
     most = value_of(ROWS["array elements in one request"])
     with Client(plain) as client, pytest.raises(Closed):

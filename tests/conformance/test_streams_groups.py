@@ -1,5 +1,7 @@
 """Streams groups over the wire. Tests that take `either` also run against Apache Kafka."""
 
+import pytest
+
 from rivven.errors import ErrorCode as E
 from rivven.groups.streams.topology import StreamsStatus
 from rivven.protocol import messages as m
@@ -32,6 +34,7 @@ SETTINGS = {
 }
 
 
+@pytest.mark.medium
 def test_streams_task_is_reassigned_only_after_its_owner_revoked_it(either):
     name, first = first_thread(either)
     second, old, topic_id = stateful(either, name), first.epoch, either.topic_id(name)
@@ -260,6 +263,7 @@ def test_streams_internal_topics_are_created_with_the_members_rights_audit_and_q
         assert log not in repr((thread.answer, thread.described()))
 
 
+@pytest.mark.medium
 def test_group_command_shows_streams_groups_to_users_who_may_describe_them(admin, broker, user, tmp_path):
     name, thread = first_thread(admin)
     assert thread.commit(admin.topic_id(name), 0, thread.epoch) == 0
@@ -277,6 +281,7 @@ def test_group_command_shows_streams_groups_to_users_who_may_describe_them(admin
     assert viewer.json("group", "list", "--streams") == []
 
 
+@pytest.mark.medium
 def test_streams_group_members_are_unaffected_by_a_broker_kill(admin, broker, plain):
     name, first = first_thread(admin, client_tags=[Beat.KeyValue(key="zone", value="a")])
     second = stateful(admin, name, user_endpoint=Beat.Endpoint(host="b", port=1))

@@ -250,6 +250,7 @@ def test_overlong_transactional_id_and_weaker_transaction_log_durability_are_ref
     assert worst(settled(admin, 1, kind(resources=[resource]))) == E.INVALID_CONFIG
 
 
+@pytest.mark.medium
 def test_transaction_state_is_encrypted_survives_a_kill_and_expires(own_directory):
     with ShippedBroker(own_directory, extra={"storage": encryption()}) as broker:
         with Client(broker.connection()) as client:
@@ -279,6 +280,7 @@ def test_transaction_state_is_encrypted_survives_a_kill_and_expires(own_director
             until(lambda: done.described().error_code == E.TRANSACTIONAL_ID_NOT_FOUND)
 
 
+@pytest.mark.medium
 def test_large_encrypted_coordinator_batches_are_reloaded_after_a_restart(own_directory):
     with ShippedBroker(own_directory, extra={"storage": encryption()}) as broker:
         with Client(broker.connection()) as client:

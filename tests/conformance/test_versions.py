@@ -87,6 +87,7 @@ def test_version_tests_have_a_case_for_every_offered_api() -> None:
     assert set(CALLS) == set(APIS) - SASL_APIS - TELEMETRY_APIS
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("key", "version"), EVERY_VERSION, ids=lambda item: getattr(item, "name", str(item)))
 def test_each_api_version_answers_as_expected(admin: Client, names: Names, key: ApiKey, version: int) -> None:
     case = CALLS[key]

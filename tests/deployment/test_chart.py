@@ -146,6 +146,7 @@ def verify(made, name):
     PolicyBuilder().store(Store([root])).build_server_verifier(name).verify(leaf, [])
 
 
+@pytest.mark.medium
 def test_helm_chart_gives_each_pod_its_id_and_addresses_and_only_the_first_may_bootstrap(tmp_path):
     made = render(replicaCount=3, listeners=NODE_PORT)
     for index, written in enumerate(configurations(made)):
@@ -231,6 +232,7 @@ def test_helm_chart_on_openshift_leaves_the_pod_user_unset_and_uses_openshift_dn
     assert reached == ([("openshift-dns", "UDP"), ("openshift-dns", "TCP")] if openshift else [])
 
 
+@pytest.mark.medium
 def test_helm_chart_upgrade_keeps_user_1000_for_pods_that_openshift_already_admitted(namespace):
     def upgraded(**values):
         options = ("--dry-run=server", "--disable-openapi-validation", "--take-ownership")

@@ -59,6 +59,7 @@ def test_kubernetes_custom_resources_pass_strict_decoding_by_their_upstream_go_t
                 run(checker, input=json.dumps(manifest | {"spec": {"secretname": "misspelt"}}))
 
 
+@pytest.mark.medium
 def test_broker_pod_runs_as_non_root_with_minimal_privileges(site):
     pod = site.stateful_set["template"]["spec"]
     assert pod["securityContext"]["runAsNonRoot"] and pod["securityContext"]["runAsUser"] == 1000

@@ -20,6 +20,7 @@ from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.pki import make_pki
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "prefix",
     [
@@ -41,6 +42,7 @@ def test_broker_notifies_systemd_when_it_is_ready_and_when_it_stops(tmp_path, mo
         assert b"STOPPING=1" in systemd.recv(4096).splitlines()
 
 
+@pytest.mark.medium
 def test_missing_systemd_notify_socket_causes_only_a_warning(tmp_path, monkeypatch):
     monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "gone"))
     with ShippedBroker(tmp_path) as broker:

@@ -57,6 +57,7 @@ def produce(broker, value, **settings):
     return errors[0]
 
 
+@pytest.mark.medium
 def test_produce_and_fetch_spans_link_to_the_trace_context_in_the_record_headers(tmp_path, collector):
     with traced(tmp_path, collector.server_port) as broker:
         assert produce(broker, b"private") is None

@@ -74,6 +74,7 @@ def encrypted_restores():
     return {"guide": scripts(GUIDE, "Restore an encrypted broker"), "runbook": runbook[2:4]}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("restored_by", ["guide", "runbook"])
 @pytest.mark.parametrize("second", ["guide", "production", "runbook"])
 def test_every_encrypted_recipe_replaces_the_last_backup_only_with_a_whole_one(tmp_path, second, restored_by):

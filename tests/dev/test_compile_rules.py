@@ -46,6 +46,7 @@ def checkout(tmp_path):
     return tmp_path
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("changed", ["rivven/rules/masks.py", "rivven/records/limits.py"])
 def test_compiled_rule_engine_is_ignored_after_its_source_changes(checkout, changed):
     sources = compile_rules.sources(checkout)

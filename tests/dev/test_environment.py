@@ -238,6 +238,7 @@ def test_engine_that_does_not_build_fails_ci_and_every_target_but_test(
     assert "did not build" in one_line(capsys)
 
 
+@pytest.mark.medium
 def test_package_without_a_wheel_does_not_stop_make_run_from_installing_the_others(
     workshop: Workshop,
 ) -> None:

@@ -40,6 +40,7 @@ def kms(monkeypatch: pytest.MonkeyPatch) -> Iterator[ScriptedKms]:
         yield server
 
 
+@pytest.mark.medium
 def test_documented_kms_policies_list_exactly_the_actions_used(kms: ScriptedKms) -> None:
     broker, operator = (actions(text) for _, text in blocks(PAGE, KMS) if text.startswith("{"))
     section = {"key_id": kms.ALIAS, "region": REGION, "endpoint_url": kms.url}

@@ -37,6 +37,7 @@ def outcomes(place: Path, *, python: str | None, make: str) -> tuple[int, dict[s
     return done.returncode, dict(line.split(": ", 1) for line in said)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "python", [None, "echo 'command not found' >&2; exit 127", "echo 3.1"], ids=["none", "shim", "another"]
 )
@@ -47,6 +48,7 @@ def test_make_pythons_reports_missing_interpreters(tmp_path: Path, python: str |
     assert said[OTHER] == "not on this machine"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("code", "outcome"), [(0, "passed"), (1, "FAILED")], ids=["passed", "failed"])
 def test_make_pythons_gives_each_version_its_own_environment(tmp_path: Path, code: int, outcome: str) -> None:
     make = f'echo "$@" > {tmp_path}/called; exit {code}'

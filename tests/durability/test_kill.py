@@ -73,6 +73,7 @@ class Observer(threading.Thread):
                 self._site.committed[row.partition] = row.offset
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("run", SEEDS)
 def test_kill_under_load_loses_and_duplicates_no_acknowledged_record(
     site: Site, run: int, stop: threading.Event
@@ -128,12 +129,14 @@ def check_committed(site: Site) -> None:
     assert not lost, f"committed offsets went back: {lost}"
 
 
+@pytest.mark.medium
 def test_clean_restart_after_kills_keeps_every_acknowledged_record(site: Site) -> None:
     site.broker.restart()
     site.ledger.check(stored(site))
     check_committed(site)
 
 
+@pytest.mark.medium
 def test_log_verify_finds_no_damage_after_kills_under_load(site: Site) -> None:
     """The offline checker agrees after all those recoveries."""
 

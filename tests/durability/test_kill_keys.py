@@ -14,6 +14,7 @@ ROOT = Path(__file__).parents[2]
 SEEDS = seeds(20)
 
 
+@pytest.mark.medium
 @pytest.mark.durability
 def test_no_encryption_key_is_lost_wherever_the_process_is_killed(private_path: Path) -> None:
     seed, runs = SEEDS.start, len(SEEDS)

@@ -29,6 +29,7 @@ def run_on(broker, seeds):
             run_together(seed, [broker], client.create_topic)
 
 
+@pytest.mark.medium
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("series", range(len(SEEDS[::RUNS_PER_BROKER])))
 def test_kills_of_a_single_node_keep_transactions_exactly_once(tmp_path, series):

@@ -25,6 +25,7 @@ FUZZ_RUNS = -1 if NIGHTLY_SECONDS else 20_000  # -1: until the time is up
 """A short run to prove the target works; `make soak` gives it longer."""
 
 
+@pytest.mark.medium
 def test_protocol_fuzz_target_passes_on_every_seed() -> None:
     for seed in samples():
         exercise(seed)

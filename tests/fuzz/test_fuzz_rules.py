@@ -17,6 +17,7 @@ SEEDS = seeds(1)
 SECONDS = int(os.environ.get("RIVVEN_FUZZ_SECONDS") or 5)
 
 
+@pytest.mark.medium
 def test_rule_engine_fuzz_target_passes_on_mutations_of_the_samples():
     rng = random.Random(SEEDS.start)
     for sample in SAMPLES:

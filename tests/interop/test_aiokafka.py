@@ -107,6 +107,7 @@ async def test_aiokafka_idempotent_producer_writes_each_record_once_across_a_bro
     assert [row.value for row in reference.read(topic)] == [str(index).encode() for index in range(count)]
 
 
+@pytest.mark.medium
 async def test_aiokafka_admin_client_manages_topics_and_describes_groups_and_cluster(
     broker: ShippedBroker, user: Connection, name: str
 ) -> None:

@@ -51,6 +51,7 @@ def test_confluent_kafka_logs_in_with_both_sasl_mechanisms(
     assert produce(user, topic, samples(1), sasl_mechanism=mechanism) == [0]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("assignor", ["range", "roundrobin", "cooperative-sticky"])
 @pytest.mark.nightly_variants
 def test_confluent_kafka_group_rebalances_when_members_join_and_leave(
@@ -68,6 +69,7 @@ def test_confluent_kafka_group_rebalances_when_members_join_and_leave(
         member.close()
 
 
+@pytest.mark.medium
 def test_static_group_member_gets_its_partitions_back_after_a_restart(
     user: Connection, make_topic: Callable[..., str]
 ) -> None:
@@ -82,6 +84,7 @@ def test_static_group_member_gets_its_partitions_back_after_a_restart(
         member.close()
 
 
+@pytest.mark.medium
 def test_confluent_kafka_commit_keeps_its_metadata_and_consumer_resumes_there(
     user: Connection, topic: str
 ) -> None:
@@ -111,6 +114,7 @@ def test_confluent_kafka_finds_offsets_by_timestamp(user: Connection, topic: str
     assert none.offset == -1  # OFFSET_END: no record is that late
 
 
+@pytest.mark.medium
 def test_confluent_kafka_read_committed_reads_all_non_transactional_records(
     user: Connection, topic: str
 ) -> None:
@@ -165,6 +169,7 @@ def test_confluent_kafka_with_a_wrong_password_is_refused(wrong_password: Connec
     assert "alice" not in texts  # the answer is the same for users who exist and users who do not
 
 
+@pytest.mark.medium
 def test_confluent_kafka_with_a_wrong_ca_fails_to_connect(wrong_ca: Connection) -> None:
     seen: list[KafkaError] = []
     producer = Producer(wrong_ca.librdkafka() | {"error_cb": seen.append})
@@ -190,6 +195,7 @@ def test_confluent_kafka_gets_an_authorization_error_for_a_denied_group(user: Co
     assert caught.value.args[0].code() == KafkaError.GROUP_AUTHORIZATION_FAILED
 
 
+@pytest.mark.medium
 def test_confluent_kafka_fetches_topics_by_topic_id(user: Connection, topic: str) -> None:
     """By this client's own account of what it sends."""
     lines: list[str] = []

@@ -123,6 +123,7 @@ def test_confluent_admin_deletes_records_and_lists_offsets(
         assert only(reference.admin.list_offsets({TopicPartition(topic, 0): spec})).offset == offset
 
 
+@pytest.mark.medium
 def test_confluent_admin_describes_alters_and_deletes_a_consumer_group(
     reference: Reference, user: Connection, topic: str
 ) -> None:
@@ -189,6 +190,7 @@ def assert_refused(connection: Connection) -> None:
     until(refused, WAIT)
 
 
+@pytest.mark.medium
 def test_confluent_admin_creates_changes_and_deletes_scram_credentials(
     broker: ShippedBroker, reference: Reference, topic: str
 ) -> None:

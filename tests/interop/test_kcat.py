@@ -76,6 +76,7 @@ def test_kcat_finds_an_offset_by_timestamp(run: Kcat, user: Connection, topic: s
     assert f"{topic} [0] offset 0" in succeed(run(user, "-Q", "-t", f"{topic}:0:{first}"))
 
 
+@pytest.mark.medium
 def test_kcat_group_consumer_resumes_from_its_committed_offset(
     run: Kcat, user: Connection, topic: str
 ) -> None:

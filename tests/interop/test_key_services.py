@@ -162,6 +162,7 @@ def test_openbao_policy_for_the_broker_allows_only_what_the_broker_needs(
     assert provider.unwrap(wrapped, CONTEXT) == PLAIN
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("options", [{"type": "rsa-2048"}, {"derived": True}, {"type": "ed25519"}])
 def test_key_provider_refuses_keys_of_unsupported_types(
     bao: OpenBao, connect: Connect, options: dict[str, object]

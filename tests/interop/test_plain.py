@@ -84,6 +84,7 @@ def refused(request: pytest.FixtureRequest, broker: ShippedBroker, reference: Re
     return broker.connection(account=account).with_mechanism("PLAIN")
 
 
+@pytest.mark.medium
 def test_confluent_kafka_produces_and_consumes_with_sasl_plain(user: Connection, topic: str) -> None:
     sent = samples(COUNT)
     assert confluent.produce(user, topic, sent) == list(range(COUNT))
@@ -103,6 +104,7 @@ async def test_aiokafka_produces_and_consumes_with_sasl_plain(user: Connection, 
         await consumer.stop()
 
 
+@pytest.mark.medium
 def test_kafka_python_produces_and_consumes_with_sasl_plain(
     user: Connection, reference: Reference, topic: str
 ) -> None:

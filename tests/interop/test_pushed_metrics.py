@@ -112,6 +112,7 @@ def counted(broker, result):
     return sum(float(line.split()[1]) for line in lines if f'pushes_total{{result="{result}"}}' in line)
 
 
+@pytest.mark.medium
 def test_librdkafka_pushes_client_metrics_and_follows_a_changed_subscription(server, wire, collector):
     user, prefix = wire.create_user(), "org.apache.kafka.producer.connection.creation."
     match = "client_id=till-.*, client_software_name=confluent-kafka-python"
@@ -239,6 +240,7 @@ def test_export_of_client_metrics_reads_a_changed_ca_file(collector, tmp_path):
     assert export_metrics(collector.url, str(trusted), "Bearer b", [({}, payload())]) == 1
 
 
+@pytest.mark.medium
 def test_client_metrics_subscriptions_are_validated_authorized_and_audited(server, wire):
     for match in ("client_id", "colour=red", "client_id=(", r"client_id=(a)\1"):
         assert subscribe(wire, "s", match=match) == E.INVALID_CONFIG

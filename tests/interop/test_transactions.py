@@ -96,6 +96,7 @@ async def test_aiokafka_commits_transactions_and_its_zombie_producer_is_fenced(l
     assert outcome(wire, topic) == (b"first second", 7)
 
 
+@pytest.mark.medium
 def test_kafka_python_commits_transactions_and_its_zombie_producer_is_fenced(login, wire, topic):
     def begin(producer, value):
         producer.begin_transaction()

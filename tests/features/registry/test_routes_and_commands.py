@@ -1,4 +1,4 @@
-"""The registry's routes and `rivven schema`, with calls that are cheap enough for `make test`.
+"""The registry's routes and `rivven schema`, with calls that are cheap enough for `make quick`.
 
 The tests share one broker, and each uses subjects of its own.
 """
@@ -220,6 +220,7 @@ def test_schema_delete_removes_a_version_only_without_dry_run(rivven, http, subj
     assert http.read(f"/subjects/{subject}/versions", deleted=True) == [2]
 
 
+@pytest.mark.medium
 def test_schema_import_copies_ids_deletions_and_settings_and_then_has_nothing_to_do(broker, rivven, http):
     source = make_tenant(broker, "source").account()  # A namespace has a registry of its own.
     with RegistryHttp(broker, source) as old:

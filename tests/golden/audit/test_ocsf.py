@@ -72,6 +72,7 @@ def _problems_of(
     )
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("event_type", [*EVENT_TYPES, "audit"])
 def test_every_exported_audit_event_matches_the_ocsf_schema(event_type: str) -> None:
     for action, result, details, (principal, address, mechanism) in itertools.product(

@@ -61,6 +61,7 @@ def files() -> CrashFiles:
 # -- this version --------------------------------------------------------------------------------------------
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", KEYRINGS)
 def test_keyrings_of_earlier_versions_open(files: CrashFiles, name: str) -> None:
     phrase = (lambda: PASSPHRASE) if name != "keyring" else None
@@ -135,6 +136,7 @@ def unwrapped(content: dict[str, str], context: dict[str, str]) -> bytes:
     return AESGCM(key).decrypt(blob[:12], blob[12:], associated)
 
 
+@pytest.mark.medium
 def test_keyring_with_a_passphrase_matches_the_documented_format() -> None:
     flags, content = payload("keyring-with-passphrase", b"RVKR")
     passes, memory, lanes = struct.unpack_from(">III", content, 16)

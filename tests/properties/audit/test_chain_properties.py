@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -43,6 +44,7 @@ def verify(lines: list[bytes]) -> AuditReport:
     return Verifier(files).verify(["/log"])
 
 
+@pytest.mark.medium
 @generated
 @given(EVENTS)
 def test_unmodified_audit_chain_verifies_as_intact(events: list[AuditEvent]) -> None:

@@ -2,6 +2,7 @@
 
 import json
 
+import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -11,6 +12,7 @@ TEXTS = st.text(st.characters(max_codepoint=0x7F)) | st.text(st.characters())
 FACTS = st.none() | st.booleans() | st.integers() | TEXTS | st.lists(TEXTS) | st.tuples(TEXTS)
 
 
+@pytest.mark.medium
 @given(st.dictionaries(TEXTS, FACTS | st.dictionaries(TEXTS, FACTS, max_size=3), max_size=3))
 @example({"all": "".join(map(chr, range(0x7F)))})
 @example({"delete": "\x7f"})

@@ -11,6 +11,7 @@ import errno
 import random
 from uuid import UUID
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -94,6 +95,7 @@ def _truncate(files: CrashFiles, seed: int) -> None:
     noted_up_to(files, 0)
 
 
+@pytest.mark.medium
 @settings(max_examples=examples(100))
 @given(
     st.lists(

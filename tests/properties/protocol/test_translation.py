@@ -60,6 +60,7 @@ def oldest_and_newest(declared, fill):
             )
 
 
+@pytest.mark.medium
 def test_namespace_codec_translates_request_names_to_stored_names(fill):
     for key, version, request in oldest_and_newest(m.REQUESTS, fill):
         body = codec.write_request(key, version, request)
@@ -69,6 +70,7 @@ def test_namespace_codec_translates_request_names_to_stored_names(fill):
         assert finished(codec.parse_request_in_pieces(key, version, body, 0, OWN)) == expected
 
 
+@pytest.mark.medium
 def test_namespace_responses_contain_unprefixed_names_and_never_another_namespaces(fill):
     refused = 0
     for key, version, response in oldest_and_newest(m.RESPONSES, fill):

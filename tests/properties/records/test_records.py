@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -50,6 +51,7 @@ def test_varints_round_trip(value: int, before: bytes) -> None:
     assert read_varint(bytes(out), len(before)) == (value, len(out))
 
 
+@pytest.mark.medium
 @settings(max_examples=examples(150))
 @given(record_lists(), codecs)
 def test_record_batches_round_trip_through_encoding_and_decoding(records: list[Record], codec: int) -> None:

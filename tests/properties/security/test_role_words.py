@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -49,6 +50,7 @@ def test_roles_file_of_random_bytes_is_parsed_or_refused_with_a_typed_error(text
         parse_roles(text, "r.yaml")
 
 
+@pytest.mark.medium
 @settings(max_examples=examples(300))
 @given(st.dictionaries(words, yamlish, max_size=3))
 def test_random_roles_document_is_parsed_or_refused_with_a_typed_error(document: dict[str, object]) -> None:

@@ -619,6 +619,7 @@ def test_mirror_topic_equals_its_source_or_stops_with_a_correct_reason_under_ran
     simulate(scenario, seed)
 
 
+@pytest.mark.medium
 def test_late_command_of_a_former_leader_does_not_shrink_a_recorded_mirror_gap(monkeypatch):
     monkeypatch.setattr(MirrorWorld, "wanders", False)
     simulate("format", 498753005)

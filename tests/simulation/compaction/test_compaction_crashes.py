@@ -401,6 +401,7 @@ def rewrite_somehow(partition: Partition, random_: random.Random) -> None:
         partition.compact(map_slots=random_.choice([16, 16, 24, 1000]))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("mode", MODES, ids=lambda mode: mode.name)
 @pytest.mark.parametrize("seed", range(examples(3)))
 def test_compaction_survives_a_power_cut_at_every_operation(seed: int, mode: Mode) -> None:
@@ -428,6 +429,7 @@ def test_compaction_survives_a_power_cut_at_every_operation(seed: int, mode: Mod
     assert cut > 10
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("mode", MODES, ids=lambda mode: mode.name)
 @pytest.mark.parametrize("seed", range(examples(2)))
 def test_reencryption_of_a_compacted_log_survives_a_power_cut_at_every_operation(

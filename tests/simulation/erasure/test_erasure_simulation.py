@@ -195,6 +195,7 @@ def test_erasure_certificate_is_issued_only_once_no_copy_remains_in_a_cluster_un
     live(ErasingWorld(seed, backup=seed % 3 == 1), seed, monkeypatch)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.slow_variants
 def test_erasure_certificate_is_issued_only_once_no_copy_remains_on_one_node_under_random_faults(

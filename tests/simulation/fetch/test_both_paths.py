@@ -445,6 +445,7 @@ async def run_history(seed):
     return history.seen
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", [pytest.param(n, marks=[pytest.mark.slow] * (n > 1)) for n in SEEDS])
 async def test_fast_and_general_path_give_the_same_answers_and_effects(seed, caplog):
     seen = await run_history(seed)

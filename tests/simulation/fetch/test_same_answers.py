@@ -226,6 +226,7 @@ async def run_history(seed, timers):
     return seen
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_fetch_answers_match_the_reference_implementation(seed, timers):
     seen = await run_history(seed, timers)

@@ -25,12 +25,14 @@ def _plans_have_several_parts(monkeypatch):
     monkeypatch.setattr(heartbeats, "TOPICS_AT_ONCE", 4)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("first", SEEDS[::30])
 def test_consumer_group_keeps_its_invariants_through_random_protocol_migrations(first):
     seen = run(range(first, first + max(8, examples(30))))
     assert min(seen["upgrades"], seen["downgrades"]) >= 3 and seen["partitions"] > 1_000, seen
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", SEEDS[::10])
 def test_consumer_group_behaviour_does_not_depend_on_the_wall_clock(seed):
     check_that_the_date_decides_nothing(seed)

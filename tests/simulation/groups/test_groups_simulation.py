@@ -12,6 +12,7 @@ SEEDS = seeds(25)
 STEPS = 600
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("first", SEEDS[::25])
 def test_classic_group_keeps_its_invariants_in_random_histories(first: int) -> None:
     answers = 0
@@ -27,6 +28,7 @@ def test_classic_group_keeps_its_invariants_in_random_histories(first: int) -> N
     assert answers > 1_000, "histories in which nothing happens prove nothing"
 
 
+@pytest.mark.medium
 def test_consumer_group_simulation_reaches_many_stable_generations() -> None:
     """The luck is not so bad that the interesting states are never reached."""
     worlds = [World(seed) for seed in range(10)]

@@ -197,6 +197,7 @@ WITHOUT = {
 }
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("rule", WITHOUT)
 async def test_offsets_load_simulation_detects_each_disabled_safety_rule(rule, monkeypatch):
     monkeypatch.setattr(LiveRecords, *WITHOUT[rule])

@@ -414,6 +414,7 @@ def few_spare_deliveries(monkeypatch):
     monkeypatch.setattr(delivery, "SPARE_DELIVERIES_MAX", SPARE_DELIVERIES)
 
 
+@pytest.mark.medium
 def test_insured_lock_spares_its_job_a_bounded_number_of_times_in_random_histories(few_spare_deliveries):
     for seed in SEEDS:
         print("seed", seed)
@@ -538,6 +539,7 @@ def small_pages(monkeypatch):
     monkeypatch.setattr(job_delivery, "WAITING_MAX", 15)
 
 
+@pytest.mark.medium
 def test_no_delayed_job_starts_early_or_vanishes_in_random_histories(small_pages):
     for seed in SEEDS:
         print("seed", seed)
@@ -548,6 +550,7 @@ def without_pages(window, _pages, end, truncated=job_delivery.drop_truncated_job
     return truncated(window, waiting_jobs.PageChanges(None), end)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("rule", "broken", "harm"),
     [
@@ -567,6 +570,7 @@ def test_share_simulation_detects_each_disabled_rule_of_waiting_jobs(
             WaitingWorld(seed).run()
 
 
+@pytest.mark.medium
 def test_worker_status_update_finishes_only_the_job_delivery_that_it_names():
     for seed in SEEDS:
         print("seed", seed)
@@ -585,6 +589,7 @@ def even_if_free(note, run, holder, is_about=worker_acks.matches_current_deliver
     return is_about(note, run._replace(holder=run.holder or holder), holder)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("module", "rule", "broken", "harm"),
     [
@@ -605,6 +610,7 @@ def test_share_group_simulation_detects_each_disabled_check_of_worker_status_upd
             JobWorld(seed).run()
 
 
+@pytest.mark.medium
 def test_share_group_finishes_every_record_exactly_once_in_random_histories():
     for seed in SEEDS:
         print("seed", seed)
@@ -627,6 +633,7 @@ def all_at_once(window, epoch, _spans, archive=delivery.archive):
     return archive(window, epoch, [Span(0, window.end)])
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("rule", "broken", "harm"),
     [

@@ -89,12 +89,14 @@ def _plans_have_several_parts(monkeypatch):
     monkeypatch.setattr(target_assignment, "TARGETS_AT_ONCE", 4)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("first", SEEDS[::15])
 def test_streams_group_keeps_its_invariants_in_random_histories(first):
     seen = run(range(first, first + examples(15)), Application)
     assert min(seen["standbys"], seen["partitions"]) > 1_000, seen
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", SEEDS[::10])
 def test_streams_group_behaviour_does_not_depend_on_the_wall_clock(seed):
     check_that_the_date_decides_nothing(seed, Application)
@@ -116,6 +118,7 @@ def test_streams_group_simulation_detects_each_disabled_safety_rule(monkeypatch,
         run(range(2_000), Application)
 
 
+@pytest.mark.medium
 def test_streams_assignor_balances_tasks_and_moves_only_those_that_a_new_member_needs():
     luck = random.Random(1)
 

@@ -179,6 +179,7 @@ def live(site: Site, life_number: int) -> None:
 SEEN: Counter[str] = Counter()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", SEEDS)
 def test_encrypted_only_topic_flag_stays_correct_through_random_power_cuts(seed: int) -> None:
     print(f"seed {seed}")

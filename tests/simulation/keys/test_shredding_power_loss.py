@@ -122,6 +122,7 @@ def check(site: Site) -> None:
         site.world.provider.unwrap(wrapped, KeyContext("c").topic(GONE))
 
 
+@pytest.mark.medium
 async def test_shredding_survives_a_power_loss_at_every_operation() -> None:
     first, last = await operations()
     assert last - first > 40

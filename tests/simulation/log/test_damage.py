@@ -137,6 +137,7 @@ def _served(world: World, log: PartitionLog) -> dict[int, bytes]:
         raise AssertionError(f"online and not readable: {error}") from error
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
 def test_random_log_damage_is_either_reported_or_harmless(first: int) -> None:
     outcomes = [simulate(seed) for seed in range(first, min(first + SEEDS_PER_TEST, SEEDS.stop))]

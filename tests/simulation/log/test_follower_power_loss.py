@@ -167,12 +167,14 @@ def simulate(seeds: range) -> Counter[str]:
     return seen
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
 def test_follower_keeps_a_prefix_of_what_it_was_sent_through_power_losses(first: int) -> None:
     seen = simulate(range(first, first + SEEDS_PER_TEST))
     assert set(seen) == {"plain cuts", "sealed cuts", "power cuts while truncating"}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
 def test_wal_replay_on_a_follower_brings_back_nothing_that_was_truncated(
     first: int, monkeypatch: pytest.MonkeyPatch
@@ -182,6 +184,7 @@ def test_wal_replay_on_a_follower_brings_back_nothing_that_was_truncated(
     assert replayed
 
 
+@pytest.mark.medium
 def test_follower_simulation_fails_if_truncation_does_not_wait_for_the_wal(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -206,6 +209,7 @@ def test_follower_log_survives_power_loss_in_simulation_seeds_that_once_found_bu
     simulate(range(seed, seed + 1))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("rule", ["the lower end is synced", "gaps are noted", "batches give their epochs"])
 def test_follower_power_loss_simulation_detects_each_disabled_safety_rule(
     rule: str, monkeypatch: pytest.MonkeyPatch

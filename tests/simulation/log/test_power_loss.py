@@ -56,6 +56,7 @@ def simulate(seed: int) -> World:
     return world
 
 
+@pytest.mark.medium
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
 def test_log_loses_nothing_acknowledged_in_random_power_losses(first: int) -> None:
@@ -70,6 +71,7 @@ def test_log_recovers_when_the_recovery_point_lies_inside_a_batch(monkeypatch: p
     assert simulate(4263).crashes > 0
 
 
+@pytest.mark.medium
 def test_log_power_loss_simulation_fails_if_clock_jumps_are_trusted(monkeypatch: pytest.MonkeyPatch) -> None:
     believe_every_machine(monkeypatch)
     with pytest.raises(AssertionError, match="too early"):
@@ -84,6 +86,7 @@ def simulate_requests(numbers: range) -> None:
         world.go_through(3, lambda world=world: _live(world, 25))
 
 
+@pytest.mark.medium
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
 def test_acknowledged_requests_for_many_partitions_survive_power_losses(first: int) -> None:

@@ -47,6 +47,7 @@ def key_ids(life: Life) -> set[bytes | None]:
     return {info.topic_key_id for info in life.broker.log.segments_view() if info.stored_bytes}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("before", [PLAIN, SEALED], ids=["plain", "encrypted"])
 def test_reencryption_survives_a_power_cut_at_every_operation(before: TopicConfig) -> None:
     cut_at_every_operation(before)
@@ -108,11 +109,13 @@ def cut_at_every_operation(before: TopicConfig) -> None:
     assert cut > 30
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", SEEDS)
 def test_reencryption_loses_nothing_in_random_power_cuts(seed: int) -> None:
     live(seed)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", SEEDS)
 def test_reencryption_with_a_wal_loses_nothing_in_random_power_cuts(
     seed: int, monkeypatch: pytest.MonkeyPatch

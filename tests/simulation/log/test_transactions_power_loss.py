@@ -218,6 +218,7 @@ def simulate(monkeypatch: pytest.MonkeyPatch) -> Any:
     return simulate
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
 def test_consumers_get_exactly_the_committed_transactions_after_power_losses(
     simulate: Any, first: int
@@ -227,6 +228,7 @@ def test_consumers_get_exactly_the_committed_transactions_after_power_losses(
     assert first or seen.keys() >= {"taken back", "dropped markers"}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
 def test_consumers_get_exactly_the_committed_transactions_after_power_losses_with_a_wal(
     simulate: Any, first: int, monkeypatch: pytest.MonkeyPatch

@@ -54,6 +54,7 @@ def simulate(numbers: range) -> None:
         world.go_through(4, world.live)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
 @pytest.mark.slow_variants
 def test_wal_loses_nothing_and_revives_nothing_deleted_in_random_power_losses(
@@ -64,6 +65,7 @@ def test_wal_loses_nothing_and_revives_nothing_deleted_in_random_power_losses(
     assert replayed
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
 @pytest.mark.slow_variants
 def test_wal_loses_nothing_if_it_pauses_between_the_syncs_of_its_segments(

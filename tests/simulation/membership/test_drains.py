@@ -64,6 +64,7 @@ async def test_drain_of_a_dead_node_takes_back_the_moves_to_it(world):
     assert await do(world, RemoveNode(3)) is None
 
 
+@pytest.mark.medium
 @simulated
 async def test_drain_waits_for_a_restart_of_its_target_and_then_chooses_another(world):
     await begin(world, 5, (0, 1, 2))
@@ -78,6 +79,7 @@ async def test_drain_waits_for_a_restart_of_its_target_and_then_chooses_another(
     assert 2 not in rows(world)[0].replicas
 
 
+@pytest.mark.medium
 @simulated
 async def test_stalled_moves_do_not_keep_the_other_replicas_on_a_drained_node(world):
     await begin(world, 4, *[(0, 1, 2)] * 17)
@@ -103,6 +105,7 @@ def racks_of(world):
     return {"".join(sorted(world.hosts[node].rack for node in row.replicas)) for row in rows(world)}
 
 
+@pytest.mark.medium
 @simulated
 async def test_internal_topics_follow_racks_that_join_change_and_are_drained(world):
     await join_in_racks(world, "aab")
@@ -134,6 +137,7 @@ async def test_internal_topics_follow_racks_that_join_change_and_are_drained(wor
     assert rows(world) == resting
 
 
+@pytest.mark.medium
 @simulated
 async def test_five_replicas_of_internal_topics_spread_until_no_rack_has_a_majority(world):
     world.settings["voters"] = 5

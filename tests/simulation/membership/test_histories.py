@@ -201,6 +201,7 @@ def simulate(seed):
     return world.counts + Counter(acknowledged=len(world.acknowledged), records=world.records)
 
 
+@pytest.mark.medium
 @pytest.mark.timeout(120 + 10 * len(SEEDS))
 def test_cluster_membership_keeps_its_invariants_in_random_histories():
     counts = sum(map(simulate, SEEDS), Counter())

@@ -74,6 +74,7 @@ async def restart_with(world, voters):
 NARROW, WIDE = ({3}, None), ({5}, "3")
 
 
+@pytest.mark.medium
 @simulated
 async def test_replica_count_of_internal_topics_follows_the_voter_count_but_not_node_failures(world):
     hosts = await begin(world, 5, 3)
@@ -96,6 +97,7 @@ async def test_replica_count_of_internal_topics_follows_the_voter_count_but_not_
     assert (await status(world)).whole
 
 
+@pytest.mark.medium
 @simulated
 async def test_replicas_of_internal_topics_do_not_block_draining_and_removing_a_node(world):
     hosts = await begin(world, 5, 5)
@@ -112,6 +114,7 @@ async def test_replicas_of_internal_topics_do_not_block_draining_and_removing_a_
     assert await settled(world) == [NARROW, NARROW]
 
 
+@pytest.mark.medium
 @simulated
 async def test_operators_replica_count_for_an_internal_topic_stays_until_it_is_reset(world):
     first, *_ = await begin(world, 5, 5)
@@ -130,6 +133,7 @@ async def test_operators_replica_count_for_an_internal_topic_stays_until_it_is_r
     assert (await settled(world))[0] == NARROW
 
 
+@pytest.mark.medium
 def test_upgrade_adapts_internal_topic_replicas_to_the_voter_count_unless_they_were_set_by_hand(monkeypatch):
     from rivven.app import cluster_setup
 

@@ -194,6 +194,7 @@ def _equal(one: MetadataImage, other: MetadataImage) -> bool:
     return sorted(map(repr, one.events())) == sorted(map(repr, other.events()))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_metadata_recovers_to_a_prefix_of_its_appends_after_random_power_losses(
     seed: int, monkeypatch: pytest.MonkeyPatch

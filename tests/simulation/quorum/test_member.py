@@ -307,6 +307,7 @@ async def test_damage_in_a_rewritten_raft_journal_is_refused(
         await host.start()
 
 
+@pytest.mark.medium
 async def test_raft_snapshot_larger_than_a_frame_is_stored_sent_and_read_back(world: World) -> None:
     world.machine = Blobs
     blobs = [bytes([n]) * (1 << 20) for n in range(17)]

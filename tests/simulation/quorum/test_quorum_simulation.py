@@ -212,6 +212,7 @@ async def simulate(seed: int) -> History:
     return history
 
 
+@pytest.mark.medium
 @pytest.mark.timeout(120 + 2 * len(SEEDS))
 async def test_quorum_keeps_its_invariants_in_random_fault_histories() -> None:
     counts: Counter[str] = Counter()
@@ -369,6 +370,7 @@ BROKEN = {
 """Each with a seed that showed it. If a change of the code alters the histories, later seeds are tried."""
 
 
+@pytest.mark.medium
 @pytest.mark.timeout(600)
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("switch_off", BROKEN, ids=lambda function: function.__name__)

@@ -101,6 +101,7 @@ def test_busy_nodes_get_equal_parts_of_a_tenants_quota(seed):
     assert [round(sharing.part(5, 30, node), 1) for node in range(4)] == [0.3, 0.3, 0.3, 0.1]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", SEEDS)
 def test_tenant_never_gets_much_more_than_its_quota_under_random_faults(seed):
     sharing = Sharing(seed, 3 + seed % 3)

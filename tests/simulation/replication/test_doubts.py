@@ -107,6 +107,7 @@ def simulate(numbers):
         Doubting(seed).run(random_outages)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
 @pytest.mark.slow_variants
 def test_outages_with_unnoticed_damage_lose_no_committed_record(first):
@@ -178,6 +179,7 @@ def test_after_a_full_outage_the_only_returning_replica_leads_after_a_wait_and_l
     Doubting().run(scenario)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("minimum", [1, 2])
 def test_election_after_an_outage_waits_indefinitely_for_a_live_but_unreachable_isr_member(minimum):
     async def scenario(world):

@@ -309,6 +309,7 @@ async def history(world):
     assert not any(task.done() and task.exception() for task in tasks)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", SEEDS)
 def test_fetch_sessions_deliver_all_available_records_without_further_traffic(seed):
     Sharing(seed).run(history)

@@ -219,6 +219,7 @@ def test_reassignment_waits_for_no_purged_replica_and_keeps_the_records():
     Disks(size=4).run(scenario)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", SEEDS)
 def test_soft_deleted_topic_stays_restorable_through_crashes_races_and_two_full_disks(seed):
     async def scenario(world):

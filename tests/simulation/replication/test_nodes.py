@@ -122,6 +122,7 @@ async def test_partition_leader_without_a_lease_acknowledges_no_write_that_follo
         world.append(copy, A)
 
 
+@pytest.mark.medium
 @simulated
 async def test_isolated_leader_resigns_from_partitions_it_cannot_commit_to_and_leads_again_after_healing(
     world,
@@ -211,6 +212,7 @@ async def test_new_leader_counts_no_follower_acknowledgement_for_a_batch_it_fail
     assert (heard, await world.read(world.copy(3))) == ([None], {0: A, 1: B})
 
 
+@pytest.mark.medium
 @simulated
 async def test_idle_partitions_cause_no_replication_work_even_in_a_failover(world):
     await world.topic(*[(1, 2, 3)] * 600)
@@ -349,6 +351,7 @@ async def test_reassigned_replica_is_deleted_but_its_encryption_keys_stay_until_
     await world.until(lambda: all(keys.forgotten == [topic_id] for keys in world.keys.values()))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("first", [1, pytest.param(2, marks=pytest.mark.slow)])
 def test_reassigning_a_replica_away_and_back_survives_a_power_cut_at_each_step(first):
     async def scenario(world):

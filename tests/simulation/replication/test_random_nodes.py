@@ -202,11 +202,13 @@ class History:
             assert not verify(world.disks[node], "/data").damaged
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", sorted({*SEEDS, CUT_INSIDE_A_BATCH}))
 def test_replicas_agree_and_lose_nothing_under_random_faults(seed, caplog, monkeypatch):
     live(seed, caplog, monkeypatch)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.slow_variants
 def test_replicas_with_a_wal_agree_and_lose_nothing_under_random_faults(seed, caplog, monkeypatch):

@@ -30,6 +30,7 @@ def simulate(seeds):
     return seen
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
 def test_replication_keeps_its_invariants_in_random_histories(first):
     seen = simulate(range(first, first + SEEDS_PER_TEST))
@@ -184,6 +185,7 @@ def test_in_sync_follower_that_lost_its_log_tail_does_not_keep_a_tombstoned_valu
     assert simulate([seed])["restarts"]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("rule", RULES)
 def test_replication_simulation_detects_each_disabled_safety_rule(rule, monkeypatch):
     switch_off(rule, monkeypatch)

@@ -59,6 +59,7 @@ def test_replication_throttle_allows_a_one_second_burst_and_repays_overuse_at_th
     assert [allowances.grant(fast, 999, now) for now in (30, 30.5)] == [0, 500]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", ["move", "leader", "follower"])
 def test_throttled_reassignments_share_the_rate_and_do_not_delay_other_replication(kind):
     async def scenario(world):

@@ -86,6 +86,7 @@ def test_follower_that_missed_a_removed_transaction_marker_resyncs_its_log(monke
         World().run(miss_a_marker)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("sealed", ["true", "false"])
 def test_follower_shows_no_aborted_record_after_log_repair_dropped_the_leaders_abort_marker(
     monkeypatch, sealed

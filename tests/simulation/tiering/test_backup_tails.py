@@ -36,6 +36,7 @@ async def never(*_):
     return False
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("ending", ["upload", "deletion", "no rule"])
 def test_old_backup_objects_are_kept_until_a_new_backup_replaces_them_or_the_topic_is_deleted(
     monkeypatch, ending

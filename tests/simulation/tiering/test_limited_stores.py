@@ -49,6 +49,7 @@ def test_bucket_probe_does_not_mistake_rate_limiting_for_support_of_conditional_
     TieredWorld(size=1).run(scenario)
 
 
+@pytest.mark.medium
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("seed", range(4))
 def test_three_busy_leaders_share_one_bucket_fencing_object_on_a_rate_limited_store_without_errors(

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from uuid import UUID
 
+import pytest
+
 from rivven.cluster.metadata.bucket_folders import RemoteFolders
 from rivven.cluster.metadata.commands import DeleteTopic
 from rivven.features.tiered_storage.bucket_fencing import POLL_SECONDS
@@ -13,6 +15,7 @@ from tests.simulation.tiering.uploads import TIERED, objects_in, uploaded
 from tests.simulation.tiering.world import TieredWorld
 
 
+@pytest.mark.medium
 def test_bucket_folder_abandoned_by_disabling_tiering_is_cleaned_twice_and_the_new_folder_is_kept(
     monkeypatch,
 ):

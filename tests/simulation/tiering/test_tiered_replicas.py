@@ -357,6 +357,7 @@ RULES = [
 ]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("scenario", dict.fromkeys(rule.scenario for rule in RULES))
 def test_tiered_replica_scenarios_pass_with_all_safety_rules_enabled(scenario):
     TieredWorld().run(scenario)
@@ -392,6 +393,7 @@ def test_new_replica_skipping_to_the_remote_end_survives_a_power_cut_at_each_ste
         TieredWorld(operations).run(scenario)
 
 
+@pytest.mark.medium
 def test_tiered_topic_without_a_cleanup_policy_frees_local_disk_but_keeps_all_records():
     async def scenario(world):
         await world.topic(**TIERED, cleanup_policy="", retention_bytes=0)
@@ -426,6 +428,7 @@ def test_older_node_ignores_the_tiering_fields_of_replication_messages():
         assert not any(msgspec.structs.astuple(back)[-added:])
 
 
+@pytest.mark.medium
 def test_purging_one_replica_of_a_soft_deleted_topic_deletes_nothing_from_the_bucket():
     async def scenario(world):
         topic_id = await world.topic(**TIERED)

@@ -45,6 +45,7 @@ def digests(count):
     return [hashlib.sha256(repr(trace(seed)).encode()).hexdigest() for seed in range(count)]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", [3, 5])
 def test_transaction_simulation_repeats_the_same_trace_for_a_seed(seed):
     first = trace(seed)

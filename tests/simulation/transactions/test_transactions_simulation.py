@@ -17,6 +17,7 @@ SEEDS = seeds(15)
 FINAL_EPOCH = machine.FINAL_EPOCH
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("first", SEEDS[::15])
 def test_transactions_are_atomic_and_never_hang_in_random_histories(first, monkeypatch, caplog):
     commits = 0

@@ -214,6 +214,7 @@ def run(seed):
     return world.seen
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", SEEDS)
 def test_no_power_cut_splits_or_loses_a_transaction(seed, caplog):
     assert run(seed)["power cuts"]
@@ -222,6 +223,7 @@ def test_no_power_cut_splits_or_loses_a_transaction(seed, caplog):
     assert [text for text in failures if "a handle from before the crash" not in text] == []
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.nightly_variants
 def test_no_power_cut_splits_or_loses_a_transaction_with_a_wal(seed, monkeypatch):

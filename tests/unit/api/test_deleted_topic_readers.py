@@ -72,6 +72,7 @@ def test_topic_restore_reports_a_newly_allowed_client_address_as_gained_access()
     assert gains(survey(acl("User:ann")), local) == {}
 
 
+@pytest.mark.medium
 def test_soft_deleted_topic_with_very_many_readers_stores_only_a_digest_of_the_reader_list(monkeypatch):
     many = [acl(f"User:{sha256(bytes(n)).hexdigest()}") for n in range(400)]
     assert gains(survey(*many), survey(*many)) == {}

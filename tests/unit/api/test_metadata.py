@@ -105,6 +105,7 @@ async def test_metadata_reports_an_illegal_topic_name_at_once(asked: Asked) -> N
     assert asked.created == []
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("named", [False, True])
 async def test_metadata_response_is_a_consistent_snapshot_despite_concurrent_changes(
     world: World, named: bool

@@ -189,6 +189,7 @@ async def look_for_lost_keys(plane: DataPlane) -> None:
     assert not await TopicErasure(None, plane.replicas, "/data").has_lost_key(topic, (), anywhere=True)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "first_use",
     [

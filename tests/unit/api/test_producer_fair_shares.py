@@ -60,6 +60,7 @@ async def test_idle_producer_ids_are_evicted_even_just_after_the_limit_check_of_
     assert await send("greedy", 20, later_ms=RECOUNT_MS + 1) == 0
 
 
+@pytest.mark.medium
 async def test_users_of_one_partition_are_not_charged_for_the_producers_of_each_other(send):
     """Six programs restart every hour. Their old producers go, so that they never fill the pool."""
     for hour in range(8):

@@ -187,6 +187,7 @@ async def test_missing_metadata_journal_is_not_recreated_when_partitions_exist(h
         storage.metadata_journal()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("lost", "reason"),
     [
@@ -218,6 +219,7 @@ async def test_missing_key_material_is_named_in_the_error_and_not_recreated(
     assert await home.write_metadata(b"y") == [b"x"]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "left",
     [

@@ -15,6 +15,7 @@ from tests.shipped.kms import ScriptedKms
 LISTENERS = [{"name": "main", "bind": "127.0.0.1:0", "protocol": "sasl_plaintext"}]
 
 
+@pytest.mark.medium
 def test_rehearsal_neither_rotates_nor_destroys_at_the_key_service(tmp_path):
     async def ask(config):
         async with offline_storage(config) as (storage, _):

@@ -64,6 +64,7 @@ def test_start_raises_the_file_descriptor_limit_to_the_hard_limit() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
+@pytest.mark.medium
 def test_startup_tuning_freezes_gc_objects_and_sets_the_thread_switch_interval() -> None:
     before, frozen = sys.getswitchinterval(), gc.get_freeze_count()
     try:

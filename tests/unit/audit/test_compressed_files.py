@@ -101,6 +101,7 @@ def check_power_cuts(seed: int) -> None:
     pytest.fail("the compression never ended")
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(3))
 def test_power_cut_at_any_step_of_audit_compression_loses_no_line(seed: int) -> None:
     check_power_cuts(seed)

@@ -148,6 +148,7 @@ def test_audit_line_limit_is_not_reset_by_a_new_client_id_but_by_a_new_anonymous
     assert decisions.decided(replace(nobody, host="10.9.9.9"), WRITE, DENY) is not None
 
 
+@pytest.mark.medium
 def test_audit_rate_limit_lets_one_user_access_twenty_thousand_topics_with_an_event_each() -> None:
     decisions = Decisions(each=False)
     events = [decisions.decided(ALICE, about(f"topic-{number}"), ALLOW) for number in range(20_000)]

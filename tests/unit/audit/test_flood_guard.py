@@ -83,6 +83,7 @@ class GuardedTrail:
         self.size += len(encode(event, self.now_ms, len(self.written), "0" * 64))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("flood", FLOODS)
 def test_audit_flood_over_the_entire_retention_stays_within_the_size_limit_and_is_counted(flood: str) -> None:
     trail, events = GuardedTrail(), 400
@@ -95,6 +96,7 @@ def test_audit_flood_over_the_entire_retention_stays_within_the_size_limit_and_i
     assert sum(event.details.get("count", 1) for event in trail.written) == HOURS * events
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("flood", sorted(FLOODS.keys() - {"many users"}))
 def test_other_users_and_all_changes_are_audited_in_full_during_a_flood(flood: str) -> None:
     trail = GuardedTrail()
@@ -110,6 +112,7 @@ def test_other_users_and_all_changes_are_audited_in_full_during_a_flood(flood: s
         assert trail.offer(event) is event
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("flood", ["new client ids", "denials", "logins"])
 def test_audit_flood_does_not_hide_which_topic_the_flooding_user_reads_next(flood: str) -> None:
     trail = GuardedTrail()

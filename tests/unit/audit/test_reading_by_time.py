@@ -63,6 +63,7 @@ def since(trail: Written, at: str) -> list[dict]:
     return [event for event in map(json.loads, trail.lines) if event["timestamp"] >= at]
 
 
+@pytest.mark.medium
 @both_forms
 def test_audit_search_of_the_last_hours_reads_only_a_small_part_of_the_trail(
     compressed: bool, monkeypatch: pytest.MonkeyPatch
@@ -74,6 +75,7 @@ def test_audit_search_of_the_last_hours_reads_only_a_small_part_of_the_trail(
     assert reads.bytes < reads.stored / 8
 
 
+@pytest.mark.medium
 @both_forms
 def test_audit_tail_reads_only_the_newest_files(compressed: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     trail = trail_of_days(20)

@@ -110,6 +110,7 @@ def test_counts_get_rarer_as_a_share_fills_and_end_with_it(used, hour, written, 
     assert repeats.begin([PURGE]).held_back == goes_on
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("result", ["success", "failure"])
 async def test_flood_of_revocations_is_not_refused_and_neither_fills_the_trail_nor_hides_others(
     requests, result
@@ -140,6 +141,7 @@ async def test_revocations_beyond_the_share_cause_no_counts_of_repeats(requests)
     assert (count.event_type, count.details["count"]) == ("records_delete", 2 * WRITTEN_FIRST)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "change",
     [

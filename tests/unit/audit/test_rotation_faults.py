@@ -52,6 +52,7 @@ def verified(files, log=LOG):
     return Verifier(files).verify(chain_files(files, log))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("times", [1, 2])
 @pytest.mark.parametrize("operation", ["open", "write", "truncate", "rename", "remove", "sync_directory"])
 def test_trail_verifies_after_a_failure_at_any_step(operation, times):
@@ -99,6 +100,7 @@ def test_tampering_is_recorded_although_the_next_write_fails(operation):
     assert sum(found.reason.startswith(LOST_LINES) for found in verified(files).findings) == 1
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("power_cut", [False, True])
 def test_trail_verifies_before_and_after_the_start_that_follows_a_kill_at_any_step(power_cut):
     for step in range(70):

@@ -16,6 +16,7 @@ from rivven_client.connection import KEEP_ALIVE
 from tests.shipped.authority import Authority
 
 
+@pytest.mark.medium
 def test_kafka_audit_sink_rereads_its_ca_file_after_a_failure(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

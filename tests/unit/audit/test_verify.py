@@ -104,6 +104,7 @@ def test_audit_verify_detects_a_rewritten_chain_only_with_a_saved_chain_hash_or_
     assert verify(forged).findings[0].reason == "the signature is not of this key"
 
 
+@pytest.mark.medium
 def test_audit_verify_reports_many_lines_without_a_signature() -> None:
     assert verify(lines(UNSIGNED_MAX, every=10**9, signed_first=True)).intact
     for signed_first in (False, True):

@@ -5,6 +5,8 @@ from __future__ import annotations
 import ast
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).resolve().parents[3]
 
 # Offline tools and the server itself; passwords.py and acl_parsing.py take only rules and words.
@@ -117,6 +119,7 @@ def test_client_package_imports_no_broker_code_and_imports_librdkafka_lazily() -
             assert not (top and module.startswith("confluent_kafka")), f"{path.name}: {module}"
 
 
+@pytest.mark.medium
 def test_cli_imports_the_broker_lazily_and_only_in_permitted_modules() -> None:
     seen = set()
     for path in (ROOT / "rivven_cli").rglob("*.py"):

@@ -98,6 +98,7 @@ def test_transform_create_still_accepts_its_released_output_option_for_the_outpu
     assert (given["input"], given["outputs"], given["form"]) == ("a", ("b",), "json")
 
 
+@pytest.mark.medium
 def test_neither_the_manual_nor_a_hint_uses_a_cli_alias():
     def pattern(path, alias):
         if alias.startswith("-"):

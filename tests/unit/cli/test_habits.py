@@ -42,6 +42,7 @@ def takes_a_session(command):
     return command.callback and "session" in inspect.signature(command.callback).parameters
 
 
+@pytest.mark.medium
 def test_every_command_that_connects_takes_the_connection_options_after_it():
     connecting = {path: command for path, command in COMMANDS.items() if takes_a_session(command)}
     assert len(connecting) > 100

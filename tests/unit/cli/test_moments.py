@@ -73,6 +73,7 @@ def test_cli_error_for_an_ambiguous_time_offers_each_interpretation_in_an_accept
         parse_timestamp("20261226040000", NOW)
 
 
+@pytest.mark.medium
 def test_every_cli_time_option_parses_timestamps_alike():
     named = re.compile(r"\b(since|until|before|to-time|forget-after)$")
     found = {path: each for path, each in options() if named.search(path) or isinstance(each.type, Instant)}

@@ -102,6 +102,7 @@ def test_renew_keeps_names_profile_key_type_and_lifetime(tls, ca, profile):
     assert_pair()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("make_key", [rsa_key, ed25519.Ed25519PrivateKey.generate], ids=["rsa", "ed25519"])
 def test_renew_keeps_all_of_an_expired_certificate_that_other_tools_made(tls, ca, make_key):
     names = [
@@ -282,6 +283,7 @@ def constrained(request, tls):
     )
 
 
+@pytest.mark.medium
 def test_issue_refuses_exactly_what_name_constraints_forbid(tls, constrained):
     for allowed in ("example.com", "A.Example.com", "*.example.com", "10.1.2.3", "spiffe://prod.example/a"):
         tls(f"issue --cn x --profile client --san {allowed} --force")

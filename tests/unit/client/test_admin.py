@@ -303,6 +303,7 @@ async def test_admin_api_client_drops_its_connections_when_the_ca_file_changes(s
     assert (await failure(api.get, path("things", "a"))).kind is FailureKind.TLS
 
 
+@pytest.mark.medium
 async def test_idle_admin_api_clients_do_not_use_up_the_connections_of_their_address(pki, monkeypatch):
     monkeypatch.setattr("rivven.http.admin.server.CONNECTIONS_PER_PEER_MAX", 10)
     async with serving(ROWS, pki) as served:

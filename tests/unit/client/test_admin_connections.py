@@ -143,6 +143,7 @@ def test_status_429_is_waited_out_only_within_the_timeout(node, monkeypatch):
     assert (list(map(int, pauses)), server.methods) == ([30], 3 * ["PUT"])
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("beginning", [b"Server:", b"\r\n", b"Connection: close\r\n\r\n"])
 def test_response_that_drips_ends_at_the_timeout(node, beginning):
     with Cache("c", timeout_s=0.2, **login(node(beginning))) as cache, pytest.raises(Unavailable) as caught:

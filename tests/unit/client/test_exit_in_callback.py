@@ -28,6 +28,7 @@ def test_exit_in_a_delivery_callback_reaches_the_program_unchanged(handler, expe
     assert (raised.value.args, raised.value.__context__) == (expected.args, None)
 
 
+@pytest.mark.medium
 def test_ctrl_c_in_a_callback_of_a_consumer_reaches_the_program_unchanged():
     pending = [signal.SIGINT]
 

@@ -60,6 +60,7 @@ def test_cluster_time_follows_when_a_majority_of_node_clocks_jump_together():
     assert node.errors == (DAY, DAY)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("others", [[None, None], [0, None], [0, -DAY], [DAY, 0, 0]])
 def test_expiry_pauses_while_no_majority_of_node_clocks_agree(others):
     node = Node(*[0] * len(others))

@@ -71,6 +71,7 @@ async def test_file_event_listener_cancelled_during_an_event_ends(events: FileEv
         assert hearing.cancelled() is was_hearing
 
 
+@pytest.mark.medium
 async def test_file_event_wakes_only_the_listeners_of_its_directory(
     events: FileEvents, tmp_path: Path
 ) -> None:
@@ -125,6 +126,7 @@ async def test_file_event_listener_without_directories_starts_no_thread(events: 
         assert not threads.alive()
 
 
+@pytest.mark.medium
 async def test_file_event_listener_adds_a_directory_and_keeps_the_earlier_ones(
     events: FileEvents, tmp_path: Path
 ) -> None:
@@ -140,6 +142,7 @@ async def test_file_event_listener_adds_a_directory_and_keeps_the_earlier_ones(
             await hears(listener)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("how", ["moved", "removed", "made anew"])
 async def test_file_event_listener_stops_relying_on_events_when_its_directory_is_replaced(
     events: FileEvents, tmp_path: Path, how: str
@@ -168,6 +171,7 @@ async def test_file_event_listener_stops_relying_on_events_when_its_directory_is
         await hears(listener)
 
 
+@pytest.mark.medium
 async def test_non_utf8_file_name_suspends_file_events_for_a_while(
     events: FileEvents, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -65,6 +65,7 @@ def join(member_id):
     return c.ConsumerHeartbeat("g", member_id, 0, "", "", rebalance_timeout_ms=1, names=NAMES, owned={})
 
 
+@pytest.mark.medium
 async def test_many_group_joins_share_one_assignment_that_is_written_in_parts():
     image, tasks, written = new_image(), Tasks(), []
     image.apply(TopicCreated("a", A, 2_000, {}, False))

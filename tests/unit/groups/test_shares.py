@@ -221,6 +221,7 @@ def test_users_group_coordinator_memory_limit_still_applies_after_a_restart(kind
     assert KINDS[kind](node, "other", 0) == 0
 
 
+@pytest.mark.medium
 def test_existing_groups_keep_working_when_their_user_is_far_above_its_coordinator_memory_limit():
     node = Node(10 * BOUND)
     assert node.stable("greedy", "classic") == 0

@@ -121,6 +121,7 @@ async def test_oidc_fetch_refuses_an_invalid_http_response(
     assert issuer.requests == ["/keys"]
 
 
+@pytest.mark.medium
 async def test_oidc_fetch_cuts_off_a_response_that_trickles_in(
     issuer: ScriptedIssuer, stop: threading.Event
 ) -> None:

@@ -184,6 +184,7 @@ async def test_a_token_made_with_a_jwt_outlives_neither_its_issuer_nor_its_revoc
     await world.tasks.cancel_all()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "text", ["issuers: [", "issuers: 7", "issuers: [{issuer: 'https://x.example'}]", None]
 )
@@ -283,6 +284,7 @@ async def test_former_kubernetes_issuer_and_its_sessions_end_after_the_configure
         assert list(world.oidc.sources) == [RENAMED]
 
 
+@pytest.mark.medium
 async def test_kubernetes_issuer_that_comes_back_is_current_again_and_does_not_end(cluster):
     async with in_kubernetes(cluster.section(former_issuer_secs=1)) as world:
         await change_issuer(world, cluster, RENAMED)
@@ -323,6 +325,7 @@ async def test_stored_kubernetes_issuer_is_not_trusted_after_its_end_or_from_a_d
     assert "cannot be read" in caplog.text
 
 
+@pytest.mark.medium
 async def test_only_the_latest_former_kubernetes_issuers_are_trusted(cluster):
     names = [f"{RENAMED}/{number}" for number in range(FORMER_ISSUERS_MAX + 1)]
     async with in_kubernetes(cluster.section()) as world:
@@ -331,6 +334,7 @@ async def test_only_the_latest_former_kubernetes_issuers_are_trusted(cluster):
         assert sorted(world.oidc.issuers.names()) == names
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("named", "other"), [(CLUSTER, RENAMED), (RENAMED, CLUSTER)])
 async def test_revocation_for_one_kubernetes_issuer_holds_for_the_other_but_no_third(cluster, named, other):
     async with in_kubernetes(cluster.section(), issuers=[entry(ONE, "one-")]) as world:
@@ -340,6 +344,7 @@ async def test_revocation_for_one_kubernetes_issuer_holds_for_the_other_but_no_t
         assert world.live(ONE).ended == []
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("claims", "reason"),
     [
@@ -356,6 +361,7 @@ async def test_unusable_own_token_changes_no_issuer_and_is_reported(cluster, cap
         assert any(reason in line for line in await reload_all())
 
 
+@pytest.mark.medium
 async def test_kubernetes_issuer_is_followed_while_the_issuers_file_is_unusable(cluster, tmp_path, caplog):
     path = tmp_path / "issuers.yaml"
     write(path, ONE)

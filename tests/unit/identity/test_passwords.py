@@ -101,6 +101,7 @@ def test_password_gets_one_scram_verifier_per_mechanism_each_with_its_own_salt()
     assert len({item.salt for item in made}) == len(made)
 
 
+@pytest.mark.medium
 def test_typed_password_can_be_hashed_with_argon2id() -> None:
     text = passwords.hash_argon2id("Aa1!aaaa", os.urandom)
     assert text.startswith("$argon2id$v=19$m=65536,t=3,p=1$")

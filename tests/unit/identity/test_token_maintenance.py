@@ -167,6 +167,7 @@ async def test_token_uses_are_stored_at_most_hourly_and_at_shutdown(running: Run
     assert (listed.last_used_ms, listed.last_used_from) == (last, "10.0.0.1")
 
 
+@pytest.mark.medium
 async def test_superseded_token_expiry_times_do_not_accumulate(running: Running) -> None:
     token, new = await running.world.issue()
     for _ in range(1_100):

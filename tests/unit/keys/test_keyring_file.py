@@ -240,6 +240,7 @@ def test_destroyed_kek_is_overwritten_in_the_keyring_file_and_its_old_disk_block
 # -- the passphrase ------------------------------------------------------------------------------------------
 
 
+@pytest.mark.medium
 def test_keyring_with_a_passphrase_opens_only_with_that_passphrase() -> None:
     files = CrashFiles()
     made = on_disk(files, lambda: PASSPHRASE).create()
@@ -274,6 +275,7 @@ def test_a_keyring_opened_for_reading_is_neither_sealed_nor_changed() -> None:
     assert files.content("/keyring") == before
 
 
+@pytest.mark.medium
 def test_keyring_passphrase_is_read_from_the_configured_source(
     private_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -92,6 +92,7 @@ def test_failed_change_leaves_the_keyring_open_although_the_old_passphrase_is_lo
     assert opens_with(files, "new")
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("old", "new"), [(None, "new"), ("old", "new"), ("old", None)])
 def test_power_cut_leaves_the_old_passphrase_or_the_new_one(old, new) -> None:
     for step in itertools.count(1):

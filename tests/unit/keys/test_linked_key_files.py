@@ -169,6 +169,7 @@ def test_hard_links_of_a_keyring_gain_new_keks_and_lose_destroyed_ones(
     assert (volume / "backup").samefile(private_path / "keyring")
 
 
+@pytest.mark.medium
 def test_no_name_of_a_keyring_stays_unsealed_once_it_has_a_passphrase(
     private_path: Path, volume: Path
 ) -> None:

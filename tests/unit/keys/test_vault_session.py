@@ -185,6 +185,7 @@ def test_vault_token_without_lookup_self_permission_still_works(
 # -- renewal -------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.medium
 def test_vault_token_is_renewed_before_it_expires(server: TransitServer, connect: Connect) -> None:
     server.tokens[ROOT_TOKEN] = Token(lease=3, renewable=True)
     session = connect()
@@ -195,6 +196,7 @@ def test_vault_token_is_renewed_before_it_expires(server: TransitServer, connect
     assert session.get(KEY)["latest_version"] == 1
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("method", ["approle", "kubernetes"])
 def test_vault_session_logs_in_again_if_its_token_cannot_be_renewed(
     server: TransitServer, connect: Connect, method: str
@@ -207,6 +209,7 @@ def test_vault_session_logs_in_again_if_its_token_cannot_be_renewed(
     assert session.get(KEY)["latest_version"] == 1
 
 
+@pytest.mark.medium
 def test_shrinking_vault_lease_causes_a_new_login(server: TransitServer, connect: Connect) -> None:
     server.granted = Token(lease=2, grace=60, renewable=True)
     connect("approle").get(KEY)
@@ -215,6 +218,7 @@ def test_shrinking_vault_lease_causes_a_new_login(server: TransitServer, connect
     assert server.asked("renew-self")
 
 
+@pytest.mark.medium
 def test_failed_vault_token_renewal_is_retried(
     server: TransitServer, connect: Connect, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -226,6 +230,7 @@ def test_failed_vault_token_renewal_is_retried(
     assert not leaks([ROOT_TOKEN], {"log": caplog.text})
 
 
+@pytest.mark.medium
 def test_token_that_has_ended_is_not_taken_for_an_endless_one(server, connect, tmp_path, caplog):
     server.tokens[ROOT_TOKEN] = Token(lease=1, grace=60, renewable=True)
     connect().get(KEY)
@@ -257,6 +262,7 @@ def test_vault_renewal_delay_is_two_thirds_of_the_lease_within_limits(lease: flo
 # -- the line ------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.medium
 def test_vault_call_without_an_answer_ends_at_the_timeout(server: TransitServer, connect: Connect) -> None:
     session = connect(timeout_secs=1.0)
     session.get(KEY)
@@ -265,6 +271,7 @@ def test_vault_call_without_an_answer_ends_at_the_timeout(server: TransitServer,
         session.get(KEY)
 
 
+@pytest.mark.medium
 def test_vault_server_that_does_not_speak_tls_is_refused(server: TransitServer, connect: Connect) -> None:
     session = connect(address=server.url.replace("http:", "https:"))
     with pytest.raises(ProviderUnavailable, match="certificate is not trusted, or it does not speak TLS"):

@@ -129,6 +129,7 @@ class Twin:
         return [*map(state_of, self.logs), self.told, files]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", SEEDS)
 def test_append_pass_and_general_path_leave_equal_outcomes_files_and_state(seed, monkeypatch):
     for module in ("bulk_append", "writer", "write_queue"):

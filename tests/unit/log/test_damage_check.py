@@ -145,6 +145,7 @@ def offline_reason(files: CrashFiles) -> str:
         return b.log.offline_reason
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("clean", [True, False])
 @pytest.mark.parametrize("epochs", [(0,) * 8, RISING], ids=["no epoch file", "rising"])
 @pytest.mark.parametrize("field_end", [OFFSET_END, EPOCH_END], ids=["offset", "epoch"])

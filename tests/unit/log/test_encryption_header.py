@@ -101,6 +101,7 @@ def test_segment_of_a_newer_format_is_refused_and_never_truncated(at: int, value
         assert files.content(SEGMENT) == bytes(content)
 
 
+@pytest.mark.medium
 def test_encrypted_segment_torn_at_any_byte_is_recovered_without_a_key() -> None:
     whole = written(4, checkpoint_after=2)
     content = whole.content(SEGMENT)

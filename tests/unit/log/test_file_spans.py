@@ -27,6 +27,7 @@ from tests.unit.log.harness import Broker, batch_of
 MIB = 1 << 20
 
 
+@pytest.mark.medium
 def test_sendfile_range_covers_the_same_batches_as_a_normal_read_or_falls_back_to_it():
     chance, spans = random.Random(1), 0
     for _ in range(40):

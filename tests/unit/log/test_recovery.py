@@ -37,6 +37,7 @@ def test_log_recovery_keeps_all_synced_records_after_a_kill() -> None:
         assert not b.directory.was_clean
 
 
+@pytest.mark.medium
 def test_log_recovery_keeps_complete_batches_wherever_the_tail_is_torn() -> None:
     whole = _written(4, checkpoint_after=2)
     content = whole.content(SEGMENT)

@@ -222,6 +222,7 @@ def test_tail_cache_size_of_zero_disables_the_cache(config):
         assert b.log.tail_cache is None
 
 
+@pytest.mark.medium
 @BOTH
 @pytest.mark.parametrize("seed", range(examples(3)))
 def test_tail_cache_and_disk_return_the_same_read_results(config, seed):

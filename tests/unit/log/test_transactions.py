@@ -175,6 +175,7 @@ def test_transaction_index_is_verified_and_deleted_with_its_records() -> None:
         assert not paths(b.stop(), ".txnindex") and not verify(b.files, ROOT).findings
 
 
+@pytest.mark.medium
 def test_memory_does_not_grow_behind_a_hanging_transaction(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("rivven.log.aborted_transactions.ENTRIES_MAX", 100)
     watched = [

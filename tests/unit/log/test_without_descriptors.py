@@ -65,6 +65,7 @@ def test_segment_swap_waits_out_a_descriptor_shortage_and_finishes(operation: st
         assert not [name for name in b.files.list(DIRECTORY) if name.endswith((".swap", ".cleaned"))]
 
 
+@pytest.mark.medium
 def test_log_checkpoint_waits_out_a_descriptor_shortage_and_nothing_goes_offline() -> None:
     with broker() as b:
         b.commit(batch_of(b"a"))
@@ -74,6 +75,7 @@ def test_log_checkpoint_waits_out_a_descriptor_shortage_and_nothing_goes_offline
         assert b.log.online and b.directory.online
 
 
+@pytest.mark.medium
 def test_sync_that_must_open_its_file_waits_out_a_descriptor_shortage() -> None:
     """As more were dirty than may be kept open."""
     with broker(limits=replace(LIMITS, open_files=0)) as b:
@@ -85,6 +87,7 @@ def test_sync_that_must_open_its_file_waits_out_a_descriptor_shortage() -> None:
         assert b.log.online and b.log.durable_end == 1
 
 
+@pytest.mark.medium
 def test_partition_deletion_waits_out_a_descriptor_shortage() -> None:
     """Given up half-way, the next start would not know of whose keys to destroy."""
     with broker() as b:

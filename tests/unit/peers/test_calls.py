@@ -29,6 +29,7 @@ def held_calls(node: Node) -> list[asyncio.Future[Buffers]]:
     return held
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
 def test_peer_frames_of_all_sizes_arrive_and_stay_valid_after_the_call(loop: str, tmp_path: Path) -> None:
     async def run() -> None:
@@ -51,6 +52,7 @@ def test_peer_frames_of_all_sizes_arrive_and_stay_valid_after_the_call(loop: str
         runner.run(run())
 
 
+@pytest.mark.medium
 async def test_peer_call_does_not_time_out_because_the_calling_process_itself_was_paused(
     nodes: Nodes,
 ) -> None:

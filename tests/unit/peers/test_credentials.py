@@ -61,6 +61,7 @@ def test_damaged_or_exposed_node_key_is_never_replaced(tmp_path: Path) -> None:
     assert path.read_text() == "half"
 
 
+@pytest.mark.medium
 async def test_no_peer_call_fails_in_any_step_of_a_cluster_secret_rotation(nodes: Nodes) -> None:
     one, two, old = nodes.start(1), nodes.start(2), nodes.start(3)
     cable = await nodes.cable_to(2)
@@ -89,6 +90,7 @@ async def test_no_peer_call_fails_in_any_step_of_a_cluster_secret_rotation(nodes
     assert len([event for event in two.events if event.resource == "peers:cluster.secret"]) == 3
 
 
+@pytest.mark.medium
 async def test_peer_cannot_keep_a_connection_made_with_the_old_cluster_secret(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -106,6 +108,7 @@ async def test_peer_cannot_keep_a_connection_made_with_the_old_cluster_secret(
     assert "in time" not in caught.value.message
 
 
+@pytest.mark.medium
 async def test_node_reports_a_dropped_secret_for_as_long_as_a_connection_relies_on_it(nodes: Nodes) -> None:
     one, two = nodes.start(1), nodes.start(2)
     answer: asyncio.Future[Buffers] = asyncio.Future()
@@ -170,6 +173,7 @@ async def test_configured_node_certificate_is_checked_at_start(
     assert "cluster.tls.cert_path: a certificate of the chain ends in 3.0 days" in caplog.text
 
 
+@pytest.mark.medium
 async def test_configured_node_certificates_are_reloaded_and_the_node_key_is_kept(
     nodes: Nodes, tmp_path: Path
 ) -> None:

@@ -51,6 +51,7 @@ def test_decompression_stops_at_the_size_limit(codec: int, limit: int) -> None:
     assert caught.value.code is ErrorCode.MESSAGE_TOO_LARGE
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("codec", [GZIP, LZ4, ZSTD])
 def test_compression_bomb_is_refused_without_allocating_its_size(codec: int) -> None:
     import tracemalloc

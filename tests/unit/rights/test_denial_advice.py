@@ -92,6 +92,7 @@ def check(engines, member, operation, kind, name, anywhere):
     return found.remedies
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("engines", [("acl", "rbac"), ("rbac",)], ids="+".join)
 def test_every_denied_operation_gets_advice_for_exactly_that_right(engines):
     for operation, kind in ASKED:

@@ -128,6 +128,7 @@ def run_job(monkeypatch):
     )[1]
 
 
+@pytest.mark.medium
 def test_batch_that_takes_too_long_to_mask_is_withheld_or_refused(run_job):
     endless, usual = batch_of(b'["endless a@b.example"]'), batch_of(b'["a@b.example"]')
     batches, withheld, *_ = run_job("read", usual + endless + usual)

@@ -272,6 +272,7 @@ NESTED = "message Customer { message In { string email = 1; } In inner = 2; }"
 SECOND_FIELD = b"\x12\x05\x0a\x03ann"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("config", "old", "added", "passes"),
     [

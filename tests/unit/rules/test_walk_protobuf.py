@@ -131,6 +131,7 @@ def case(text, dice):
     return kind, names, b"".join(parts)
 
 
+@pytest.mark.medium
 @both
 @pytest.mark.parametrize("seed", SEEDS)
 def test_protobuf_masking_changes_only_the_selected_fields(text, seed):
@@ -143,6 +144,7 @@ def test_protobuf_masking_changes_only_the_selected_fields(text, seed):
         assert walker(text, masking=False).walk(payload, 0, len(payload), (0,), None) is None
 
 
+@pytest.mark.medium
 @both
 @pytest.mark.parametrize("seed", SEEDS)
 def test_protobuf_masker_refuses_damaged_bytes_or_reads_them_as_the_library_does(text, seed):

@@ -55,6 +55,7 @@ def test_json_schema_with_a_backtracking_pattern_is_registered_and_checked(patte
 COSTLY = "^(?!b)(a|a(?=a))*$"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("schema", "value"),
     [

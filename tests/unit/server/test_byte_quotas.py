@@ -100,6 +100,7 @@ async def read_for(seconds, node, *readers, before_each=lambda: None):
     raise AssertionError("the readers fetch again and again, without being throttled")
 
 
+@pytest.mark.medium
 @paths
 @entities
 async def test_consumer_of_a_topic_that_outgrows_its_quota_gets_the_rate(nodes, readers, entity, fast):
@@ -122,6 +123,7 @@ async def test_consumer_gets_batches_larger_than_any_throttle_at_the_rate(nodes,
     assert reader.offsets["t"] == 4
 
 
+@pytest.mark.medium
 @entities
 @pytest.mark.parametrize(("batch_s", "seconds"), [(1, 100), (30, 400)], ids=["small", "large"])
 async def test_consumers_that_share_a_quota_all_get_a_part_of_it(nodes, readers, entity, batch_s, seconds):

@@ -165,6 +165,7 @@ async def test_large_request_frame_counts_against_the_memory_budget_until_it_is_
     assert wired.requests.used_bytes == 0
 
 
+@pytest.mark.medium
 async def test_each_queued_large_frame_holds_its_own_memory(wired: Wired) -> None:
     release = asyncio.Event()
 

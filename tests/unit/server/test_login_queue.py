@@ -9,6 +9,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.server.connection import ClientConnection, ConnectionState
@@ -20,6 +22,7 @@ from tests.unit.turns import counting, most_in_one_turn
 from tests.unit.waiting import until
 
 
+@pytest.mark.medium
 async def test_simultaneous_tls_handshakes_take_turns_and_a_closed_one_blocks_no_other(
     tmp_path: Path, monkeypatch: Any
 ) -> None:

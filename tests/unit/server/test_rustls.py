@@ -148,6 +148,7 @@ def test_rustls_sends_close_notify_on_close_and_an_alert_on_damage(server):
             talk.read()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "record",
     [

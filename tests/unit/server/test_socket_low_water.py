@@ -44,6 +44,7 @@ async def deliver_edges(sender):
                 await sender.deliver(size, record, cut)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("engine", ENGINES)
 async def test_socket_low_water_mark_never_stalls_frames_of_boundary_sizes_even_without_its_timer(
     engine, pki

@@ -97,6 +97,7 @@ def _waiting(transport: TlsTransport) -> int:
         return 0
 
 
+@pytest.mark.medium
 def test_peer_that_sends_only_tls_messages_without_data_is_refused(meet: Meet[Client13]) -> None:
     transport, client = meet(Client13)
     with (

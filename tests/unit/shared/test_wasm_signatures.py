@@ -38,6 +38,7 @@ def test_signed_wasm_statement_matches_the_documented_format():
     key.verify(bytes.fromhex(signature), b"rivven vendor 1\0" + text.encode())
 
 
+@pytest.mark.medium
 def test_signed_wasm_module_with_any_byte_changed_or_cut_off_is_refused():
     data = countersigned()
     for at in range(len(data)):

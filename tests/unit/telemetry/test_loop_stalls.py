@@ -9,6 +9,8 @@ import threading
 import time
 import weakref
 
+import pytest
+
 from rivven.telemetry.instruments import Histogram
 from rivven.telemetry.loop_stalls import (
     CAUSES_MAX,
@@ -28,6 +30,7 @@ def hold_the_loop(seconds: float) -> None:
         sum(range(100))
 
 
+@pytest.mark.medium
 async def test_event_loop_stall_is_measured_and_its_cause_named() -> None:
     # On a machine that gives this thread less than half a core the cause would rightly be the machine.
     stalls = LoopStalls(Histogram(STALL_BUCKETS), cpu_clock=time.monotonic)
@@ -49,6 +52,7 @@ async def test_event_loop_stall_is_measured_and_its_cause_named() -> None:
             assert not thread.is_alive()
 
 
+@pytest.mark.medium
 async def test_stall_monitor_keeps_no_reference_to_a_stalled_functions_objects() -> None:
     """Its file would stay open, and its request's memory in use, until the next stall."""
 

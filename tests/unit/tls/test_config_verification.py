@@ -195,6 +195,7 @@ def test_tls_verify_reports_a_server_certificate_that_the_given_client_ca_does_n
         judged(config(shop.pair("127.0.0.1")), Path(shop.pair("localhost")["key_path"]))
 
 
+@pytest.mark.medium
 def test_tls_verify_checks_additional_and_sni_certificates(shop: Workshop) -> None:
     outside = {
         "name": "outside",

@@ -227,6 +227,7 @@ def with_every_file(world, source):
     }
 
 
+@pytest.mark.medium
 async def test_every_file_of_the_table_is_in_the_metrics_and_in_verify_config(tmp_path, monkeypatch):
     monkeypatch.setenv("SECRET", base64.b64encode(os.urandom(32)).decode())
     watched, judged = set(), set()

@@ -144,6 +144,7 @@ async def test_expiry_metrics_follow_the_certificates_in_use(world: World) -> No
     assert world.metric("rivven_tls_crl_days")[("listeners.mtls.tls.crl_path",)] == pytest.approx(3, abs=0.01)
 
 
+@pytest.mark.medium
 async def test_crl_expiry_takes_effect_at_the_moment_it_expires(world: World) -> None:
     world.clock.stopped_at = time.time()  # The list must not run out before it is watched.
     (world.directory / "crl.pem").write_bytes(world.clients.crl(seconds=1.5))

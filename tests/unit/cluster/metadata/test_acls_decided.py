@@ -27,6 +27,7 @@ def do(machine: MetadataMachine, command: object) -> tuple[list[object], int]:
     return reply, len(events)
 
 
+@pytest.mark.medium
 def test_acl_rules_are_added_once_and_raise_the_version(machine: MetadataMachine) -> None:
     before = machine.image.acls[0]
     assert do(machine, CreateAcls((RULE, PREFIXED, RULE))) == ([None, None, None], 1)

@@ -252,6 +252,7 @@ async def test_admin_route_without_a_body_refuses_request_fields(served: Served,
     assert len(rows.calls) == 1
 
 
+@pytest.mark.medium
 async def test_admin_api_refuses_every_request_without_an_identity(served: Served, rows: Rows) -> None:
     for row in rows.rows():
         path = row.path.replace("{name}", "x")

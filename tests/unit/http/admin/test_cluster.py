@@ -247,6 +247,7 @@ def test_metadata_change_feed_refuses_a_cursor_whose_following_changes_were_drop
     assert ChangeFeed(world, 0).since(20) is None
 
 
+@pytest.mark.medium
 async def test_large_metadata_snapshot_yields_to_the_event_loop_and_stays_consistent():
     world = World()
     world.topic(10_000)

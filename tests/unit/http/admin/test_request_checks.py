@@ -104,6 +104,7 @@ async def test_admin_api_refuses_compressed_bodies(served: Served) -> None:
     assert (await served.ask("/v1/echo", "POST", JSON | {"Content-Encoding": "gzip"}, b"{}")).status == 415
 
 
+@pytest.mark.medium
 async def test_admin_api_refuses_an_oversized_body(served: Served) -> None:
     fits = json.dumps({"text": "x" * (BODY_BYTES_MAX - 12)}).encode()
     assert len(fits) == BODY_BYTES_MAX
@@ -133,12 +134,14 @@ async def test_admin_api_refuses_an_oversized_chunked_body(served: Served) -> No
     writer.close()
 
 
+@pytest.mark.medium
 async def test_unauthenticated_admin_request_gets_401_before_its_body_is_read(served: Served) -> None:
     head = b"POST /v1/echo HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
     [answer] = await served.raw(head + b"Content-Length: 1000000\r\n\r\n{")
     assert (answer.status, answer.headers["connection"]) == (401, "close")
 
 
+@pytest.mark.medium
 async def test_admin_request_whose_body_never_arrives_gets_408(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -7,6 +7,8 @@ import contextlib
 import socket
 from pathlib import Path
 
+import pytest
+
 from rivven.api.permissions import Reach, Self_
 from rivven.http.admin.routes import AdminRequest, Media, Raw, Route
 from rivven.server.transport import DATALESS_BYTES_MAX
@@ -49,6 +51,7 @@ def _until_it_ends(sock: socket.socket, content: bytes) -> None:
             pass
 
 
+@pytest.mark.medium
 async def test_admin_api_disconnects_a_client_that_sends_tls_messages_without_data(
     pki: Pki, tmp_path: Path
 ) -> None:

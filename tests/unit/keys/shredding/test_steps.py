@@ -239,6 +239,7 @@ async def test_shredding_ends_the_same_after_a_crash_at_any_step() -> None:
         world.check()
 
 
+@pytest.mark.medium
 async def test_shredding_finishes_after_two_crashes_in_a_row() -> None:
     for place in range(BEGINS_WITHIN, await effects_of_a_whole_run()):
         for second in range(0, 12, 3):
@@ -248,6 +249,7 @@ async def test_shredding_finishes_after_two_crashes_in_a_row() -> None:
             world.check()
 
 
+@pytest.mark.medium
 async def test_shredding_creates_its_new_kek_only_once() -> None:
     for place in range(BEGINS_WITHIN, await effects_of_a_whole_run()):
         world = await crashed_at(place)

@@ -186,6 +186,7 @@ async def test_slow_compaction_of_one_topic_delays_no_other_topic(tmp_path: Path
         await asyncio.gather(running, return_exceptions=True)
 
 
+@pytest.mark.medium
 async def test_compaction_worker_stops_inside_a_batch_when_its_time_limit_is_reached(
     tmp_path: Path, monkeypatch
 ) -> None:

@@ -104,6 +104,7 @@ def state_of(records: list[Record]) -> dict[bytes | None, bytes | None]:
     return {record.key: record.value for record in records}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("encrypted", [False, True])
 async def test_appends_reads_and_restarts_stay_correct_during_compaction(
     private_path: Path, encrypted: bool
@@ -144,6 +145,7 @@ async def test_appends_reads_and_restarts_stay_correct_during_compaction(
     await pool.close()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("encrypted", [False, True])
 async def test_reencryption_and_compaction_of_one_partition_take_turns(
     private_path: Path, encrypted: bool, monkeypatch: pytest.MonkeyPatch
@@ -188,6 +190,7 @@ async def test_reencryption_and_compaction_of_one_partition_take_turns(
     await pool.close()
 
 
+@pytest.mark.medium
 async def test_deleting_a_partition_ends_its_compaction_without_an_error(private_path: Path) -> None:
     keys = StaticSegmentKeys()
     directory, pool = opened(private_path / "data", keys), WorkerPool()

@@ -69,6 +69,7 @@ def test_partition_is_reported_as_having_held_plaintext_after_encryption_was_off
         assert b.log.plaintext_history
 
 
+@pytest.mark.medium
 def test_never_plaintext_marker_file_is_durable_before_an_encrypted_partition_is_written() -> None:
     keys = StaticSegmentKeys()
     for cut_at in range(1, 160):

@@ -73,6 +73,7 @@ def test_log_verify_reports_damage_that_follows_the_maximum_number_of_hints(
     assert [finding.damage for finding in report.findings] == [False, True]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("path", [ROOT, DIRECTORY, SEGMENT])
 def test_log_verify_reports_every_flipped_bit_as_damage_at_its_batch(files: CrashFiles, path: str) -> None:
     content = files.content(SEGMENT)
@@ -179,6 +180,7 @@ def test_log_verify_checks_encrypted_segments_without_keys(sealed: CrashFiles) -
     assert report.sealed_segments == report.segments > 2
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("path", [ROOT, DIRECTORY, SEGMENT])
 def test_log_verify_reports_every_flipped_bit_of_an_encrypted_segment_as_damage(
     sealed: CrashFiles, path: str

@@ -244,6 +244,7 @@ def random_mix(seed: int, damaged: bool) -> tuple[CrashFiles, list[int]]:
     return files, right
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("damaged", [False, True])
 def test_start_verify_and_repair_agree_on_random_mixes(damaged: bool) -> None:
     for seed in range(examples(100)):

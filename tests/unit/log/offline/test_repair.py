@@ -55,6 +55,7 @@ def served(files: CrashFiles, config: TopicConfig, keys: SegmentKeys | None) -> 
     return offsets[0]
 
 
+@pytest.mark.medium
 @kinds
 @pytest.mark.parametrize("clean", [True, False])
 def test_log_repair_of_one_damaged_batch_loses_only_that_batch(
@@ -92,6 +93,7 @@ def test_log_repair_after_a_clean_stop_lets_the_next_start_serve_a_partition_tha
     assert served(files, config, keys) == [n for n in range(COUNT) if n not in lost]
 
 
+@pytest.mark.medium
 @kinds
 def test_log_repair_of_a_missing_segment_loses_only_its_offsets(
     config: TopicConfig, keys: SegmentKeys
@@ -172,6 +174,7 @@ def test_compaction_removes_the_byte_ranges_that_log_repair_marked_as_lost() -> 
         assert b.log.online and offsets_in(b) == expected
 
 
+@pytest.mark.medium
 def test_log_repair_always_recovers_a_randomly_damaged_partition() -> None:
     for seed in range(examples(150)):
         random_ = random.Random(seed)

@@ -120,6 +120,7 @@ def test_lost_wal_frame_loses_only_its_own_records(config, keys) -> None:
     assert served(files, config=config, keys=keys) == [0, 1, 3, 4]
 
 
+@pytest.mark.medium
 @kinds
 @pytest.mark.parametrize("segment_bytes", [450, 600, 750, 10_000])
 def test_log_repair_reports_each_missing_record_whichever_wal_frames_are_lost(
@@ -191,6 +192,7 @@ def test_log_repair_accepts_a_log_start_offset_before_the_damaged_wal_is_repaire
     assert planned(files) == ([(2, 3)], {})
 
 
+@pytest.mark.medium
 def test_interrupted_wal_repair_never_lets_the_broker_serve_a_log_with_a_hole() -> None:
     """The hole lies in a closed segment, of which recovery may read only the end."""
     config = TopicConfig(segment_bytes=600)

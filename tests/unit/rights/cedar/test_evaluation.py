@@ -59,6 +59,7 @@ askers = st.builds(
 )
 
 
+@pytest.mark.medium
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=examples(60))
 @given(
     chosen=st.lists(policies, max_size=6),

@@ -88,6 +88,7 @@ def test_long_cedar_operator_chains_are_accepted_and_keep_their_meaning(members:
     assert answer(" } unless { ".join([mine] + [other] * members + [mine])) is Verdict.NO_OPINION
 
 
+@pytest.mark.medium
 def test_long_list_in_a_cedar_policy_does_not_count_as_nesting() -> None:
     users = ", ".join(f'User::"{number}"' for number in range(5000))
     assert answer(f'principal in [{users}, User::"alice"]') is Verdict.ALLOW

@@ -73,6 +73,7 @@ def test_cedar_cache_version_changes_hourly_only_if_policies_depend_on_time(tmp_
         assert (policies.stamp != before) is timed
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "broken",
     [
