@@ -30,6 +30,8 @@ from tests.shipped.pki import Pki
 NAMES = frozenset({"localhost"})
 ALICE = "Basic " + b64encode(b"alice:correct horse").decode()
 MALLORY = "Basic " + b64encode(b"alice:wrong horse").decode()
+NEVER_S = 600.0
+"""A time that outlasts every test."""
 
 
 class StillClock:
@@ -85,11 +87,14 @@ class Doors:
 
 
 def new_admission(**options: float) -> Admission:
-    """Limits as in a test: nobody waits."""
+    """Limits as in a test: nobody waits, and no handshake is late.
+
+    A test's clients share the server's loop, so each handshake lasts as long as all of them together.
+    """
     return Admission(
         max_connections=1_000,
         max_connections_per_ip=1_000,
-        handshake_timeout_s=options.get("handshake_timeout_s", 2.0),
+        handshake_timeout_s=options.get("handshake_timeout_s", NEVER_S),
         authentication_timeout_s=30,
         failure_delay_s=options.get("failure_delay_s", 0.0),
     )
