@@ -26,6 +26,7 @@ from benches.loop_turns import TurnsBench
 from benches.scenarios import (
     beside_celery,
     bridges,
+    budgets,
     clients,
     cluster_limits,
     cluster_size,
@@ -85,6 +86,10 @@ class Scenarios:
     def suites(self) -> None:
         """The codec and the authorizers, without a broker."""
         suites.measure(self._report, self._directory, self._seconds / 30)
+
+    def budgets(self) -> None:
+        """What must happen within a fixed time. It fails if one takes longer."""
+        budgets.measure(self._report, self._directory)
 
     def growth(self) -> None:
         """The usual size beside ten times that."""

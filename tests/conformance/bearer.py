@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +12,6 @@ from rivven.protocol.messages import MetadataRequest, SaslHandshakeRequest
 from tests.conformance.process import LogTail
 from tests.conformance.wire import Refused, Wire
 from tests.shipped.broker import ShippedBroker
-from tests.shipped.running_time import running_time
 
 MECHANISM = "OAUTHBEARER"
 REFUSAL = '{"status":"invalid_token"}'
@@ -76,12 +73,3 @@ def put(path: Path, text: str) -> None:
     """Replace a file by rename. A file of issuers that is empty for a while is valid, and trusts nobody."""
     path.with_suffix(".new").write_text(text)
     path.with_suffix(".new").replace(path)
-
-
-def eventually(condition: Callable[[], bool], seconds_max: float = 30.0) -> float:
-    """Seconds until the condition holds."""
-    started = running_time()
-    while not condition():
-        assert running_time() - started < seconds_max
-        time.sleep(0.02)
-    return running_time() - started

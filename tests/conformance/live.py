@@ -1,4 +1,4 @@
-"""Connections that are idle, busy or parked while something is taken away from them, and when they closed."""
+"""Connections that are idle, busy or parked while something is taken away from them."""
 
 from __future__ import annotations
 
@@ -8,16 +8,12 @@ from collections.abc import Callable
 
 from rivven.protocol.api import ApiKey
 from tests.conformance.client import Client, batch, fetch_request
-from tests.conformance.wire import Closed
+from tests.conformance.wire import TIMEOUT_S, Closed
 from tests.shipped.connection import Connection
-from tests.shipped.running_time import running_time
 
 KINDS = ("idle", "busy", "parked")
-PROMISED_S = 1.0
-"""From the answer to whoever took the right away, or from the change of a file, to the end of the stream,
-in `running_time`."""
-
-WAIT_S = 10.0
+PARKED_MS = 60_000
+"""It outlasts `wait_until_closed`, so a broker that waits for the end of the fetch fails."""
 
 
 class Live:
@@ -25,38 +21,36 @@ class Live:
 
     def __init__(self, client: Client, kind: str, topic: str) -> None:
         self.client = client
-        self.closed_at = 0.0
+        self.is_open = True
         self.acknowledged = 0
         self.errors: list[int] = []
         self._topic = topic
         self._began = threading.Event()
         self._thread = threading.Thread(target=self._run, args=(getattr(self, f"_{kind}"),), daemon=True)
         self._thread.start()
-        assert self._began.wait(WAIT_S)
+        assert self._began.wait(TIMEOUT_S)
 
-    def closed_after(self, moment: float) -> float:
-        """Seconds from a moment (`running_time`) to the end of the stream."""
-        self._thread.join(WAIT_S)
-        assert not self._thread.is_alive(), "the connection is still open"
-        return self.closed_at - moment
+    def wait_until_closed(self) -> None:
+        """Fails unless the broker ends the stream."""
+        self._thread.join(TIMEOUT_S)
+        assert not self.is_open, "the connection is still open"
 
     def _run(self, work: Callable[[], None]) -> None:
         try:
             work()
-        except (Closed, OSError):
-            pass
-        self.closed_at = running_time()
+        except (Closed, OSError) as error:
+            self.is_open = isinstance(error, TimeoutError)
 
     def _idle(self) -> None:
         self._began.set()
-        self.client.receive_frame(WAIT_S)
+        while True:
+            self.client.receive_frame(PARKED_MS / 1000)
 
     def _parked(self) -> None:
         end = self.client.list_offset(self._topic, -1).offset
-        self.client.send(ApiKey.FETCH, 12, fetch_request(self._topic, end, max_wait_ms=60_000))
+        self.client.send(ApiKey.FETCH, 12, fetch_request(self._topic, end, max_wait_ms=PARKED_MS))
         time.sleep(0.05)  # until it is parked
-        self._began.set()
-        self.client.receive_frame(WAIT_S)
+        self._idle()
 
     def _busy(self) -> None:
         while True:

@@ -27,7 +27,6 @@ from tests.conformance.delegation import (
     made,
     seen,
 )
-from tests.conformance.live import PROMISED_S
 from tests.conformance.process import LogTail
 from tests.conformance.wire import Refused
 from tests.shipped.broker import ShippedBroker
@@ -82,7 +81,7 @@ def test_session_ends_when_its_delegation_token_expires(plain: Connection, alice
     with logged_in(plain, token) as client:
         assert 0 < client.session_lifetime_ms <= 3500
         assert client.metadata().brokers
-        assert client.is_closed(5)
+        assert client.is_closed()
     with pytest.raises(Refused), logged_in(plain, token):
         pass
     assert renew(alice, token.hmac).error_code == E.DELEGATION_TOKEN_EXPIRED
@@ -125,7 +124,7 @@ def test_withdrawing_a_delegation_token_closes_its_live_connections(
             assert expire(alice, token.hmac).error_code == 0
         else:
             delete_user(admin, name_of(alice))
-        assert client.is_closed(PROMISED_S)
+        assert client.is_closed()
     with pytest.raises(Refused), logged_in(plain, token):
         pass
 

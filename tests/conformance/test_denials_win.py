@@ -128,7 +128,7 @@ def test_joining_a_denied_group_stops_parked_and_busy_clients(broker, admin, log
         running = Live(reader, "parked", admin.create_topic()), Live(writer, "busy", topic)
         suspend(web_of(broker), account.user)
         for live in running:
-            live.closed_after(0)
+            live.wait_until_closed()
     with Client(connection) as again:
         assert again.produce(topic, batch(b"v")).error_code == E.TOPIC_AUTHORIZATION_FAILED
 
@@ -180,5 +180,5 @@ def test_suspended_delegate_of_a_tenant_loses_its_sessions_and_its_rights_on_rol
     with Client(broker.connection(account=account)) as client:
         live = Live(client, "idle", "")
         suspend(owner, "dan")
-        live.closed_after(0)
+        live.wait_until_closed()
     assert served_and_explained() == (403, False)

@@ -18,13 +18,12 @@ from tests.conformance.wire import Closed, Refused
 from tests.interop.logs import assert_logs
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account, Connection
-from tests.shipped.running_time import running_time
 
 PLAIN = "sasl_plaintext"
 DEADLINE_S = 0.6
 PER_ADDRESS, TOTAL = 8, 20
-SLACK_S = 2.0
-"""The sweep looks four times a second, and test machines are shared."""
+DRIPS = 160
+"""One every 50 ms. They outlast `DEADLINE_S` by far, and end before the default deadlines."""
 
 STEP_S = 2.5
 """A limit within which the client must get something done, even if the machine stalls."""
@@ -66,18 +65,17 @@ def is_open(sock: socket.socket, seconds: float = 0.1) -> bool:
 
 
 @contextlib.contextmanager
-def ends_at_the_deadline() -> Iterator[None]:
+def lasts_until_the_deadline() -> Iterator[None]:
     """Enter this before connecting, because the broker counts from its accept."""
-    started, ran = time.monotonic(), running_time()
+    started = time.monotonic()
     yield
     assert time.monotonic() - started > DEADLINE_S * 0.9
-    assert running_time() - ran < DEADLINE_S + SLACK_S
 
 
 def drip_until_closed(sock: socket.socket, drip: bytes) -> None:
     """Send one byte of `drip` every 50 ms until the broker closes."""
     sock.settimeout(0.05)
-    for index in range(200):
+    for index in range(DRIPS):
         try:
             if sock.recv(1) == b"":
                 break
@@ -94,15 +92,15 @@ def test_slow_loris_connection_is_closed_at_the_login_deadline(
     broker: ShippedBroker, plain: Connection
 ) -> None:
     log = LogTail(broker)
-    with ends_at_the_deadline(), connect(plain) as sock:
-        drip_until_closed(sock, bytes.fromhex("00000100") + bytes(100))
+    with lasts_until_the_deadline(), connect(plain) as sock:
+        drip_until_closed(sock, bytes.fromhex("00000100") + bytes(DRIPS))
     log.wait_for("not authenticated in time")
     assert len(log.lines("rivven.server")) == 1
 
 
 def test_answered_requests_do_not_extend_the_login_deadline(plain: Connection) -> None:
     started = time.monotonic()
-    with ends_at_the_deadline(), Client(plain, login=False) as client, pytest.raises(Closed):
+    with lasts_until_the_deadline(), Client(plain, login=False) as client, pytest.raises(Closed):
         while time.monotonic() - started < 10:
             client.call(ApiKey.API_VERSIONS, 0, m.ApiVersionsRequest())
             time.sleep(0.05)
@@ -113,7 +111,7 @@ def test_answered_requests_do_not_extend_the_login_deadline(plain: Connection) -
 )
 def test_a_half_open_tls_handshake_is_closed_by_the_deadline(broker: ShippedBroker, hello: bytes) -> None:
     log = LogTail(broker)
-    with ends_at_the_deadline(), connect(broker.connection("sasl_ssl")) as sock:
+    with lasts_until_the_deadline(), connect(broker.connection("sasl_ssl")) as sock:
         drip_until_closed(sock, hello)
     log.wait_for("TLS handshake took too long")
 
@@ -122,7 +120,7 @@ def test_a_half_open_tls_handshake_is_closed_by_the_deadline(broker: ShippedBrok
 def test_tls_connection_without_a_login_is_closed_at_the_login_deadline(own_directory) -> None:
     broker = ShippedBroker(own_directory, extra={"limits": {"connection_timeout_secs": STEP_S}})
     with broker, Client(broker.connection(), login=False) as client:
-        assert client.is_closed(STEP_S + SLACK_S)
+        assert client.is_closed(), "it is open as if the deadline were the default of 30 s"
 
 
 def test_silent_connection_is_closed_as_idle_unless_it_waits_for_a_response(own_directory) -> None:
@@ -131,7 +129,7 @@ def test_silent_connection_is_closed_as_idle_unless_it_waits_for_a_response(own_
         topic = waiting.create_topic()
         entry = waiting.fetch(topic, 0, max_wait_ms=int(STEP_S * 1000) + 1000)
         assert (entry.error_code, bytes(entry.records)) == (0, b"")
-        assert idle.is_closed(2)
+        assert idle.is_closed()
         assert_logs(broker, "idle")
 
 

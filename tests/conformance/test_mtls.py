@@ -16,14 +16,13 @@ from rivven.protocol.api import ApiKey
 from rivven.protocol.messages import CreateDelegationTokenRequest
 from rivven.types import Operation, ResourceType
 from tests.conformance.client import Client
-from tests.conformance.live import KINDS, PROMISED_S, Live, is_refused
+from tests.conformance.live import KINDS, Live, is_refused
 from tests.conformance.process import LogTail
 from tests.conformance.web import web_of
 from tests.conformance.wire import Refused
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.client_certificates import ClientAuthority, ClientFiles
 from tests.shipped.connection import Account, Connection
-from tests.shipped.running_time import running_time
 
 MTLS = "ssl"
 BOTH = "sasl_and_ssl"
@@ -137,7 +136,7 @@ def test_client_certificate_with_the_name_of_a_local_user_is_refused(
     with Client(mtls.with_certificate(authority.issue("later"))) as client:
         assert client.metadata().brokers
         admin.create_user("later")
-        assert client.is_closed(PROMISED_S)
+        assert client.is_closed()
 
 
 def test_sasl_login_over_mtls_determines_the_principal(
@@ -160,12 +159,11 @@ def test_session_ends_when_its_client_certificate_expires(
     broker: ShippedBroker, authority: ClientAuthority, protocol: str, user: Account
 ) -> None:
     files = authority.issue("brief", seconds=4)
-    left = files.parsed.not_valid_after_utc.timestamp() - time.time()
     with Client(broker.connection(protocol, user).with_certificate(files)) as client:
         assert client.metadata().brokers
         if protocol == BOTH:
             assert client.session_lifetime_ms == 0, "no new login could renew the certificate"
-        assert client.is_closed(left + PROMISED_S)
+        assert client.is_closed()
         assert time.time() >= files.parsed.not_valid_after_utc.timestamp()
 
 
@@ -187,10 +185,9 @@ def test_new_entry_in_the_certificate_deny_list_file_ends_live_connections(
     connection = broker.connection(protocol, user).with_certificate(files)
     with Client(connection) as client:
         live = Live(client, kind, topic)
-        moment = running_time()
         entry = f"serial:{files.serial} issuer:CN=Rivven clients authority\n"
         denied.write_text(denied.read_text() + entry)
-        assert live.closed_after(moment) <= PROMISED_S
+        live.wait_until_closed()
     assert is_refused(connection)
     admin.revoke_all("fileshop")
 
@@ -222,7 +219,7 @@ def test_api_token_is_revoked_with_the_client_certificate_that_created_it(
             assert web_of(broker).post("/v1/revocations", facts).status == 201
         else:
             denied.write_text(denied.read_text() + f"sha256:{files[0].fingerprint}\n")
-        assert ends.is_closed(PROMISED_S)
+        assert ends.is_closed()
         assert stays.metadata().cluster_id
     with pytest.raises(Refused), logged_in(tokens[0]):
         pass

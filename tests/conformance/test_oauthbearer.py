@@ -22,7 +22,6 @@ from tests.conformance.bearer import (
     MECHANISM,
     REFUSAL,
     broker_for,
-    eventually,
     login,
     message,
     put,
@@ -49,7 +48,7 @@ def issuer(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ScriptedIssuer]
 def broker(tmp_path_factory: pytest.TempPathFactory, issuer: ScriptedIssuer) -> Iterator[ShippedBroker]:
     directory = tmp_path_factory.mktemp("broker")
     with broker_for(directory, issuer.settings(groups_claim="groups", prefix="kc-")) as broker:
-        eventually(lambda: "keys of" in broker.tail())
+        broker.until(lambda: "keys of" in broker.tail())
         yield broker
 
 
@@ -57,7 +56,7 @@ def test_valid_jwt_signed_by_either_issuer_key_logs_in(broker: ShippedBroker, is
     for key in issuer.keys:
         with login(broker, issuer.token(key=key)) as wire:
             assert works(wire)
-    eventually(lambda: "authenticated User:kc-alice" in broker.logged())
+    broker.until(lambda: "authenticated User:kc-alice" in broker.logged())
 
 
 def test_jwt_without_kid_is_accepted(broker: ShippedBroker, issuer: ScriptedIssuer) -> None:
@@ -71,7 +70,7 @@ def test_session_ends_when_its_jwt_expires(broker: ShippedBroker, issuer: Script
     with login(broker, issuer.token(exp=end)) as wire:
         assert int((end - time.time()) * 1000) <= wire.session_lifetime_ms <= 4_000
         assert works(wire)
-        assert wire.is_closed(7.0)
+        assert wire.is_closed()
 
 
 def test_jwt_is_renewed_on_the_live_connection(broker: ShippedBroker, issuer: ScriptedIssuer) -> None:
@@ -148,7 +147,7 @@ def test_failed_oauthbearer_login_is_reported_although_the_client_hangs_up_early
     with Wire(broker.connection(), login=False) as wire:
         wire.call(ApiKey.SASL_HANDSHAKE, 1, SaslHandshakeRequest(mechanism=MECHANISM))
         assert wire.token(message(issuer.token(aud="another"))).decode() == REFUSAL
-    eventually(lambda: "aud: " in broker.log.read_text()[before:])
+    broker.until(lambda: "aud: " in broker.log.read_text()[before:])
     assert broker.log.read_text()[before:].count("aud: ") == 1
 
 
@@ -174,11 +173,8 @@ def test_issuer_key_rotation_does_not_interrupt_logins(tmp_path: Path, issuer: S
     with ScriptedIssuer(issuer.pki) as own, broker_for(tmp_path / "b", own.settings()) as broker:
         login(broker, own.token()).close()
         own.keys = [SigningKey("RS256", "new")]
-        started = time.monotonic()
-        login(broker, own.token()).close()
-        assert (
-            time.monotonic() - started < 15
-        )  # the least time between two fetches is 5 s, the longest wait 12 s
+        with login(broker, own.token()) as wire:  # It waits for the next fetch of the keys.
+            assert works(wire)
 
 
 @pytest.mark.nightly
@@ -188,7 +184,7 @@ def test_issuer_outage_keeps_the_last_good_keys_in_use(tmp_path: Path, issuer: S
         own.script = lambda handler: answer(handler, 503, b"down") or True  # type: ignore[func-returns-value]
         stranger = SigningKey("ES256", "unknown")
         assert "kid: 'unknown'" in refusal(broker, own.token(key=stranger))
-        eventually(lambda: "answered 503 instead of 200" in broker.logged())
+        broker.until(lambda: "answered 503 instead of 200" in broker.logged())
         login(broker, own.token()).close()
 
 
@@ -251,7 +247,7 @@ def test_issuer_keys_are_not_taken_from_an_invalid_response(tmp_path: Path, issu
         with broker_for(tmp_path / "b", *settings) as broker:
             for script, one in scripted.items():
                 reason = WRONG_ANSWERS[script]
-                eventually(lambda url=one.url, reason=reason: logged(broker, url, reason))  # type: ignore[misc]
+                broker.until(lambda url=one.url, reason=reason: logged(broker, url, reason))  # type: ignore[misc]
             assert all("/elsewhere" not in item.requests for item in scripted.values())
             with Wire(broker.connection()) as wire:  # other ways in do not wait for it
                 assert works(wire)
@@ -273,7 +269,7 @@ def test_keys_are_not_fetched_from_an_issuer_with_an_untrusted_certificate(
     stranger = make_pki(tmp_path / "stranger")
     settings = issuer.settings(ca_path=str(stranger.ca))
     with broker_for(tmp_path / "b", settings) as broker:
-        eventually(lambda: "CERTIFICATE_VERIFY_FAILED" in broker.tail())
+        broker.until(lambda: "CERTIFICATE_VERIFY_FAILED" in broker.tail())
 
 
 def test_removing_an_issuer_from_the_issuers_file_ends_its_users_connections(
@@ -290,19 +286,19 @@ def test_removing_an_issuer_from_the_issuers_file_ends_its_users_connections(
                 time.sleep(0.02)
                 path.write_text(yaml.safe_dump({"issuers": both}))
                 empty_s = time.monotonic() - began
-                eventually(lambda: "taken over, 2 issuers" in broker.logged())
+                broker.until(lambda: "taken over, 2 issuers" in broker.logged())
                 assert empty_s >= SETTLE_S or works(stays), "a file that is briefly empty ends nothing"
             with login(broker, issuer.token()) as gone, login(broker, second.token()) as stays:
                 assert works(gone) and works(stays)
                 put(path, "issuers: [{issuer: broken")
-                eventually(lambda: "not taken over" in broker.tail())
+                broker.until(lambda: "not taken over" in broker.tail())
                 assert works(gone)
                 put(path, yaml.safe_dump({"issuers": both[1:]}))
-                assert eventually(lambda: gone.is_closed(0.01)) < 1.0
+                assert gone.is_closed()
                 assert works(stays)
             assert "is not a trusted issuer" in refusal(broker, issuer.token())
             path.write_text(yaml.safe_dump({"issuers": both}))
-            eventually(lambda: broker.logged().count("taken over, 2 issuers") == 2)
+            broker.until(lambda: broker.logged().count("taken over, 2 issuers") == 2)
             login(broker, issuer.token()).close()
 
 

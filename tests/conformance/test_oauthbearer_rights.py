@@ -18,7 +18,6 @@ from tests.conformance.bearer import (
     LISTENER,
     MECHANISM,
     broker_for,
-    eventually,
     login,
     message,
     put,
@@ -26,12 +25,10 @@ from tests.conformance.bearer import (
     works,
 )
 from tests.conformance.client import Client, batch, fresh
-from tests.conformance.live import PROMISED_S
 from tests.conformance.web import web_of
 from tests.conformance.wire import Closed, Refused, Wire
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.issuer import ScriptedIssuer, SigningKey
-from tests.shipped.running_time import running_time
 
 pytestmark = pytest.mark.slow
 
@@ -88,27 +85,18 @@ def test_admin_api_accepts_jwt_bearer_tokens(broker: ShippedBroker, issuer: Scri
     assert len({str(item.json["detail"]) for item in refused}) == 1
 
 
-def revoke(broker: ShippedBroker, **body: object) -> float:
-    """Over the Admin API; the moment of its answer."""
+def revoke(broker: ShippedBroker, **body: object) -> None:
+    """Over the Admin API."""
     answer = web_of(broker).post("/v1/revocations", body)
     assert answer.status == 201, answer
-    return running_time()
-
-
-def closed_within(wire: Wire, seconds: float) -> bool:
-    try:
-        return wire.is_closed(seconds)
-    except Closed:
-        return True
 
 
 def test_single_jwt_can_be_revoked_by_its_id(broker: ShippedBroker, issuer: ScriptedIssuer) -> None:
     bad, good = issuer.token(jti="bad"), issuer.token(jti="good")
     with login(broker, bad) as ends, login(broker, good) as stays:
         assert works(ends)
-        answered = revoke(broker, kind="jwt-id", value="bad", issuer=issuer.url)
-        assert closed_within(ends, PROMISED_S)
-        assert running_time() - answered < PROMISED_S
+        revoke(broker, kind="jwt-id", value="bad", issuer=issuer.url)
+        assert ends.is_closed()
         assert works(stays)
     assert "revoked: jwt-id bad" in refusal(broker, bad)
     login(broker, good).close()
@@ -123,7 +111,7 @@ def test_revoking_a_jwt_subject_revokes_all_its_older_tokens_at_once(
     with login(broker, old) as ends, login(broker, new) as newer, login(broker, other) as stays:
         facts = {"value": "bob", "issuer": issuer.url, "issued_before_ms": (now - 10) * 1000}
         revoke(broker, kind="jwt-subject", **facts)
-        assert closed_within(ends, PROMISED_S)
+        assert ends.is_closed()
         assert works(newer) and works(stays)
     assert "revoked: jwt-subject bob" in refusal(broker, old)
     assert "revoked: jwt-subject bob" in refusal(broker, issuer.token("bob", iat=None))
@@ -157,9 +145,8 @@ def test_api_token_is_revoked_with_the_jwt_that_created_it(
     ):
         with login(broker, token) as ends, login(broker, newer) as stays:
             assert works(ends)
-            answered = revoke(broker, **what)
-            assert closed_within(ends, PROMISED_S)
-            assert running_time() - answered < PROMISED_S
+            revoke(broker, **what)
+            assert ends.is_closed()
             assert works(stays)
         assert f"made with a jwt: revoked: {what['kind']} {what['value']}" in refusal(broker, token)
         assert web_of(broker).with_token(token).get("/v1/tokens").status == 401
@@ -180,7 +167,7 @@ def test_token_ends_when_the_issuer_of_its_creator_is_removed(tmp_path: Path, is
             with login(broker, tokens[0]) as gone, login(broker, tokens[1]) as stays:
                 assert works(gone) and works(stays)
                 put(path, yaml.safe_dump({"issuers": both[1:]}))
-                assert closed_within(gone, PROMISED_S)
+                assert gone.is_closed()
                 assert works(stays)
             why = f"made with a jwt: the issuer {issuer.url} is no longer trusted"
             assert why in refusal(broker, tokens[0])
@@ -188,7 +175,7 @@ def test_token_ends_when_the_issuer_of_its_creator_is_removed(tmp_path: Path, is
             assert why in refusal(broker, tokens[0])
             login(broker, tokens[1]).close()
             path.write_text(yaml.safe_dump({"issuers": both}))
-            eventually(lambda: "taken over, 2 issuers" in broker.log.read_text())
+            broker.until(lambda: "taken over, 2 issuers" in broker.log.read_text())
             login(broker, tokens[0]).close()
 
 
@@ -199,7 +186,7 @@ def test_creating_a_local_user_ends_the_connections_of_an_external_user_of_that_
 
     with login(broker, issuer.token("dave")) as ends:
         Reference(broker.connection()).create_user("kc-dave", "Wonder-land 42!")
-        assert closed_within(ends, PROMISED_S + 0.5)
+        assert ends.is_closed()
     assert "local user" in refusal(broker, issuer.token("dave"))
 
 

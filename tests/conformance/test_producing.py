@@ -47,7 +47,7 @@ def test_failed_produce_with_acks_0_closes_the_connection(admin: Client, failing
     elif failing == "too large":
         records = batch(b"v" * 6000)
     admin.send(ApiKey.PRODUCE, 9, produce_request(topic, records, acks=0))
-    assert admin.is_closed(5)
+    assert admin.is_closed()
 
 
 @pytest.mark.parametrize("acks", [2, -2, 100])

@@ -25,7 +25,6 @@ from tests.conformance.wire import Closed
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.command import execute
 from tests.shipped.connection import Connection
-from tests.shipped.running_time import running_time
 
 EXTRA = {
     "rate_limiting": {"per_topic": {"requests_per_second": 20, "burst": 400}},
@@ -119,13 +118,9 @@ def test_throttling_one_client_does_not_delay_other_clients(admin: Client, limit
     set_quotas(admin, limited.entity, producer_byte_rate=RATE)
     for _ in range(20):
         limited.send(ApiKey.PRODUCE, 9, produce_request(topic, batch(b"v" * RATE)))
-    worst = 0.0
-    for index in range(20):
-        started = running_time()
+    for index in range(40):  # If each waited for a silence of the noisy client, that one would finish first.
         admin.produced(elsewhere, b"%d" % index)
-        worst = max(worst, running_time() - started)
-    assert worst < 2, "a request of the quiet client waited for the noisy one"
-    assert admin.list_offset(topic, -1).offset < 20
+    assert admin.list_offset(topic, -1).offset < 20, "the quiet client waited for the noisy one"
 
 
 def test_topic_quota_applies_to_all_clients(admin: Client) -> None:

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.cli.in_process import Terminal
-from tests.conformance.bearer import LISTENER, eventually, login, works
+from tests.conformance.bearer import LISTENER, login, works
 from tests.conformance.client import Client, fresh
 from tests.conformance.live import is_refused
 from tests.conformance.web import web_of
@@ -91,4 +91,4 @@ def test_revocation_that_cannot_match_is_reported_when_made_and_by_doctor(broker
         assert hint in rivven(f"revocation create {words}").err
     findings = rivven("doctor").out
     assert all(hint in findings for hint in (*hints.values(), "CN=Riven clients"))
-    eventually(lambda: broker.logs("CN=Riven clients"))
+    broker.until(lambda: broker.logs("CN=Riven clients"))

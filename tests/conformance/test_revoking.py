@@ -1,4 +1,4 @@
-"""What is taken away ends live connections within a second; what is only forbidden does not end them."""
+"""What is taken away ends live connections; what is only forbidden does not end them."""
 
 from __future__ import annotations
 
@@ -12,14 +12,15 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, ResourceType
 from tests.conformance.client import Client, batch, fetch_request
-from tests.conformance.live import KINDS, PROMISED_S, Live
+from tests.conformance.live import KINDS, Live
 from tests.conformance.process import LogTail
 from tests.conformance.wire import Closed, Refused
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account, Connection
-from tests.shipped.running_time import running_time
 
 SETTINGS = {"connection.failed.authentication.delay.ms": 0}
+TIMED_OUT = "closing took too long"
+"""The reason of the time-out that ends a connection which the revocation has failed to close."""
 
 
 @pytest.fixture
@@ -41,15 +42,19 @@ def forget(admin: Client, user: str) -> None:
 
 @pytest.mark.parametrize("protocol", ["sasl_plaintext", "sasl_ssl"])
 @pytest.mark.parametrize("kind", KINDS)
-def test_deleted_user_is_disconnected_within_a_second(
+def test_deleted_user_is_disconnected(
     broker: ShippedBroker, admin: Client, user: Account, topic: str, kind: str, protocol: str
 ) -> None:
+    log = LogTail(broker)
     with Client(broker.connection(protocol, user)) as client:
         live = Live(client, kind, topic)
         forget(admin, user.user)
-        assert live.closed_after(running_time()) <= PROMISED_S
+        live.wait_until_closed()
     with pytest.raises(Refused):
         Client(broker.connection(protocol, user))
+    log.wait_for("authentication from")  # The lines about the close come before this one.
+    assert log.lines(f"User:{user.user} ended")
+    assert not log.lines(TIMED_OUT)
 
 
 def test_deleted_user_is_disconnected_even_if_the_client_reads_no_responses(
@@ -62,9 +67,7 @@ def test_deleted_user_is_disconnected_even_if_the_client_reads_no_responses(
         assert client.sock.recv(1, socket.MSG_PEEK)  # the answer is larger than all buffers on the way
         log = LogTail(broker)
         forget(admin, user.user)
-        moment = running_time()
-        log.wait_for("closed sasl_plaintext")
-        assert running_time() - moment <= PROMISED_S
+        assert TIMED_OUT not in log.wait_for("closed sasl_plaintext")
         with pytest.raises((Closed, TimeoutError)):
             client.receive_frame(2)
 
@@ -75,7 +78,7 @@ def test_password_change_ends_the_sessions_of_the_old_password(
     with Client(plain.as_user(user)) as client:
         live = Live(client, "idle", topic)
         admin.create_user(user.user, "Another word 42!")
-        assert live.closed_after(running_time()) <= PROMISED_S
+        live.wait_until_closed()
 
 
 def test_deleting_a_user_leaves_other_users_connected(
@@ -113,7 +116,7 @@ def test_responses_in_flight_are_sent_before_a_revoked_session_closes(
         live = Live(client, "busy", topic)
         time.sleep(0.2)
         forget(admin, user.user)
-        live.closed_after(running_time())
+        live.wait_until_closed()
     assert set(live.errors) == {0}
     stored = len(admin.values(topic))
     assert live.acknowledged <= stored <= live.acknowledged + 1, "one may be written whose answer was cut off"
@@ -126,17 +129,17 @@ def test_ended_session_is_logged_with_its_principal_and_reason(
     log = LogTail(broker)
     with Client(plain.as_user(user)) as client:
         forget(admin, user.user)
-        assert client.is_closed(PROMISED_S)
+        assert client.is_closed()
     log.wait_for(f"User:{user.user}")
 
 
-def test_deleting_a_user_closes_all_of_its_many_connections_in_time(
+def test_deleting_a_user_closes_all_of_its_many_connections(
     plain: Connection, admin: Client, user: Account, topic: str
 ) -> None:
     clients = [Client(plain.as_user(user)) for _ in range(20)]
     lives = [Live(client, KINDS[index % 3], topic) for index, client in enumerate(clients)]
     forget(admin, user.user)
-    moment = running_time()
-    assert max(live.closed_after(moment) for live in lives) <= PROMISED_S
+    for live in lives:
+        live.wait_until_closed()
     for client in clients:
         client.close()

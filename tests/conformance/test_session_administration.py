@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -16,13 +15,12 @@ from rivven_client import TLS, sync
 from rivven_client.admin.http import AdminApi, path
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import Profile
-from tests.conformance.client import Client
-from tests.conformance.live import KINDS, PROMISED_S, Live, is_refused
+from tests.conformance.client import Client, now_ms
+from tests.conformance.live import KINDS, Live, is_refused
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.client_certificates import ClientAuthority
 from tests.shipped.command import execute
 from tests.shipped.connection import Account, Connection
-from tests.shipped.running_time import running_time
 
 MTLS = "ssl"
 
@@ -87,6 +85,7 @@ def sessions_of(api: AdminApi, name: str) -> list[dict[str, Any]]:
 def test_session_list_shows_the_principal_mechanism_and_credential(
     api: AdminApi, broker: ShippedBroker, user: Account, authority: ClientAuthority
 ) -> None:
+    before_ms = now_ms()
     with (
         Client(broker.connection("sasl_ssl", user)) as client,
         Client(broker.connection(MTLS).with_certificate(authority.issue("shop"))) as shop,
@@ -100,16 +99,15 @@ def test_session_list_shows_the_principal_mechanism_and_credential(
             "sasl_ssl",
         )
         assert (one["address"], one["client_id"]) == ("127.0.0.1", "wire")
-        lived = time.time() * 1000 - one["connected_at_ms"]
-        assert 0 <= lived < 30_000
+        assert before_ms <= one["connected_at_ms"] <= now_ms()
         assert one["expires_at_ms"] is None, "a password does not expire"
         [other] = sessions_of(api, "x509:shop")
         assert (other["mechanism"], other["credential"]) == ("MTLS", "certificate")
-    broker.until(lambda: not sessions_of(api, user.user), 5)
+    broker.until(lambda: not sessions_of(api, user.user))
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_killed_session_is_disconnected_within_a_second(
+def test_killed_session_is_disconnected(
     api: AdminApi, broker: ShippedBroker, admin: Client, user: Account, kind: str
 ) -> None:
     topic = admin.create_topic()
@@ -119,7 +117,7 @@ def test_killed_session_is_disconnected_within_a_second(
         live = Live(client, kind, topic)
         [first, _] = sorted(sessions_of(api, user.user), key=lambda session: int(session["id"]))
         api.delete(path("sessions", first["id"]))
-        assert live.closed_after(running_time()) <= PROMISED_S
+        live.wait_until_closed()
         assert other.metadata().brokers, "the other one stays"
         with pytest.raises(ClientFailed) as gone:
             api.delete(path("sessions", first["id"]))
@@ -127,7 +125,7 @@ def test_killed_session_is_disconnected_within_a_second(
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_revoked_certificate_is_disconnected_within_a_second_and_cannot_reconnect(
+def test_revoked_certificate_is_disconnected_and_cannot_reconnect(
     api: AdminApi, broker: ShippedBroker, admin: Client, authority: ClientAuthority, kind: str
 ) -> None:
     topic = admin.create_topic()
@@ -143,7 +141,7 @@ def test_revoked_certificate_is_disconnected_within_a_second_and_cannot_reconnec
             "reason": "stolen",
         }
         entry = api.post(path("revocations"), body)
-        assert live.closed_after(running_time()) <= PROMISED_S
+        live.wait_until_closed()
     assert is_refused(connection)
     with Client(broker.connection(MTLS).with_certificate(authority.issue("revoked"))) as renewed:
         assert renewed.metadata().brokers, "another certificate of the same name is another credential"
@@ -215,10 +213,10 @@ def test_session_and_revocation_commands_list_kill_and_revoke(
         [one] = command.json("session", "list", "--principal", f"user:{user.user}")
         assert one["mechanism"] == "SCRAM-SHA-256"
         command("session", "kill", one["id"], "--yes")
-        assert client.is_closed(PROMISED_S)
+        assert client.is_closed()
     with Client(broker.connection("sasl_ssl", user)) as client:
         assert "1 sessions ended" in command("session", "kill", "--principal", user.user, "--yes")
-        assert client.is_closed(PROMISED_S)
+        assert client.is_closed()
     command("session", "kill", "--principal", user.user, "--yes", code=Exit.NOT_FOUND)
     command("session", "kill", "--yes", code=Exit.USAGE)
     files = authority.issue("by-command")
@@ -233,7 +231,7 @@ def test_session_and_revocation_commands_list_kill_and_revoke(
             "--forget-after",
             "90d",
         )
-        assert client.is_closed(PROMISED_S)
+        assert client.is_closed()
     assert entry["value"] == files.fingerprint
     assert entry["forget_after_ms"] - entry["revoked_at_ms"] == pytest.approx(90 * 86_400_000, abs=60_000)
     assert entry["id"] in command("revocation", "list")

@@ -54,7 +54,7 @@ def closes_even_if_nothing_is_asked(plain: Connection, handshake: int) -> None:
     with Client(plain, login=False) as client:
         started = time.monotonic()
         client.login(plain.account, handshake=handshake)
-        assert client.is_closed(LIFETIME_S + 2)
+        assert client.is_closed()
         # A lifetime is shortened by up to a tenth, and a client with bare tokens is not told by how much.
         lifetime_ms = client.session_lifetime_ms if handshake else LIFETIME_S * 900
         assert (time.monotonic() - started) * 1000 > lifetime_ms - ROUNDING_MS
@@ -66,7 +66,7 @@ def closes_after_answering_what_was_begun(plain: Connection) -> None:
     with Client(plain) as client:
         entry = client.fetch(topic, 0, max_wait_ms=int(LIFETIME_S * 1000) + 300)
         assert entry.error_code == 0
-        assert client.is_closed(2)
+        assert client.is_closed()
 
 
 def test_second_reauthentication_within_a_second_is_refused_but_keeps_the_session(plain: Connection) -> None:

@@ -13,16 +13,15 @@ import pytest
 
 from rivven.types import Operation, ResourceType
 from tests.conformance.client import Client
-from tests.conformance.live import KINDS, PROMISED_S, Live, is_refused
+from tests.conformance.live import KINDS, Live, is_refused
 from tests.conformance.process import LogTail
 from tests.conformance.tls_peers import Returning, connected, served_by
 from tests.conformance.web import Web
-from tests.conformance.wire import Closed
+from tests.conformance.wire import TIMEOUT_S, Closed
 from tests.shipped.authority import Authority, Issued
 from tests.shipped.broker import START_SECONDS_MAX, ShippedBroker
 from tests.shipped.client_certificates import ClientFiles
 from tests.shipped.connection import Connection
-from tests.shipped.running_time import running_time
 from tests.shipped.trail import wait_for
 
 MTLS = "ssl"
@@ -245,7 +244,7 @@ def test_admin_api_reports_the_certificate_in_use_after_a_reload(world: World) -
 class TestClients:
     @pytest.mark.parametrize("kind", KINDS)
     @pytest.mark.parametrize("how", ["authority", "list"])
-    def test_client_whose_ca_is_no_longer_trusted_is_disconnected_within_a_second(
+    def test_client_whose_ca_is_no_longer_trusted_is_disconnected(
         self, world: World, admin: Client, kind: str, how: str
     ) -> None:
         topic = admin.create_topic()
@@ -257,9 +256,8 @@ class TestClients:
             Client(world.connection(MTLS, staying)) as other,
         ):
             live = Live(client, kind, topic)
-            moment = running_time()
             world.trust(world.clients) if how == "authority" else world.revoke(leaving)
-            assert live.closed_after(moment) <= PROMISED_S
+            live.wait_until_closed()
             assert other.metadata().brokers
         assert is_refused(world.connection(MTLS, leaving))
         assert not is_refused(world.connection(MTLS, staying))
@@ -294,7 +292,7 @@ class TestClients:
         with Client(world.connection(MTLS, client)) as live:
             assert live.metadata().brokers
             end = brief.certificate.not_valid_after_utc.timestamp()
-            assert live.is_closed(end - time.time() + PROMISED_S)
+            assert live.is_closed()
             assert time.time() >= end
         assert is_refused(world.connection(MTLS, client))
         self.restore(world, world.clients.issue("old"))
@@ -340,7 +338,7 @@ class TestClients:
                 assert time.time() >= end, "the connection stays while the list is valid"
             line = log.wait_for("has expired: its certificates are refused")
             assert "the list of CN=clients" in line
-            assert live.is_closed(PROMISED_S)
+            assert live.is_closed()
         assert is_refused(world.connection(MTLS, client))
         assert not is_refused(world.connection(MTLS, world.others.issue("unchecked")))
         assert world.broker.metric("rivven_tls_crl_days") < 0
@@ -362,7 +360,7 @@ class TestClients:
             assert b"200 OK" in received
             world.revoke(client)
             log.wait_for("admin.tls.crl_path has changed")
-            socket.settimeout(PROMISED_S)
+            socket.settimeout(TIMEOUT_S)
             assert not socket.recv(65_536)
         with pytest.raises(OSError):
             web.get("/v1/whoami")

@@ -11,7 +11,6 @@ import shutil
 import socket
 import ssl
 import struct
-import time
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -136,14 +135,12 @@ class Client:
             return False
         return answer[4:8] == struct.pack(">i", 7)
 
-    def ends(self) -> float:
-        """Seconds until the broker closes it."""
-        begun = time.monotonic()
+    def ends(self) -> bool:
+        """Whether the broker closes it without sending anything more."""
         try:
-            assert self.socket.recv(1) == b""
+            return self.socket.recv(1) == b""
         except ConnectionResetError:
-            pass
-        return time.monotonic() - begun
+            return True
 
     def close(self) -> None:
         self.socket.close()
@@ -270,7 +267,7 @@ def test_certificate_revocation_runbook_works_as_written(operator: TlsOperator) 
     serial = serial_in(operator.directory / "pki" / "alice.crt")
     copy_pair(operator, "alice", "stolen")
     operator.types(revoke)
-    assert alice.ends() < PICKED_UP_SECONDS
+    assert alice.ends()
     assert bob.works(), "nobody else is disturbed"
     again = Client(operator)  # TLS 1.3 tells the client later than its handshake ends
     assert not again.works()
@@ -294,7 +291,7 @@ def test_stolen_certificate_runbook_works_as_written(operator: TlsOperator) -> N
     assert alice.works()
     (_, revoke), _ = blocks(PAGE.with_name("authentication-runbooks.md"), "Runbook: a certificate was stolen")
     assert "laptop lost" in operator.types(strip_output(revoke))
-    assert alice.ends() < PICKED_UP_SECONDS
+    assert alice.ends()
     alice.close()
     operator.types(scripts(REVOKE)[2])
     restarts_with(operator, "hello", "with a new key")

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.conformance.client import Client
-from tests.conformance.live import PROMISED_S, is_refused
+from tests.conformance.live import is_refused
 from tests.conformance.tls_peers import served_by
 from tests.interop.loads import Aiokafka, Confluent, Java, Load
 from tests.interop.programs import java_programs
@@ -144,9 +144,9 @@ def test_ca_rotation_disconnects_no_client_that_switched_in_time(
 
     before = company.accepted()
     company.trust(company.new)  # stage 3: the old one goes
-    assert forgotten.is_closed(PICKED_UP_S)
+    assert forgotten.is_closed()
     assert is_refused(company.connection("java", company.old))
-    time.sleep(PROMISED_S)
+    time.sleep(1)  # Whoever else was closed connects again meanwhile.
     assert company.accepted() == before, "nobody else had to connect again"
     for name, count in nobody_failed(late).items():
         assert count > 0

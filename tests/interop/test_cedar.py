@@ -24,12 +24,11 @@ from tests.interop.logs import assert_logs
 from tests.shipped.broker import RIVVEN, BrokerDidNotStart, ShippedBroker
 from tests.shipped.command import execute
 from tests.shipped.connection import Account
-from tests.shipped.running_time import running_time
+from tests.shipped.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.interop]
 
 WAIT = 15.0
-LIVE_SECONDS_MAX = 1.0  # a policy change is live within a second
 WRITER = Account("writer", "Str0ng-password")
 ONE_PERMIT = """\
 @id("one-permit")
@@ -103,13 +102,9 @@ class World:
         command = ["--command-config", properties, "--admin-url", self.broker.admin_url()]
         return execute([RIVVEN, *command, *words], timeout=30)
 
-    def until(self, metric: str, value: float) -> float:
-        """Wait for a metric to reach a value; how long it took in seconds."""
-        start = running_time()
-        while self.broker.metric(metric) < value:
-            assert running_time() < start + WAIT, self.broker.tail()
-            time.sleep(0.02)
-        return running_time() - start
+    def until(self, metric: str, value: float) -> None:
+        """Wait for a metric to reach a value."""
+        self.broker.until(lambda: self.broker.metric(metric) >= value)
 
     def begin_again(self) -> None:
         """With the one permit in force, whatever the test before has left."""
@@ -161,34 +156,23 @@ def test_one_cedar_permit_allows_an_idempotent_producer_and_nothing_else(world: 
         consumer.close()
 
 
-def test_adding_or_removing_a_cedar_forbid_takes_effect_within_a_second(world: World) -> None:
+def test_adding_or_removing_a_cedar_forbid_takes_effect_on_a_live_connection(world: World) -> None:
     producer = Producer(world.settings(message_timeout_ms=5000))
-    reports: list[tuple[float, KafkaError | None]] = []
 
-    def delivered(error: KafkaError | None, _message: object) -> None:
-        reports.append((running_time(), error))
+    def refusal() -> KafkaError | None:
+        reports: list[KafkaError | None] = []
+        producer.produce("mine", b"value", on_delivery=lambda error, _message: reports.append(error))
+        assert producer.flush(WAIT) == 0
+        return reports[0]
 
-    def denied_at() -> float:
-        """Produce without pause; when the first refusal came."""
-        start = running_time()
-        while not reports or reports[-1][1] is None:
-            assert running_time() < start + WAIT, world.broker.tail()
-            producer.produce("mine", b"value", on_delivery=delivered)
-            producer.flush(WAIT)
-        return reports[-1][0]
-
-    producer.produce("mine", b"value", on_delivery=delivered)
-    producer.flush(WAIT)
-    assert [error for _at, error in reports] == [None]
+    assert refusal() is None
     frozen = '@id("frozen") forbid(principal, action == Action::"Write", resource == Topic::"mine");'
     world.write(ONE_PERMIT + frozen)
-    changed = running_time()
-    assert denied_at() - changed <= LIVE_SECONDS_MAX
-    assert denied(reports[-1][1])
+    assert denied(until(refusal, why=world.broker.tail))
     world.write(
         ONE_PERMIT + frozen.replace("mine", "theirs") + frozen.replace("mine", "other").replace("fro", "a")
     )
-    assert world.until("rivven_policies", 3) <= LIVE_SECONDS_MAX
+    world.until("rivven_policies", 3)
     assert world.produce("mine") is None
 
 
@@ -218,12 +202,12 @@ def test_broken_cedar_policies_are_reported_and_the_previous_ones_stay_in_force(
     failures = world.broker.metric("rivven_policy_reload_failures_total")
     said = len(world.broker.log.read_text(errors="replace"))
     world.write(broken)
-    assert world.until("rivven_policy_reload_failures_total", failures + 1) <= LIVE_SECONDS_MAX
+    world.until("rivven_policy_reload_failures_total", failures + 1)
     assert world.produce("mine") is None
     assert world.broker.metric("rivven_policy_last_success_timestamp_seconds") == since
     assert_logs(world.broker, "those from before stay in force", after=said)
     world.write(ONE_PERMIT.replace("mine", "theirs"))
-    assert world.until("rivven_policy_last_success_timestamp_seconds", since + 0.001) <= LIVE_SECONDS_MAX
+    world.until("rivven_policy_last_success_timestamp_seconds", since + 0.001)
     assert world.produce("theirs") is None
 
 

@@ -115,7 +115,7 @@ def test_librdkafka_sasl_session_works_until_its_client_certificate_expires(
         producer.poll(0.02)
         if time.time() < end - 0.05:
             assert errors == []
-    while not errors and time.time() < end + 5:
+    while not errors and time.time() < end + 60:
         producer.poll(0.02)
     assert answers.count(None) > 50
     assert {error.code() for error in errors} <= {KafkaError._TRANSPORT, KafkaError._ALL_BROKERS_DOWN}

@@ -6,7 +6,7 @@ import json
 import re
 import subprocess
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -27,12 +27,10 @@ from tests.interop.reference import Reference
 from tests.shipped.broker import RIVVEN, BrokerDidNotStart, ShippedBroker
 from tests.shipped.command import execute
 from tests.shipped.connection import Account, Connection
-from tests.shipped.running_time import running_time
 
 pytestmark = [pytest.mark.slow, pytest.mark.interop]
 
 WAIT = 15.0
-LIVE_SECONDS_MAX = 1.0  # a change of the roles file is live within a second
 PASSWORD = "Str0ng-password"
 
 
@@ -141,15 +139,6 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
     assert made.broker.stop() == 0, made.broker.tail()
 
 
-def within(seconds: float, holds: Callable[[], bool]) -> float:
-    """How long it took until `holds`; fails after ten times `seconds`."""
-    began = running_time()
-    while not holds():
-        assert running_time() - began < 10 * seconds
-        time.sleep(0.02)
-    return running_time() - began
-
-
 def test_producer_role_alone_lets_an_idempotent_producer_write(world: World) -> None:
     account = world.user("only-producer")
     refused = world.produce(account, "orders-1")
@@ -190,7 +179,7 @@ def test_role_commands_refuse_unauthorized_users_and_invalid_changes(world: Worl
     world.cli("role", "revoke", "producer", "user:nobody", status=13)
 
 
-def test_changed_roles_file_takes_effect_within_a_second(world: World) -> None:
+def test_changed_roles_file_takes_effect_without_a_restart(world: World) -> None:
     account = world.user("filed")
     question = "/v1/authz/explain?principal=user:filed&action=produce&resource=topic:orders-1"
 
@@ -203,13 +192,13 @@ def test_changed_roles_file_takes_effect_within_a_second(world: World) -> None:
         "bindings:\n  writer: {users: [filed]}\n"
     )
     world.write(text)
-    assert within(LIVE_SECONDS_MAX, may) < LIVE_SECONDS_MAX + 0.7  # each question makes a TLS connection
+    world.broker.until(may)
     assert world.produce(account, "orders-1") is None
     world.write(text.replace("produce", "prdouce"))
     assert_logs(world.broker, "rbac.yaml:4: No such action 'prdouce'")
     assert may(), "a file that cannot be used leaves the roles from before"
     world.write("roles: {}\n")
-    within(LIVE_SECONDS_MAX, lambda: not may())
+    world.broker.until(lambda: not may())
     assert world.produce(account, "orders-1") is not None
 
 
@@ -227,7 +216,7 @@ def test_acls_for_groups_and_roles_apply_to_their_members(world: World) -> None:
         "produce",
         "--allow",
     )
-    within(LIVE_SECONDS_MAX, lambda: world.produce(account, "invoices") is None)
+    world.broker.until(lambda: world.produce(account, "invoices") is None)
     rules = json.loads(world.cli("acl", "list", "--principal", "role:readonly", "-o", "json"))
     assert [rule["principal"] for rule in rules] == ["Role:readonly"]
     world.cli(

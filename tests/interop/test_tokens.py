@@ -30,7 +30,7 @@ from tests.interop.samples import samples
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.command import execute
 from tests.shipped.connection import Account, Connection
-from tests.shipped.running_time import running_time
+from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -298,12 +298,13 @@ def test_a_revoked_token_closes_its_connections(owner: Tokens, broker: ShippedBr
 
     assert live()
     owner.revoke(made["info"]["id"])
-    answered = running_time()
-    while live():
-        assert running_time() - answered < 1
-    while not any(error.name() == "_AUTHENTICATION" for error in failures):
-        producer.poll(0.02)
-        assert running_time() - answered < 5, failures
+    broker.until(lambda: not live())
+
+    def is_refused() -> bool:
+        producer.poll(0)
+        return any(error.name() == "_AUTHENTICATION" for error in failures)
+
+    until(is_refused, why=lambda: failures)
 
 
 def test_a_rotated_tokens_old_secret_works_until_the_overlap_ends(

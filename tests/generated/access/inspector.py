@@ -20,7 +20,6 @@ from tests.generated.access.probes import on_cluster_or
 from tests.generated.access.route_probes import route_probes
 from tests.generated.access.sessions import Session
 from tests.generated.access.site import NAMES, Site
-from tests.shipped.running_time import running_time
 
 EVERYDAY = ("PRODUCE", "FETCH", "DELETE_TOPICS", "CREATE_TOPICS")
 PATIENCE_SECONDS = 30
@@ -83,7 +82,7 @@ class Inspector:
         )
         changed, holder.standing = standing != holder.standing, standing
         holder.may_be_cut |= changed
-        deadline = running_time() + (PATIENCE_SECONDS if changed else 0)
+        deadline = time.monotonic() + (PATIENCE_SECONDS if changed else 0)
         while True:
             try:
                 if model.opens(credential):
@@ -91,9 +90,9 @@ class Inspector:
                 return self._check_refused(holder, Random(seed), changed)
             except Closed:
                 agree(f"the connection of {holder.label} has ended", True, holder.may_be_cut)
-                assert running_time() < deadline + PATIENCE_SECONDS, f"{holder.label} is cut off every time"
+                assert time.monotonic() < deadline + PATIENCE_SECONDS, f"{holder.label} is cut off every time"
             except Disagreement:
-                if running_time() >= deadline:
+                if time.monotonic() >= deadline:
                     raise
             time.sleep(0.05)
 

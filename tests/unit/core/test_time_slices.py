@@ -3,7 +3,9 @@
 import asyncio
 import gc
 import itertools
+from types import SimpleNamespace
 
+from rivven.core import time_slices
 from rivven.core.time_slices import Scheduler, current_time_slice
 from tests.unit.waiting import until
 
@@ -47,9 +49,20 @@ async def test_scheduler_time_slice_ends_only_when_used_up_and_restarts_after_an
     hurried = Scheduler(seconds=0).begin()
     assert hurried.over()
     await hurried.next()
-    assert hurried.pieces == 2 and hurried.busy_s < 1
+    assert hurried.pieces == 2
     hurried.again()
     assert hurried.pieces == 2, "others were not waited for"
+
+
+async def test_busy_time_of_a_slice_leaves_out_the_wait_for_its_turn(monkeypatch) -> None:
+    passed = []
+    monkeypatch.setattr(time_slices, "time", SimpleNamespace(perf_counter=lambda: sum(passed)))
+    turn = Scheduler(seconds=0).begin()
+    passed.append(1)
+    asyncio.get_running_loop().call_soon(passed.append, 100)
+    await turn.next()
+    passed.append(2)
+    assert (sum(passed), turn.busy_s) == (103, 3)
 
 
 async def test_scheduler_runs_a_generator_to_its_return_value_and_splits_a_sequence_in_order() -> None:

@@ -258,7 +258,7 @@ async def test_file_content_is_compared_on_schedule_however_seldom_files_are_pol
     finally:
         task.cancel()
         await asyncio.wait({task})
-    assert all(0.4 < later - earlier < 3.0 for earlier, later in pairwise(calls))
+    assert all(later - earlier > 0.4 for earlier, later in pairwise(calls))
 
 
 AT_THE_LIMIT = """

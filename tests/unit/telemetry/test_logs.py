@@ -6,7 +6,6 @@ import io
 import json
 import logging
 import threading
-import time
 from collections.abc import Iterator
 
 import pytest
@@ -27,6 +26,7 @@ from rivven.telemetry.redaction import (
     redact_fields,
     redact_text,
 )
+from tests.unit.telemetry.secret_beginnings import BEGINNINGS
 
 CANARY = "canary-93ab-do-not-log"
 
@@ -121,26 +121,14 @@ def test_log_redaction_leaves_ordinary_text_unchanged_and_bounds_its_length() ->
     }
 
 
-@pytest.mark.parametrize(
-    "piece",
-    [
-        "x",
-        "c=",
-        "c=a,r=",
-        "password",
-        'password="',
-        "password = ",
-        "bearer ",
-        "rvn_",
-        "rvn_abcdefghijkl2345",
-        "-----BEGIN PRIVATE KEY-----",
-        "\\\\",
-    ],
-)
-def test_log_redaction_is_not_slow_for_any_input_text(piece: str) -> None:
-    started = time.thread_time()
-    redact_text(piece * TEXT_CHARACTERS_MAX)
-    assert time.thread_time() - started < 0.25  # a quadratic pattern takes seconds
+@pytest.mark.parametrize("piece", BEGINNINGS)
+def test_log_redaction_finds_a_secret_after_any_long_text(piece: str, monkeypatch) -> None:
+    """A pattern that takes seconds for the longest text of a log would here outlast the test's time limit."""
+    characters = 16 * TEXT_CHARACTERS_MAX
+    monkeypatch.setattr("rivven.telemetry.redaction.TEXT_CHARACTERS_MAX", 2 * characters)
+    redacted = redact_text(piece * (characters // len(piece)) + f" and then secret={CANARY}")
+    assert redacted.endswith(HIDDEN)
+    assert CANARY not in redacted
 
 
 class StalledStream(io.StringIO):

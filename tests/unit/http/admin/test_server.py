@@ -20,8 +20,8 @@ from rivven.identity.authenticator import Authenticated
 from rivven.types import Principal
 from tests.shipped.client_certificates import ClientAuthority
 from tests.shipped.pki import Pki, make_pki
-from tests.unit.http.admin.serving import ALICE, Doors, Served, new_admission, serving
-from tests.unit.waiting import until
+from tests.unit.http.admin.serving import ALICE, NEVER_S, Doors, Served, new_admission, serving
+from tests.unit.waiting import WAIT_SECONDS_MAX, until
 
 GET = b"GET /v1/me HTTP/1.1\r\nHost: localhost\r\n"
 HELLO = GET + b"Authorization: " + ALICE.encode() + b"\r\n\r\n"
@@ -36,7 +36,7 @@ STARTED: list[AdminRequest] = []
 
 async def slow(call: AdminRequest) -> Raw:
     STARTED.append(call)
-    await asyncio.sleep(30)
+    await asyncio.sleep(NEVER_S)
     return Raw(b"late")
 
 
@@ -44,6 +44,12 @@ ROWS = [
     Route("GET", "/v1/me", Reach.DATA, Self_("about the caller"), me, "Me", Media("text/plain")),
     Route("GET", "/v1/slow", Reach.DATA, Self_("about the caller"), slow, "Slow", Media("text/plain")),
 ]
+
+
+@pytest.fixture(autouse=True)
+def _patient_with_headers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise this deadline would close a connection that a test expects to end for another reason."""
+    monkeypatch.setattr(connection, "HEAD_SECONDS_MAX", NEVER_S)
 
 
 @pytest.fixture
@@ -69,10 +75,10 @@ async def test_abandoned_admin_requests_of_one_user_do_not_block_other_users(ser
     assert (await served.ask("/v1/me", headers={"Authorization": ALICE})).status == 200
 
 
-async def ends(reader: asyncio.StreamReader, seconds: float = 5.0) -> bytes:
+async def ends(reader: asyncio.StreamReader) -> bytes:
     """What comes until the server closes the connection."""
     with contextlib.suppress(ConnectionError, ssl.SSLError):
-        return await asyncio.wait_for(reader.read(), seconds)
+        return await asyncio.wait_for(reader.read(), WAIT_SECONDS_MAX)
     return b""
 
 
@@ -154,12 +160,12 @@ async def test_admin_connection_without_request_headers_times_out(
 ) -> None:
     monkeypatch.setattr(connection, "HEAD_SECONDS_MAX", 0.3)
     reader, writer = await served.connect()
-    started = asyncio.get_running_loop().time()
-    for byte in begun:
-        writer.write(bytes([byte]))
-        await asyncio.sleep(0.01)  # each byte is a sign of life, and not enough
-    assert not await ends(reader)
-    assert asyncio.get_running_loop().time() - started < 2
+    writer.write(begun)
+    ended = asyncio.create_task(ends(reader))
+    while begun and not ended.done():
+        writer.write(b"x")  # Each byte is a sign of life, and not enough.
+        await asyncio.wait([ended], timeout=0.01)
+    assert not await ended
     writer.close()
 
 
@@ -289,7 +295,7 @@ async def test_every_closed_admin_connection_frees_its_slot(pki: Pki) -> None:
         held = await served.connect()
         assert admission.connections >= 1
         held[1].close()
-        await until(lambda: not admission.connections, 5)
+        await until(lambda: not admission.connections)
 
 
 async def test_admin_server_shutdown_does_not_wait_for_clients(pki: Pki) -> None:
@@ -304,7 +310,7 @@ async def test_admin_server_shutdown_does_not_wait_for_clients(pki: Pki) -> None
         busy[1].write(HELLO.replace(b"/me", b"/slow"))
         mute[1].write(b"GET /v1")
         await asyncio.wait_for(begun.wait(), 20)
-        await asyncio.wait_for(served.server.stop(), 5)
+        await asyncio.wait_for(served.server.stop(), WAIT_SECONDS_MAX)
         for reader, writer in (idle, busy, mute):
             last = await ends(reader)
             assert b" 503 " in last if writer is busy[1] else not last
