@@ -31,7 +31,7 @@ class Load:
 
     def start(self) -> None:
         self._thread.start()
-        assert self._began.wait(20), self.failures
+        assert self._began.wait(120), self.failures  # A JVM starts slowly beside the other loads.
 
     def end(self) -> None:
         self._stop.set()
