@@ -243,6 +243,7 @@ def test_describe_delegation_token_shows_only_tokens_that_the_caller_may_see(
 # -- what stays and what shows -------------------------------------------------------------------------------
 
 
+@pytest.mark.medium
 def test_tokens_survive_kill_9_and_no_file_or_log_holds_the_secret(own_directory: Path) -> None:
     broker = ShippedBroker(own_directory, settings=SETTINGS, protocols=("sasl_plaintext",))
     with broker:

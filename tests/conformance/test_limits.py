@@ -88,6 +88,7 @@ def drip_until_closed(sock: socket.socket, drip: bytes) -> None:
         pytest.fail("still open")
 
 
+@pytest.mark.medium
 def test_slow_loris_connection_is_closed_at_the_login_deadline(
     broker: ShippedBroker, plain: Connection
 ) -> None:
@@ -98,6 +99,7 @@ def test_slow_loris_connection_is_closed_at_the_login_deadline(
     assert len(log.lines("rivven.server")) == 1
 
 
+@pytest.mark.medium
 def test_answered_requests_do_not_extend_the_login_deadline(plain: Connection) -> None:
     started = time.monotonic()
     with lasts_until_the_deadline(), Client(plain, login=False) as client, pytest.raises(Closed):
@@ -106,6 +108,7 @@ def test_answered_requests_do_not_extend_the_login_deadline(plain: Connection) -
             time.sleep(0.05)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "hello", [b"", b"\x16\x03\x01\x02\x00\x01\x00" + bytes(500)], ids=["silent", "a slow hello"]
 )
@@ -123,6 +126,7 @@ def test_tls_connection_without_a_login_is_closed_at_the_login_deadline(own_dire
         assert client.is_closed(), "it is open as if the deadline were the default of 30 s"
 
 
+@pytest.mark.medium
 def test_silent_connection_is_closed_as_idle_unless_it_waits_for_a_response(own_directory) -> None:
     broker = ShippedBroker(own_directory, extra={"limits": {"idle_timeout_secs": STEP_S}})
     with broker, Client(broker.connection()) as idle, Client(broker.connection()) as waiting:
@@ -169,6 +173,7 @@ def test_more_connections_than_the_broker_may_hold_are_refused(patient: ShippedB
         assert client.metadata().brokers
 
 
+@pytest.mark.medium
 def test_connections_that_never_log_in_do_not_lock_out_other_clients(patient: ShippedBroker) -> None:
     """Where they may stay for half a minute, as they may by default."""
     wait_for_connections(patient, 0)
@@ -193,6 +198,7 @@ def wait_for_connections(broker: ShippedBroker, count: int) -> None:
     broker.until(lambda: broker.metric("rivven_connections", required=False) == count, 20)
 
 
+@pytest.mark.medium
 def test_repeated_wrong_passwords_are_answered_ever_more_slowly(patient: ShippedBroker) -> None:
     """The refusal is held back, longer after each failure of the same address; nobody else waits."""
     plain = patient.connection(PLAIN)

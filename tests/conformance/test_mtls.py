@@ -153,6 +153,7 @@ def test_sasl_login_over_mtls_determines_the_principal(
         Client(connection.with_certificate(files).with_password("wrong"))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("protocol", [MTLS, BOTH])
 @pytest.mark.nightly_variants
 def test_session_ends_when_its_client_certificate_expires(
@@ -167,6 +168,7 @@ def test_session_ends_when_its_client_certificate_expires(
         assert time.time() >= files.parsed.not_valid_after_utc.timestamp()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("protocol", [MTLS, BOTH])
 def test_new_entry_in_the_certificate_deny_list_file_ends_live_connections(
@@ -192,6 +194,7 @@ def test_new_entry_in_the_certificate_deny_list_file_ends_live_connections(
     admin.revoke_all("fileshop")
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("how", ["revoked", "denied"])
 def test_api_token_is_revoked_with_the_client_certificate_that_created_it(
     broker: ShippedBroker, mtls: Connection, authority: ClientAuthority, denied: Path, how: str
@@ -228,6 +231,7 @@ def test_api_token_is_revoked_with_the_client_certificate_that_created_it(
         assert other.metadata().cluster_id
 
 
+@pytest.mark.medium
 def test_unreadable_certificate_deny_list_file_keeps_the_previous_list(
     mtls: Connection, authority: ClientAuthority, denied: Path, broker: ShippedBroker
 ) -> None:
@@ -255,6 +259,7 @@ def test_certificate_on_the_configured_deny_list_is_refused(
     log.wait_for("deny-list")
 
 
+@pytest.mark.medium
 def test_broker_with_only_certificate_logins_starts_without_users(
     own_directory: Path, authority: ClientAuthority
 ) -> None:
@@ -281,6 +286,7 @@ def test_broker_with_only_certificate_logins_starts_without_users(
         assert is_refused(made.connection(MTLS).with_certificate(authority.issue("taken")))
 
 
+@pytest.mark.medium
 def test_optional_client_certificates_need_the_insecure_setting(
     own_directory: Path, authority: ClientAuthority
 ) -> None:

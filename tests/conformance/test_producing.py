@@ -245,6 +245,7 @@ def test_batches_are_stored_with_the_codec_that_the_producer_used(
     assert [record.value for record in read_all(stored)][:50] == [b"value %d" % index for index in range(50)]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("codec", ["gzip", "snappy", "lz4", "zstd"])
 def test_librdkafka_reads_all_records_of_a_batch_that_was_sent_as_two_compressed_frames(
     broker, admin: Client, topic: str, codec: str

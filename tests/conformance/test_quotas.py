@@ -88,6 +88,7 @@ def test_transactional_records_count_against_the_produce_quota(admin, limited):
     assert Transactional(admin, producer.name).init() == 0  # This aborts it.
 
 
+@pytest.mark.medium
 def test_producer_over_its_quota_gets_a_throttle_time_and_its_connection_is_muted(
     admin: Client, limited: Limited
 ) -> None:
@@ -287,6 +288,7 @@ def test_records_over_a_limit_are_refused_with_their_index_in_the_batch(admin: C
 # -- the command and the Admin API ---------------------------------------------------------------------------
 
 
+@pytest.mark.medium
 def test_quota_command_and_kafka_api_show_the_same_quotas(
     admin: Client, broker: ShippedBroker, tmp_path: Path
 ) -> None:

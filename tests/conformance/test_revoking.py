@@ -40,6 +40,7 @@ def forget(admin: Client, user: str) -> None:
         assert admin.call(ApiKey.ALTER_USER_SCRAM_CREDENTIALS, 0, request).results[0].error_code == 0
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("protocol", ["sasl_plaintext", "sasl_ssl"])
 @pytest.mark.parametrize("kind", KINDS)
 def test_deleted_user_is_disconnected(
@@ -133,6 +134,7 @@ def test_ended_session_is_logged_with_its_principal_and_reason(
     log.wait_for(f"User:{user.user}")
 
 
+@pytest.mark.medium
 def test_deleting_a_user_closes_all_of_its_many_connections(
     plain: Connection, admin: Client, user: Account, topic: str
 ) -> None:

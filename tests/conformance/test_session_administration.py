@@ -106,6 +106,7 @@ def test_session_list_shows_the_principal_mechanism_and_credential(
     broker.until(lambda: not sessions_of(api, user.user))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", KINDS)
 def test_killed_session_is_disconnected(
     api: AdminApi, broker: ShippedBroker, admin: Client, user: Account, kind: str
@@ -124,6 +125,7 @@ def test_killed_session_is_disconnected(
         assert gone.value.kind is FailureKind.NOT_FOUND
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", KINDS)
 def test_revoked_certificate_is_disconnected_and_cannot_reconnect(
     api: AdminApi, broker: ShippedBroker, admin: Client, authority: ClientAuthority, kind: str
@@ -253,6 +255,7 @@ def test_session_and_revocation_commands_list_kill_and_revoke(
     command("revocation", "add", "--jti", "a", "--serial", "b", code=Exit.USAGE)
 
 
+@pytest.mark.medium
 def test_tls_principal_test_command_maps_a_certificate_offline(
     command: Command, broker: ShippedBroker, authority: ClientAuthority, tmp_path: Path
 ) -> None:

@@ -38,6 +38,7 @@ def test_sasl_session_is_reauthenticated_on_the_live_connection(plain: Connectio
             assert client.metadata().brokers
 
 
+@pytest.mark.medium
 def test_connection_closes_when_its_sasl_session_expires(broker: ShippedBroker, plain: Connection) -> None:
     """Three connections wait for their ends at the same time."""
     log = LogTail(broker)
@@ -81,6 +82,7 @@ def test_second_reauthentication_within_a_second_is_refused_but_keeps_the_sessio
         assert client.metadata().brokers
 
 
+@pytest.mark.medium
 def test_session_without_expiry_cannot_be_reauthenticated(own_directory: Path) -> None:
     with ShippedBroker(own_directory, settings={"connections.max.reauth.ms": 0}) as broker:
         connection = broker.connection()

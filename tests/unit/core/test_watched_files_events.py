@@ -126,6 +126,7 @@ def as_kubernetes_does(mount: Path, text: str) -> None:
         (mount / "link").replace(mount / "tls.crt")
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "change",
     [
@@ -153,6 +154,7 @@ async def test_file_events_report_a_change_long_before_the_slow_poll(
             await until(lambda: run.calls > 0)
 
 
+@pytest.mark.medium
 async def test_file_watcher_follows_a_symlink_on_the_path_when_it_is_retargeted(
     events: FileEvents, tmp_path: Path
 ) -> None:
@@ -175,6 +177,7 @@ async def test_file_watcher_follows_a_symlink_on_the_path_when_it_is_retargeted(
         assert run.calls == 2
 
 
+@pytest.mark.medium
 async def test_file_watcher_reports_a_file_added_to_an_empty_directory(
     events: FileEvents, tmp_path: Path
 ) -> None:
@@ -186,6 +189,7 @@ async def test_file_watcher_reports_a_file_added_to_an_empty_directory(
         await run.sees(1)
 
 
+@pytest.mark.medium
 async def test_many_file_events_cause_no_more_checks_than_polling(events: FileEvents, tmp_path: Path) -> None:
     (tmp_path / "users.yaml").write_text("a")
     async with running(events, tmp_path / "users.yaml", interval_s=0.5) as run:
@@ -224,6 +228,7 @@ class Mute(FileEvents):
         return
 
 
+@pytest.mark.medium
 async def test_file_change_without_an_event_is_found_by_the_slow_poll(tmp_path: Path) -> None:
     path = tmp_path / "users.yaml"
     path.write_text("a")
@@ -237,6 +242,7 @@ async def test_file_change_without_an_event_is_found_by_the_slow_poll(tmp_path: 
         assert run.looks - looks <= (time.monotonic() - began) / 0.5 + 1
 
 
+@pytest.mark.medium
 async def test_file_content_is_compared_on_schedule_however_seldom_files_are_polled(tmp_path: Path) -> None:
     path = tmp_path / "leaf.crt"
     path.write_text("a")
@@ -299,6 +305,7 @@ loop.run_until_complete(main())  # and the end, while the thread listens still
 """
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("what", ["limited", "free"])
 def test_at_the_inotify_limit_files_are_polled_and_the_watcher_stops_cleanly(
     tmp_path: Path, what: str

@@ -154,6 +154,7 @@ async def test_admin_connection_without_a_tls_handshake_times_out(pki: Pki) -> N
         writer.close()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("begun", [b"", b"GET /v1/me HTTP/1.1\r\n", b"GET /"])
 async def test_admin_connection_without_request_headers_times_out(
     served: Served, monkeypatch: pytest.MonkeyPatch, begun: bytes
@@ -169,6 +170,7 @@ async def test_admin_connection_without_request_headers_times_out(
     writer.close()
 
 
+@pytest.mark.medium
 async def test_admin_connection_times_out_on_an_incomplete_second_request(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -181,6 +183,7 @@ async def test_admin_connection_times_out_on_an_incomplete_second_request(
     writer.close()
 
 
+@pytest.mark.medium
 async def test_admin_connection_is_closed_when_its_request_takes_too_long(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -260,6 +263,7 @@ async def test_full_admin_server_evicts_no_authenticated_connection(
     writer.close()
 
 
+@pytest.mark.medium
 async def test_full_admin_server_evicts_an_authenticated_connection_that_does_not_read(
     pki: Pki, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -298,6 +302,7 @@ async def test_every_closed_admin_connection_frees_its_slot(pki: Pki) -> None:
         await until(lambda: not admission.connections)
 
 
+@pytest.mark.medium
 async def test_admin_server_shutdown_does_not_wait_for_clients(pki: Pki) -> None:
     begun = asyncio.Event()
 
