@@ -7,8 +7,7 @@ import warnings
 
 def freeze_heap():
     """No later collection searches the objects that exist now."""
-    if sys.version_info < (3, 14):  # There Hypothesis would miss the frozen owner of its random source.
-        gc.freeze()
+    gc.freeze()
 
 
 def warn_of_garbage(file):
