@@ -210,6 +210,8 @@ NIGHTLY_SECONDS = {
 FURTHER_AREAS = {
     "tests/cluster/test_going_back.py": f"{GROUPS} {TRANSACTIONS} audit",
     "tests/durability/test_aged_broker.py": f"{GROUPS} {TRANSACTIONS} audit cluster benches/",
+    "tests/interop/test_distant_services.py": "audit features/bridges identity ldap remote rivven_keys/",
+    "tests/interop/test_ldap_at_a_distance.py": "ldap",
 }
 """The nightly tests of these files are about more of the source than their folder is."""
 
