@@ -2,7 +2,8 @@
 # Another base, for instance one of your own registry: --build-arg BASE=...
 # Without the extra `query`: --target slim
 # It is built from the lock file: what is in the image is what the tests ran with.
-ARG BASE=docker.io/library/python:3.13-slim
+# The tests of the image read Debian's release from the next line.
+ARG BASE=docker.io/library/python:3.13-slim-trixie
 
 FROM ${BASE} AS rust
 # Debian 12 has a Rust that is new enough only under another name.

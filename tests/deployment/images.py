@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -13,9 +14,12 @@ from pathlib import Path
 import pytest
 
 from tests.architecture.source import ROOT
-from tests.deployment.programs import required, run
+from tests.deployment.programs import installed, required, run
 from tests.shipped.file_systems import off_overlay
 from tools.environment import Environment
+
+[SHIPPED_DEBIAN] = re.findall(r"(?m)^ARG BASE=\S+-slim-(\w+)$", (ROOT / "Containerfile").read_text())
+"""The code name of the Debian release in the images that a release ships."""
 
 AUTHORITIES = "/etc/ssl/certs/ca-certificates.crt"
 ON_THE_BASE = ("--isolation=chroot", "--pull-never", "--build-arg=BASE=localhost/base")
@@ -58,14 +62,17 @@ def _make_base(buildah, release):
 def prebuilt_wheels(directory):
     """The options of `buildah build` that take the engine and the broker from wheels, as a release does."""
     engine = Path(Environment(sys.prefix).engine_wheel(optimised=False)).parent
-    run(sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", directory / "dist", cwd=ROOT)
+    # The engine of rules serves only the Pythons that it is compiled for, and the image's need not be ours.
+    variables = os.environ | {"RIVVEN_RULES_PYTHONS": str(installed("python") / "bin/python")}
+    build = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", directory / "dist"]
+    run(*build, cwd=ROOT, env=variables)
     return [f"--build-context=engine={engine}", f"--build-context=broker={directory / 'dist'}"]
 
 
 def image_archive(directory, name):
     """The full image under this name, as a file that an engine can load."""
     archive = directory / "image.tar"
-    with buildah_with_base(directory, "bookworm") as buildah:
+    with buildah_with_base(directory, SHIPPED_DEBIAN) as buildah:
         options = [*ON_THE_BASE, *prebuilt_wheels(directory), "--format=docker"]
         buildah("build", *options, "--tag=localhost/full", ROOT)
         buildah("push", "localhost/full", f"docker-archive:{archive}:{name}")

@@ -3,21 +3,25 @@
 from __future__ import annotations
 
 import json
+from contextlib import ExitStack
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
 import yaml
 
 from tests.architecture.source import ROOT
-from tests.deployment.images import ON_THE_BASE, buildah_with_base, prebuilt_wheels
+from tests.deployment.images import ON_THE_BASE, SHIPPED_DEBIAN, buildah_with_base, prebuilt_wheels
 from tests.deployment.pods import openshift_ids, stop
 from tests.deployment.programs import run
 from tests.deployment.sites import Site
+from tests.shipped.delayed_link import delayed_link
 from tests.shipped.issuer import ScriptedIssuer
 from tests.shipped.openbao import OpenBao, openbao_program
 from tests.shipped.pki import make_pki
+from tests.shipped.slapd import SERVICE, Slapd, account
 
-pytestmark = [pytest.mark.cluster, pytest.mark.nightly, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.cluster, pytest.mark.nightly, pytest.mark.no_fork, pytest.mark.timeout(1800)]
 
 POLICY = '@id("alice") permit (principal == User::"idp-alice", action == Action::"Write", resource is Topic);'
 # Produces one record with the JWT on standard input, and prints the error's name or "stored".
@@ -33,6 +37,29 @@ producer = Producer({
 producer.produce("orders", b"sealed by Vault", on_delivery=lambda e, _: print(e.name() if e else "stored"))
 producer.flush(90)
 """
+# Logs in with the name and password on standard input, and prints "accepted" or "refused".
+LOG_IN = """
+import sys
+from confluent_kafka import KafkaError, KafkaException
+from confluent_kafka.admin import AdminClient
+
+errors = []
+client = AdminClient({
+    "bootstrap.servers": sys.argv[1], "security.protocol": "SASL_SSL", "sasl.mechanism": "PLAIN",
+    "ssl.ca.location": "/etc/rivven-tls/ca.crt", "sasl.username": input(), "sasl.password": input(),
+    "error_cb": errors.append,
+})
+for _ in range(30):
+    try:
+        client.list_topics(timeout=2)
+        print("accepted")
+        break
+    except KafkaException:
+        client.poll(0)
+        if any(error.code() == KafkaError._AUTHENTICATION for error in errors):
+            print("refused")
+            break
+"""
 # The modules that import the libraries of the other extras.
 OPTIONAL = (
     "uvloop, avro, fastavro, grpc_tools, jsonschema_rs, rivven.telemetry.spans, rivven_connect.wasm_guest, "
@@ -47,7 +74,14 @@ def buildah(tmp_path_factory, release):
         yield buildah
 
 
-@pytest.mark.parametrize(("release", "engine"), [("bookworm", "prebuilt"), ("trixie", "compiled")])
+@pytest.mark.parametrize(
+    ("release", "engine"),
+    [
+        pytest.param(SHIPPED_DEBIAN, "prebuilt", id="prebuilt"),  # A release, and CI's stage `image`.
+        pytest.param(SHIPPED_DEBIAN, "compiled", id="compiled"),
+        pytest.param("bookworm", "prebuilt", id="debian-12"),  # The Containerfile knows its packages too.
+    ],
+)
 def test_container_image_bootstraps_a_cluster_on_a_read_only_root_as_any_user(buildah, tmp_path, engine):
     options = list(ON_THE_BASE)
     if engine == "prebuilt":
@@ -63,6 +97,7 @@ def test_container_image_bootstraps_a_cluster_on_a_read_only_root_as_any_user(bu
     assert size(slim_root / "opt") < 0.7 * size(root / "opt")
     check_cluster(tmp_path, image, slim)
     check_cedar_vault_and_oidc(tmp_path / "single", slim)
+    check_ldap(tmp_path / "ldap", image)
 
 
 def built(buildah, name, *options):
@@ -140,3 +175,40 @@ def check_cedar_vault_and_oidc(directory, image):
         stop(pod)
     stored = [file.read_bytes() for file in pod.volume.rglob("*") if file.is_file()]
     assert stored and not any(b"sealed by Vault" in content for content in stored)
+
+
+def check_ldap(directory, image):
+    """The image's libldap logs users in by LDAPS, and then by StartTLS. Loopback alone would hide faults."""
+    directory.mkdir()
+    with delayed_link() as link, ExitStack() as running:
+        with link.far_away():
+            slapd = running.enter_context(Slapd(directory / "slapd"))
+        ldaps, starttls = urlsplit(slapd.ldaps).port, urlsplit(slapd.starttls).port
+        link.leads_to(ldaps, starttls)
+        site = running.enter_context(Site(directory, "base", image))
+        site.apply()
+        [files] = [data for data in site.data.values() if "rivven.yaml" in data]
+        config = yaml.safe_load(files["rivven.yaml"])
+        config["listeners"][0]["sasl"] = ["SCRAM-SHA-512", "PLAIN"]
+        settings = slapd.settings(
+            urls=[slapd.ldaps, slapd.starttls],
+            ca_path="/etc/rivven/ldap.crt",
+            bind_password="file:/etc/rivven-users/ldap-password",
+            server_timeout_secs=3,
+        )
+        config["auth"]["password_provider"] = {"name": "ldap", "settings": settings, "timeout_secs": 60}
+        files |= {"rivven.yaml": yaml.safe_dump(config), "ldap.crt": slapd.pki.ca.read_text()}
+        site.data["rivven-users"]["ldap-password"] = SERVICE.password
+        site.roll_out()
+        pod = site.pods["rivven-0"]
+
+        def log_in(name, password):
+            command = pod.inside(["python", "-c", LOG_IN, pod.localised("rivven:9092")])
+            return run(*command, input=f"{name}\n{password}\n").strip()
+
+        assert log_in("ann", account("ann").password) == "accepted"
+        assert log_in("ann", "another password") == "refused"
+        link.black_holes.add(ldaps)
+        assert log_in("bob", account("bob").password) == "accepted"
+        assert link.attempts[ldaps] and link.attempts[starttls]
+        stop(pod)
