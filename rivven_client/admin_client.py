@@ -83,6 +83,7 @@ class Admin(
     users = make_async(Blocking.users)
     put_user = make_async(Blocking.put_user)
     delete_user = make_async(Blocking.delete_user)
+    clear_refusals = make_async(Blocking.clear_refusals)
     user_rights = make_async(Blocking.user_rights)
     tokens = make_async(Blocking.tokens)
     create_token = make_async(Blocking.create_token)

@@ -224,6 +224,14 @@ class Admin(
         """Delete a user; its sessions, tokens and roles end. ACLs that name it stay."""
         _security.delete_user(self.connection, name)
 
+    @changes
+    def clear_refusals(self, name: str) -> list[int]:
+        """Lets all nodes ask the password provider again about a user's refused passwords.
+
+        Returns the nodes that did not answer.
+        """
+        return list(rest.clear_refusals(self.api, name)["silent_nodes"])
+
     @reads
     def user_rights(self, name: str) -> list[str]:
         """The roles and ACLs that apply to a name, also before the user exists."""

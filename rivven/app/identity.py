@@ -98,6 +98,7 @@ def start_logins(s: Services) -> None:
     )
     s.oidc.verifier.on_login.append(s.tokens.owners.logged_in)
     SessionsFollowMetadata(s.sessions, s.metadata, s.clock)
+    s.relay_handlers["clear-refusals"] = lambda _asked: 0  # A password provider replaces this.
     if s.config.auth.password_provider is not None:
         from rivven.app.login_plugins import start_password_provider
 

@@ -50,6 +50,7 @@ def start_password_provider(s: Services, section: PasswordProviderConfig) -> Non
     )
     own.provider = own.passwords.provider = logins
     logins.on_groups.append(s.tokens.owners.logged_in)
+    s.relay_handlers["clear-refusals"] = lambda asked: logins.clear_refusals(asked.name)
     logins.on_change.append(lambda why: s.sessions.recheck_soon(why))
     s.sessions.validators.append(logins.session_problem)
     assert own.services.tokens is not None

@@ -60,12 +60,27 @@ class ProviderCalls:
         """Why the provider cannot look users up, or "" if it can."""
 
     async def check_password(
-        self, name: str, password: str, on_step: StepObserver | None = None
+        self,
+        name: str,
+        password: str,
+        on_step: StepObserver | None = None,
+        on_refusal: Callable[[Refused], None] | None = None,
     ) -> ProviderAnswer:
-        """Asks whether this is the user's password. `on_step` is called on the provider's threads."""
+        """Asks whether this is the user's password. `on_step` is called on the provider's threads.
+
+        `on_refusal` gets a blocking method's refusal on the caller's loop, even after the time-out.
+        """
         if not name or not password or "\0" in name + password:
             return Refused("the name or the password is empty, or contains NUL", password_was_tried=False)
-        answer = await self._ask(self._logins, on_step, self._provider.check_password, name, password)
+        loop = asyncio.get_running_loop()
+
+        def check() -> Any:
+            answer = self._provider.check_password(name, password)
+            if on_refusal is not None and isinstance(answer, Refused):
+                loop.call_soon_threadsafe(on_refusal, answer)
+            return answer
+
+        answer = await self._ask(self._logins, on_step, check)
         return _clean_reason(answer, password)
 
     async def look_up(self, name: str, on_step: StepObserver | None = None) -> ProviderAnswer:

@@ -160,6 +160,10 @@ class ProviderLogins:
         step = self._conclude(user, await self._share_call(digest, user, password, host))
         return replace(step, unavailable=False) if is_guess and isinstance(step, Rejected) else step
 
+    def clear_refusals(self, name: str) -> int:
+        """Forgets the refused passwords of a login or a principal's name, and returns their number."""
+        return sum(map(self.refused.clear, {name, name.removeprefix(self.section.prefix)}))
+
     async def _share_call(self, digest: bytes, user: str, password: str, host: str) -> ProviderAnswer:
         if digest not in self._asking:
             peer = peer_of(host)
@@ -236,13 +240,18 @@ class ProviderLogins:
         attempt = self.refused.attempt_of(user, password)
         if attempt in self.refused:  # Another spelling of the name was asked about meanwhile.
             return _REFUSED_BEFORE
+
+        def note_refusal(refusal: Refused) -> None:
+            if refusal.password_was_tried:
+                self.refused.remember(attempt, peer)
+
         asked = self._clock.monotonic(), self._clock.now_ms()
-        answer = await self.calls.check_password(user, password)
+        answer = await self.calls.check_password(user, password, on_refusal=note_refusal)
         self._metrics.password_provider_answered("login", _outcome_of(answer))
         if isinstance(answer, Identity):
             self._note(answer.name, self._standing_from(answer, *asked))
-        elif isinstance(answer, Refused) and answer.password_was_tried:
-            self.refused.remember(attempt, peer)
+        elif isinstance(answer, Refused):
+            note_refusal(answer)
         return answer
 
     def _conclude(self, user: str, answer: ProviderAnswer) -> Authenticated | Rejected:

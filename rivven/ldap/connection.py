@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 import ldap
 from ldap.extop import ExtendedRequest
 
-from rivven.ldap.entries import Entry, NoAnswer, is_same_dn
+from rivven.ldap.entries import Entry, NoAnswer, OverLimit, Withheld, is_same_dn
 from rivven.ldap.settings import LdapSettings
 from rivven.ldap.transport import Relay, connect, start_tls
 
@@ -116,6 +116,10 @@ def _request_tls(server: socket.socket, timeout_secs: float) -> None:
 def _translating_errors(action: str) -> Iterator[None]:
     try:
         yield
+    except (ldap.REFERRAL, ldap.INSUFFICIENT_ACCESS, ldap.NO_SUCH_OBJECT) as error:
+        raise Withheld(f"{action} failed: {_describe(error)}") from None
+    except (ldap.SIZELIMIT_EXCEEDED, ldap.ADMINLIMIT_EXCEEDED) as error:
+        raise OverLimit(f"{action} failed: {_describe(error)}") from None
     except (ldap.LDAPError, OSError, ValueError) as error:
         raise NoAnswer(f"{action} failed: {_describe(error)}") from None
 

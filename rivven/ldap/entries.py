@@ -31,6 +31,14 @@ class NoAnswer(Exception):
     """This server cannot tell. The text says why."""
 
 
+class Withheld(NoAnswer):
+    """The server works, but the entry is another server's, is hidden from us, or does not exist."""
+
+
+class OverLimit(NoAnswer):
+    """The server works, but a search has exceeded one of its limits."""
+
+
 class Entry:
     def __init__(self, dn: str, attributes: Mapping[str, Sequence[bytes]]) -> None:
         self.dn = dn

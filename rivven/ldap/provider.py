@@ -89,7 +89,7 @@ class LdapProvider:
             with Connection(url, self._settings) as own:
                 if refusal := _bind_user(own, user.dn, password):
                     return refusal
-            return Identity(name, find_groups(service, self._settings, user, name))
+            return Identity(name, *find_groups(service, self._settings, user, name))
 
     def _bind_then_read(self, url: str, typed: str, password: str) -> Identity | Refused:
         with Connection(url, self._settings) as own:
@@ -155,7 +155,7 @@ class LdapProvider:
         if isinstance(found, Refused):
             return found
         user, name = found
-        return Identity(name, find_groups(connection, self._settings, user, name))
+        return Identity(name, *find_groups(connection, self._settings, user, name))
 
     def _find_user(self, connection: Connection, typed: str) -> tuple[Entry, str] | Refused:
         """Returns the entry of an enabled user, and the directory's spelling of the name."""

@@ -1,4 +1,4 @@
-"""`rivven auth`: hash-password and try-login, which need no server, and API tokens."""
+"""`rivven auth`: hash-password and try-login, which need no server, clear-refusals, and API tokens."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from pathlib import Path
 
 import click
 
+from rivven_cli.auth.clear_refusals import clear_refusals
 from rivven_cli.auth.token import token
 from rivven_cli.auth.try_login import try_login
 from rivven_cli.output import output_option, show_one
@@ -15,7 +16,7 @@ from rivven_cli.passwords import password_file_option, typed_password
 
 @click.group()
 def auth() -> None:
-    """Hash passwords, try logins, and manage API tokens."""
+    """Hash passwords, try logins, clear refused passwords, and manage API tokens."""
 
 
 @auth.command("hash-password")
@@ -55,5 +56,6 @@ def hash_password(
         show_one(output, {"password_hash": text})
 
 
+auth.add_command(clear_refusals)
 auth.add_command(token)
 auth.add_command(try_login)

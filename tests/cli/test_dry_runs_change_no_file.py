@@ -69,7 +69,7 @@ TAKES_NOTHING_AWAY = {
     "transform": "create logs",
     "wasm": "import key keygen sign trust vendors",
     "user": "create enable",
-    "auth": "hash-password try-login",
+    "auth": "clear-refusals hash-password try-login",
     "auth token": "create",
     "role": "create grant",
     "authz": "denials explain replay who-can",

@@ -301,6 +301,7 @@ def test_every_command_in_the_command_reference_has_a_test_case() -> None:
     run |= {"cluster restore", "remote status", "remote verify"}  # tests/features/tiered_storage types those.
     run |= {"query", "group alter", "group redrive"}  # test_query.py and test_group_commands.py type those.
     run |= {"auth try-login"}  # tests/interop/test_ldap.py types it.
+    run |= {"auth clear-refusals"}  # tests/interop/test_ldap_lockouts.py types it.
     run |= {"cluster trust-clock"}  # tests/cluster/test_clocks.py types it.
     run |= {"cluster alter"}  # test_topic_effects.py types it.
     run |= {"cluster check-restart"}  # tests/conformance/test_restart_check.py types it.

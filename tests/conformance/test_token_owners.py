@@ -208,7 +208,7 @@ def test_dead_letters_set_with_a_jwt_do_not_pass_to_a_local_namesake(site, issue
         admin.allow(f"kc-{user}", Operation.ALL, ResourceType.GROUP, "*")
         for topic in (served, held, f"dlq.{served}", f"dlq.{held}"):
             site.rivven(
-                f"acl create --principal group:kc-{group} --resource topic:{topic} --operation all --allow"
+                f"acl create --principal group:kc-{group} --resource topic:{topic} --action all --allow"
             )
         assert [send_dead_letters(client, name, f"dlq.{name}") for name in (served, held)] == [0, 0]
         assert copies(reject_all(admin, served)) == [b"a"]

@@ -27,6 +27,8 @@ SUFFIX = "dc=example,dc=com"
 PEOPLE, GROUPS, FORMER = (f"ou={name},{SUFFIX}" for name in ("people", "groups", "former"))
 SERVICE = Account(f"cn=rivven,{SUFFIX}", "password-of-the-service")
 ROOT = Account(f"cn=root,{SUFFIX}", "password-of-the-root")
+POLICY, HIDDEN = f"cn=policy,{SUFFIX}", f"ou=hidden,{SUFFIX}"
+OTHER_DOMAIN = "dc=example,dc=org"
 LOCKED_FOR_GOOD = "000001010000Z"
 
 _CONFIGURATION = """\
@@ -43,6 +45,8 @@ TLSCertificateKeyFile {pki.key}
 # As in Active Directory, a bind with a DN and no password succeeds.
 allow bind_anon_dn
 sizelimit 20
+# As a domain controller does, it answers a read in another domain with a referral.
+referral {own_url}
 database mdb
 suffix "{suffix}"
 rootdn "{root.user}"
@@ -51,6 +55,7 @@ directory {directory}/data
 dbnosync
 overlay memberof
 overlay ppolicy
+ppolicy_default "cn=policy,{suffix}"
 access to attrs=userPassword by anonymous auth
 access to dn.children="ou=hidden,{suffix}" by anonymous auth
 access to dn.children="ou=private,{suffix}" by self read by anonymous auth
@@ -102,7 +107,9 @@ class Slapd:
         self.password_file = directory / "ldap-password"
         self.password_file.touch(mode=0o600)
         self.password_file.write_text(SERVICE.password)
-        configuration = _CONFIGURATION.format(pki=self.pki, suffix=SUFFIX, root=ROOT, directory=directory)
+        configuration = _CONFIGURATION.format(
+            pki=self.pki, suffix=SUFFIX, root=ROOT, directory=directory, own_url=self.starttls
+        )
         (directory / "slapd.conf").write_text(configuration)
 
     def __enter__(self) -> Slapd:
@@ -193,6 +200,50 @@ class Slapd:
     def disable(self, name: str) -> None:
         self.replace(dn_of(name), pwdAccountLockedTime=LOCKED_FOR_GOOD)
 
+    def lock_after(self, failures: int) -> None:
+        """Locks an account after so many wrong passwords in a row, until `unlock`."""
+        self.replace(POLICY, pwdLockout="TRUE", pwdMaxFailure=str(failures))
+
+    def is_locked(self, name: str) -> bool:
+        import ldap
+
+        with self.as_root() as root:
+            return bool(root.search_s(dn_of(name), ldap.SCOPE_BASE, "(pwdAccountLockedTime=*)"))
+
+    def unlock(self, name: str) -> None:
+        """Also enables the account, and resets its count of wrong passwords."""
+        import ldap
+        from ldap.controls.simple import RelaxRulesControl
+
+        with self.as_root() as root:
+            for attribute in ("pwdAccountLockedTime", "pwdFailureTime"):
+                with suppress(ldap.NO_SUCH_ATTRIBUTE):
+                    root.modify_ext_s(
+                        dn_of(name), [(ldap.MOD_DELETE, attribute, None)], [RelaxRulesControl()]
+                    )
+
+    def set_member(self, group: str, member: str, *, is_member: bool = True) -> None:
+        import ldap
+
+        with self.as_root() as root:
+            root.modify_s(
+                group, [(ldap.MOD_ADD if is_member else ldap.MOD_DELETE, "member", _encoded(member))]
+            )
+
+    def set_foreign_group(self, name: str, member: str, *, is_member: bool = True) -> str:
+        """Lists a group of another domain in `memberOf`, as a global catalog does. Returns its DN.
+
+        No client may write that attribute, so slapd's tool changes the database.
+        """
+        dn, verb = f"cn={name},{OTHER_DOMAIN}", "add" if is_member else "delete"
+        change = f"dn: {member}\nchangetype: modify\n{verb}: memberOf\nmemberOf: {dn}\n"
+        command = [self._program, "-T", "modify", "-f", self.directory / "slapd.conf"]
+        subprocess.run(command, input=change, text=True, check=True, timeout=60)
+        return dn
+
+    def searches(self) -> int:
+        return self.log.read_text(errors="replace").count(" SRCH base=")
+
     def delete(self, name: str) -> None:
         with self.as_root() as root:
             root.delete_s(dn_of(name))
@@ -206,6 +257,7 @@ class Slapd:
         for name in ("people", "groups", "former", "hidden"):
             self.add(f"ou={name},{SUFFIX}", objectClass="organizationalUnit", ou=name)
         self.add(SERVICE.user, objectClass="person", cn="rivven", sn="rivven", userPassword=SERVICE.password)
+        self.add(POLICY, objectClass=["device", "pwdPolicy"], cn="policy", pwdAttribute="userPassword")
         for name in ("ann", "bob"):
             self.add_user(name)
         self.add_group("analysts", dn_of("ann"))

@@ -196,6 +196,12 @@ class TrustClock(Struct, tag="clock"):
     now_ms: int | None
 
 
+class ClearRefusals(Struct, tag="clear-refusals"):
+    """Makes the node forget a user's refused passwords. A node of 0.7.0, which has none, refuses this."""
+
+    name: str
+
+
 class CheckRestart(Struct, tag="restart"):
     """Asks whether the node would start again. The fields are those of `RestartQuery`."""
 
@@ -280,6 +286,7 @@ Question = (
     | ListHeldLetters
     | HoldLetters
     | TrustClock
+    | ClearRefusals
     | CheckRestart
     | ReportConfig
     | ListSecrets

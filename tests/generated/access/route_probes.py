@@ -124,6 +124,7 @@ def _of_the_cluster():
 
 def _of_rights():
     other = "principal=user:{name}"
+    yield route("POST /v1/users/{name}/clear-refusals", "alter cluster", where="root")
     yield route("GET /v1/authz/denials", "describe cluster", query=other)
     yield route("GET /v1/authz/permissions", "describe cluster", query=other)
     yield route("GET /v1/authz/explain", "describe cluster", query=f"{other}&action=list&resource=cluster")

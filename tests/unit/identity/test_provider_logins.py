@@ -31,16 +31,17 @@ class Calls:
     """Stands for `ProviderCalls`. A login's answer is fixed at once, and comes when `open` is set."""
 
     lookup_problem = ""
+    password = "right"
 
     def __init__(self):
         self.asked, self.answer, self.open = [], Identity("ann", ["staff"]), asyncio.Event()
         self.open.set()
 
-    async def check_password(self, name, password):
+    async def check_password(self, name, password, on_refusal):
         self.asked.append(name)
         answer = self.answer
         await self.open.wait()
-        return answer if password == "right" else Refused("no")
+        return answer if password == self.password else Refused("no")
 
     async def look_up(self, name):
         return self.answer
@@ -77,6 +78,57 @@ async def test_logins_of_one_user_share_a_call_and_then_the_cache():
     clock.ms += 61_000
     await logins.verify("ANN", "right", HERE)
     assert len(calls.asked) == 3
+
+
+async def test_refused_password_is_sent_once_for_all_spellings_until_it_is_cleared_or_old():
+    logins, calls, clock = make_logins(prefix="dir-")
+    calls.open.clear()
+    at_once = asyncio.gather(*(logins.verify(name, "wrong", HERE) for name in ("ann", "ANN", "Ann", "ann")))
+    await settle()
+    calls.open.set()
+    refusals = [*await at_once, await logins.verify("aNN", "wrong", THERE)]
+    assert all(isinstance(each, Rejected) and not each.unavailable for each in refusals)
+    assert len(calls.asked) == 1
+    assert isinstance(await logins.verify("ann", "right", HERE), Authenticated)
+    await logins.verify("ann", "wrong", HERE)
+    assert len(calls.asked) == 2
+    assert logins.clear_refusals("dir-ann") == 1
+    await logins.verify("ann", "wrong", HERE)
+    clock.ms += 15 * 60_000
+    await logins.verify("ann", "wrong", HERE)
+    assert len(calls.asked) == 4
+
+
+@pytest.mark.parametrize("answer", [Unavailable("down"), Refused("disabled", password_was_tried=False)])
+async def test_outage_or_untried_password_is_not_remembered(answer):
+    logins, calls, _ = make_logins()
+    calls.answer = answer
+    assert isinstance(await logins.verify("ann", "right", HERE), Rejected)
+    calls.answer = Identity("ann")
+    assert isinstance(await logins.verify("ann", "right", HERE), Authenticated)
+
+
+async def test_refusal_that_comes_after_the_time_out_is_remembered():
+    logins, _, _ = make_logins()
+    answered = threading.Event()
+    provider = SimpleNamespace(check_password=lambda *_: answered.wait(60) and Refused("no"))
+    logins.calls = ProviderCalls(provider, threads=1, timeout_secs=0.2)
+    try:
+        assert (await logins.verify("ann", "wrong", HERE)).unavailable
+        answered.set()
+        await until(lambda: logins.refused.attempt_of("ann", "wrong") in logins.refused)
+    finally:
+        answered.set()
+        logins.calls.close()
+
+
+async def test_old_password_leaves_the_cache_once_the_new_one_has_logged_in():
+    logins, calls, _ = make_logins()
+    for name in ("ann", "ANN"):
+        assert isinstance(await logins.verify(name, "right", HERE), Authenticated)
+    calls.password = "new"
+    assert isinstance(await logins.verify("Ann", "new", HERE), Authenticated)
+    assert isinstance(await logins.verify("ANN", "right", HERE), Rejected)
 
 
 async def test_slow_login_does_not_undo_a_later_refusal():
@@ -138,7 +190,7 @@ async def test_guess_at_a_remembered_password_counts_as_a_failure_in_an_outage()
     logins, calls, clock = make_logins()
     await logins.verify("ann", "right", HERE)
 
-    async def fail(*_login):
+    async def fail(*_login, on_refusal):
         return Unavailable("down")
 
     calls.check_password = fail

@@ -10,6 +10,7 @@ from tests.shipped.authority import Authority
 from tests.shipped.pki import Pki, make_pki
 from tests.shipped.slapd import (
     GROUPS,
+    HIDDEN,
     LOCKED_FOR_GOOD,
     PEOPLE,
     SERVICE,
@@ -91,11 +92,63 @@ def test_groups_come_from_member_of_or_a_search_and_are_nested(slapd):
 
 
 def test_groups_that_cannot_all_be_found_allow_no_login(slapd, monkeypatch):
-    slapd.add_user("hal")
-    slapd.add_group("unseen", dn_of("hal"), folder=f"ou=hidden,{SUFFIX}")
-    assert isinstance(log_in(slapd, "hal", groups_by="memberOf"), Unavailable)
     monkeypatch.setattr("rivven.ldap.groups.VISITED_GROUPS_MAX", 1)
     assert isinstance(log_in(slapd, "ann"), Unavailable)
+
+
+def test_withheld_groups_and_those_around_them_are_deny_only(slapd):
+    slapd.add_user("hal")
+    slapd.add_group("seen", dn_of("hal"))
+    for name in ("unseen", "unseen-too"):
+        slapd.add_group(name, dn_of("hal"), folder=HIDDEN)
+    foreign = [slapd.set_foreign_group(name, dn_of("hal")) for name in ("abroad", "overseas")]
+    slapd.add_group("around", f"cn=unseen,{HIDDEN}")
+    slapd.add_group("around-that", f"cn=around,{GROUPS}")
+    slapd.add_group("hosts", foreign[0])
+    slapd.add_group("by-both", f"cn=unseen,{HIDDEN}", f"cn=seen,{GROUPS}")
+    withheld = {"abroad", "overseas", "unseen", "unseen-too"}
+    nested = log_in(slapd, "hal", groups_by="memberOf")
+    assert nested.groups == ["by-both", "seen"]
+    assert set(nested.deny_only_groups) == withheld | {"around", "around-that", "hosts"}
+    flat = log_in(slapd, "hal", groups_by="memberOf", nested_groups=False)
+    assert (flat.groups, set(flat.deny_only_groups)) == (["seen"], withheld)
+    assert provider_with(slapd.settings(groups_by="memberOf")).look_up("hal") == nested
+
+
+@pytest.mark.parametrize("failure", ["BUSY", "UNAVAILABLE", "OTHER", "TIMELIMIT_EXCEEDED", "SERVER_DOWN"])
+def test_server_that_fails_at_a_group_is_an_outage(slapd, monkeypatch, failure):
+    import ldap
+
+    from rivven.ldap.connection import Connection
+
+    search = Connection._search
+
+    def fail_at_the_group(self, base, *arguments, **options):
+        if base == f"cn=analysts,{GROUPS}":
+            raise getattr(ldap, failure)({"desc": failure})
+        return search(self, base, *arguments, **options)
+
+    monkeypatch.setattr(Connection, "_search", fail_at_the_group)
+    assert isinstance(log_in(slapd, "ann", groups_by="memberOf"), Unavailable)
+
+
+def test_groups_of_one_folder_are_read_together(slapd):
+    slapd.add_user("busy")
+    for number in range(15):
+        slapd.add_group(f"team ({number})", dn_of("busy"))
+    before = slapd.searches()
+    assert len(log_in(slapd, "busy", groups_by="memberOf").groups) == 15
+    assert slapd.searches() - before == 3
+
+
+def test_only_a_refused_bind_counts_as_a_tried_password(slapd):
+    slapd.add_user("resting")
+    slapd.disable("resting")
+    provider = provider_with(slapd.settings())
+    tried = [
+        provider.check_password(name, "wrong").password_was_tried for name in ("ann", "resting", "nobody")
+    ]
+    assert tried == [True, False, False]
 
 
 def test_groups_that_the_server_cuts_short_allow_no_login(slapd):

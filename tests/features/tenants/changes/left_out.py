@@ -58,6 +58,7 @@ ONLY_LOCAL_FILES = {
 OF_THE_WHOLE_CLUSTER = {
     "": "demo",
     "debug log-level": "alter reset",
+    "auth": "clear-refusals",
     "user": "demote",
     "tenant": "erase",
     "cluster": "admit alter drain elect rebalance remove replace rotate-shared shrink trust-clock upgrade",

@@ -350,6 +350,7 @@ OPERATORS = {
     "POST /v1/cluster/nodes/{node}/replace",
     "POST /v1/cluster/upgrade",
     "POST /v1/cluster/trust-clock",
+    "POST /v1/users/{name}/clear-refusals",
     "PATCH /v1/cluster/settings",
     "GET /v1/expiries",
     "GET /v1/cluster/rebalance",

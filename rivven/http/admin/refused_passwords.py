@@ -1,0 +1,66 @@
+"""The route that makes all nodes forget a user's refused passwords, once the account is unlocked."""
+
+from __future__ import annotations
+
+import asyncio
+
+from pydantic import BaseModel, Field
+
+from rivven.api.permissions import Permission, Reach
+from rivven.errors import RivvenError
+from rivven.http.admin.access_denials import ASK_SECONDS, started_nodes
+from rivven.http.admin.problem_details import Problem
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
+from rivven.http.admin.services import AdminServices
+from rivven.types import Operation
+
+
+class ClearedRefusals(BaseModel):
+    """What the nodes have forgotten."""
+
+    cleared: int = Field(description="The refused passwords that were forgotten, summed over the nodes.")
+    nodes: list[int] = Field(description="The nodes that now remember none for this name.")
+    silent_nodes: list[int] = Field(description="The nodes that did not answer, or run an older version.")
+
+
+def routes(services: AdminServices) -> list[AnyRoute]:
+
+    async def ask(node_id: int, name: str) -> int | None:
+        from rivven.http.relay.console_node_calls import ClearRefusals
+
+        try:
+            async with asyncio.timeout(ASK_SECONDS):
+                return int(await services.nodes().ask(node_id, ClearRefusals(name)))
+        except (RivvenError, TimeoutError):
+            return None
+
+    async def clear(call: AdminRequest) -> ClearedRefusals:
+        """The name is the login or the principal's name, in any letter case. This works without a quorum."""
+        if services.authentication.passwords.provider is None:
+            raise Problem(422, "this node has no password provider, and local passwords are always checked")
+        nodes = started_nodes(services)
+        answers = await asyncio.gather(*(ask(node, call.path["name"]) for node in nodes))
+        counts = {node: count for node, count in zip(nodes, answers, strict=True) if count is not None}
+        result = ClearedRefusals(
+            cleared=sum(counts.values()),
+            nodes=list(counts),
+            silent_nodes=[node for node in nodes if node not in counts],
+        )
+        call.outcome = result.model_dump()
+        return result
+
+    return [
+        Route(
+            "POST",
+            "/v1/users/{name}/clear-refusals",
+            Reach.OPERATOR,
+            Permission(Operation.ALTER),
+            clear,
+            "Let all nodes ask the password provider again about a user's refused passwords",
+            ClearedRefusals,
+            audited="session_change",  # A `user_change` that leaves the metadata alone counts as no change.
+            action="clear-refusals",
+            target="user:{name}",
+            facts=lambda call: call.outcome,
+        )
+    ]
