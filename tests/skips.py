@@ -17,6 +17,7 @@ _REMEDIES = {
     "Node.js": "Debian's packages nodejs and npm",
     "PostgreSQL": "Debian's package postgresql",
     "python-ldap": "it compiles with Debian's packages gcc, python3-dev, libldap-dev and libsasl2-dev",
+    "mkfs.ext4": "Debian's package e2fsprogs",
     "helm": "the tests fetch it with micromamba",
     "kustomize": "the tests fetch it with micromamba or Go",
     "weed": "the tests fetch SeaweedFS with micromamba",

@@ -12,6 +12,9 @@ from tests.features.data_rules.masks import mask
 from tests.shipped.registry import record
 from tests.shipped.tenants import api_of
 
+pytestmark = pytest.mark.medium
+
+
 PASSWORD = "Pw1-4c9e7b20d5a8f3616e0b9d7c"
 
 
@@ -44,7 +47,6 @@ def names(rivven, route):
     return [item["name"] for item in api_of(rivven.broker).get(route)["items"]]
 
 
-@pytest.mark.medium
 def test_changed_topic_gets_its_partitions_and_settings_and_cannot_shrink(rivven, apply):
     def topics(partitions, **config):
         return {"topics": [{"name": "sized", "partitions": partitions, "config": config}]}
@@ -57,7 +59,6 @@ def test_changed_topic_gets_its_partitions_and_settings_and_cannot_shrink(rivven
     assert described["settings"] == {"retention.ms": "3600000"}
 
 
-@pytest.mark.medium
 def test_user_role_acl_and_quota_are_changed_and_then_pruned(rivven, apply, monkeypatch):
     def rights(group, topic, rate):
         user = {"name": "ann", "password_env": "ANNS_PASSWORD", "iterations": 4096, "groups": [group]}
@@ -83,7 +84,6 @@ def test_user_role_acl_and_quota_are_changed_and_then_pruned(rivven, apply, monk
     assert "rights" not in rivven.column("apply --list-sets", "name")
 
 
-@pytest.mark.medium
 def test_deny_acl_and_mask_are_pruned_only_with_allow_delete(rivven, apply):
     denial = {"principal": "user:eve", "resource": "topic:cards", "actions": ["READ"], "permission": "deny"}
     apply({"acls": [denial], "rules": [mask("cards")]}, options="--name guards")
@@ -94,7 +94,6 @@ def test_deny_acl_and_mask_are_pruned_only_with_allow_delete(rivven, apply):
     assert rivven.json("acl list --principal user:eve") == []
 
 
-@pytest.mark.medium
 def test_incompatible_schema_is_registered_only_as_a_breaking_version(rivven, apply):
     def schemas(*fields, **more):
         order = record({"name": "to", "type": "Address"}, *fields)
@@ -112,7 +111,6 @@ def test_incompatible_schema_is_registered_only_as_a_breaking_version(rivven, ap
     assert rivven.json("schema list") == []
 
 
-@pytest.mark.medium
 def test_queue_gets_its_topics_and_dead_letter_setting_and_is_exported(rivven, apply):
     queues = {"queues": [{"name": "emails"}]}
     assert apply(queues)
@@ -122,7 +120,6 @@ def test_queue_gets_its_topics_and_dead_letter_setting_and_is_exported(rivven, a
     assert [queue["group"] for queue in rivven.json("export")["queues"]] == ["emails"]
 
 
-@pytest.mark.medium
 def test_felix_documents_create_change_and_prune_a_tenant_with_a_namespace(rivven, apply):
     def felix(kind, spec, **metadata):
         return {"apiVersion": "felix.io/v1", "kind": kind, "metadata": metadata, "spec": spec}

@@ -14,6 +14,8 @@ from tests.features.bridges.sites import Site
 from tests.features.tenants import clients
 from tests.shipped.tenants import api_of, make_tenant
 
+pytestmark = pytest.mark.medium
+
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
@@ -47,7 +49,6 @@ def filled_topic(kafka, name, values):
 # Topics
 
 
-@pytest.mark.medium
 def test_topic_create_goes_on_after_a_name_that_exists(rivven):
     rivven("topic create pears")
     made = rivven.json("topic create pears plums", Exit.EXISTS)
@@ -55,7 +56,6 @@ def test_topic_create_goes_on_after_a_name_that_exists(rivven):
     assert {"pears", "plums"} <= set(rivven.column("topic list", "name"))
 
 
-@pytest.mark.medium
 def test_topic_alter_changes_a_setting_only_without_dry_run(rivven):
     rivven("topic create tuned --set retention.ms=1h --set segment.bytes=1GiB")
     change = "topic alter tuned --set retention.ms=2h --unset segment.bytes"
@@ -66,7 +66,6 @@ def test_topic_alter_changes_a_setting_only_without_dry_run(rivven):
     assert rivven.json("topic describe tuned")["settings"] == {"retention.ms": "7200000"}
 
 
-@pytest.mark.medium
 def test_topic_add_partitions_raises_the_count_and_refuses_to_lower_it(rivven):
     rivven("topic create growing")
     assert rivven.json("topic add-partitions growing 3 --dry-run")["before"] == 1
@@ -75,7 +74,6 @@ def test_topic_add_partitions_raises_the_count_and_refuses_to_lower_it(rivven):
     assert rivven.json("topic delete growing --dry-run")[0]["partitions"] == 3
 
 
-@pytest.mark.medium
 def test_topic_trim_deletes_the_oldest_records_only_without_dry_run(rivven, kafka):
     filled_topic(kafka, "trimmed", "abc")
     assert rivven.json("topic trim trimmed --all --dry-run") == [{"partition": 0, "before": 0, "after": 3}]
@@ -93,7 +91,6 @@ def five_records(broker):
     return "five"
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize(
     ("option", "offset"),
     [("--to-earliest", 0), ("--to-offset 4", 4), ("--shift-by -1", 1), ("--to-time 1h", 0)],
@@ -116,7 +113,6 @@ def test_group_with_a_member_is_described_with_its_lag_and_cannot_be_deleted(
         rivven("group delete busy --yes", Exit.REFUSED)
 
 
-@pytest.mark.medium
 def test_group_delete_removes_an_empty_group_only_without_dry_run(rivven, kafka, five_records):
     kafka.commit("retired", five_records, 1)
     assert rivven.json("group delete retired --dry-run") == [{"group": "retired", "offsets": 1}]
@@ -143,7 +139,6 @@ def test_group_alter_warns_of_a_dead_letter_topic_that_does_not_exist(rivven):
 # Transactions
 
 
-@pytest.mark.medium
 def test_open_transaction_is_listed_and_its_abort_fences_the_producer(rivven, kafka):
     kafka.create("ledger")
     producer = Producer(kafka.settings(transactional_id="till-1"))
@@ -169,7 +164,6 @@ def test_open_transaction_is_listed_and_its_abort_fences_the_producer(rivven, ka
 # Users and tokens
 
 
-@pytest.mark.medium
 def test_user_passwd_ends_the_old_password_and_user_delete_the_new_one(rivven):
     made = rivven.json("user create ann --generate --iterations 4096 --group staff")
     assert made["groups"] == ["staff"]
@@ -233,7 +227,6 @@ def test_revocation_is_listed_until_it_is_deleted(rivven):
 # Rights
 
 
-@pytest.mark.medium
 def test_acl_allows_its_prefix_until_it_is_deleted(rivven):
     dora, question = new_user(rivven, "dora"), "authz explain --action produce --resource topic:logs-1"
     acl = "--principal user:dora --resource topic:logs-* --action produce --allow"
@@ -249,7 +242,6 @@ def test_acl_allows_its_prefix_until_it_is_deleted(rivven):
     assert not dora.json(question)["allowed"]
 
 
-@pytest.mark.medium
 def test_role_gives_its_permissions_until_it_is_revoked(rivven):
     def readers():
         return rivven("authz who-can consume topic:parcels").out
@@ -271,7 +263,6 @@ def test_role_gives_its_permissions_until_it_is_revoked(rivven):
     assert "couriers" not in rivven.column("role list", "name")
 
 
-@pytest.mark.medium
 def test_command_that_authz_denials_advises_allows_the_refused_request(rivven):
     fay = new_user(rivven, "fay")
     fay("topic create fays", Exit.DENIED)
@@ -292,7 +283,6 @@ def test_quota_is_listed_in_bytes_until_it_is_deleted(rivven):
 # Tenants
 
 
-@pytest.mark.medium
 def test_suspended_tenant_cannot_log_in_until_resumed(rivven):
     made = rivven.json("tenant create acme --admin alice --quota topics=5 --display-name Acme")
     alice = rivven.as_user("alice@acme/default", made["password"])
@@ -312,7 +302,6 @@ def test_tenant_delete_removes_the_tenant_only_without_dry_run(rivven):
     rivven("tenant describe brief", Exit.NOT_FOUND)
 
 
-@pytest.mark.medium
 def test_invitation_makes_the_first_administrator_only_once(rivven):
     Path("invitation").touch(0o600)
     Path("invitation").write_text(rivven.json("tenant create invited --invite")["invitation"])
@@ -321,7 +310,6 @@ def test_invitation_makes_the_first_administrator_only_once(rivven):
     rivven(initialize, Exit.AUTHENTICATION)
 
 
-@pytest.mark.medium
 def test_recover_admin_replaces_the_password_of_a_tenants_administrator(broker, rivven):
     lost = make_tenant(broker, "lost", ())
     password = rivven.json("tenant recover-admin lost --admin alice --yes")["password"]
@@ -329,7 +317,6 @@ def test_recover_admin_replaces_the_password_of_a_tenants_administrator(broker, 
     rivven.as_user("alice@lost", lost.password)("whoami", Exit.AUTHENTICATION)
 
 
-@pytest.mark.medium
 def test_tenant_administrator_creates_changes_and_deletes_a_namespace(broker, rivven):
     alice = Terminal(broker, make_tenant(broker, "roomy", ()).account(None))
     alice("namespace create roomy/test --quota topics=2 --quota partitions=9")
@@ -340,7 +327,6 @@ def test_tenant_administrator_creates_changes_and_deletes_a_namespace(broker, ri
     assert alice.column("namespace list", "name") == ["roomy/default"]
 
 
-@pytest.mark.medium
 def test_rbac_policy_and_grouping_are_listed_until_they_are_removed(broker, rivven):
     alice = Terminal(broker, make_tenant(broker, "ruled").account())
     policy = "shipping stream.subscribe stream:ruled/prod/orders"
@@ -356,7 +342,6 @@ def test_rbac_policy_and_grouping_are_listed_until_they_are_removed(broker, rivv
     assert "role:shipping" not in alice.column("rbac list", "subject")
 
 
-@pytest.mark.medium
 def test_import_becomes_unreadable_when_the_owner_withdraws_the_export(broker, rivven):
     owner = Terminal(broker, make_tenant(broker, "owner").account())
     reader = Terminal(broker, make_tenant(broker, "reader").account())

@@ -16,6 +16,8 @@ from tests.features.bridges.sites import Site
 from tests.features.data_rules.masks import CARD, mask
 from tests.shipped.tenants import api_of
 
+pytestmark = pytest.mark.medium
+
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
@@ -34,7 +36,6 @@ def kafka(broker):
     return Site(broker)
 
 
-@pytest.mark.medium
 def test_mask_is_lifted_only_without_dry_run_and_comes_back_by_rollback(rivven):
     def shown():
         return rivven(f"""rules test --topic cards --value '{{"card": "{CARD}"}}'""").out
@@ -63,7 +64,6 @@ def test_wrong_rules_file_is_refused_with_its_line_number(rivven, text, code):
     assert "line 2" in rivven("rules create -f wrong.yaml", code).err
 
 
-@pytest.mark.medium
 def test_erasure_by_field_removes_only_that_persons_records_and_its_certificate_verifies(rivven, kafka):
     kafka.create("orders", erasure_enable="true")
     ann, bob = (json.dumps({"customer": {"id": number}}) for number in (4711, 4712))
@@ -86,7 +86,6 @@ def test_erasure_by_field_removes_only_that_persons_records_and_its_certificate_
     rivven("erase verify altered.json --public-key key.pem", Exit.REFUSED)
 
 
-@pytest.mark.medium
 def test_audit_report_names_who_wrote_to_a_topic_and_an_unused_user_in_each_format(rivven, kafka):
     kafka.create("audited")
     assert not kafka.produce("audited", ["tea"])
@@ -100,7 +99,6 @@ def test_audit_report_names_who_wrote_to_a_topic_and_an_unused_user_in_each_form
         assert "idler" in text
 
 
-@pytest.mark.medium
 def test_doctor_sends_a_record_there_and_back_and_leaves_no_topic(rivven):
     results = {(each["check"], each["result"]) for each in rivven.json("doctor")}
     assert {("login", "ok"), ("record", "ok"), ("clock", "ok")} <= results
@@ -108,6 +106,7 @@ def test_doctor_sends_a_record_there_and_back_and_leaves_no_topic(rivven):
 
 
 def test_debug_bundle_has_the_nodes_log_but_no_password_and_replaces_no_file(broker, rivven):
+    rivven("topic list")  # A login over Kafka's protocol leaves a line in the log.
     rivven("debug bundle --file bundle.tar.gz")
     with tarfile.open("bundle.tar.gz") as archive:
         files = {Path(member.name).name: archive.extractfile(member).read() for member in archive}
@@ -127,7 +126,6 @@ def test_altered_log_level_holds_until_it_is_reset(rivven):
     assert levels() == before
 
 
-@pytest.mark.medium
 def test_cache_entry_and_cache_are_removed_only_without_dry_run(rivven):
     rivven("cache create themes --ttl 1h")
     rivven("cache put themes ann dark --ttl 5m")

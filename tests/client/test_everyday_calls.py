@@ -29,7 +29,7 @@ from rivven_client import (
 from tests.conformance.client import fresh
 from tests.features.data_rules import samples
 
-pytestmark = pytest.mark.rivven(queues=["mails"])
+pytestmark = [pytest.mark.medium, pytest.mark.rivven(queues=["mails"])]
 
 FUTURE = datetime(2136, 1, 31, tzinfo=UTC)
 
@@ -72,7 +72,6 @@ def stored(rivven_broker_module):
     return lambda topic: [record.value for record in rivven_broker_module.records(topic)]
 
 
-@pytest.mark.medium
 def test_failed_transaction_writes_nothing_and_its_input_comes_again(login, admin, new_topic, stored):
     questions, answers = new_topic("tea?"), new_topic()
     with (
@@ -123,7 +122,6 @@ async def test_async_pipeline_keeps_the_order_of_more_records_than_may_be_in_fli
     assert stored(topic) == [b"0", b"1", b"2", b"3", b"4"]
 
 
-@pytest.mark.medium
 async def test_async_consumer_goes_on_after_a_bad_value_and_commits_at_its_close(login, admin, new_topic):
     topic, assigned = new_topic("1", "{", "3", "4"), []
     async with Consumer(topic, group="counters", values=JSON, on_assigned=assigned.extend, **login) as reader:
@@ -136,7 +134,6 @@ async def test_async_consumer_goes_on_after_a_bad_value_and_commits_at_its_close
     assert [offset.committed for offset in admin.group("counters").offsets] == [3]
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize(
     ("make_format", "value", "misfit"),
     [
@@ -163,7 +160,6 @@ def test_schema_format_returns_what_was_sent_and_refuses_a_value_that_does_not_f
         assert next(consumer).value == value
 
 
-@pytest.mark.medium
 async def test_async_worker_retries_a_failed_job_and_stops_when_the_queue_is_empty(login):
     attempts = []
 

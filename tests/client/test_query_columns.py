@@ -9,7 +9,7 @@ from rivven_cli.exits import Exit
 from rivven_client import JSON, Query, Refused, sync
 from tests.cli.in_process import run_command
 
-pytestmark = pytest.mark.rivven(topics=["visits", "mixed", "keyed"])
+pytestmark = [pytest.mark.medium, pytest.mark.rivven(topics=["visits", "mixed", "keyed"])]
 
 # As text the first time is the latest. As a time it is the earliest.
 VISITS = [
@@ -41,7 +41,6 @@ def rows(query):
     return [tuple(row.values()) for row in query.read_all().to_pylist()]
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize(
     ("sql", "expected"),
     [
@@ -95,7 +94,6 @@ def test_statement_that_is_not_one_query_of_existing_topics_is_refused(login, sq
         Query(sql, **login)
 
 
-@pytest.mark.medium
 def test_query_command_writes_the_same_rows_as_json_and_as_parquet(login, tmp_path):
     from pyarrow.parquet import read_table
 

@@ -25,7 +25,7 @@ SECURE = {"tls": True, "users": {"ann": "pw", "bob": "pw"}, "allow": {"ann": MAY
 QUICK = {"retry.backoff.ms": 10, "reconnect.backoff.ms": 10, "reconnect.backoff.max.ms": 50}
 WAIT_S = 30.0
 
-pytestmark = pytest.mark.timeout(120)
+pytestmark = [pytest.mark.medium, pytest.mark.timeout(120)]
 
 
 @pytest.fixture(scope="module", params=[SECURE, {}], ids=["secure", "open"])
@@ -68,7 +68,6 @@ def test_injected_error_occurs_exactly_the_requested_number_of_times(broker: Bro
     assert len(broker.records("t")) == 1
 
 
-@pytest.mark.medium
 def test_injected_error_lasts_until_it_is_removed(broker: Broker) -> None:
     fault = broker.fails("Produce", "TOPIC_AUTHORIZATION_FAILED")
     for _ in range(2):
@@ -87,7 +86,6 @@ def test_injected_produce_error_disconnects_a_producer_with_acks_zero(broker: Br
     assert broker.records("t") == []
 
 
-@pytest.mark.medium
 def test_injected_fetch_error_is_reported_for_each_partition(broker: Broker) -> None:
     assert produced(broker) is None
     consumer = Consumer({**broker.settings_for("confluent"), "group.id": "g", "fetch.error.backoff.ms": 10})
@@ -112,7 +110,6 @@ OF_A_GROUP = {
 }
 
 
-@pytest.mark.medium
 @pytest.mark.nightly_variants
 def test_consumer_group_recovers_from_one_injected_error_per_request_type(broker: Broker) -> None:
     assert produced(broker) is None
@@ -151,7 +148,6 @@ def test_kafka_python_sees_injected_errors(broker: Broker) -> None:
     producer.close()
 
 
-@pytest.mark.medium
 def test_kafka_python_consumes_in_a_fetch_session_with_injected_errors(broker: Broker) -> None:
     """Its later requests name no partitions, and those are what an error is about."""
     settings = broker.settings_for("kafka-python")
@@ -190,7 +186,6 @@ def test_java_client_recovers_from_injected_errors(
         assert (producing.met, fetching.met) == (2, 2)
 
 
-@pytest.mark.medium
 @pytest.mark.nightly_variants
 def test_injected_latency_delays_responses(broker: Broker) -> None:
     with broker.slow(0.05) as fault:
@@ -215,7 +210,6 @@ def test_injected_throttling_is_reported_to_the_client(broker: Broker) -> None:
     assert throttled[0].throttle_time == 0.25
 
 
-@pytest.mark.medium
 @pytest.mark.nightly_variants
 def test_injected_disconnect_closes_client_connections(broker: Broker) -> None:
     producer = Producer({**broker.settings_for("confluent"), **QUICK})
@@ -225,7 +219,6 @@ def test_injected_disconnect_closes_client_connections(broker: Broker) -> None:
     until(lambda: broker.cut() >= 1)  # librdkafka may be bootstrapping anew, with no connection open.
 
 
-@pytest.mark.medium
 def test_aiokafka_reconnects_after_an_injected_disconnect(broker: Broker) -> None:
     async def there_and_back() -> list[bytes]:
         settings = broker.settings_for("aiokafka")
@@ -241,7 +234,6 @@ def test_aiokafka_reconnects_after_an_injected_disconnect(broker: Broker) -> Non
     assert asyncio.run(there_and_back()) == [b"one", b"two"]
 
 
-@pytest.mark.medium
 @pytest.mark.nightly_variants
 def test_injected_outage_blocks_new_and_existing_connections(broker: Broker) -> None:
     producer = Producer({**broker.settings_for("confluent"), **QUICK})
@@ -257,7 +249,6 @@ def test_injected_outage_blocks_new_and_existing_connections(broker: Broker) -> 
     assert produced(broker) is None
 
 
-@pytest.mark.medium
 @pytest.mark.nightly_variants
 def test_injected_silence_leaves_open_and_new_connections_unanswered(broker: Broker) -> None:
     """Neither on a connection that is open nor on one that comes; afterwards both are gone."""
@@ -275,7 +266,6 @@ def test_injected_silence_leaves_open_and_new_connections_unanswered(broker: Bro
     late.close()
 
 
-@pytest.mark.medium
 def test_injected_full_disk_makes_produce_fail(broker: Broker) -> None:
     assert produced(broker) is None
     with broker.full_disk():
@@ -284,7 +274,6 @@ def test_injected_full_disk_makes_produce_fail(broker: Broker) -> None:
     assert produced(broker, retries=0) is None
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("protocol", [{"heartbeat.interval.ms": 100}, {"group.protocol": "consumer"}])
 def test_injected_rebalance_reassigns_a_groups_partitions(
     broker: Broker, protocol: dict[str, object]
@@ -305,7 +294,6 @@ def test_injected_rebalance_reassigns_a_groups_partitions(
     consumer.close()
 
 
-@pytest.mark.medium
 def test_aiokafka_notices_an_injected_rebalance(broker: Broker) -> None:
     class Told(ConsumerRebalanceListener):
         def __init__(self) -> None:
@@ -389,7 +377,6 @@ def test_fixture_broker_can_simulate_an_expiring_certificate() -> None:
         open_to_all.reset()
 
 
-@pytest.mark.medium
 def test_fixture_broker_can_simulate_an_expiring_login() -> None:
     with Broker(topics=["t"], **SECURE) as broker:
         lasting = broker.settings_for("confluent", "ann", expires_in=600)

@@ -14,7 +14,7 @@ from tests.cluster.served import coordinator, reassigned, write
 from tests.conformance.client import fresh
 from tests.shipped.cluster import ShippedCluster
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.medium, pytest.mark.cluster]
 
 
 def join_request(group):
@@ -33,7 +33,6 @@ def described(cluster, group):
         return client.call(ApiKey.DESCRIBE_GROUPS, 5, m.DescribeGroupsRequest(groups=[group])).groups[0]
 
 
-@pytest.mark.medium
 def test_consumer_group_has_exactly_one_coordinator_node(cluster):
     group = fresh()
     own = coordinator(cluster, group)
@@ -84,7 +83,6 @@ async def test_aiokafka_finds_its_offset_after_the_coordinator_has_moved(cluster
         assert await consumer.committed(partition) == 7
 
 
-@pytest.mark.medium
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("end", ["kill", "stop"])
 def test_group_member_continues_without_a_rebalance_when_its_coordinator_moves(cluster, end):
@@ -114,7 +112,6 @@ def test_group_member_continues_without_a_rebalance_when_its_coordinator_moves(c
         assert (len(assignments), described(cluster, group)) == (1, before)
 
 
-@pytest.mark.medium
 def test_waiting_group_join_is_answered_when_its_coordinator_stops(cluster):
     group = fresh()
     own = coordinator(cluster, group)

@@ -17,7 +17,7 @@ from tests.interop.logs import assert_logs
 from tests.shipped.broker import BrokerDidNotStart
 from tests.shipped.cluster import ShippedCluster
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.medium, pytest.mark.cluster]
 
 
 @pytest.fixture(scope="module")
@@ -50,7 +50,6 @@ def committed(client, topic):
         return client.committed("readers", topic).committed_offset
 
 
-@pytest.mark.medium
 def test_every_node_accepts_a_metadata_change_and_has_applied_it_when_it_answers(cluster):
     producer_ids = set()
     for node_id in cluster.running:
@@ -80,7 +79,6 @@ def test_stopping_node_hands_over_its_leadership_before_it_exits(cluster):
     assert not any(f"fencing node {node_id}: its process" in cluster[other].logged() for other in others)
 
 
-@pytest.mark.medium
 def test_node_restored_from_a_backup_is_refused_even_after_the_other_nodes_restart(cluster):
     node, topic = cluster[3], cluster.create_topic(replicas=[[3, 1, 2]])
     backup, current = node.directory / "backup", node.directory / "current"
@@ -236,7 +234,6 @@ def test_learner_replaces_a_long_absent_voter_which_regains_its_leaderships_on_r
         cluster.until(lambda: cluster.leader(topic) == gone)
 
 
-@pytest.mark.medium
 def test_cluster_start_without_the_raft_engine_says_what_to_install(tmp_path):
     cluster = ShippedCluster(tmp_path, 1)
     cluster.patch(1, "import sys\nsys.modules['rivven_raft'] = None")

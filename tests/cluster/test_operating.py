@@ -17,7 +17,7 @@ from tests.shipped.command import RIVVEN, execute
 from tests.shipped.connection import Connection
 from tests.shipped.trail import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.medium, pytest.mark.cluster, pytest.mark.timeout(180)]
 
 
 @pytest.fixture(scope="module")
@@ -31,7 +31,6 @@ def client(site, node, account=None):
     return NodeClient(Connection(f"127.0.0.1:{site.ports[node]['9093']}", site.pki.ca, account or site.admin))
 
 
-@pytest.mark.medium
 def test_status_and_metrics_show_three_voters(site):
     found = site.json("rivven cluster status --wait")
     assert [(node["state"], node["voter"]) for node in found["nodes"]] == [("up", True)] * 3
@@ -56,7 +55,6 @@ def test_metadata_watch_continues_from_node_to_node(site):
             assert [admin.create_topic()] == waiting.result()
 
 
-@pytest.mark.medium
 def test_topic_with_one_replica_is_reported_until_it_has_three(site):
     site.types("rivven topic create lonely --replication-factor 1")
     until(lambda: b"lonely" in site.web().get("/v1/cluster").text)  # Another node may have made it.
@@ -95,7 +93,6 @@ def test_invalid_cluster_admin_requests_are_refused_with_status_and_reason(site,
     assert (answer.status, words in answer.json["detail"]) == (status, True)
 
 
-@pytest.mark.medium
 def test_client_sessions_can_be_listed_and_ended_on_every_node(site):
     with client(site, 3) as admin:
         user = admin.create_user()
@@ -107,7 +104,6 @@ def test_client_sessions_can_be_listed_and_ended_on_every_node(site):
         until(lambda: not site.json(f"rivven session list --principal {user.user}"))
 
 
-@pytest.mark.medium
 def test_doctor_command_checks_the_other_nodes_that_the_metadata_names(site):
     findings = site.json("rivven --bootstrap-server broker-2.example.com:9093 doctor")
     assert [found["result"] for found in findings if found["check"] in ("broker", "record")] == ["ok"] * 3

@@ -21,7 +21,7 @@ from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
 from tests.shipped.waiting import until
 
-pytestmark = pytest.mark.no_fork  # These tests measure memory.
+pytestmark = [pytest.mark.medium, pytest.mark.no_fork]
 
 MIB = 1 << 20
 RESPONSE_MEMORY = 64 * MIB
@@ -126,7 +126,6 @@ def test_request_frames_sent_in_pieces_of_any_size_are_answered(admin: Client) -
     assert len(admin.values(topic)) == 6
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("protocol", ["sasl_plaintext", "sasl_ssl"])
 def test_large_requests_and_responses_arrive_intact(broker: ShippedBroker, protocol: str) -> None:
     with Client(broker.connection(protocol)) as client:
@@ -176,7 +175,6 @@ def test_stalled_client_gets_all_responses_once_it_reads_again(admin: Client, pl
             assert len(read_all(entry.records)) == 8
 
 
-@pytest.mark.medium
 def test_fetch_memory_is_released_when_the_client_disconnects(
     broker: ShippedBroker, admin: Client, plain: Connection
 ) -> None:
@@ -208,7 +206,6 @@ def test_slow_sender_of_a_large_frame_does_not_delay_other_clients(
     wait_until_all_given_back(broker)
 
 
-@pytest.mark.medium
 @needs_proc
 def test_large_frames_are_admitted_only_within_the_memory_budget(
     broker: ShippedBroker, plain: Connection, admin: Client
@@ -239,7 +236,6 @@ def test_large_frames_are_admitted_only_within_the_memory_budget(
     wait_until_all_given_back(broker)
 
 
-@pytest.mark.medium
 @needs_proc
 def test_frames_queued_behind_a_parked_fetch_count_against_the_memory_budget(
     broker: ShippedBroker, plain: Connection, admin: Client

@@ -5,6 +5,8 @@ The tests are those of `fetch_promises`. Nothing is kept decrypted here, so that
 
 from __future__ import annotations
 
+import pytest
+
 from rivven.errors import ErrorCode as E
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -12,6 +14,9 @@ from tests.conformance.client import Client, batch, read_all
 from tests.conformance.encrypted import encryption
 from tests.conformance.fetch_promises import *  # noqa: F403 - the same tests against another broker
 from tests.shipped.broker import ShippedBroker
+
+pytestmark = pytest.mark.medium
+
 
 SHARES_BROKER = False
 EXTRA = {"storage": encryption(hot_tail_bytes=0)}

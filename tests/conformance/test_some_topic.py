@@ -19,6 +19,9 @@ from tests.conformance.conftest import PLAIN
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account
 
+pytestmark = pytest.mark.medium
+
+
 ENGINES = ("acl", "rbac", "cedar")
 SETS = [
     pytest.param(chosen, marks=[pytest.mark.nightly] * (size == 2))

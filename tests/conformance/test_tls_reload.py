@@ -24,6 +24,9 @@ from tests.shipped.client_certificates import ClientFiles
 from tests.shipped.connection import Connection
 from tests.shipped.trail import wait_for
 
+pytestmark = pytest.mark.medium
+
+
 MTLS = "ssl"
 PICKED_UP_S = 10.0
 
@@ -162,7 +165,6 @@ def same_inode_old_times(world: World, leaf: Issued) -> None:
         os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize(
     "way", [by_rename, in_place, half_written, kubernetes, same_inode_old_times, kubernetes]
 )
@@ -223,7 +225,6 @@ def test_broken_certificate_and_key_pair_keeps_the_old_one_and_raises_an_alarm(
     assert world.broker.metric('rivven_tls_refused{section="server.tls"}') == 0
 
 
-@pytest.mark.medium
 def test_certificate_expiry_metric_follows_the_certificate_in_use(world: World) -> None:
     for days in (3, 2):
         leaf = world.show(world.root.issue(seconds=days * 86_400.0))
@@ -232,7 +233,6 @@ def test_certificate_expiry_metric_follows_the_certificate_in_use(world: World) 
         assert world.broker.metric(name) == pytest.approx(days, abs=0.01)
 
 
-@pytest.mark.medium
 def test_admin_api_reports_the_certificate_in_use_after_a_reload(world: World) -> None:
     leaf = world.show(world.root.issue())
     world.wait_shown(leaf)
@@ -245,7 +245,6 @@ def test_admin_api_reports_the_certificate_in_use_after_a_reload(world: World) -
 
 
 class TestClients:
-    @pytest.mark.medium
     @pytest.mark.parametrize("kind", KINDS)
     @pytest.mark.parametrize("how", ["authority", "list"])
     def test_client_whose_ca_is_no_longer_trusted_is_disconnected(
@@ -276,7 +275,6 @@ class TestClients:
             log.wait_for(f"{section}.crl_path has changed")
         world.broker.until(lambda: not is_refused(world.connection(MTLS, client)))
 
-    @pytest.mark.medium
     def test_adding_client_cas_disconnects_no_client(self, world: World) -> None:
         """The first step of changing an authority."""
         newcomers = Authority("newcomers")
@@ -305,7 +303,6 @@ class TestClients:
     def test_ca_without_a_crl_is_not_checked_for_revocation(self, world: World) -> None:
         assert not is_refused(world.connection(MTLS, world.others.issue("unchecked")))
 
-    @pytest.mark.medium
     @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
     @pytest.mark.parametrize("how", ["authority", "list"])
     def test_tls_session_from_before_a_trust_change_is_not_resumed(
@@ -351,7 +348,6 @@ class TestClients:
         assert wait_for(world.broker, lambda item: item["action"] == "expire" and item["result"] == "failure")
         self.restore(world, client)
 
-    @pytest.mark.medium
     def test_admin_api_disconnects_clients_whose_ca_is_no_longer_trusted(
         self, world: World, admin: Client
     ) -> None:

@@ -29,6 +29,8 @@ from tests.shipped.connection import Account
 from tests.shipped.dev import DevBroker
 from tests.shipped.waiting import until
 
+pytestmark = pytest.mark.medium
+
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory, authority):
@@ -157,7 +159,6 @@ def test_console_session_by_certificate_requires_the_certificate_and_ends_with_i
     assert visitor.ask("GET", "/me").status == 401
 
 
-@pytest.mark.medium
 def test_console_user_without_rights_sees_and_changes_nothing(kafka, admin, guest):
     topic, group = kafka.create_topic(), fresh()
     assert kafka.commit(group, topic, 0) == 0
@@ -253,7 +254,6 @@ def test_console_lists_are_paginated(kafka, admin):
     assert (first["total"], second["next"]) == (3, None)
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("newest_first", [True, False])
 def test_console_search_returns_each_message_once_in_timestamp_order(kafka, admin, newest_first):
     topic, began = kafka.create_topic(partitions=3), now_ms()
@@ -276,7 +276,6 @@ def test_console_search_returns_each_message_once_in_timestamp_order(kafka, admi
         assert admin.found(topic, newest_first=newest_first, limit=13, **wanted) == expected, wanted
 
 
-@pytest.mark.medium
 def test_console_shows_only_committed_messages_of_transactions(broker, kafka, admin):
     topic = kafka.create_topic()
     producer = Producer(broker.connection().librdkafka(transactional_id=fresh()))
@@ -316,7 +315,6 @@ def test_console_search_pauses_after_a_bounded_amount_of_decompression(kafka, ad
     assert [item["offset"] for item in last["items"]] == [0]
 
 
-@pytest.mark.medium
 def test_console_search_reaches_the_last_partition_despite_large_earlier_ones(kafka, admin):
     topic, began = kafka.create_topic(partitions=5), now_ms()
     large = batch(bytes(9 << 20), codec=ZSTD, timestamps=[began])
@@ -447,7 +445,6 @@ def test_console_on_a_non_loopback_address_is_served_only_when_enabled():
     assert AdminConfig(bind="0.0.0.0:9094", console=True).serves_console
 
 
-@pytest.mark.medium
 def test_console_can_be_switched_off(tmp_path):
     with ShippedBroker(tmp_path, extra={"admin": {"bind": "127.0.0.1:0", "console": False}}) as broker:
         web = web_of(broker)
@@ -456,7 +453,6 @@ def test_console_can_be_switched_off(tmp_path):
         assert "admin.console" not in web.get("/consoles").json["detail"]
 
 
-@pytest.mark.medium
 def test_console_without_tls_treats_every_visitor_as_anonymous(tmp_path):
     with ShippedBroker(tmp_path, protocols=("plaintext",), extra={"server": {}}) as broker:
         connection = http.client.HTTPConnection(broker.ready["admin"])
@@ -470,7 +466,6 @@ def test_console_without_tls_treats_every_visitor_as_anonymous(tmp_path):
         assert "Secure" not in cookie
 
 
-@pytest.mark.medium
 def test_console_shows_the_members_of_a_streams_group(admin, kafka):
     thread = Thread(kafka, fresh(), part(kafka.create_topic()))
     assert thread.join() == 0
@@ -480,7 +475,6 @@ def test_console_shows_the_members_of_a_streams_group(admin, kafka):
     assert [row["member"]["id"] for row in admin.get("/group", group=thread.group)["items"]] == [thread.id]
 
 
-@pytest.mark.medium
 def test_console_produces_with_the_callers_rights_quota_and_audit_trail(broker, kafka, guest):
     topic, web = kafka.create_topic(partitions=7, max_message_bytes="200000"), web_of(broker)
     route, index = f"/topics/{topic}/messages", (murmur2("schlüssel".encode()) & 0x7FFF_FFFF) % 7
@@ -568,7 +562,6 @@ def in_order(visitor, route, field="name", **query):
     return [item[field] for item in page["items"]] + rest
 
 
-@pytest.mark.medium
 def test_console_sorts_entire_lists_and_not_single_pages(kafka, admin):
     prefix = fresh()
     a, b, c = names = [kafka.create_topic(f"{prefix}-{n}", partitions=n) for n in (1, 2, 3)]

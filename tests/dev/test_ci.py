@@ -12,6 +12,9 @@ import yaml
 
 from tests.architecture.source import ROOT
 
+pytestmark = pytest.mark.medium
+
+
 [STAGES] = map(str.split, re.findall(r"(?m)^stages=\((.*)\)", (ROOT / ".ci/run").read_text()))
 
 
@@ -146,7 +149,6 @@ def test_unknown_ci_stage_is_refused(ci):
     assert ci("uni") == ci("lint", "docs") == (2, [])
 
 
-@pytest.mark.medium
 def test_each_test_folder_is_in_exactly_one_ci_stage(ci):
     assert_each_test_folder_is_selected_once([call for stage in STAGES for call in ci(stage)[1]])
 
@@ -164,7 +166,6 @@ def test_github_workflow_runs_every_ci_stage():
     assert job["strategy"]["matrix"]["stage"] == STAGES
 
 
-@pytest.mark.medium
 def test_scheduled_workflow_runs_the_nightly_tests_of_every_folder(ci):
     workflow = yaml.safe_load((ROOT / ".github/workflows/nightly.yml").read_text())
     job = workflow["jobs"]["stage"]

@@ -18,6 +18,9 @@ from rivven.app.raft_engine import engine_source
 from tests.architecture.tracked import tracked
 from tools.environment import Environment
 
+pytestmark = pytest.mark.medium
+
+
 ROOT = Path(__file__).parents[2]
 PACKAGES = ("rivven", "rivven_cli", "rivven_connect")
 BUNDLED = tuple(f"rivven/_bundled/{name}" for name in ("rivven_client", "rivven_keys", "rivven_shared"))

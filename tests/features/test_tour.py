@@ -113,6 +113,7 @@ def refusals(site, topic, value):
     return [error.code() for error in site.produce(topic, [value])]
 
 
+@pytest.mark.medium
 def test_demo_needs_force_on_a_production_broker_and_masks_cards_for_the_analyst(rivven):
     assert "is not a development broker" in rivven("demo", Exit.REFUSED)
     rivven("demo --force")
@@ -186,6 +187,7 @@ def test_tenant_identity_provider_login_works_with_all_features_on(broker, issue
 
 
 @pytest.mark.parametrize("ending", samples.TEXTS)
+@pytest.mark.medium
 def test_schema_encoded_records_are_decoded_and_queried_with_all_features_on(rivven, ending):
     topic = f"typed-{ending}"
     write(f"order.{ending}", samples.TEXTS[ending])
@@ -229,6 +231,7 @@ def test_masks_apply_to_consumers_and_queries_with_all_features_on(broker, kafka
     assert values(Site(broker, guest), "public-cards") == [ORDER]
 
 
+@pytest.mark.medium
 def test_pii_is_detected_and_rejected_with_all_features_on(kafka, rivven):
     kafka.create("support")
     card = '{"note":"4111 1111 1111 1111"}'
@@ -356,6 +359,7 @@ def test_deleted_topic_is_restorable_until_purged_with_all_features_on(kafka, ri
     rivven("topic restore sales", Exit.NOT_FOUND)
 
 
+@pytest.mark.medium
 def test_apply_command_export_and_guarded_prune_work_with_all_features_on(rivven):
     write(
         "shop.yaml",

@@ -21,6 +21,9 @@ from tests.shipped.openbao import KEY, OpenBao, TokenReviewer, openbao_program, 
 from tests.shipped.pki import make_pki
 from tests.shipped.relay import Relay
 
+pytestmark = pytest.mark.medium
+
+
 ALIAS = "alias/rivven"
 
 
@@ -162,7 +165,6 @@ def test_openbao_policy_for_the_broker_allows_only_what_the_broker_needs(
     assert provider.unwrap(wrapped, CONTEXT) == PLAIN
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("options", [{"type": "rsa-2048"}, {"derived": True}, {"type": "ed25519"}])
 def test_key_provider_refuses_keys_of_unsupported_types(
     bao: OpenBao, connect: Connect, options: dict[str, object]

@@ -32,6 +32,9 @@ from tests.shipped.pki import make_pki
 from tests.shipped.trail import events
 from tests.shipped.waiting import until
 
+pytestmark = pytest.mark.medium
+
+
 HOUR = 3_600_000
 
 
@@ -112,7 +115,6 @@ def counted(broker, result):
     return sum(float(line.split()[1]) for line in lines if f'pushes_total{{result="{result}"}}' in line)
 
 
-@pytest.mark.medium
 def test_librdkafka_pushes_client_metrics_and_follows_a_changed_subscription(server, wire, collector):
     user, prefix = wire.create_user(), "org.apache.kafka.producer.connection.creation."
     match = "client_id=till-.*, client_software_name=confluent-kafka-python"
@@ -240,7 +242,6 @@ def test_export_of_client_metrics_reads_a_changed_ca_file(collector, tmp_path):
     assert export_metrics(collector.url, str(trusted), "Bearer b", [({}, payload())]) == 1
 
 
-@pytest.mark.medium
 def test_client_metrics_subscriptions_are_validated_authorized_and_audited(server, wire):
     for match in ("client_id", "colour=red", "client_id=(", r"client_id=(a)\1"):
         assert subscribe(wire, "s", match=match) == E.INVALID_CONFIG

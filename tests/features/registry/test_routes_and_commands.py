@@ -14,6 +14,9 @@ from tests.conformance.client import fresh
 from tests.shipped.registry import RegistryHttp, record
 from tests.shipped.tenants import make_tenant
 
+pytestmark = pytest.mark.medium
+
+
 NOTE = {"name": "note", "type": "string", "default": ""}
 FIRST, WITH_NOTE, WITH_PRICE = record("id"), record("id", NOTE), record("id", "price")
 ADDRESS = record("city", name="Address")
@@ -220,7 +223,6 @@ def test_schema_delete_removes_a_version_only_without_dry_run(rivven, http, subj
     assert http.read(f"/subjects/{subject}/versions", deleted=True) == [2]
 
 
-@pytest.mark.medium
 def test_schema_import_copies_ids_deletions_and_settings_and_then_has_nothing_to_do(broker, rivven, http):
     source = make_tenant(broker, "source").account()  # A namespace has a registry of its own.
     with RegistryHttp(broker, source) as old:

@@ -12,6 +12,9 @@ from tests.features.transforms import guests
 from tests.features.transforms.guests import module
 from tests.shipped.threads import NewThreads
 
+pytestmark = pytest.mark.medium
+
+
 PATIENT = Budgets(seconds=100)
 RECORDS = [
     Input(None, b"plain", (), 1_700_000_000_000, 7),
@@ -215,7 +218,6 @@ REFUSALS = {
 }
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("name", REFUSALS)
 def test_invalid_wasm_module_is_refused_with_a_one_line_error(name):
     code, words = REFUSALS[name]
@@ -259,7 +261,6 @@ def test_wasm_guest_logs_are_plain_lines_within_their_budget(capfd):
     assert capfd.readouterr() == ("", "")
 
 
-@pytest.mark.medium
 @settings(max_examples=100, deadline=None)
 @given(st.binary(max_size=4), st.lists(st.sampled_from(b"\0\1\2\3\4\x80\xff"), max_size=9).map(bytes))
 def test_arbitrary_wasm_guest_output_is_parsed_as_a_record_or_refused(options, payload):

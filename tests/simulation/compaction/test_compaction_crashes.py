@@ -47,6 +47,9 @@ from tests.seeds import seeds
 from tests.simulation.clocks import NodeClocks, believe_every_machine
 from tests.unit.clock import ManualClock
 
+pytestmark = pytest.mark.medium
+
+
 SEEDS = seeds(30)
 DIRECTORY = "/log/partition"
 TOPIC = UUID(int=7)
@@ -401,7 +404,6 @@ def rewrite_somehow(partition: Partition, random_: random.Random) -> None:
         partition.compact(map_slots=random_.choice([16, 16, 24, 1000]))
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("mode", MODES, ids=lambda mode: mode.name)
 @pytest.mark.parametrize("seed", range(examples(3)))
 def test_compaction_survives_a_power_cut_at_every_operation(seed: int, mode: Mode) -> None:
@@ -429,7 +431,6 @@ def test_compaction_survives_a_power_cut_at_every_operation(seed: int, mode: Mod
     assert cut > 10
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("mode", MODES, ids=lambda mode: mode.name)
 @pytest.mark.parametrize("seed", range(examples(2)))
 def test_reencryption_of_a_compacted_log_survives_a_power_cut_at_every_operation(

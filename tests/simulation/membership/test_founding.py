@@ -10,7 +10,7 @@ from rivven.cluster.metadata.placement import ReplaceNode
 from tests.simulation.membership.machines import Disk
 from tests.simulation.membership.world import RECORDS, Host, World, simulated
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.medium, pytest.mark.cluster]
 
 
 def pods(world, size=3):

@@ -15,7 +15,7 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.testing.files import Fault
 from tests.simulation.membership.world import Host, World, simulated
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.medium, pytest.mark.cluster]
 
 
 async def fenced(world, host, seconds=15):
@@ -197,7 +197,6 @@ async def test_node_with_a_hanging_disk_is_fenced_until_the_disk_responds(world)
     await world.whole()
 
 
-@pytest.mark.medium
 @simulated
 async def test_controller_reports_a_hanging_disk_only_while_that_nodes_heartbeats_arrive(world):
     hosts = await world.grow(3)
@@ -462,7 +461,6 @@ def test_cluster_recovery_survives_a_power_cut_at_any_step(stride):
     assert step > 15
 
 
-@pytest.mark.medium
 @simulated
 async def test_controller_with_a_full_disk_resigns_only_in_favour_of_a_node_with_free_space(world):
     def fill(host, full=True):

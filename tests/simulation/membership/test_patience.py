@@ -12,7 +12,7 @@ from rivven.core.time_slices import Scheduler
 from rivven.errors import ErrorCode, RivvenError
 from tests.simulation.membership.world import World, simulated
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.medium, pytest.mark.cluster]
 
 TOPIC = UUID(int=77, version=4)
 

@@ -19,6 +19,9 @@ from rivven.identity.authentication_setup import load_mechanisms
 from rivven.telemetry.redaction import redact_configuration, redact_text
 from tests.shipped.plugin_packages import write_package
 
+pytestmark = pytest.mark.medium
+
+
 SECRET = "canary-of-a-plug-in"
 SOURCE = """
 from rivven.plugins import PluginSettings, Secret

@@ -15,6 +15,8 @@ from rivven_cli.main import COMMANDS, cli, run
 from rivven_client.failures import ClientFailed, FailureKind
 from tests.unit.cli.command_tree import every_command
 
+pytestmark = pytest.mark.medium
+
 
 @pytest.fixture(autouse=True)
 def nowhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -58,7 +60,6 @@ def test_every_command_that_shows_something_takes_an_output_format(path: list[st
     )
 
 
-@pytest.mark.medium
 def test_help_imports_neither_librdkafka_nor_the_broker_nor_rich() -> None:
     script = (
         "import sys; from rivven_cli.main import run; run(['--help']);"
@@ -149,7 +150,6 @@ def test_cli_without_any_profile_explains_how_to_create_one(capsys: pytest.Captu
     assert "rivven profile create" in lines[1]
 
 
-@pytest.mark.medium
 def test_cli_reports_an_unreachable_server_without_waiting_for_its_timeout(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

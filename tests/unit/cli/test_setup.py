@@ -16,6 +16,9 @@ from rivven_client.profile import ProfileError, profiles_path, read_profile
 from tests.architecture.source import ROOT
 from tests.cli.in_process import run_command
 
+pytestmark = pytest.mark.medium
+
+
 OWN = "--certificate pki/a.crt --key pki/a.key --ca pki/ca.crt"
 
 

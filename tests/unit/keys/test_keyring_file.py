@@ -28,6 +28,9 @@ from rivven_keys.provider import (
 )
 from tests.conformance.key_providers import CONTEXT, PLAIN, Conformance, Subject
 
+pytestmark = pytest.mark.medium
+
+
 PASSPHRASE = "correct horse battery staple"
 KEK = b"K" * 16 + b"e" * 16
 """What the entropy of some tests gives, to be looked for."""
@@ -240,7 +243,6 @@ def test_destroyed_kek_is_overwritten_in_the_keyring_file_and_its_old_disk_block
 # -- the passphrase ------------------------------------------------------------------------------------------
 
 
-@pytest.mark.medium
 def test_keyring_with_a_passphrase_opens_only_with_that_passphrase() -> None:
     files = CrashFiles()
     made = on_disk(files, lambda: PASSPHRASE).create()
@@ -275,7 +277,6 @@ def test_a_keyring_opened_for_reading_is_neither_sealed_nor_changed() -> None:
     assert files.content("/keyring") == before
 
 
-@pytest.mark.medium
 def test_keyring_passphrase_is_read_from_the_configured_source(
     private_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -22,7 +22,7 @@ from tests.conformance.key_providers import CONTEXT, PLAIN, Conformance, Subject
 from tests.shipped.kms import ACCESS_KEY, ACCOUNT, REGION, ScriptedKms
 from tests.unit.keys.clock import HandClock
 
-pytestmark = pytest.mark.usefixtures("quick_sdk")
+pytestmark = [pytest.mark.medium, pytest.mark.usefixtures("quick_sdk")]
 
 UNKNOWN = f"arn:aws:kms:{REGION}:{ACCOUNT}:key/00000000-0000-4000-8000-000000000000"
 
@@ -134,7 +134,6 @@ def test_overloaded_aws_kms_is_tried_twice_in_one_call(kms: ScriptedKms, provide
     assert len(kms.asked("Encrypt")) == 2
 
 
-@pytest.mark.medium
 def test_aws_kms_call_without_an_answer_ends_at_the_timeout(kms: ScriptedKms) -> None:
     provider = KmsProvider(config(kms.url, timeout_secs=1.0))
     kms.fault("Encrypt", hold=True)
@@ -250,7 +249,6 @@ def test_aws_kms_key_with_imported_material_cannot_be_rotated(
     assert not kms.asked("CreateKey")
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("operation", ["GetKeyPolicy", "CreateKey", "UpdateAlias"])
 def test_failed_aws_kms_rotation_leaves_the_old_key_current(
     kms: ScriptedKms, provider: KmsProvider, operation: str
@@ -262,7 +260,6 @@ def test_failed_aws_kms_rotation_leaves_the_old_key_current(
     assert provider.current_id("") == before == provider.wrap("", PLAIN, CONTEXT).key_id
 
 
-@pytest.mark.medium
 def test_new_aws_kms_key_becomes_current_despite_eventual_consistency(
     kms: ScriptedKms, provider: KmsProvider
 ) -> None:
@@ -284,7 +281,6 @@ def test_refused_aws_kms_rotation_leaves_no_key_behind(kms: ScriptedKms, provide
     assert kms.keys[made].state == "PendingDeletion"
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("code", ["NotFoundException", "KMSInternalException"])
 def test_unfinished_aws_kms_rotation_is_completed_by_the_next_one(kms: ScriptedKms, code: str) -> None:
     provider = KmsProvider(config(kms.url))
@@ -326,7 +322,6 @@ def test_aws_kms_key_deletion_uses_the_configured_waiting_period(kms: ScriptedKm
     provider.close()
 
 
-@pytest.mark.medium
 def test_aws_kms_key_not_found_shortly_after_a_change_is_not_reported_destroyed(
     kms: ScriptedKms,
 ) -> None:

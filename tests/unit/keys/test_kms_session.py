@@ -19,7 +19,7 @@ from tests.shipped.kms import ACCESS_KEY, REGION, ScriptedKms, environment
 from tests.shipped.scripted import Request
 from tests.unit.keys.scripted_aws import ROLE, ROLE_SECRET, ScriptedAws
 
-pytestmark = pytest.mark.usefixtures("quick_sdk")
+pytestmark = [pytest.mark.medium, pytest.mark.usefixtures("quick_sdk")]
 
 EXTERNAL_ID = "external-id-of-a-test"
 

@@ -24,6 +24,8 @@ from tests.conformance.key_providers import CONTEXT, PLAIN, Conformance, Subject
 from tests.shipped.transit import DENIED, ROOT_TOKEN, Key, TransitServer
 from tests.unit.keys.clock import HandClock
 
+pytestmark = pytest.mark.medium
+
 
 @pytest.fixture
 def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[TransitServer]:

@@ -12,6 +12,9 @@ from rivven.protocol.exceptions import FrameTooLarge, ProtocolError, Unsupported
 from rivven.protocol.parse_compiler import MAX_ELEMENTS
 from rivven.protocol.write_compiler import GATHERED_FROM_BYTES
 
+pytestmark = pytest.mark.medium
+
+
 BOTH_ENDS = [
     pytest.param(key, version, id=f"{key.name}-{version}")
     for key, api in APIS.items()
@@ -181,7 +184,6 @@ def test_unknown_tagged_fields_are_skipped_and_truncated_ones_refused() -> None:
             codec.parse_request(ApiKey.HEARTBEAT, 4, raw[:-1] + bytes(tail))
 
 
-@pytest.mark.medium
 def test_element_limit_of_a_request_counts_over_all_its_arrays() -> None:
     p = m.ProduceRequest
     full = p.TopicProduceData(partition_data=[p.PartitionProduceData() for _ in range(MAX_ELEMENTS // 2 - 2)])
@@ -197,7 +199,6 @@ def test_element_limit_of_a_request_counts_over_all_its_arrays() -> None:
         codec.parse_request(ApiKey.METADATA, 12, raw)
 
 
-@pytest.mark.medium
 def test_responses_may_have_more_elements_than_requests() -> None:
     keys = [m.ApiVersionsResponse.ApiVersion()] * (MAX_ELEMENTS + 1)
     raw = codec.write_response(ApiKey.API_VERSIONS, 0, m.ApiVersionsResponse(api_keys=keys))

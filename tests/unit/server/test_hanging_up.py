@@ -15,6 +15,9 @@ from tests.unit.server.tcp_sender import ENGINES, Sender, pki, run
 from tests.unit.server.world import Wired, framed, metadata, produce
 from tests.unit.waiting import until
 
+pytestmark = pytest.mark.medium
+
+
 __all__ = ["nodes", "pki", "run"]
 
 

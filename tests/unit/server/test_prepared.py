@@ -52,6 +52,8 @@ from tests.unit.server.prepared import (
 from tests.unit.server.prepared import nodes as nodes
 from tests.unit.server.world import framed
 
+pytestmark = pytest.mark.medium
+
 
 def fetch_frame(version, offset, number=1, **arguments):
     request = fetch("t", offset, max_wait_ms=2, **arguments)
@@ -61,7 +63,6 @@ def fetch_frame(version, offset, number=1, **arguments):
     return framed(ApiKey.FETCH, version, request, number)
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("version", sample(range(5, 14)))
 @pytest.mark.parametrize("configs", [{}, RELAXED | {"message.timestamp.type": "LogAppendTime"}])
 async def test_prepared_and_decoded_produce_give_the_same_result_even_when_damaged(nodes, version, configs):
@@ -320,7 +321,6 @@ async def test_prepared_produce_is_refused_after_the_session_expired(nodes):
     assert node.outcome(frame) == "PRODUCE was requested after the session expired"
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize(("version", "in_session"), [(4, 0), (7, 1), (12, 0), (14, 1), (15, 1), (18, 0)])
 async def test_prepared_and_decoded_idle_fetches_give_the_same_result(nodes, version, in_session):
     fast, plain = await nodes(), await nodes(prepares=False)

@@ -17,9 +17,12 @@ from tests.unit.waiting import until
 
 __all__ = ["pki", "run"]
 
-pytestmark = pytest.mark.skipif(
-    not socket_low_water._HONOURED, reason="the broker does not use SO_RCVLOWAT on this system"
-)
+pytestmark = [
+    pytest.mark.medium,
+    pytest.mark.skipif(
+        not socket_low_water._HONOURED, reason="the broker does not use SO_RCVLOWAT on this system"
+    ),
+]
 
 MARK_BYTES_MAX = 128 * 1024
 """Below the real one, so that the frames around it stay cheap."""
@@ -44,7 +47,6 @@ async def deliver_edges(sender):
                 await sender.deliver(size, record, cut)
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("engine", ENGINES)
 async def test_socket_low_water_mark_never_stalls_frames_of_boundary_sizes_even_without_its_timer(
     engine, pki

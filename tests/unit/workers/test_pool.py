@@ -35,6 +35,9 @@ from rivven.workers.jobs import (
 from rivven.workers.pool import IDLE_SECONDS, WorkerPool
 from tests.unit.waiting import until
 
+pytestmark = pytest.mark.medium
+
+
 on_linux = pytest.mark.skipif(not Path("/proc/self/stat").exists(), reason="needs /proc")
 RULES = tuple(RecordRules(keyed=True))
 KEYED = build_batch([Record(i, 1000 + i, b"k%d" % i, b"v" * 100) for i in range(200)])
@@ -60,7 +63,6 @@ def environment_of(process_id: int) -> bytes:
     return Path(f"/proc/{process_id}/environ").read_bytes()
 
 
-@pytest.mark.medium
 @on_linux
 async def test_worker_process_returns_results_as_plain_values() -> None:
     pool = WorkerPool()
@@ -76,7 +78,6 @@ async def test_worker_process_returns_results_as_plain_values() -> None:
     assert worker_ids() == []
 
 
-@pytest.mark.medium
 @on_linux
 async def test_errors_from_a_worker_process_keep_their_type() -> None:
     pool = WorkerPool()
@@ -150,7 +151,6 @@ async def test_large_values_cross_the_pipe_to_a_worker_process() -> None:
         await pool.close()
 
 
-@pytest.mark.medium
 @on_linux
 async def test_dead_worker_process_fails_its_job_and_is_replaced() -> None:
     pool = WorkerPool()
@@ -207,7 +207,6 @@ async def test_worker_process_is_ended_when_its_job_takes_too_long() -> None:
         await pool.close()
 
 
-@pytest.mark.medium
 @on_linux
 async def test_idle_worker_process_exits_and_the_next_job_starts_another() -> None:
     pool = WorkerPool(idle_seconds=0.01)
@@ -315,7 +314,6 @@ async def test_worker_process_exits_with_its_broker() -> None:
     assert await asyncio.wait_for(process.wait(), 10) == 0
 
 
-@pytest.mark.medium
 @on_linux
 async def test_worker_process_gets_no_secrets_from_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RIVVEN_PASSWORD", "canary")
