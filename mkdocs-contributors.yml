@@ -59,3 +59,4 @@ nav:
       - adr/0034-waiting-jobs.md
       - adr/0035-erasure-by-offset.md
       - adr/0036-password-providers.md
+      - adr/0037-names-and-leavers.md

@@ -162,8 +162,8 @@ auth:
   # YAML file of users (password_hash or password_file, roles, groups, enabled); reloaded when it
   # changes.
   # users_file: /etc/rivven/users.yaml
-  # How long the tokens and memberships of a user or role that was removed from its file stay suspended,
-  # before they are permanently revoked.
+  # How long the tokens and memberships of a user or role that has left its file or the password
+  # provider stay suspended, before they are permanently revoked.
   removal_grace_secs: 300
   # SCRAM-SHA-256 and SCRAM-SHA-512.
   scram:

@@ -26,6 +26,7 @@ from rivven.identity.authenticator import (
     Step,
 )
 from rivven.identity.password_provider import (
+    GroupLookup,
     Identity,
     PasswordProvider,
     ProviderAnswer,
@@ -71,6 +72,7 @@ __all__ = [
     "Deferred",
     "Destruction",
     "Entropy",
+    "GroupLookup",
     "Identity",
     "KekInfo",
     "KekState",

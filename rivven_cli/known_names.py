@@ -20,7 +20,7 @@ from rivven_shared.names import without_type
 from rivven_shared.names.certificates import likely_name
 from rivven_shared.names.coverage import describe_namespaces_left_out
 from rivven_shared.names.principals import denial_key, split_principal
-from rivven_shared.names.unknown_names import KnownNames
+from rivven_shared.names.unknown_names import LOOKED_UP_AT_ONCE, NOT_CHECKED, KnownNames
 from rivven_shared.realms import data_realm
 
 if TYPE_CHECKING:
@@ -28,7 +28,9 @@ if TYPE_CHECKING:
 
 
 def parse_known_names(answer: Mapping[str, Any]) -> KnownNames:
-    return KnownNames(**{field.name: answer[field.name] for field in fields(KnownNames)})
+    return KnownNames(
+        **{field.name: answer[field.name] for field in fields(KnownNames) if field.name in answer}
+    )
 
 
 def ask_for_names(session: CliSession) -> Any:
@@ -44,6 +46,25 @@ def known_names(session: CliSession) -> KnownNames:
         with suppress(ClientFailed):  # An older node lacks the route.
             return parse_known_names(ask_for_names(session))
     return names_by_kafka(session)
+
+
+def with_denied_looked_up(session: CliSession, known: KnownNames, rules: Iterable[Rule]) -> KnownNames:
+    """Has the broker check at its password provider how the principals of these denials are spelled."""
+    prefixes = [f"User:{each}" for each in known.user_prefixes]
+    prefixes += [f"Group:{each}" for each in known.group_prefixes]
+    denied = {rule.principal for rule in rules if rule.permission == "deny"} - {"User:*"}
+    denied -= {f"User:{each}" for each in known.users} | {f"Group:{each}" for each in known.groups}
+    waiting = [] if known.realm else sorted(each for each in denied if each.startswith(tuple(prefixes)))
+    doubts: dict[str, str] = {}
+    while waiting:
+        query = [("denied", each) for each in waiting[:LOOKED_UP_AT_ONCE]]
+        try:
+            doubts |= rest.known_names(session.admin, query=query).get("looked_up", {})
+        except ClientFailed as failure:
+            doubts |= {each: f"{NOT_CHECKED} for {each}: {failure.reason}" for each in waiting}
+            break
+        del waiting[:LOOKED_UP_AT_ONCE]
+    return replace(known, looked_up=doubts)
 
 
 def names_by_kafka(session: CliSession) -> KnownNames:
@@ -110,9 +131,9 @@ def acl_warnings(known: KnownNames, rule: Rule) -> list[str]:
 
 def warn_of_acls(session: CliSession, rules: Sequence[Rule], *, allow: bool) -> None:
     # A wrong Allow shows at its first use, so it is not worth a second login at the Admin API.
-    known = names_by_kafka(session) if allow else known_names(session)
+    known = names_by_kafka(session) if allow else with_denied_looked_up(session, known_names(session), rules)
     for why in dict.fromkeys(why for rule in rules for why in acl_warnings(known, rule)):
-        warn(f"warning: the ACL {'matches' if known.complete else 'may match'} nothing: {why}")
+        warn(f"warning: the ACL {known.how_it_misses(why)}: {why}")
     warn_of_left_out(known, rules)
 
 

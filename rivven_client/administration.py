@@ -264,6 +264,8 @@ class Admin(
         made = _item(rest.create_token(self.api, body=wanted))
         if made.get("warning"):  # Version 0.5.0 sends none.
             _log.warning("API token %s: %s", name, made["warning"])
+        if made.get("owner_warning"):
+            _log.warning("API token %s: %s", name, made["owner_warning"])
         return made
 
     @changes

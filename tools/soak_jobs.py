@@ -69,6 +69,7 @@ SERIES = [
     ("simulation/groups/test_load_simulation.py", GROUPS, 1_000, 10_000),
     ("simulation/groups/test_share_simulation.py", GROUPS, 500, 1_000),
     ("simulation/groups/test_streams_simulation.py", GROUPS, 150, 300),
+    ("simulation/identity/test_leavers.py", "identity", 1_000, 10_000),
     ("simulation/keys/test_only_sealed_power_loss.py", KEYS, 850, 3_333),
     ("simulation/keys/test_remote_keys_simulation.py", f"keys {CLUSTER}", 250, 2_500),
     ("simulation/keys/test_shredding_power_loss.py", KEYS, 20, 200),

@@ -101,6 +101,7 @@ class DelegationTokenHandlers:
         assert context.subject is not None
         asked_ms = request.max_lifetime_ms
         lifetime_ms = self._max_lifetime_ms if asked_ms <= 0 else min(asked_ms, self._max_lifetime_ms)
+        await self._tokens.look_up_owner(owner, context.subject.principal)
         token, new = await self._tokens.issue(
             TokenTerms(
                 owner=owner,

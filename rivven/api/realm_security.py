@@ -23,6 +23,7 @@ from rivven.identity.authenticator import Credential, Deferred, Step
 from rivven.identity.authenticator_services import AuthenticationServices
 from rivven.identity.external_principal_names import ExternalNames
 from rivven.identity.jwt_verifier import Finish
+from rivven.identity.name_lookup import NameLookup
 from rivven.identity.sessions import Validator
 from rivven.identity.token_service import TokenService
 from rivven.identity.users import Users
@@ -74,6 +75,7 @@ class Realm:
     tokens: TokenService
     authentication: AuthenticationServices
     external_names: ExternalNames
+    lookup: NameLookup
     validators: list[Validator]
     """The session validators, which are asked only about this tenant's sessions."""
 

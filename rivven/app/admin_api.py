@@ -120,6 +120,7 @@ class Administration:
         services = AdminServices(
             broker=view,
             names=BrokerNames(s),
+            lookup=s.authentication.lookup,
             metadata=s.metadata,
             chain=s.chain,
             roles=s.roles,

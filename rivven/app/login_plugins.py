@@ -48,19 +48,27 @@ def start_password_provider(s: Services, section: PasswordProviderConfig) -> Non
     logins = ProviderLogins(
         section, calls, own.services, cluster, own.external_names, s.clock, s.metrics, s.tasks, os.urandom(32)
     )
-    own.provider = own.passwords.provider = logins
+    own.provider = own.passwords.provider = own.lookup.provider = logins
     logins.on_groups.append(s.tokens.owners.logged_in)
     s.relay_handlers["clear-refusals"] = lambda asked: logins.clear_refusals(asked.name)
     logins.on_change.append(lambda why: s.sessions.recheck_soon(why))
     s.sessions.validators.append(logins.session_problem)
     assert own.services.tokens is not None
     own.services.tokens.origins[PROVIDER] = logins.no_longer_valid
+    own.services.tokens.judge_maker = logins.maker_problem
     if calls.lookup_problem:
         _log.warning("%s", no_lookup_warning(section.name, calls.lookup_problem))
         return
+    logins.on_answer.append(s.departures.provider_answered)
+    s.departures.awaits_provider = partial(_awaits_answer, logins)
     writers = partial(_dead_letter_writers, s, logins)
-    rechecks = ProviderRechecks(logins, s.sessions, s.tokens, writers, s.clock, s.metrics)
+    rechecks = ProviderRechecks(logins, s.sessions, s.tokens, s.departures, writers, s.clock, s.metrics)
     s.tasks.spawn(rechecks.run(), "users of the password provider")
+
+
+def _awaits_answer(logins: ProviderLogins, user: Principal) -> bool:
+    name = logins.name_of(user)
+    return name is not None and logins.standing_of(name) is None
 
 
 def _has_token(s: Services, text: str) -> bool:
@@ -96,7 +104,11 @@ def guard_mechanisms(
             return "there is no such tenant"
         return identity_problem(names, subject.principal, subject.groups, credential)
 
-    _in_root_and_tenants(s, lambda realm: (realm or s.sessions).validators.append(no_longer_valid))
+    def set_up(realm: Realm | None) -> None:
+        (realm or s.sessions).validators.append(no_longer_valid)
+        (realm or s.authentication).lookup.has_installed_mechanisms = True
+
+    _in_root_and_tenants(s, set_up)
     guarded = dict(source)
     for name in installed:
         threads = PluginThreads(THREADS, "rivven-mechanism")

@@ -28,13 +28,14 @@ def watch_reused_names(s: Services) -> None:
     """Call it once roles, tokens and the chain exist, and before any login. Raises StartFailed."""
     grants = GrantFinder(lambda: s.metadata.image, s.roles, s.chain)
     _follow_stored_users(s, grants)
-    _follow_files(s, grants)
+    _follow_leavers(s, grants)
 
 
-def _follow_files(s: Services, grants: GrantFinder) -> None:
+def _follow_leavers(s: Services, grants: GrantFinder) -> None:
     path = s.config.data_dir / FILE_NAMES
     remembers = path.exists()
-    if not (remembers or s.cluster or s.config.auth.users_file or s.config.authorization.rbac.file):
+    sources = s.config.auth.users_file, s.config.authorization.rbac.file, s.config.auth.password_provider
+    if not (remembers or s.cluster or any(sources)):
         return
     from rivven.identity.removed_principal_cleanup import DepartureService
 
@@ -55,18 +56,19 @@ def _follow_files(s: Services, grants: GrantFinder) -> None:
         _warn_of_existing_grants("is new or changed in its file", found)
 
     links = s.cluster.links if s.cluster else None
-    service = DepartureService(
-        path, s.storage.secrets, s.config, s.authentication.users, s.roles, s.metadata, links, s.clock
+    users, owners = s.authentication.users, s.tokens.owners
+    service = s.departures = DepartureService(
+        path, s.storage.secrets, s.config, users, owners, s.roles, s.metadata, links, s.clock
     )
     service.arrived = warn_of_new_principals
     service.audit = s.trail.event
     tokens = s.authentication.services.tokens
     assert tokens is not None
     tokens.suspended = grants.suspended_tokens = service.suspended_tokens
-    s.tokens.owners.disabled_everywhere = service.disabled_everywhere
+    service.recheck_sessions = lambda: s.sessions.recheck_soon("")
     service.start()
     remembers = True
-    s.tasks.spawn(service.follow(), "users and roles that left their file")
+    s.tasks.spawn(service.follow(), "users and roles that have left")
     s.on_stop(Stage.REQUESTS, service.save)
 
 

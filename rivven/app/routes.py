@@ -104,7 +104,7 @@ def all_routes(services: AdminServices, features: Features, document: OpenApiDoc
         *audit.routes(services.audit, features.tenants.trails),
         *audit_report.routes(services),
         *audit_trails.routes(services.metadata),
-        *authz.routes(explainer, services.realms),
+        *authz.routes(explainer, services.lookup, services.realms),
         *access_denials.routes(services, explainer),
         *rbac.routes(services.realms),
         *cedar_policies.routes(services.chain, services.names),

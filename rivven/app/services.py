@@ -56,6 +56,7 @@ if TYPE_CHECKING:
     from rivven.http.relay.in_process_client import Kafka
     from rivven.identity.certificate_service import ClientCertificates
     from rivven.identity.oidc_service import Oidc
+    from rivven.identity.removed_principal_cleanup import DepartureService
     from rivven.keys.operations import KeyService
     from rivven.keys.secret_rotation import SigningSecret
     from rivven.rights.data_residency import RegionGuard
@@ -100,6 +101,8 @@ class Services:
     secret_rotation: SecretService
     signing_secret: SigningSecret
     roles: RoleDirectory
+    departures: DepartureService
+    """Only with a cluster, a users or roles file, or a password provider."""
     realms: LiveRealms
     chain: AuthorizerChain
     oidc: Oidc

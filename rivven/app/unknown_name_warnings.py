@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
+from dataclasses import replace
 from itertools import islice
 from typing import Any
 
@@ -64,8 +65,19 @@ class BrokerNames:
             complete=PRINCIPAL_TYPES,
             tenants=[realm.tenant.name] if realm else list(own.metadata.image.realms.tenants),
             realm=realm.name if realm else "",
+            looked_up={},
             **self._prefixes(realm),
         )
+
+    async def look_up(self, denied: Collection[str]) -> dict[str, str]:
+        """Returns, by principal, why a denial in the root may miss the provider's user or group."""
+        lookup = self._s.authentication.lookup
+        # The owner of a token need not be a user.
+        owners = {str(token.owner) for token in self._s.tokens.all() if token.owner_groups is None}
+        doubts = await asyncio.gather(
+            *(lookup.doubt_about(each, may_be_absent=each in owners) for each in denied)
+        )
+        return {principal: doubt for principal, doubt in zip(denied, doubts, strict=True) if doubt}
 
     def file_warnings(self) -> list[str]:
         """Names what matches nothing in the users file, the roles file and the super users."""
@@ -191,6 +203,9 @@ class NameLog:
             if name and realm is None:  # It was deleted meanwhile.
                 continue
             known, warnings = self._names.known(realm), set[str]()
+            if realm is None:
+                denied = sorted({each.principal for each in new if isinstance(each, AclBinding)})
+                known = replace(known, looked_up=await self._names.look_up(denied[:_TOLD_AT_ONCE]))
             for each in new:
                 warnings.update(_unmatched_name_warnings(each, known))
                 await asyncio.sleep(0)  # The search for a similar name may take milliseconds.
@@ -215,4 +230,4 @@ def _unmatched_name_warnings(new: AclBinding | QuotasChanged, known: KnownNames)
     kind, prefixed = TYPE_WORDS[new.resource_type], new.pattern_type is PatternType.PREFIXED
     found = known.acl_warnings(new.principal, kind, new.resource_name, prefixed=prefixed, denies=True)
     found += why_ineffective(new.operation.name, kind, new.host)
-    return [f"a Deny for {new.principal} matches nothing: {why}" for why in found]
+    return [f"a Deny for {new.principal} {known.how_it_misses(why)}: {why}" for why in found]

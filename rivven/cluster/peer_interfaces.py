@@ -50,6 +50,7 @@ class Call(IntEnum):
     REMOTE_KEY = 45
     FILE_NAMES = 46
     ENABLED_USERS = 47
+    LEAVERS = 48
 
 
 class Unreachable(RivvenError):

@@ -78,8 +78,8 @@ class AuthConfig(Strict):
         default=300,
         ge=1,
         le=604_800,
-        description="How long the tokens and memberships of a user or role that was removed from its file "
-        "stay suspended, before they are permanently revoked.",
+        description="How long the tokens and memberships of a user or role that has left its file or the "
+        "password provider stay suspended, before they are permanently revoked.",
     )
     scram: ScramConfig = Field(default=ScramConfig(), description="SCRAM-SHA-256 and SCRAM-SHA-512.")
     oidc: OidcConfig = Field(default=OidcConfig(), description="Tokens of identity providers.")

@@ -25,6 +25,7 @@ from rivven.identity.authenticator_services import AuthenticationServices
 from rivven.identity.decoy_credentials import Decoys, VerifierShape
 from rivven.identity.external_principal_names import ExternalNames, OwnNames
 from rivven.identity.mechanism_loader import load_authenticators
+from rivven.identity.name_lookup import NameLookup
 from rivven.identity.password_check_queue import PasswordVerifications
 from rivven.identity.sessions import Sessions
 from rivven.identity.users import Users
@@ -63,6 +64,7 @@ class Authentication:
             lambda: self.passwords.refused_for_room,
         )
         self.services = AuthenticationServices(self.users, decoys, self.passwords)
+        self.lookup = NameLookup(self.users, lambda: self.services.issuers)
         super_users = frozenset(user.partition(":")[2] for user in config.authorization.super_users)
         self.external_names = ExternalNames(OwnNames(self.users, super_users))
         self.provider: ProviderLogins | None = None

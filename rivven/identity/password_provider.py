@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Protocol
 
 
@@ -19,11 +19,14 @@ class Identity:
     `name` must be the directory's own spelling, whatever was typed. Otherwise `ANN` escapes a rule for `ann`.
     `deny_only_groups` are groups that the directory cannot vouch for, such as those of another domain. A rule
     that denies them something applies to the user, and one that grants them something does not.
+    `entry_id` is an id that the directory never gives twice. By it the broker tells a user who returns from a
+    newcomer with the same name.
     """
 
     name: str
     groups: Collection[str] = ()
     deny_only_groups: Collection[str] = ()
+    entry_id: str = field(default="", compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,10 +77,20 @@ class UserLookup(Protocol):
     """
 
     def look_up(self, name: str, /) -> ProviderAnswer | Awaitable[ProviderAnswer]:
-        """Returns what a login would give now. `name` is that of an earlier `Identity`.
+        """Returns what a login would give now. `name` is that of an earlier `Identity`, or any name that an
+        administrator asks about, so escape it as in `check_password`.
 
-        `Refused` revokes the user's tokens for good, so return `Unavailable` when in doubt.
+        `Refused` suspends the user's tokens and roles, and ends them if it lasts for the grace period. So
+        return `Unavailable` when in doubt.
         """
+        ...
+
+
+class GroupLookup(Protocol):
+    """The optional method by which the broker warns of a denial that misspells a group."""
+
+    def look_up_group(self, name: str, /) -> ProviderAnswer | Awaitable[ProviderAnswer]:
+        """Returns an `Identity` with the directory's spelling of the group, or `Refused` if there is none."""
         ...
 
 

@@ -58,6 +58,7 @@ class ProviderCalls:
         self._closed = False
         self.lookup_problem = why_no_lookup(provider)
         """Why the provider cannot look users up, or "" if it can."""
+        self.finds_groups = not self.lookup_problem and callable(getattr(provider, "look_up_group", None))
 
     async def check_password(
         self,
@@ -88,6 +89,10 @@ class ProviderCalls:
         if self.lookup_problem:
             return Unavailable(f"the provider cannot look users up: {self.lookup_problem}")
         return _clean_reason(await self._ask(self._lookups, on_step, self._provider.look_up, name), "")
+
+    async def look_up_group(self, name: str) -> ProviderAnswer:
+        """Asks how the directory spells a group. Call it only if `finds_groups`."""
+        return _clean_reason(await self._ask(self._lookups, None, self._provider.look_up_group, name), "")
 
     def close(self) -> None:
         """Lets the provider close, and ends its event loop. It waits at most a second for that."""
@@ -176,7 +181,7 @@ def _check_answer(answer: object) -> ProviderAnswer:
         groups, deny_only = tuple(answer.groups), tuple(answer.deny_only_groups)
         all_texts = all(isinstance(name, str) and name for name in (answer.name, *groups, *deny_only))
         if all_texts and not any(isinstance(each, str) for each in (answer.groups, answer.deny_only_groups)):
-            return Identity(answer.name, groups, deny_only)
+            return Identity(answer.name, groups, deny_only, str(answer.entry_id))
     return Unavailable("its Identity needs a name and a collection of groups, all texts that are not empty")
 
 

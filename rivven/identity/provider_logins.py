@@ -84,6 +84,7 @@ class Standing(NamedTuple):
     asked_at: float
     asked_at_ms: int
     deny_only_groups: tuple[str, ...] = ()
+    entry_id: str = ""
 
 
 class ClusterView(NamedTuple):
@@ -136,6 +137,10 @@ class ProviderLogins:
         self._local_names: tuple[int, frozenset[str]] | None = None
         self.on_groups: list[LoginObserver] = []
         """Called with each new statement of a user's groups, the deny-only ones included."""
+        self.on_answer: list[Callable[[Principal, str | None, float], object]] = []
+        """Called with a user, the id of its entry or None for a refusal, and the time of the question."""
+        self._inspections = asyncio.Semaphore(max(1, section.threads // 2))
+        """Leaves the rechecks half of the places for lookups, however much administrators ask."""
         self.on_change: list[Callable[[str], object]] = []
         """Called with a reason when a standing has changed, so that sessions are checked again."""
         metrics.watch_password_provider(lambda: len(self._asking))
@@ -304,7 +309,9 @@ class ProviderLogins:
         if isinstance(answer, Refused):
             return Standing(None, asked_at, asked_at_ms)
         prefixed = self.section.group_names
-        return Standing(prefixed(answer.groups), asked_at, asked_at_ms, prefixed(answer.deny_only_groups))
+        return Standing(
+            prefixed(answer.groups), asked_at, asked_at_ms, prefixed(answer.deny_only_groups), answer.entry_id
+        )
 
     def name_of(self, principal: Principal) -> str | None:
         """Returns the provider's spelling of a principal's name, or None if it cannot be the provider's."""
@@ -355,19 +362,55 @@ class ProviderLogins:
             self._note(name, self._standing_from(answer, *asked))
         return answer
 
+    async def find_user(self, typed: str) -> ProviderAnswer:
+        """Like `look_up`, for a name in any spelling. An unknown name takes no room among the standings."""
+        asked = self._clock.monotonic(), self._clock.now_ms()
+        answer = await self._inspect(self.calls.look_up, typed)
+        if isinstance(answer, Identity):
+            self._note(answer.name, self._standing_from(answer, *asked))
+        elif isinstance(answer, Refused) and typed in self._standings:
+            self._note(typed, self._standing_from(answer, *asked))
+        return answer
+
+    async def find_group(self, typed: str) -> ProviderAnswer:
+        """Asks for the spelling of a group, without its prefix."""
+        if not self.calls.finds_groups:
+            return Unavailable("the provider cannot look groups up")
+        return await self._inspect(self.calls.look_up_group, typed)
+
+    def groups_seen(self) -> set[str]:
+        """Returns the groups of the users whom this node remembers."""
+        standings = self._standings.values()
+        return set[str]().union(
+            *(each.groups or () for each in standings), *(each.deny_only_groups for each in standings)
+        )
+
+    async def _inspect(self, ask: Callable[[str], Awaitable[ProviderAnswer]], name: str) -> ProviderAnswer:
+        answer: ProviderAnswer
+        try:
+            async with asyncio.timeout(self.section.timeout_secs), self._inspections:
+                answer = await ask(name)
+        except TimeoutError:
+            answer = Unavailable(f"no answer within {self.section.timeout_secs:g} s")
+        self._metrics.password_provider_answered("lookup", _outcome_of(answer))
+        return answer
+
     def _note(self, name: str, standing: Standing) -> None:
         before = self._standings.get(name)
         if before is not None and before.asked_at > standing.asked_at:
             return
         _remember(self._standings, name, standing, self.users_looked_up)
         credential, groups = self._credential_of(name, standing), self.groups_of(standing).all
+        if self.name_of(user := Principal(USER, credential.id)):
+            for answered in self.on_answer:
+                answered(user, None if standing.groups is None else standing.entry_id, standing.asked_at)
         if (
             standing.groups is not None
             and len(groups) <= GROUPS_MAX
             and not self._names.problem(credential.id)
         ):
             for observer in self.on_groups:
-                observer(Principal(USER, credential.id), credential, groups)
+                observer(user, credential, groups)
         if before is None:
             return
         if before.groups != standing.groups or before.deny_only_groups != standing.deny_only_groups:
@@ -385,13 +428,19 @@ class ProviderLogins:
             return "the user's deny-only groups have changed"
         return None
 
+    def maker_problem(self, credential: Credential) -> str | None:
+        """Returns why a login cannot be this provider's any more, whether or not its user has left."""
+        section = self.section
+        if (credential.issuer, credential.id) != (section.name, section.principal_name(credential.subject)):
+            return "the password provider or its prefix is another one now"
+        return self._names.problem(credential.id)
+
     def no_longer_valid(self, credential: Credential, groups: Sequence[str] | None = None) -> str | None:
         """Returns why a session with these groups, or a token made in one, is no longer valid, or None."""
         if credential.kind != PROVIDER:
             return None
-        section = self.section
-        if (credential.issuer, credential.id) != (section.name, section.principal_name(credential.subject)):
-            return "the password provider or its prefix is another one now"
+        if problem := self.maker_problem(credential):
+            return problem
         standing = self._standings.get(credential.subject)
         if standing is None:
             return self._names.problem(credential.id, tuple(groups or ()))

@@ -1,29 +1,30 @@
 """Notices that users of the password provider were disabled, deleted or moved.
 
-Each node looks up, in rounds, the users who have a session on it, a token, or a stored login. It depends on
-no other node for that, and begins at its start.
+Each node looks up, in rounds, the users who have a session on it, a token, a role or a stored login. It
+depends on no other node for that, and begins at its start.
 
-| answer      | sessions and cached passwords       | tokens                   |
-|-------------|-------------------------------------|--------------------------|
-| an identity | sessions with other groups end      | limited by these groups  |
-| a refusal   | end                                 | revoked for good         |
-| unavailable | go on; the next round asks again    | stay valid               |
+| answer      | sessions and cached passwords       | tokens and stored roles                  |
+|-------------|-------------------------------------|------------------------------------------|
+| an identity | sessions with other groups end      | tokens are limited by these groups       |
+| a refusal   | end                                 | follow the rule of `removed_principals`  |
+| unavailable | go on; the next round asks again    | stay as they are                         |
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 
 from rivven.clock import Clock
-from rivven.cluster.metadata.token_records import Token
 from rivven.identity.authenticator import PROVIDER
-from rivven.identity.password_provider import Refused, Unavailable
+from rivven.identity.password_provider import Unavailable
 from rivven.identity.provider_logins import ROUNDS_PER_RECHECK, ProviderLogins
+from rivven.identity.removed_principal_cleanup import DepartureService
 from rivven.identity.sessions import Sessions
 from rivven.identity.token_service import TokenService
 from rivven.telemetry import Metrics
+from rivven.types import Principal
 
 _log = logging.getLogger("rivven.auth")
 
@@ -36,6 +37,7 @@ class ProviderRechecks:
         logins: ProviderLogins,
         sessions: Sessions,
         tokens: TokenService,
+        departures: DepartureService,
         stored_logins: Callable[[], Iterable[str]],
         clock: Clock,
         metrics: Metrics,
@@ -43,6 +45,7 @@ class ProviderRechecks:
         self._logins = logins
         self._sessions = sessions
         self._tokens = tokens
+        self._departures = departures
         self._stored_logins = stored_logins
         self._clock = clock
         self._unchecked = 0
@@ -67,16 +70,14 @@ class ProviderRechecks:
         """Looks up each user once."""
         users = self._find_users()
         self._logins.users_looked_up = len(users)
-        waiting, failures = iter(users.items()), list[str]()
+        waiting, failures = iter(sorted(users)), list[str]()
 
         async def check_next_users() -> None:
-            for name, tokens in waiting:
+            for name in waiting:
                 answer = await self._logins.look_up(name)
                 if isinstance(answer, Unavailable):
                     failures.append(answer.reason)
                     self._unchecked = max(self._unchecked, len(failures))
-                elif isinstance(answer, Refused):
-                    self._revoke_tokens(name, tokens, answer.reason)
 
         await asyncio.gather(*(check_next_users() for _ in range(self._logins.section.threads)))
         self._unchecked = len(failures)
@@ -88,41 +89,27 @@ class ProviderRechecks:
             )
         # A change is announced at once, unless the former standing was forgotten.
         self._sessions.recheck_soon("")
+        self._departures.round_ended(lambda user: self._is_watched(user, users))
 
-    def _find_users(self) -> dict[str, set[str]]:
-        """Returns the users to look up, each with the ids of the tokens that a refusal revokes."""
-        users = {name: set[str]() for name in self._stored_logins()}
+    def _find_users(self) -> set[str]:
+        """Returns the users to look up, in the provider's spelling."""
+        users = set(self._stored_logins())
         for session in self._sessions.all():
-            for credential in session.credentials:
-                if credential.kind == PROVIDER:
-                    users.setdefault(credential.subject, set())
+            users.update(each.subject for each in session.credentials if each.kind == PROVIDER)
+        principals = set(map(Principal.parse, self._departures.users_to_look_up()))
         now_ms = self._clock.now_ms()
         for token in self._tokens.all():
-            if token.state(now_ms) != "active":
+            if token.state(now_ms) != "active" or token.local_owner:
                 continue
-            for name, is_certain in self._users_of(token):
-                tokens = users.setdefault(name, set())
-                if is_certain:
-                    tokens.add(token.token_id)
-        return users
+            if self._logins.is_owner_of(token):
+                self._departures.assume_provided(token.owner, {token.token_id})
+                principals.add(token.owner)
+            elif (
+                token.creator != token.owner
+            ):  # Anybody may be given a token, also a name that no directory has.
+                principals.add(token.owner)
+        return users.union(filter(None, map(self._logins.name_of, principals)))
 
-    def _users_of(self, token: Token) -> Iterator[tuple[str, bool]]:
-        """Yields the users on whom a token depends, and whether each is known to be the provider's."""
-        origin = token.origin
-        if origin is not None and origin.kind == PROVIDER and origin.issuer == self._logins.section.name:
-            yield origin.subject, True
-        # Anybody may be given a token, also a name that no directory has. It is the provider's user once the
-        # provider has stated its groups.
-        is_given = not token.local_owner and token.creator != token.owner
-        if is_given and (name := self._logins.name_of(token.owner)):
-            yield name, token.owner_groups is not None
-
-    def _revoke_tokens(self, name: str, tokens: set[str], reason: str) -> None:
-        standing = self._logins.standing_of(name)
-        if standing is None or standing.groups is not None:  # A later login has succeeded.
-            return
-        for token_id in sorted(tokens):
-            self._tokens.owners.revoke_soon(token_id)
-            _log.warning(
-                "the API token %s is revoked, as the password provider refuses %r: %s", token_id, name, reason
-            )
+    def _is_watched(self, user: Principal, looked_up: set[str]) -> bool:
+        name = self._logins.name_of(user)
+        return name is not None and (name in looked_up or self._logins.standing_of(name) is not None)

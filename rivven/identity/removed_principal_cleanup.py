@@ -1,15 +1,15 @@
-"""Suspends the grants of users and roles that have left their file, and ends them after the grace period.
+"""Puts the rule for leavers into effect on one node. `removed_principals` has the rule.
 
-`removed_principals` has the states. Suspending is each node's own decision, and can be undone. Ending is a
-change of the metadata, so it waits until most nodes run, and no running node has the name or still waits for
-it. A restart keeps the suspension, and begins the grace period anew: no clock can shorten it.
+Suspending is each node's own decision, which it stores in a file of its own. Ending is a change of the
+metadata, before which the node asks all others. A node of 0.7.0 is asked in the words that it knows.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection
+import math
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Protocol
@@ -22,7 +22,8 @@ from rivven.clock import Clock
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.roles import RevokeRole, RoleDeleted, RolePut, RoleRevoked, Roles
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.metadata.tokens import RevokeToken
+from rivven.cluster.metadata.token_records import TokenStored
+from rivven.cluster.metadata.tokens import RevokeToken, Tokens
 from rivven.cluster.metadata.users import ScramCredentials, ScramUpserted
 from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, decoded
 from rivven.config.models import Config
@@ -30,11 +31,21 @@ from rivven.core.permission_actions import BUILT_IN_ROLES
 from rivven.core.private_files import write_private
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import wait_for_event
-from rivven.errors import RivvenError
-from rivven.identity.removed_principals import Departure, FileNames, Fingerprints, fingerprints, is_same_entry
+from rivven.errors import ErrorCode, RivvenError
+from rivven.identity.removed_principals import (
+    Cause,
+    Departure,
+    Fingerprints,
+    Leavers,
+    StoredNames,
+    View,
+    fingerprints,
+)
+from rivven.identity.token_owners import TokenOwners
 from rivven.identity.users import Users
 from rivven.machine.command import Command
 from rivven.rights.roles import RoleDirectory, member_text
+from rivven.types import Principal
 
 _log = logging.getLogger("rivven.auth")
 
@@ -43,7 +54,16 @@ ASK_SECONDS = 2.0
 NAMES_LOGGED = 20
 
 Claims = dict[str, Fingerprints | None]
-"""A node's objections to ending names: the fingerprints in its file, or None while its grace period runs."""
+"""How 0.7.0 objects to ending names: the fingerprints in its file, or None while its grace period runs."""
+
+Question = tuple[Cause, str]
+
+_AUDITED_AS: dict[Cause, str] = {
+    "file": "left-file",
+    "provider": "left-directory",
+    "disabled": "disabled-in-file",
+}
+_PLACE: dict[Cause, str] = {"file": "its file", "provider": "the directory"}
 
 
 class FileSealer(Protocol):
@@ -57,7 +77,7 @@ class FileSealer(Protocol):
     def open_file(self, name: str, stored: bytes) -> bytes: ...
 
 
-def stored_file_names(path: Path, secrets: FileSealer) -> tuple[FileNames, bytes] | None:
+def stored_file_names(path: Path, secrets: FileSealer) -> tuple[StoredNames, bytes] | None:
     """Reads the names of the last run, if there was one. Raises StartFailed.
 
     It also returns their encoding, or no bytes if they must be saved again to be encrypted.
@@ -65,7 +85,7 @@ def stored_file_names(path: Path, secrets: FileSealer) -> tuple[FileNames, bytes
     try:
         stored = path.read_bytes()
         content = secrets.open_file(path.name, stored)
-        names = msgspec.json.decode(content, type=FileNames)
+        names = msgspec.json.decode(content, type=StoredNames)
     except FileNotFoundError:
         return None
     except (OSError, ValueError, msgspec.DecodeError) as error:
@@ -79,7 +99,7 @@ def stored_file_names(path: Path, secrets: FileSealer) -> tuple[FileNames, bytes
 
 
 class DepartureService:
-    """Follows one node's users file and roles file, on the event loop. A single node has no `links`."""
+    """Follows one node's files and its password provider, on the event loop. A single node has no `links`."""
 
     def __init__(
         self,
@@ -87,75 +107,87 @@ class DepartureService:
         secrets: FileSealer,
         config: Config,
         users: Users,
+        owners: TokenOwners,
         roles: RoleDirectory,
         metadata: MetadataService,
         links: Links | None,
         clock: Clock,
     ) -> None:
+        """Raises StartFailed."""
         self._config = config
         self._path = path
         self._secrets = secrets
         self._users = users
+        self._owners = owners
         self._roles = roles
         self._metadata = metadata
         self._links = links
         self._clock = clock
-        self._names = FileNames()
-        self._saved = msgspec.json.encode(self._names)
+        nothing = StoredNames()
+        stored, self._saved = stored_file_names(path, secrets) or (nothing, _encode(nothing))
+        self._leavers = Leavers(stored, config.auth.removal_grace_secs, clock.monotonic())
+        self._applied_version = -1
+        self._logged: set[Departure] = set()
         self._unsaved = False
         self._saving = asyncio.Lock()
-        self._since: dict[Departure, float] = {}
         self._changed = asyncio.Event()
         self.suspended_tokens: set[str] = set()
         self.arrived: Callable[[Collection[str]], None] = lambda _principals: None
-        """Called with the users and roles that may be somebody else than before."""
+        """Called with the users and roles of the files that may be somebody else than before."""
         self.audit: Callable[[AuditEvent], object] = lambda _event: None
+        self.recheck_sessions: Callable[[], object] = lambda: None
+        self.awaits_provider: Callable[[Principal], bool] = lambda _principal: False
+        """Whether the provider may have this user, and has not answered about it yet."""
 
     def start(self) -> None:
-        """Compares the files with those of the last run. Call it before any login. Raises StartFailed."""
-        if (stored := stored_file_names(self._path, self._secrets)) is not None:
-            self._names, self._saved = stored
+        """Compares the files with those of the last run. Call it before any login."""
         if self._config.auth.users_file is not None and not self._path.exists():
-            self._names.assume_owners(self._users.find, self._metadata.image)
-        if self._names.departures:
-            self._names.forget_ended(self._metadata.image)
+            self._leavers.assume_file_owners(self._users.find, self._metadata.image)
+        if self._leavers.departures:
+            self._leavers.forget_ended(self._metadata.image)
         self._files_changed()
         self._users.on_file_change.append(self._files_changed)
         self._roles.on_file_change.append(self._files_changed)
         self._metadata.on_commit(self._on_metadata_commit)
         if self._links is not None:
-            self._links.serve(Call.FILE_NAMES, self._answer_peer)
-            self._links.serve(Call.ENABLED_USERS, self._report_enabled_users)
-            self._links.serve(Call.USERS, self._answer_older_node)
+            self._links.serve(Call.LEAVERS, self._answer_peer)
+            self._links.serve(Call.FILE_NAMES, self._claim_file_names)
+            self._links.serve(Call.ENABLED_USERS, self._claim_enabled_users)
+            self._links.serve(Call.USERS, self._claim_users)
 
-    # -- suspending ------------------------------------------------------------------------------------------
+    @property
+    def _is_alone(self) -> bool:
+        return len(self._metadata.image.nodes.by_id) <= 1
+
+    # -- the files and the metadata --------------------------------------------------------------------------
 
     def _files_changed(self) -> None:
-        found = {
+        found: dict[str, Fingerprints | None] = {
             f"User:{user.name}": fingerprints(user.identifying_secrets) for user in self._users.file_users()
         }
         for role in self._roles.file.roles:
             if role.name not in BUILT_IN_ROLES:  # These stay without the file, with their members.
                 found[f"Role:{role.name}"] = fingerprints(each.resource.encode() for each in role.permits)
-        stored = list(filter(self._is_stored, self._names.present.keys() - found.keys()))
-        new = set(self._names.update(found, stored, self._metadata.image))
-        with_grants = [each for each in self._names.departures if each.tokens or each.memberships]
-        _warn(
-            [each for each in with_grants if each not in self._since],
-            "%s has left its file. Its tokens (%d) and role memberships (%d) are suspended, and end unless it"
-            " returns within auth.removal_grace_secs",
-        )
-        _warn(
-            [each for each in with_grants if each.principal in new],
-            "%s is back in its file, but differs, so it counts as a namesake. The earlier tokens (%d) and"
-            " role memberships (%d) stay suspended, and will end",
-        )
-        self._suspend_grants()
+        present = self._leavers.present["file"]
+        # A command has made these while this node's file still had them. Their grants may be the new owner's.
+        stored = list(filter(self._is_stored, present.keys() - found.keys()))
+        for name in stored:
+            del present[name]
+        found |= dict.fromkeys(sorted(present.keys() - found.keys()))
+        image, now = self._metadata.image, self._clock.monotonic()
+        new = self._leavers.observe("file", found, image, now, alone=self._is_alone)
+        self._observe_disabled_users()
+        self._save_soon()
+        self._apply()
+        self._warn_of_namesakes(new)
         self.arrived([*new, *stored])
 
+    def _observe_disabled_users(self) -> None:
+        disabled = [Principal("User", user.name) for user in self._users.file_users() if not user.enabled]
+        tokens = {str(owner): self._owners.tokens_ended_by_disabling(owner) for owner in disabled}
+        self._leavers.observe_disabled(tokens, self._clock.monotonic(), alone=self._is_alone)
+
     def _on_metadata_commit(self, events: tuple[Any, ...]) -> None:
-        if not self._names.departures:
-            return
         # The events are read, and not the image, because one commit may revoke a role and grant it anew.
         ended: set[tuple[str, str]] = set()
         for event in events:
@@ -166,21 +198,72 @@ class DepartureService:
                     ended.update(pair for pair in self._roles.suspended if pair[0] == name)
                 case ImageReplaced():
                     ended.update(self._roles.suspended.difference(self._metadata.image.of(Roles).bindings()))
+                    self._observe_disabled_users()
+                case TokenStored(token) if token.revoked_at_ms is None:
+                    if (owner := self._owners.local_user(token.owner)) and not owner.enabled:
+                        self._observe_disabled_users()
                 case ScramUpserted() | RolePut():
                     self._changed.set()
         if not ended.isdisjoint(self._roles.suspended):
-            for departure in self._names.departures:
-                departure.memberships -= ended
-            self._suspend_grants()
+            self._leavers.forget_memberships(ended)
+        self._apply()
 
-    def _suspend_grants(self) -> None:
-        """Puts the departures into effect."""
-        departures = self._names.departures
-        now = self._clock.monotonic()
-        self._since = {each: self._since.get(each, now) for each in departures}
+    # -- the password provider -------------------------------------------------------------------------------
+
+    def users_to_look_up(self) -> set[str]:
+        """Returns the principals whose absence would suspend a role, and those that have left."""
+        members = {member for _, member in self._metadata.image.of(Roles).bindings()}
+        return members | {each.principal for each in self._leavers.departures if each.cause == "provider"}
+
+    def assume_provided(self, owner: Principal, tokens: set[str]) -> None:
+        self._leavers.assume_provided(str(owner), tokens)
+
+    def provider_answered(self, user: Principal, entry_id: str | None, asked_at: float) -> None:
+        """Takes the provider's word on a user. `entry_id` is None for a refusal, and may be empty."""
+        own = None if entry_id is None else fingerprints([entry_id.encode()] if entry_id else [])
+        image = self._metadata.image
+        new = self._leavers.observe("provider", {str(user): own}, image, asked_at, alone=self._is_alone)
+        self._apply()
+        self._warn_of_namesakes(new)
+
+    def round_ended(self, is_watched: Callable[[Principal], bool]) -> None:
+        """Forgets the provider's users of whom this node will hear no more, and stores the others."""
+        present = self._leavers.present["provider"]
+        for name in [name for name in present if not is_watched(Principal.parse(name))]:
+            del present[name]
+        self._save_soon()
+
+    # -- suspending ------------------------------------------------------------------------------------------
+
+    def _apply(self) -> None:
+        """Puts the departures into effect, if they have changed."""
+        if self._applied_version == self._leavers.version:
+            return
+        self._applied_version = self._leavers.version
+        departures = self._leavers.departures
         self.suspended_tokens.clear()
         self.suspended_tokens.update(token for each in departures for token in each.tokens)
         self._roles.suspend(frozenset(pair for each in departures for pair in each.memberships))
+        self.recheck_sessions()
+        self._save_soon()
+        seen = list(filter(_is_worth_a_warning, departures))
+        _warn(
+            [each for each in seen if each not in self._logged],
+            "%s has left %s. Its tokens (%d) and role memberships (%d) are suspended, and end unless it"
+            " returns within auth.removal_grace_secs",
+        )
+        self._logged = set(seen)
+
+    def _warn_of_namesakes(self, names: Collection[str]) -> None:
+        if names:
+            new = set(names)
+            _warn(
+                [each for each in self._leavers.departures if each.principal in new and each in self._logged],
+                "%s is back in %s, but differs, so it counts as a namesake. The earlier tokens (%d) and"
+                " role memberships (%d) stay suspended, and will end",
+            )
+
+    def _save_soon(self) -> None:
         self._unsaved = True
         self._changed.set()
 
@@ -188,7 +271,7 @@ class DepartureService:
         """Stores the names if they have changed. A failure is logged, and the next change tries again."""
         async with self._saving:
             self._unsaved = False
-            content = msgspec.json.encode(self._names, order="deterministic")
+            content = _encode(self._leavers.stored(self._metadata.image))
             if content == self._saved:
                 return
             stored = self._secrets.seal_file(self._path.name, content)
@@ -204,46 +287,68 @@ class DepartureService:
     async def follow(self) -> None:
         """Runs until cancelled."""
         while True:
-            await wait_for_event(self._changed, POLL_SECONDS if self._names.departures else None)
+            await wait_for_event(self._changed, POLL_SECONDS if self._leavers.departures else None)
             self._changed.clear()
             if self._unsaved:
                 await self.save()
             with suppress(RivvenError, OSError):  # The grants stay suspended until a later attempt.
-                await self.revoke_due_grants()
+                await self.settle_departures()
 
-    async def revoke_due_grants(self) -> None:
-        """Ends the departures whose time has come. Raises RivvenError if a node cannot be asked."""
-        due = list(filter(self._is_due, self._names.departures))
-        if not due or not self._is_majority_running():
+    async def settle_departures(self) -> None:
+        """Ends the departures whose time has come, and clears doubts. Raises RivvenError."""
+        leavers = self._leavers
+        self._confirm_departures()
+        if not (departures := leavers.open_questions()):
             return
-        self._names.forget_ended(self._metadata.image)
-        with_grants = {each.principal for each in due if each.tokens or each.memberships}
-        answers = await self._ask_other_nodes(Call.FILE_NAMES, with_grants)
-        settled = set()
-        for departure in due:
-            if departure not in self._since:  # It has returned meanwhile.
-                continue
-            name = departure.principal
-            claims = [answer[name] for answer in answers if name in answer]
-            own = self._names.present.get(name)
-            if not claims:
-                await self._revoke_grants(departure)
-                settled.add(departure)
-            elif own is not None and any(is_same_entry(own, claim) for claim in claims):
-                _warn([departure], "%s never left another node, so it keeps its tokens (%d) and roles (%d)")
-                settled.add(departure)
-        if settled:
-            self._names.departures = [each for each in self._names.departures if each not in settled]
-            self._suspend_grants()
+        try:
+            if not any(each.is_doubted for each in departures):  # After a start the image may be behind.
+                leavers.forget_ended(self._metadata.image)
+            asked = []
+            for departure in departures:
+                if departure.has_grants or departure.is_doubted:
+                    asked.append(departure)
+                else:
+                    leavers.settle(departure)
+            answers = await self._ask_other_nodes([(each.cause, each.principal) for each in asked])
+            for index, departure in enumerate(asked):
+                if departure in leavers and (departure.is_doubted or leavers.is_due(departure)):
+                    await self._settle(departure, [(machine, views[index]) for machine, views in answers])
+        finally:
+            self._apply()
 
-    def _is_due(self, departure: Departure) -> bool:
-        if self._is_stored(departure.principal):  # A command has made a namesake, so no file can have it.
-            return True
-        of_user = departure.principal.startswith("User:")
-        file = self._config.auth.users_file if of_user else self._config.authorization.rbac.file
-        if file is None:  # A start without the setting says nothing about what the file holds.
-            return False
-        return self._clock.monotonic() - self._since[departure] >= self._config.auth.removal_grace_secs
+    async def _settle(self, departure: Departure, views: list[tuple[int, View]]) -> None:
+        nodes, node_id = self._metadata.image.nodes, self._metadata.node_id
+        own = nodes.by_id[node_id].machine if node_id in nodes.by_id else node_id
+        machines = {own, *(node.machine for node in nodes.by_id.values() if node.epoch)}
+        match self._leavers.decide(departure, views, own, len(machines) if self._links else 1):
+            case "end":
+                await self._revoke_grants(departure)
+                self._leavers.settle(departure)
+            case "keep":
+                if _is_worth_a_warning(departure):
+                    _warn(
+                        [departure],
+                        "%s never left %s on most nodes, so it keeps its tokens (%d) and roles (%d)",
+                    )
+                self._leavers.settle(departure)
+            case "adopt":
+                self._leavers.adopt(departure, (view for _, view in views))
+
+    def _confirm_departures(self) -> None:
+        """A file speaks at all times, but the provider only with each answer."""
+        now = self._clock.monotonic()
+        for departure in self._leavers.departures:
+            kind, _, name = departure.principal.partition(":")
+            file = self._config.auth.users_file if kind == "User" else self._config.authorization.rbac.file
+            if self._is_stored(
+                departure.principal
+            ):  # A command has made a namesake, so no source can have it.
+                self._leavers.confirm(departure, math.inf)
+            elif departure.cause == "provider":
+                if self._users.in_file(name):  # The provider is not asked about a local name.
+                    self._leavers.confirm(departure, now)
+            elif file is not None:  # A start without the setting says nothing about what the file holds.
+                self._leavers.confirm(departure, now)
 
     def _is_stored(self, principal: str) -> bool:
         kind, _, name = principal.partition(":")
@@ -252,7 +357,8 @@ class DepartureService:
         return bool(self._metadata.image.of(ScramCredentials).verifiers(name))
 
     async def _revoke_grants(self, departure: Departure) -> None:
-        tokens = sorted(departure.tokens)
+        known = self._metadata.image.of(Tokens)
+        tokens = sorted(each for each in departure.tokens if known.find(each) is not None)
         memberships = [(role, member_text(member)) for role, member in sorted(departure.memberships)]
         commands: list[Command[object]] = [
             *map(RevokeToken, tokens),
@@ -264,73 +370,103 @@ class DepartureService:
             if isinstance(reply, BaseException):
                 raise reply
         name = member_text(departure.principal)
-        _log.info(
-            "%s has left for good: %d tokens and %d memberships ended", name, len(tokens), len(memberships)
-        )
+        what = "is disabled" if departure.cause == "disabled" else "has left for good"
+        _log.info("%s %s: %d tokens and %d memberships ended", name, what, len(tokens), len(memberships))
         details: dict[str, Fact] = {
             "revoked": tokens,
             "memberships": [f"{member} of {role}" for role, member in memberships],
         }
         kind = "user_change" if name.startswith("user:") else "role_change"
         node = f"node:{self._metadata.node_id}"
-        self.audit(AuditEvent(kind, "left-file", name, principal=node, details=details))
+        self.audit(AuditEvent(kind, _AUDITED_AS[departure.cause], name, principal=node, details=details))
 
     # -- other nodes -----------------------------------------------------------------------------------------
 
-    async def disabled_everywhere(self, users: set[str]) -> set[str]:
-        """Those of the users that no other node has enabled, or still waits for. Raises RivvenError."""
-        if not self._is_majority_running():
-            return set()
-        answers = await self._ask_other_nodes(Call.ENABLED_USERS, {f"User:{user}" for user in users})
-        return {user for user in users if not any(f"User:{user}" in answer for answer in answers)}
-
-    def _is_majority_running(self) -> bool:
-        if self._links is None:
-            return True
-        nodes = self._metadata.image.nodes
-        registered = {node.machine for node in nodes.by_id.values() if node.epoch}
-        return 2 * len(nodes.machines(nodes.alive)) > len(registered)
-
-    async def _ask_other_nodes(self, call: Call, names: set[str]) -> list[Claims]:
-        """A node of 0.6.0 refuses these calls, so nothing ends from here until it is upgraded."""
-        if self._links is None or not names:
+    async def _ask_other_nodes(self, questions: list[Question]) -> list[tuple[int, list[View]]]:
+        """Returns each running node's machine and views. Raises RivvenError if one does not answer."""
+        if self._links is None or not questions:
             return []
-        request = [msgpack.encode(names)]
-        return [
-            decoded(await self._links.call(node_id, call, request, ASK_SECONDS), Claims)
-            for node_id in self._metadata.image.nodes.alive - {self._metadata.node_id}
-        ]
+        nodes, answers = self._metadata.image.nodes, []
+        machines = {each: nodes.by_id[each].machine for each in nodes.alive - {self._metadata.node_id}}
+        for node_id, machine in machines.items():
+            try:
+                answer = await self._links.call(
+                    node_id, Call.LEAVERS, [msgpack.encode(questions)], ASK_SECONDS
+                )
+                views = decoded(answer, list[View])
+            except RivvenError as error:
+                if error.code != ErrorCode.UNSUPPORTED_VERSION:
+                    raise
+                views = await _ask_older_node(self._links, node_id, questions)
+            answers.append((machine, views))
+        return answers
 
-    def _local_claims(self, names: set[str]) -> Claims:
-        departures = [each for each in self._names.departures if each.principal in names]
-        never_left = (names & self._names.present.keys()) - {each.principal for each in departures}
-        claims: Claims = {name: self._names.present[name] for name in never_left}
-        claims.update({each.principal: None for each in departures if not self._is_due(each)})
-        return claims
+    def _view(self, cause: Cause, name: str) -> View:
+        if cause == "disabled":
+            user = self._users.find(name.removeprefix("User:"))
+            if user is not None and user.enabled:
+                return View("has")
+            return View("waits" if self._leavers.view("file", name).state == "waits" else "nothing")
+        view = self._leavers.view(cause, name)
+        if cause == "provider" and view.state == "nothing" and self.awaits_provider(Principal.parse(name)):
+            return View("unsure")
+        return view
 
     async def _answer_peer(self, _peer: Peer, request: memoryview) -> Buffers:
-        return [msgpack.encode(self._local_claims(decoded(request, set[str])))]
+        self._confirm_departures()
+        return [msgpack.encode([self._view(*question) for question in decoded(request, list[Question])])]
 
-    async def _report_enabled_users(self, _peer: Peer, request: memoryview) -> Buffers:
-        claims: Claims = {}
-        waiting = {each.principal for each in self._names.departures if not self._is_due(each)}
-        for name in decoded(request, set[str]):
-            user = self._users.find(name.removeprefix("User:"))
-            if name in waiting or (user is not None and user.enabled):
-                claims[name] = None
-        return [msgpack.encode(claims)]
+    def _claims(self, cause: Cause, names: Collection[str]) -> Claims:
+        self._confirm_departures()
+        views = {name: self._view(cause, name) for name in names}
+        claims: Claims = {name: view.fingerprints for name, view in views.items() if view.state == "has"}
+        return claims | {name: None for name, view in views.items() if view.state == "waits"}
 
-    async def _answer_older_node(self, _peer: Peer, request: memoryview) -> Buffers:
+    async def _claim_file_names(self, _peer: Peer, request: memoryview) -> Buffers:
+        return [msgpack.encode(self._claims("file", decoded(request, set[str])))]
+
+    async def _claim_enabled_users(self, _peer: Peer, request: memoryview) -> Buffers:
+        return [msgpack.encode(dict.fromkeys(self._claims("disabled", decoded(request, set[str]))))]
+
+    async def _claim_users(self, _peer: Peer, request: memoryview) -> Buffers:
         """A node of 0.6.0 revokes the tokens of those users that no answer names."""
         names = decoded(request, set[str])
-        claims = self._local_claims({f"User:{name}" for name in names})
+        claims = self._claims("file", {f"User:{name}" for name in names})
         return [
             msgpack.encode([name for name in names if f"User:{name}" in claims or self._users.find(name)])
         ]
 
 
+async def _ask_older_node(links: Links, node_id: int, questions: Sequence[Question]) -> list[View]:
+    """Asks a node of 0.7.0. One of 0.6.0 refuses this too, so nothing ends from here until it is upgraded."""
+    claims: dict[Cause, Claims] = {}
+    calls: dict[Cause, Call] = {"file": Call.FILE_NAMES, "disabled": Call.ENABLED_USERS}
+    for cause, call in calls.items():
+        request = msgpack.encode({name for asked, name in questions if asked == cause})
+        claims[cause] = decoded(await links.call(node_id, call, [request], ASK_SECONDS), Claims)
+
+    def view(cause: Cause, name: str) -> View:
+        if cause == "provider":  # It cannot tell, and revokes a leaver's tokens by itself.
+            return View("unsure")
+        if name not in claims[cause]:
+            return View("left")
+        own = claims[cause][name]
+        return View("waits") if own is None else View("has", own)
+
+    return [view(*question) for question in questions]
+
+
+def _encode(names: StoredNames) -> bytes:
+    return msgspec.json.encode(names, order="deterministic")
+
+
+def _is_worth_a_warning(departure: Departure) -> bool:
+    return departure.has_grants and departure.cause in _PLACE and not departure.is_doubted
+
+
 def _warn(departures: list[Departure], message: str) -> None:
     for each in departures[:NAMES_LOGGED]:
-        _log.warning(message, member_text(each.principal), len(each.tokens), len(each.memberships))
+        name, place = member_text(each.principal), _PLACE[each.cause]
+        _log.warning(message, name, place, len(each.tokens), len(each.memberships))
     if len(departures) > NAMES_LOGGED:
         _log.warning("the same holds for %d more users and roles", len(departures) - NAMES_LOGGED)

@@ -1,19 +1,30 @@
-"""Remembers who has left the users file or the roles file, and what was granted to them. Pure.
+"""The one rule for leavers: suspend at once, and end for good after the grace period. Pure.
 
-A file that is half written looks like one from which a name was removed. So a name goes through these states:
+A half-written file, a mistyped filter and a real removal look the same at first. So a name of the users file,
+the roles file or the password provider goes through these states, on each node:
 
-    present    the file has it. A new password, or new permissions, leave it the same user or role.
-    departed   the file has lacked it. The tokens and stored memberships that it had then are suspended.
-    returned   it is back with one of its fingerprints, and has them again.
-    ended      `removed_principal_cleanup` has revoked them, after the grace period.
+    present    its source has it. A new password, or new permissions, leave it the same user or role.
+    departed   its source has lacked it. The tokens and stored memberships that it had then are suspended.
+    doubted    it has changed where this node could not see an absence. It is suspended until the others tell.
+    returned   it is back with one of its fingerprints, and has its grants again.
+    ended      `removed_principal_cleanup` has revoked them.
 
 A name that is back with other fingerprints only is a namesake, and the departure stays. A departure lists its
 grants one by one, so what the namesake is given later is neither suspended nor ended.
+
+Ending cannot be undone, so it is safe only because of these conditions:
+
+- The source has confirmed the departure after the grace period. An outage confirms nothing.
+- The period runs on the monotonic clock, and begins anew at each start. No clock and no crash shortens it.
+- Most machines run, and none that runs still has the leaver, or waits for it.
+
+A user whom the file disables is no slip, so that departure has no grace period. It takes only tokens.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+import math
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from hashlib import sha256
 from typing import Literal
 
@@ -22,81 +33,293 @@ from msgspec import Struct
 from rivven.cluster.metadata.interfaces import Image
 from rivven.cluster.metadata.roles import Roles
 from rivven.cluster.metadata.tokens import Tokens
+from rivven.types import Principal
 
 Fingerprints = frozenset[str]
-"""Short hashes of a user's password hashes, or of the resources of a role."""
+"""Short hashes of a user's password hashes, of the id of a directory's entry, or of a role's resources."""
+
+Source = Literal["file", "provider"]
+Cause = Literal["file", "provider", "disabled"]
+Verdict = Literal["wait", "end", "keep", "adopt"]
+"""`keep` drops a departure, and `adopt` turns a doubt into the departure that other nodes have seen."""
 
 
 def fingerprints(parts: Iterable[bytes]) -> Fingerprints:
     return frozenset(sha256(part).hexdigest()[:12] for part in parts)
 
 
-def is_same_entry(one: Fingerprints, other: Fingerprints | None) -> bool:
-    """Whether two entries of one name are taken for the same user or role. None is no entry."""
-    return other is not None and (one == other or not one.isdisjoint(other))
+def is_same_entry(cause: Cause, one: Fingerprints, other: Fingerprints) -> bool:
+    """Whether two entries of one name are taken for the same user or role."""
+    if cause == "provider" and not (one and other):  # A provider need not tell namesakes apart.
+        return True
+    return one == other or not one.isdisjoint(other)
 
 
-class Departure(Struct, eq=False):
-    """What ``User:NAME`` or ``Role:NAME`` had when it left its file. Memberships are (role, member)."""
+class Departure(Struct, eq=False, omit_defaults=True):
+    """What ``User:NAME`` or ``Role:NAME`` had when it left. Memberships are (role, member)."""
 
     principal: str
     fingerprints: Fingerprints
     tokens: set[str] = set()
     memberships: set[tuple[str, str]] = set()
+    cause: Cause = "file"
+    is_doubted: bool = False
+
+    @property
+    def has_grants(self) -> bool:
+        return bool(self.tokens or self.memberships)
 
 
-class FileNames(Struct):
-    """The names that one node has seen in its files, as it stores them."""
+class StoredNames(Struct):
+    """What one node remembers over a restart. 0.7.0 reads the first three fields, and ignores the others."""
 
     present: dict[str, Fingerprints] = {}
     departures: list[Departure] = []
     version: Literal[1] = 1
+    provided: dict[str, Fingerprints] = {}
+    further_departures: list[Departure] = []
 
-    def assume_owners(self, exists: Callable[[str], object], image: Image) -> None:
+
+class View(Struct, frozen=True):
+    """What one node tells another about a name.
+
+    It `has` a name that has never left there. It `waits` during its grace period, after which the name has
+    `left`. It is `unsure` while its provider has not answered, and knows `nothing` of any other name.
+    """
+
+    state: Literal["has", "waits", "left", "unsure", "nothing"]
+    fingerprints: Fingerprints = frozenset()
+    tokens: frozenset[str] | None = None
+    """Those that it has suspended. A node of 0.7.0 does not tell."""
+    memberships: frozenset[tuple[str, str]] = frozenset()
+
+
+class Leavers:
+    """The names that one node has seen in its sources, and their departures. Times are monotonic seconds."""
+
+    def __init__(self, stored: StoredNames, grace_secs: float, now: float) -> None:
+        self._grace_secs = grace_secs
+        self.present: dict[Source, dict[str, Fingerprints]] = {
+            "file": dict(stored.present),
+            "provider": dict(stored.provided),
+        }
+        self._since = dict.fromkeys([*stored.departures, *stored.further_departures], now)
+        self._confirmed: dict[Departure, float] = {}
+        self._unseen_since_start = set(stored.present)
+        self.version = 0
+        """Rises when a departure begins, changes or is over."""
+
+    @property
+    def departures(self) -> list[Departure]:
+        return list(self._since)
+
+    def __contains__(self, departure: Departure) -> bool:
+        return departure in self._since
+
+    def stored(self, image: Image) -> StoredNames:
+        """Of the provider's users it keeps only those who have something to lose."""
+        holders = {member for _, member in image.of(Roles).bindings()} | set(
+            map(str, image.of(Tokens).owners())
+        )
+        provided = {name: own for name, own in self.present["provider"].items() if name in holders}
+        stored = StoredNames(dict(self.present["file"]), provided=provided)
+        for each in self._since:
+            is_known_to_older_versions = each.cause == "file" and not each.is_doubted
+            (stored.departures if is_known_to_older_versions else stored.further_departures).append(each)
+        return stored
+
+    # -- what the sources say --------------------------------------------------------------------------------
+
+    def assume_file_owners(self, exists: Callable[[str], object], image: Image) -> None:
         """For a node that remembers nothing: a local owner of tokens that is no user now was in the file."""
         for token in image.of(Tokens):
             if token.local_owner and token.revoked_at_ms is None and not exists(token.owner.name):
-                self.present[str(token.owner)] = frozenset({"unknown"})
+                self.present["file"][str(token.owner)] = frozenset({"unknown"})
 
-    def update(self, found: Mapping[str, Fingerprints], stored: Collection[str], image: Image) -> list[str]:
-        """Takes what the files hold now. Returns the names that are new, or that differ from before.
+    def assume_provided(self, name: str, tokens: set[str]) -> None:
+        """Notes that these tokens show their owner to have been the provider's, though not on this node."""
+        if name not in self.present["provider"] and tokens.difference(
+            *(each.tokens for each in self._of(name))
+        ):
+            self.present["provider"][name] = frozenset()
 
-        The `stored` names were made by a command while this node's file still had them. They do not depart,
-        because their grants may be the new owner's.
+    def observe(
+        self,
+        source: Source,
+        found: Mapping[str, Fingerprints | None],
+        image: Image,
+        now: float,
+        *,
+        alone: bool,
+    ) -> list[str]:
+        """Takes what a source says of some names, with None for those that it lacks.
+
+        Returns the names that are new, or that differ from before. A node is `alone` outside of a cluster.
         """
-        known = dict(self.present)
-        self._record_departures(self.present.keys() - found.keys() - set(stored), image)
-        waiting = []
-        for departure in self.departures:
-            if is_same_entry(departure.fingerprints, found.get(departure.principal)):
-                known[departure.principal] = departure.fingerprints
-            else:
-                waiting.append(departure)
-        self.departures = waiting
-        # An entry that is cut off before its password keeps the fingerprints that it had.
-        self.present = {name: own or known.get(name, own) for name, own in found.items()}
-        return [name for name, own in self.present.items() if own != known.get(name)]
+        present, new, changed = self.present[source], [], []
+        earlier: dict[str, list[Departure]] = {}
+        for departure in self._since:
+            if departure.cause == source and departure.principal in found:
+                earlier.setdefault(departure.principal, []).append(departure)
+        for name, own in found.items():
+            known = self._review(earlier.get(name, []), own, now)
+            if known is None:
+                known = present.get(name)
+            # A running node sees each version of its file, but asks its provider only now and then.
+            may_have_missed_it = source == "provider" or name in self._unseen_since_start
+            if source == "file":
+                self._unseen_since_start.discard(name)
+            if own is None:
+                if present.pop(name, None) is not None:
+                    new.append(Departure(name, known or frozenset(), cause=source))
+                continue
+            differs = bool(own) and known is not None and not is_same_entry(source, known, own)
+            if differs and may_have_missed_it and not alone:
+                new.append(Departure(name, known or frozenset(), cause=source, is_doubted=True))
+            # An entry that is cut off before its password keeps the fingerprints that it had.
+            present[name] = own or known or own
+            if present[name] != known:
+                changed.append(name)
+        self._begin(new, image, now)
+        return changed
 
-    def _record_departures(self, names: set[str], image: Image) -> None:
-        if not names:
+    def _review(
+        self, departures: list[Departure], own: Fingerprints | None, now: float
+    ) -> Fingerprints | None:
+        """Applies an observation to a name's departures. Returns the fingerprints of one that is back."""
+        returned = None
+        for departure in departures:
+            if own is not None and is_same_entry(departure.cause, departure.fingerprints, own):
+                returned = departure.fingerprints
+                self.settle(departure)
+                continue
+            self.confirm(departure, now)
+            if own is None and departure.is_doubted:  # Dropping it would free the grants of an absent name.
+                departure.is_doubted = False
+                self.version += 1
+        return returned
+
+    def _begin(self, departures: list[Departure], image: Image, now: float) -> None:
+        if not departures:
             return
-        new = {name: Departure(name, self.present[name]) for name in sorted(names)}
-        for token in image.of(Tokens):
-            if token.revoked_at_ms is None and str(token.owner) in new:
-                new[str(token.owner)].tokens.add(token.token_id)
+        new = {each.principal: each for each in departures}
+        for name, departure in new.items():
+            owned = image.of(Tokens).of_owner(Principal.parse(name))
+            departure.tokens = {token.token_id for token in owned if token.revoked_at_ms is None}
         for role, member in image.of(Roles).bindings():
-            for name in names & {f"Role:{role}", member}:
+            for name in new.keys() & {f"Role:{role}", member}:
                 new[name].memberships.add((role, member))
-        for earlier in self.departures:  # A namesake that leaves never had these.
-            if earlier.principal in new:
+        for earlier in self._since:  # A namesake that leaves never had these.
+            if earlier.principal in new and earlier.cause != "disabled":
                 new[earlier.principal].tokens -= earlier.tokens
                 new[earlier.principal].memberships -= earlier.memberships
-        self.departures += new.values()
+        for departure in departures:
+            self._since[departure] = self._confirmed[departure] = now
+        self.version += 1
+
+    def observe_disabled(self, tokens_by_user: Mapping[str, set[str]], now: float, *, alone: bool) -> None:
+        """Takes all users that the file disables. Only in a cluster may that be the word of an old file."""
+        suspended = set[str]()
+        for departure in self.departures:
+            if departure.cause != "disabled":
+                continue
+            if departure.principal in tokens_by_user or alone:
+                suspended |= departure.tokens
+            else:
+                self.settle(departure)
+        for name, tokens in tokens_by_user.items():
+            if new := tokens - suspended:
+                self._since[Departure(name, frozenset(), new, cause="disabled")] = now
+                self.version += 1
+
+    def confirm(self, departure: Departure, now: float) -> None:
+        """Notes that the leaver is still gone. Infinity says that it can never return."""
+        self._confirmed[departure] = max(now, self._confirmed.get(departure, now))
+
+    # -- what the metadata says ------------------------------------------------------------------------------
 
     def forget_ended(self, image: Image) -> None:
         """Drops the grants that the metadata no longer has."""
         tokens = {token.token_id for token in image.of(Tokens) if token.revoked_at_ms is None}
         memberships = set(image.of(Roles).bindings())
-        for departure in self.departures:
-            departure.tokens &= tokens
-            departure.memberships &= memberships
+        for departure in self._since:
+            if not (departure.tokens <= tokens and departure.memberships <= memberships):
+                departure.tokens &= tokens
+                departure.memberships &= memberships
+                self.version += 1
+
+    def forget_memberships(self, ended: Collection[tuple[str, str]]) -> None:
+        """A membership that is granted anew is the namesake's."""
+        for departure in self._since:
+            departure.memberships.difference_update(ended)
+        self.version += 1
+
+    # -- what the nodes say ----------------------------------------------------------------------------------
+
+    def is_due(self, departure: Departure) -> bool:
+        if departure.cause == "disabled":
+            return True
+        return self._confirmed.get(departure, -math.inf) - self._since[departure] >= self._grace_secs
+
+    def open_questions(self) -> list[Departure]:
+        """Returns the departures about which the other nodes must be asked now."""
+        return [each for each in self._since if each.is_doubted or self.is_due(each)]
+
+    def view(self, source: Source, name: str) -> View:
+        departures = [each for each in self._of(name) if each.cause == source]
+        if seen := [each for each in departures if not each.is_doubted]:
+            return View(
+                "left" if all(map(self.is_due, seen)) else "waits",
+                tokens=frozenset().union(*(each.tokens for each in seen)),
+                memberships=frozenset().union(*(each.memberships for each in seen)),
+            )
+        own = self.present[source].get(name)
+        return View("nothing") if own is None or departures else View("has", own)
+
+    def decide(
+        self, departure: Departure, views: Sequence[tuple[int, View]], own: int, machines: int
+    ) -> Verdict:
+        """Judges an open question by the views of all other running nodes, each with its machine.
+
+        `own` is this node's machine, and `machines` their number in the cluster.
+        """
+        running = len({own, *(machine for machine, _ in views)})
+        states = {view.state for _, view in views}
+        if 2 * running <= machines:
+            return "wait"
+        if departure.is_doubted and states & {"waits", "left"}:
+            return "adopt"
+        if states & {"waits", "unsure"}:
+            return "wait"
+        if departure.is_doubted:
+            return "keep"
+        holders = [(machine, view.fingerprints) for machine, view in views if view.state == "has"]
+        if not holders:
+            return "end"
+        cause = departure.cause
+        namesake = None if cause == "disabled" else self.present[cause].get(departure.principal)
+        if namesake is None or not all(is_same_entry(cause, namesake, each) for _, each in holders):
+            return "wait"  # Those nodes still have the leaver.
+        # They have seen the name change in one step. Only a majority shows that the absence was a slip here.
+        witnesses = len({machine for machine, _ in holders})
+        if 2 * witnesses > machines:
+            return "keep"
+        return "wait" if 2 * (witnesses + machines - running) > machines else "end"
+
+    def adopt(self, departure: Departure, views: Iterable[View]) -> None:
+        """Takes the other nodes' lists, because this node's may have grants of the namesake."""
+        told = [view for view in views if view.tokens is not None]
+        if told:
+            departure.tokens = {token for view in told for token in view.tokens or ()}
+            departure.memberships = {pair for view in told for pair in view.memberships}
+        departure.is_doubted = False
+        self.version += 1
+
+    def settle(self, departure: Departure) -> None:
+        """Forgets a departure whose grants are ended, or valid again."""
+        self._since.pop(departure, None)
+        self._confirmed.pop(departure, None)
+        self.version += 1
+
+    def _of(self, name: str) -> list[Departure]:
+        return [each for each in self._since if each.principal == name]

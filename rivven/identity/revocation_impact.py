@@ -51,6 +51,8 @@ class CredentialUse(NamedTuple):
     user: str
     """Who logged in, or made the token."""
     credentials: tuple[Credential, ...]
+    owner: str = ""
+    """For a token that somebody else has made: as whom it acts."""
 
 
 def unknown_authority(issuer: str, known: Iterable[str]) -> str:
@@ -99,7 +101,11 @@ class RevocationReview:
         spellings = [each for own in use.credentials for each in self._issuers.credential_aliases(own)]
         if any(map(self._image.of(Revocations).reason, spellings)):
             return ""
-        otherwise = "it rests on another credential" if use.user in users_hit else ""
+        otherwise = ""
+        if use.user in users_hit:
+            otherwise = "it rests on another credential"
+        elif use.owner in users_hit:
+            otherwise = f"it acts as {use.owner}, but does not rest on that user's credential"
         return next(filter(None, (_near_miss(entry, each) for each in spellings)), otherwise)
 
     def weakening_warning(self, entry: Revocation) -> str:
@@ -116,7 +122,9 @@ class RevocationReview:
             if token.state(self._now_ms) == "active":
                 origin = origin_of(token)
                 origins = () if origin is None else (origin,)
-                tokens[token.token_id] = CredentialUse("token", token.token_id, token.creator.name, origins)
+                owner = "" if token.owner == token.creator else token.owner.name
+                use = CredentialUse("token", token.token_id, token.creator.name, origins, owner)
+                tokens[token.token_id] = use
         found = list(tokens.values())
         for session in self._sessions:
             if session.subject is None:

@@ -66,6 +66,7 @@ class ApiTokens:
         self._owners = TokenOwners(metadata, users, clock, tasks)
         self.authentication = TokenAuthentication(lambda: self._owners, users, keys, self._uses.used)
         self.service = TokenService(metadata, keys, self._uses, clock, os.urandom, self._owners)
+        self.service.why_refused = self.authentication.why_refused
 
     @property
     def _tokens(self) -> Tokens:
@@ -157,5 +158,6 @@ def open_tokens(
     services = authentication.services
     services.tokens = services.passwords.tokens = services.bearer.tokens = tokens.authentication
     authentication.services.passwords.tokens = tokens.authentication
+    tokens.service.lookup = authentication.lookup
     tokens.start()
     return tokens

@@ -1,20 +1,18 @@
 """Keeps API tokens in step with their owners: the groups of external users, and disabled local users.
 
 An identity provider or a plug-in states a user's groups only at a login. So each login is noted, and a change
-of groups is stored in that user's tokens. Disabling a local user revokes its tokens.
+of groups is stored in that user's tokens. The command that disables a user revokes its tokens. What a file
+or a directory says of its users may be a slip, and is left to `removed_principals`.
 
 A change is first *pending*: it applies on this node at once, through `find`. It is then stored, which takes
 it to the other nodes and over restarts. It stays pending while the metadata cannot be changed. Groups also
 stay pending below `OWNER_GROUPS_LEVEL`, because older nodes cannot read a reply that has them.
-
-In a cluster, one node's users file may be out of date. A user that it disables is *unconfirmed*: this node
-refuses the tokens, but revokes them only once the other nodes agree.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -54,9 +52,6 @@ class TokenOwners:
         self._pending_groups: dict[str, OwnerGroups] = {}
         self._pending_revocations: dict[str, int] = {}
         """By token id: when its owner was found disabled."""
-        self._unconfirmed: set[str] = set()
-        self.disabled_everywhere: Callable[[set[str]], Awaitable[set[str]]] | None = None
-        """In a cluster: returns those of the users that the other nodes agree on."""
         self._storing: asyncio.Task[None] | None = None
 
     def start(self, recheck_sessions: Callable[[], object]) -> None:
@@ -147,11 +142,6 @@ class TokenOwners:
         self._pending_groups[token.token_id] = after.owner_groups
         self._store_soon()
 
-    def revoke_soon(self, token_id: str) -> None:
-        """Refuse a token on this node at once, and store its revocation as soon as that is possible."""
-        self._pending_revocations.setdefault(token_id, self._clock.now_ms())
-        self._store_soon()
-
     def _catch_up(self, token: Token) -> None:
         """Another node may have stored a token without knowing of a login here."""
         login, stored = self.groups_seen_here(token.owner), token.owner_groups
@@ -181,27 +171,18 @@ class TokenOwners:
         for owner in self._tokens.owners():
             self._revoke_if_disabled(owner)
 
-    def _revoke_if_disabled(self, owner: Principal, *, confirmed: bool = False) -> None:
+    def _revoke_if_disabled(self, owner: Principal) -> None:
         user = self.local_user(owner)
-        self._unconfirmed.discard(owner.name)
-        if user is None or user.enabled:
+        if user is None or user.enabled or user.source == "file":
             return
-        others_have_files = len(self._metadata.image.nodes.by_id) > 1 and self._users.in_file(owner.name)
-        now_ms = self._clock.now_ms()
-        for token in self._tokens.of_owner(owner):
-            if token.state(now_ms) != "active" or self._only_runs_a_transform(token):
-                continue
-            if others_have_files and not confirmed:
-                self._unconfirmed.add(owner.name)
-            else:
-                self._pending_revocations.setdefault(token.token_id, now_ms)
+        for token_id in sorted(self.tokens_ended_by_disabling(owner)):
+            self._pending_revocations.setdefault(token_id, self._clock.now_ms())
             self._store_soon()
 
-    async def _confirm_disabled_users(self) -> None:
-        if self._unconfirmed and self.disabled_everywhere is not None:
-            with suppress(RivvenError):  # The next round asks again.
-                for name in await self.disabled_everywhere(set(self._unconfirmed)):
-                    self._revoke_if_disabled(Principal("User", name), confirmed=True)
+    def tokens_ended_by_disabling(self, owner: Principal) -> set[str]:
+        now_ms = self._clock.now_ms()
+        active = (token for token in self._tokens.of_owner(owner) if token.state(now_ms) == "active")
+        return {token.token_id for token in active if not self._only_runs_a_transform(token)}
 
     # -- transforms ------------------------------------------------------------------------------------------
 
@@ -239,8 +220,7 @@ class TokenOwners:
             self._storing = self._tasks.spawn(self._store_until_done(), "owners of tokens")
 
     async def _store_until_done(self) -> None:
-        while self._pending_revocations or self._pending_groups or self._unconfirmed:
-            await self._confirm_disabled_users()
+        while self._pending_revocations or self._pending_groups:
             await self.store()
             await asyncio.sleep(PAUSE_SECONDS)
 

@@ -7,7 +7,7 @@ secret exists only in the returned value.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Hashable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from weakref import WeakValueDictionary
 
@@ -27,6 +27,7 @@ from rivven.cluster.metadata.tokens import (
 from rivven.core.time_slices import time_slice_owner
 from rivven.errors import InvalidRequest
 from rivven.identity.authenticator import NO_CREDENTIAL, PROVIDER, TRANSFORM, Credential, Entropy
+from rivven.identity.name_lookup import NameLookup, Who
 from rivven.identity.token_format import SALT_BYTES, NewToken, TokenHashKeys, new_token, token_verifiers
 from rivven.identity.token_last_use import TokenUses
 from rivven.identity.token_owners import TokenOwners
@@ -97,6 +98,13 @@ def token_origin(credential: Credential) -> TokenOrigin | None:
     )
 
 
+def _origin_for(owner: Principal, made_with: Credential) -> TokenOrigin | None:
+    """A directory's password, like a local one, does not tie a token for somebody else to its maker."""
+    if made_with.kind == PROVIDER and made_with.id != owner.name:
+        return None
+    return token_origin(made_with)
+
+
 async def visible_tokens(access: Access, tokens: Iterable[Token]) -> list[Token]:
     """Those of `tokens` that a subject may see: its own, those it may renew, and with DescribeTokens on the
     owner or Describe on the token those of others. A denial of either right wins."""
@@ -143,6 +151,9 @@ class TokenService:
         self._clock = clock
         self._entropy = entropy
         self.owners = owners
+        self.lookup: NameLookup | None = None
+        self.why_refused: Callable[[Token], str | None] = lambda _token: None
+        """Returns why an active token cannot log in now, or None."""
         self._derivations = asyncio.Semaphore(DERIVATIONS_MAX)
         self._deriving = WeakValueDictionary[Hashable, asyncio.Lock]()
         """Lets only one key derivation of each principal wait for the shared semaphore, so that principals
@@ -170,6 +181,15 @@ class TokenService:
         """The current time on the clock by which tokens expire."""
         return self._clock.now_ms()
 
+    async def look_up_owner(self, owner: Principal, creator: Principal) -> Who | None:
+        """Finds out who another user is, before a token is issued for it. The token then has its groups.
+
+        Call it only for a creator who may make that token.
+        """
+        if self.lookup is None or owner.plain == creator.plain:
+            return None
+        return await self.lookup.who_is(owner.name)
+
     async def issue(self, terms: TokenTerms) -> tuple[Token, NewToken]:
         """Make a token. Raises RivvenError when it is refused."""
         user = self.owners.local_user(terms.owner)
@@ -193,7 +213,7 @@ class TokenService:
             allowed_cidrs=terms.allowed_cidrs,
             local_owner=user is not None,
             owner_groups=groups if self.owners.stores_groups else None,
-            origin=token_origin(terms.made_with),
+            origin=_origin_for(owner, terms.made_with),
             namespace="" if namespace is None else namespace.name,
             namespace_number=0 if namespace is None else namespace.number,
             consent=terms.consent,

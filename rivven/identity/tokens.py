@@ -12,7 +12,7 @@ from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import replace
 from typing import Protocol
 
-from rivven.identity.authenticator import TRANSFORM, Authenticated, Credential, Rejected
+from rivven.identity.authenticator import PROVIDER, TRANSFORM, Authenticated, Credential, Rejected
 from rivven.identity.decoy_credentials import Decoys, VerifierShape
 from rivven.identity.token_format import (
     SALT_BYTES,
@@ -104,12 +104,16 @@ class TokenAuthentication:
         self.origins: dict[str, Callable[[Credential], str | None]] = {}
         """By origin kind: a function that returns why such a credential is no longer valid, or None. A token
         whose origin kind has no entry is refused."""
+        self.judge_maker: Callable[[Credential], str | None] = lambda _origin: None
+        """Takes the place of `origins` if a user of the password provider has made a token for somebody else.
+        Only tokens of 0.7.0 have such an origin.
+        """
         self.consents: Callable[[str, Consent], str | None] = lambda _realm, _consent: None
         """A callback for tokens that let a bridge of another cluster connect. It returns why the consent
         behind the token is not valid now, or None.
         """
         self.suspended: Container[str] = ()
-        """The ids of the tokens whose owner has left the users file. A namesake does not revive them."""
+        """The ids of the tokens whose owner has left. A namesake does not revive them."""
         self.tenant = ""
         self.realm_of: Callable[[StoredToken], str | None] = lambda _token: ""
         """A callback that returns the tenant or namespace that a token logs in to, or None if its namespace
@@ -204,7 +208,7 @@ class TokenAuthentication:
             return Rejected(f"{what} is {state}")
         if not in_ranges(host, token.allowed_cidrs):
             return Rejected(f"{what} is not allowed from {host}")
-        problem = self._owner_problem(token) or self._origin_problem(token)
+        problem = self.why_refused(token)
         if problem is not None:
             return Rejected(f"{what}: {problem}")
         realm = self.realm_of(token)
@@ -229,18 +233,16 @@ class TokenAuthentication:
         )
 
     def _owner_problem(self, token: StoredToken) -> str | None:
-        """Returns why an API token's owner may not act, or None if the owner may. Users of external sources,
-        such as identity providers, are not checked here.
-        """
-        if token.token_id in self.suspended:
-            return "its owner was deleted"
+        """Returns why an API token's owner may not act, or None if the owner may."""
         owner = self._owners.find(token.owner.name) if token.owner.kind == "User" else None
-        if owner is None:
-            return "its owner was deleted" if token.local_owner else None
+        if owner is None and token.local_owner:
+            return "its owner was deleted"
         # An external user's token must not gain the permissions of a local user who got that name later.
-        if token.external_owner:
+        if owner is not None and token.external_owner:
             return "its owner's name became a local user's"
-        return None if owner.enabled else "its owner was disabled"
+        if owner is not None and not owner.enabled:
+            return "its owner was disabled"
+        return "its owner has left" if token.token_id in self.suspended else None
 
     def _origin_problem(self, token: StoredToken) -> str | None:
         """Returns why an API token is no longer valid because of its origin, or None. The origin is a
@@ -254,8 +256,14 @@ class TokenAuthentication:
         judge = self.origins.get(origin.kind)
         if judge is None:
             return f"made with a {origin.kind}, and none is accepted here"
+        if origin.kind == PROVIDER and origin.id != token.owner.name:
+            judge = self.judge_maker
         problem = judge(origin)
         return None if problem is None else f"made with a {origin.kind}: {problem}"
+
+    def why_refused(self, token: StoredToken) -> str | None:
+        """Returns why an active token cannot log in now, or None."""
+        return self._owner_problem(token) or self._origin_problem(token)
 
     def subject_for_token(self, token: StoredToken, owner: Subject) -> Subject:
         """The subject that `owner` would be if it logged in with this token."""
@@ -311,7 +319,7 @@ class TokenAuthentication:
             return f"the API token is {state}"
         if all(version != credential.version for version, _ in token.secrets(now_ms)):
             return "the API token was rotated"
-        problem = self._owner_problem(token) or self._origin_problem(token)
+        problem = self.why_refused(token)
         if problem is not None:
             return f"the API token: {problem}"
         change = group_change(groups, self.groups(token))

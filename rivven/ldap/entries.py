@@ -19,6 +19,9 @@ STATE_ATTRIBUTES: Final = (
 )
 """What `why_disabled` reads."""
 
+ID_ATTRIBUTES: Final = ("entryUUID", "objectGUID", "nsUniqueId")
+"""Where OpenLDAP, Active Directory and 389 Directory Server keep an id that no later entry gets."""
+
 _ACCOUNT_DISABLED: Final = 0x2
 _LOCKED_BY_AN_ADMINISTRATOR: Final = "00000101"
 """The first day of the year 0. The time of day may be written with or without seconds."""
@@ -43,6 +46,12 @@ class Entry:
     def __init__(self, dn: str, attributes: Mapping[str, Sequence[bytes]]) -> None:
         self.dn = dn
         self._attributes = {name.lower(): values for name, values in attributes.items()}
+
+    @property
+    def unique_id(self) -> str:
+        """The entry's id in hex, or "" if the server shows none."""
+        ids = (value for name in ID_ATTRIBUTES for value in self._attributes.get(name.lower(), ()))
+        return next(ids, b"").hex()
 
     def values(self, attribute: str) -> list[str]:
         wanted = attribute.lower()

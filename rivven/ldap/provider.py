@@ -1,7 +1,9 @@
 """Checks passwords and looks users up, on the first server that answers.
 
 A call opens its own connections and closes them, so threads share none, and a renewed authority or password
-counts at once. Only the directory's clear word becomes `Refused`, because a refused lookup revokes tokens.
+counts at once. Only the directory's clear word becomes `Refused`, because a refusal that outlasts the grace
+period ends a user's tokens and roles for good.
+
 A refused login is final: a wrong password is not tried on the next server, where it would count again.
 """
 
@@ -14,8 +16,16 @@ from cryptography import x509
 from ldap.dn import escape_dn_chars
 from ldap.filter import escape_filter_chars
 
-from rivven.ldap.connection import Connection
-from rivven.ldap.entries import STATE_ATTRIBUTES, Entry, NoAnswer, own_name, why_disabled
+from rivven.ldap.connection import NO_ATTRIBUTES, Connection
+from rivven.ldap.entries import (
+    ID_ATTRIBUTES,
+    STATE_ATTRIBUTES,
+    Entry,
+    NoAnswer,
+    first_value,
+    own_name,
+    why_disabled,
+)
 from rivven.ldap.groups import find_groups
 from rivven.ldap.settings import LdapSettings
 from rivven.plugins import Identity, ProviderAnswer, Refused, Unavailable, report_step
@@ -64,6 +74,22 @@ class LdapProvider:
         except _Ambiguous as error:
             return Unavailable(str(error))
 
+    def look_up_group(self, name: str) -> ProviderAnswer:
+        return self._ask_servers(lambda url: self._find_group_on(url, name))
+
+    def _find_group_on(self, url: str, name: str) -> Identity | Refused:
+        """A group is called by the first value of its DN, which is nearly always a `cn` or an `ou`."""
+        base, value = self._settings.group_base, escape_filter_chars(name)
+        if base is None:
+            return Refused("group_base is not set")
+        with Connection(url, self._settings) as service:
+            self._bind_service(service)
+            found = service.search(base, f"(|(cn={value})(ou={value}))", NO_ATTRIBUTES)
+        spellings = {first_value(group.dn) for group in found}
+        if not spellings:
+            return Refused(f"no entry in {base} has this name")
+        return Identity(name if name in spellings else min(spellings))
+
     def _ask_servers(self, ask: Callable[[str], Identity | Refused]) -> ProviderAnswer:
         urls, first, problems = self._settings.urls, self._first_server, []
         for index in (*range(first, len(urls)), *range(first)):
@@ -89,7 +115,7 @@ class LdapProvider:
             with Connection(url, self._settings) as own:
                 if refusal := _bind_user(own, user.dn, password):
                     return refusal
-            return Identity(name, *find_groups(service, self._settings, user, name))
+            return Identity(name, *find_groups(service, self._settings, user, name), entry_id=user.unique_id)
 
     def _bind_then_read(self, url: str, typed: str, password: str) -> Identity | Refused:
         with Connection(url, self._settings) as own:
@@ -155,7 +181,7 @@ class LdapProvider:
         if isinstance(found, Refused):
             return found
         user, name = found
-        return Identity(name, *find_groups(connection, self._settings, user, name))
+        return Identity(name, *find_groups(connection, self._settings, user, name), entry_id=user.unique_id)
 
     def _find_user(self, connection: Connection, typed: str) -> tuple[Entry, str] | Refused:
         """Returns the entry of an enabled user, and the directory's spelling of the name."""
@@ -180,7 +206,7 @@ class LdapProvider:
 
     def _find_entry(self, connection: Connection, name: str) -> Entry | None:
         settings = self._settings
-        attributes = [settings.user_attribute, *STATE_ATTRIBUTES]
+        attributes = [settings.user_attribute, *STATE_ATTRIBUTES, *ID_ATTRIBUTES]
         if settings.groups_by == "memberOf":
             attributes.append("memberOf")
         if settings.user_dn:

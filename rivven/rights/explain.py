@@ -264,11 +264,17 @@ class Explainer:
     def effects(self, subject: Subject) -> Iterator[Effect]:
         """Yield the subject's permissions and denials from ACLs, roles and policies, for any address."""
         written = list(self._explicit_effects(subject))
+        written += self._denials_of_deny_only_groups(subject, set(written))
         if subject.key[0] in self._chain.super_users:
             yield from _super_user_effects(written)
         else:
             yield from written
             yield from self._effects_of_shortcuts(subject, written)
+
+    def _denials_of_deny_only_groups(self, subject: Subject, listed: set[Effect]) -> list[Effect]:
+        owners = map(subject.as_owner, subject.owner_groups)
+        found = dict.fromkeys(each for owner in owners for each in self._explicit_effects(owner))
+        return [each for each in found if each.verdict is Verdict.DENY and each not in listed]
 
     def _effects_of_shortcuts(self, subject: Subject, written: list[Effect]) -> Iterator[Effect]:
         """Yield what the subject may do to all topics only through its rights on the cluster."""

@@ -8,11 +8,11 @@ from dataclasses import replace
 
 from rivven_cli.applying.access import member_of, rule_of
 from rivven_cli.applying.resources import ApplySite, DeclaredResource, ResourceKey
-from rivven_cli.known_names import acl_warnings, known_names, warn_of_left_out
+from rivven_cli.known_names import acl_warnings, known_names, warn_of_left_out, with_denied_looked_up
 from rivven_cli.output import warn
 from rivven_shared.names import without_type
 from rivven_shared.names.principals import read_principal
-from rivven_shared.names.unknown_names import KnownNames
+from rivven_shared.names.unknown_names import NOT_CHECKED, KnownNames
 
 
 def warn_of_unknown_names(site: ApplySite, wanted: Mapping[ResourceKey, DeclaredResource]) -> None:
@@ -23,14 +23,20 @@ def warn_of_unknown_names(site: ApplySite, wanted: Mapping[ResourceKey, Declared
     if not checked:
         return
     known = _names_after_apply(known_names(site.session), wanted)
+    rules = [rule_of(key) for key in checked if key.kind == "acl"]
+    known = with_denied_looked_up(site.session, known, rules)
     warnings = [
-        f"{wanted[key].where}: warning: the {key.kind} matches nothing: {why}"
+        f"{wanted[key].where}: warning: the {key.kind} {_how_it_misses(why)}: {why}"
         for key in checked
         for why in _unmatched_reasons(known, key)
     ]
     for warning in dict.fromkeys(warnings):
         warn(warning)
-    warn_of_left_out(known, [rule_of(key) for key in checked if key.kind == "acl"])
+    warn_of_left_out(known, rules)
+
+
+def _how_it_misses(why: str) -> str:
+    return "may match nothing" if NOT_CHECKED in why else "matches nothing"
 
 
 def _warn_of_types_in_names(user: DeclaredResource) -> None:

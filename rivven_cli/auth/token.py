@@ -88,6 +88,8 @@ def create(
         answer = rest.create_token(session.admin, body=body)
         of_broker = f"warning: {answer['warning']}" if answer.get("warning") else ""
         _hand_over_secret(output, answer, file, _warning_of_scope(answer["info"]) or of_broker)
+    if answer.get("owner_warning"):
+        warn(f"warning: {answer['owner_warning']}")
 
 
 def _warning_of_scope(info: dict[str, Any]) -> str:
@@ -117,7 +119,12 @@ def list_(session: CliSession, owner: str | None, creator: str | None, all_: boo
     if creator is not None:  # Brokers before 0.7.0 refuse this filter.
         wanted = _principal(creator)
         rows = [row for row in rows if row["creator"] == wanted]
+    refused = [row for row in rows if row.get("refused")] if output == "table" else []
+    for row in refused:
+        row["state"] = "refused"
     show_rows(output, sorted(rows, key=lambda row: (row["owner"], row["name"])), _COLUMNS)
+    for row in refused:
+        warn(f"warning: the token {row['id']} is refused: {row['refused']}")
 
 
 @token.command("revoke")

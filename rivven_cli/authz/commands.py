@@ -175,7 +175,9 @@ def explain(
     query += [(name, value) for name, value in given.items() if value is not None]
     answer = rest.explain(session.discover_admin(), query=query)
     if output == "table":
-        _print_explanation(answer, _grant_options(session, principal is None and token_id is None))
+        options = _grant_options(session, principal is None and token_id is None)
+        _print_explanation(answer, options, are_groups_given=bool(groups))
+        _warn_about_user(answer, "; name them with --group")
     else:
         show_one(output, answer)
 
@@ -213,6 +215,9 @@ def describe(session: CliSession, principal: str | None, output: str) -> None:
         show_one(output, answer)
         return
     facts = {name: answer.get(name) for name in ("principal", "realm", "groups", "roles", "scope")}
+    if answer.get("groups_unknown"):
+        facts["groups"] = "unknown"
+    facts["deny-only groups"] = answer.get("deny_only_groups") or None
     facts["disabled"] = answer.get("disabled") or None
     show_one(output, {name: value for name, value in facts.items() if value is not None})
     show_rows(output, answer["effects"], _EFFECT_COLUMNS)
@@ -223,6 +228,7 @@ def describe(session: CliSession, principal: str | None, output: str) -> None:
     if not answer["complete"]:
         click.echo("There are more permissions than can be listed.", err=True)
     _print_left_out(answer)
+    _warn_about_user(answer, "")
     if answer["not_listed"]:
         asked = ", ".join(answer["not_listed"])
         click.echo(f"{asked} decides too and can only be asked: see `rivven authz explain`.", err=True)
@@ -233,16 +239,32 @@ def _print_left_out(answer: dict[str, Any]) -> None:
         warn(sentence)
 
 
-def _print_explanation(answer: dict[str, Any], options: list[str]) -> None:
-    decision = "ALLOWED" if answer["allowed"] else "DENIED"
+def _warn_about_user(answer: dict[str, Any], advice: str) -> None:
+    if why := answer.get("groups_unknown"):
+        warn(f"warning: this leaves out the groups of {answer['principal']}, because {why}{advice}")
+    if answer.get("refused_by_provider"):
+        warn(f"warning: the password provider has no {answer['principal']}, or has disabled that user")
+
+
+def _may_a_group_allow(answer: dict[str, Any]) -> bool:
+    """No group overrides a Deny ACL. A `forbid` may have an exception for one."""
+    denials = (denial for operation in answer["operations"] for denial in operation["denials"])
+    return bool(answer.get("groups_unknown")) and not any(each["engine"] == "acl" for each in denials)
+
+
+def _print_explanation(answer: dict[str, Any], options: list[str], *, are_groups_given: bool) -> None:
+    is_open = not answer["allowed"] and not are_groups_given and _may_a_group_allow(answer)
+    decision = "ALLOWED" if answer["allowed"] else "UNKNOWN" if is_open else "DENIED"
     question = f"{answer['principal']} {answer['action']} {answer['resource']} from {answer['address']}"
     where = f" in {answer['realm']}" if "realm" in answer else ""
     click.echo(visible(f"{decision}: {question}{where}"))
     if answer.get("disabled"):
         click.echo(advice_text("  the user is disabled, and can do nothing until `rivven user enable`"))
-    for name in ("groups", "roles", "scope"):
-        if answer[name]:
-            click.echo(visible(f"  {name}: {', '.join(answer[name])}"))
+    for name in ("groups", "deny_only_groups", "roles", "scope"):
+        if answer.get(name):
+            click.echo(visible(f"  {name.replace('deny_only_', 'deny-only ')}: {', '.join(answer[name])}"))
+    if is_open:
+        click.echo("  one of the user's groups may allow it. Without them:")
     for operation in answer["operations"]:
         _print_operation(operation, options)
 

@@ -26,6 +26,9 @@ from rivven_cli.output import (
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.unit_options import Instant, print_parsed_time
 
+_USERS_NAMED = 100
+"""The most users that the broker takes in a question about a revocation."""
+
 
 @click.group()
 def revocation() -> None:
@@ -135,6 +138,8 @@ class _RevocationEffect:
         self.sessions: set[str] = set()
         self.tokens: set[str] = set()
         self.warnings: list[str] = []
+        self._users: set[str] = set()
+        self._staying: set[str] = set()
 
     def find(self) -> Iterator[str]:
         """Asks every node, and yields a sentence for each thing that stays. Raises ClientFailed."""
@@ -142,22 +147,26 @@ class _RevocationEffect:
         from rivven_client.admin import rest
 
         nodes = EveryNode(self._session, "sessions")
-        staying = []
         answers = nodes.answers(lambda api: rest.revocation_matches(api, query=self._query))
+        yield from self._take(answers)
+        if len(answers) > 1 and self._users:  # Each node knows only whom its own sessions belong to.
+            query = [*self._query, *(("users", user) for user in sorted(self._users)[:_USERS_NAMED])]
+            yield from self._take(nodes.answers(lambda api: rest.revocation_matches(api, query=query)))
+        nodes.require_complete()
+
+    def _take(self, answers: Mapping[str, Any]) -> Iterator[str]:
         for prefix, answer in answers.items():
             self.answered = True
             self.warnings += [*answer["warnings"], *answer.get("left_out", ())]
             for match in answer["matches"]:
                 is_session = match["kind"] == "session"
                 key = prefix + match["id"] if is_session else match["id"]
-                if why := match["stays_because"]:
-                    staying.append(f"warning: the {match['kind']} {key} of {match['user']} stays: {why}")
-                elif is_session:
-                    self.sessions.add(key)
-                else:
-                    self.tokens.add(key)
-        yield from dict.fromkeys(staying)
-        nodes.require_complete()
+                if not (why := match["stays_because"]):
+                    (self.sessions if is_session else self.tokens).add(key)
+                    self._users.add(match["user"])
+                elif key not in self._staying:
+                    self._staying.add(key)
+                    yield f"the {match['kind']} {key} of {match['user']} stays: {why}"
 
 
 @revocation.command("list")

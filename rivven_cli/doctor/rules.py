@@ -4,10 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from itertools import islice
 
 from rivven_cli.doctor.findings import SKIPPED, WARNING, CheckFinding, CheckReport
-from rivven_cli.known_names import acl_warnings, ask_for_names, names_by_kafka, parse_known_names
+from rivven_cli.known_names import (
+    acl_warnings,
+    ask_for_names,
+    names_by_kafka,
+    parse_known_names,
+    with_denied_looked_up,
+)
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest
 from rivven_client.admin.security import allowed_on_cluster, list_rules
@@ -15,7 +22,7 @@ from rivven_client.failures import ClientFailed, FailureKind
 from rivven_shared.names import never_matches
 from rivven_shared.names.principals import why_principal_never_matches
 from rivven_shared.names.resources import why_resource_never_matches, why_scope_never_matches
-from rivven_shared.names.unknown_names import KnownNames
+from rivven_shared.names.unknown_names import NOT_CHECKED, KnownNames
 
 NAMED_MAX = 100
 """The most findings that `rivven doctor` prints for one kind of access rule."""
@@ -84,7 +91,11 @@ def _misspelt(known: KnownNames, principal: str) -> list[str]:
 
 
 def _check_acls(session: CliSession, known: KnownNames) -> Doubted:
-    for rule in list_rules(session.connection, [{}]):
+    rules = list_rules(session.connection, [{}])
+    doubts = with_denied_looked_up(session, known, rules).looked_up
+    # What cannot be checked was said when the denial was made, and is no finding.
+    known = replace(known, looked_up={name: why for name, why in doubts.items() if NOT_CHECKED not in why})
+    for rule in rules:
         resource = f"{rule.resource_type}:{rule.resource}{'*' if rule.pattern == 'prefixed' else ''}"
         unknown = acl_warnings(known, rule) if rule.permission == "deny" else _misspelt(known, rule.principal)
         yield (

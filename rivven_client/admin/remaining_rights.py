@@ -104,6 +104,13 @@ def _describe_sources(api: AdminApi, right: _RemovedRight) -> Iterator[str]:
             allowing = [each["reason"] for each in decided["verdicts"] if each["verdict"] == "allow"]
             sources = "; ".join(dict.fromkeys([decided["reason"], *allowing]))
             yield f"{right.principal} may still {decided['operation']} on {right.resource_text}: {sources}"
+    if not answer["allowed"] and (why := answer.get("groups_unknown")):
+        holders = rest.who_can(api, query=right.query, realm=_realm_of_acls(api))["holders"]
+        if groups := [each["principal"] for each in holders if each["principal"].startswith("group:")]:
+            yield (
+                f"{right.principal} may still {right.operation} on {right.resource_text} if it is in"
+                f" {' or '.join(groups[:_HOLDERS_NAMED])}; that is unknown, because {why}"
+            )
 
 
 def _describe_holders(api: AdminApi, right: _RemovedRight) -> Iterator[str]:

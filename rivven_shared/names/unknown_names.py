@@ -16,7 +16,7 @@ import ipaddress
 import re
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from difflib import get_close_matches
 from functools import cached_property
 from typing import NamedTuple
@@ -27,6 +27,9 @@ from rivven_shared.names.principals import GROUP, PRINCIPAL_TYPES, ROLE, USER, d
 from rivven_shared.names.resources import why_name_never_matches
 from rivven_shared.realms import split_login
 
+LOOKED_UP_AT_ONCE = 20
+"""How many principals one request has the broker look up at the password provider."""
+
 _SEARCHED_NAMES, _SEARCHED_CHARACTERS = 1_000, 64
 """Among more or longer names, no similar one is sought: that would hold up the event loop."""
 
@@ -34,6 +37,8 @@ _WILDCARD = re.compile(r"\*(?!\.[\w-]+\.\w)")
 """A star, but not that of a certificate for ``*.example.com``."""
 
 _COMMON_NAME = re.compile(r"\bCN ?= ?([^,+/]+)")
+
+NOT_CHECKED = "the spelling was not checked"
 
 _STAR = "a * is no wildcard here"
 
@@ -80,6 +85,8 @@ class KnownNames:
     """The namespace that these names are of, or "" for the root."""
     left_out: Collection[str] = ()
     """Says which tenants or namespaces a denial that is stored here does not reach."""
+    looked_up: Mapping[str, str] = field(default_factory=dict)
+    """By principal: why a denial may miss the user or group of the password provider."""
 
     def left_out_by_denial(self, principal: str) -> list[str]:
         """Says what a denial leaves out. The root's own users, groups and roles never get into a tenant."""
@@ -98,7 +105,13 @@ class KnownNames:
         if denies and name != "*":
             found.append(self.resource(kind, name, prefixed=prefixed))
         told = [each.as_clause() for each in found if each and (denies or each.likely or each.advice)]
+        if denies and not any(found[:1]) and principal in self.looked_up:
+            told.insert(0, self.looked_up[principal])
         return told + self.super_user_warnings(principal) if denies else told
+
+    def how_it_misses(self, why: str) -> str:
+        """Returns the words that lead to one of `acl_warnings`. Without all names, it is only a doubt."""
+        return "matches nothing" if self.complete and NOT_CHECKED not in why else "may match nothing"
 
     def super_user_warnings(self, denied: str) -> list[str]:
         """Says so if a denial names a super user."""

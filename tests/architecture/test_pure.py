@@ -59,6 +59,7 @@ PURE = (
     "rivven.identity*",
     "!rivven.identity.*_loader",  # read the secrets of plug-ins
     "!rivven.identity.jwks",  # waits for fetches and keeps keys fresh
+    "!rivven.identity.name_lookup",  # waits for the password provider
     "!rivven.identity.oidc_fetch",  # fetches them
     "!rivven.identity.password_check_queue",  # derives keys on threads
     "!rivven.identity.*service",  # joins the mechanisms to files, tasks and the metadata

@@ -8,16 +8,19 @@ import pytest
 from rivven.core.start_failures import ExitCode
 from rivven.peers.secret import new_secret
 from rivven.types import Operation, ResourceType
+from tests.cli.in_process import Terminal
 from tests.conformance.bearer import put
-from tests.conformance.client import fresh
+from tests.conformance.client import Client, fresh
 from tests.conformance.keys_commands import KeysCommand
 from tests.conformance.scram import challenge, scram_hash
 from tests.conformance.web import web_of
 from tests.shipped import trail
+from tests.shipped.client_certificates import ClientAuthority
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import RIVVEN, execute
 from tests.shipped.connection import Account
 from tests.shipped.on_disk import holding
+from tests.shipped.ports import free_port
 
 pytestmark = pytest.mark.cluster
 
@@ -140,6 +143,70 @@ def test_one_nodes_users_file_cannot_revoke_tokens_by_disabling_their_owner(tmp_
         write(2)
         assert_admitted(cluster, fred)
         assert not admits(cluster[2], anna)
+
+
+@pytest.mark.slow
+def test_node_that_was_stopped_learns_of_a_leaver_and_takes_a_new_password_for_none(tmp_path):
+    def write(**passwords):
+        users = {name: {"password_hash": hashes[password]} for name, password in passwords.items()}
+        put(tmp_path / "users", json.dumps({"users": users}))
+
+    def status_as(node, name):
+        return web_of(node).as_user(Account(name, new)).get("/v1/users").status
+
+    old, new = "The old pass-word 1", "The new pass-word 2"
+    hashes = {password: scram_hash(password) for password in (old, new)}
+    write(fay=old, gil=old)
+    extra = {"auth": {"users_file": str(tmp_path / "users"), "removal_grace_secs": 3600}}
+    with ShippedCluster(tmp_path, extra=extra) as cluster:
+        members = {"members": ["user:fay", "user:gil"]}
+        assert web_of(cluster[1]).post("/v1/roles/admin/members", members).status < 300
+        fay, gil = (issue(cluster[1], owner=f"User:{name}") for name in ("fay", "gil"))
+        assert_admitted(cluster, fay, gil)
+        cluster[3].stop()
+        write(gil=new)
+        cluster.until(lambda: not admits(cluster[1], fay) and not admits(cluster[2], fay))
+        write(fay=new, gil=new)
+        cluster.start()
+        assert not admits(cluster[3], fay)
+        assert_admitted(cluster, gil)
+        assert cluster[3].logs("user:fay has left its file")
+        for node in cluster.nodes.values():
+            cluster.until(lambda node=node: status_as(node, "fay") != 401)
+            assert (status_as(node, "fay"), status_as(node, "gil"), admits(node, fay)) == (403, 200, False)
+        for node in cluster.nodes.values():
+            node.stop()
+            node.change(auth=extra["auth"] | {"removal_grace_secs": 1})
+        cluster.start()
+        path = f"/v1/tokens/{fay['info']['id']}"
+        cluster.until(lambda: web_of(cluster[3]).get(path).json.get("state") == "revoked")
+        assert_admitted(cluster, gil)
+
+
+@pytest.mark.slow
+def test_revocation_names_the_same_users_session_on_another_node_and_a_token_that_others_made(tmp_path):
+    authority = ClientAuthority(tmp_path / "clients")
+    cluster = ShippedCluster(tmp_path, 2)
+    for node in cluster.nodes.values():
+        main = {"name": "sasl_ssl", "bind": f"127.0.0.1:{free_port()}", "protocol": "sasl_ssl"}
+        services = {"name": "ssl", "bind": "127.0.0.1:0", "protocol": "ssl"}
+        node.change(
+            listeners=[main, services | {"tls": authority.required_by(cluster[1].directory)}],
+            auth={"mtls_mapping": {"type": "common_name", "prefix": "x509:"}},
+        )
+    stolen, other = authority.issue("shop"), authority.issue("shop")
+    with (
+        cluster,
+        Client(cluster[1].connection("ssl").with_certificate(stolen)) as thief,
+        Client(cluster[2].connection("ssl").with_certificate(other)) as shop,
+    ):
+        assert thief.metadata().brokers and shop.metadata().brokers
+        token = issue(cluster[1], owner="User:x509:shop")
+        lines = Terminal(cluster[1])(f"revocation create --serial {stolen.serial}").err.splitlines()
+        assert any(line.startswith("warning: the session 2/") and "x509:shop" in line for line in lines)
+        assert any(line.startswith(f"warning: the token {token['info']['id']}") for line in lines)
+        assert thief.is_closed()
+        assert shop.metadata().brokers
 
 
 @pytest.mark.nightly

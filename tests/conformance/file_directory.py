@@ -82,7 +82,9 @@ class Provider:
         if (self._path / "down").exists():
             raise ConnectionError("the directory is down")
         groups = json.loads((self._path / "users").read_text()).get(name)
-        return Refused("unknown or disabled") if groups is None else Identity(name, groups)
+        if groups is None:
+            return Refused("unknown or disabled", password_was_tried=False)
+        return Identity(name, groups)
 
 
 class Mechanism:

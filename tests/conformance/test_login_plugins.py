@@ -46,6 +46,7 @@ def node(tmp_path_factory, folder):
         "auth": {
             "mechanism": ["SCRAM-SHA-256", "PLAIN", "FOLDER"],
             "password_provider": folder.section | {"recheck_secs": 1},
+            "removal_grace_secs": 1,
         },
         "authorization": {
             "super_users": ["User:admin"],
@@ -188,6 +189,7 @@ def test_outage_revokes_nothing_but_a_leaver_loses_sessions_and_tokens(node, fol
         assert mover.is_closed(90)
     assert web_as(node, "mo").get("/v1/users").status == 403
     node.until(lambda: statuses() == {401})
+    assert node.logs("user:lea has left for good")
     folder.set(lea=["staff"])
     assert web_as(node, "lea").get("/v1/whoami").status == 200
     assert statuses() == {401}
@@ -314,6 +316,7 @@ def test_leaver_loses_a_token_on_every_node_of_a_cluster(tmp_path):
     auth = {
         "mechanism": ["SCRAM-SHA-256", "PLAIN"],
         "password_provider": folder.section | {"recheck_secs": 1},
+        "removal_grace_secs": 1,
     }
     cluster = ShippedCluster(tmp_path / "cluster", extra={"auth": auth})
     nodes = list(cluster.nodes.values())
@@ -328,7 +331,7 @@ def test_leaver_loses_a_token_on_every_node_of_a_cluster(tmp_path):
         nodes[0].until(lambda: statuses() == {200})
         folder.set(lea=None)
         assert session.is_closed(90)
-        nodes[0].until(lambda: any("is revoked, as the" in each.logged() for each in nodes))
+        nodes[0].until(lambda: any("user:lea has left for good" in each.logged() for each in nodes))
         folder.set(lea=[])
         assert {web_as(each, "lea").get("/v1/whoami").status for each in nodes} == {200}
         nodes[0].until(lambda: statuses() == {401})

@@ -57,6 +57,7 @@ from rivven.features.tenants.namespace_acls import NamespaceAcls
 from rivven.identity.authenticator import CERTIFICATE_MECHANISM, Credential
 from rivven.identity.authenticator_services import AuthenticationServices
 from rivven.identity.external_principal_names import ExternalNames, OwnNames
+from rivven.identity.name_lookup import NameLookup
 from rivven.identity.sessions import Sessions
 from rivven.identity.token_maintenance import ApiTokens
 from rivven.identity.tokens import StoredToken
@@ -185,6 +186,7 @@ class RealmBuilder:
         passwords = self.logins(name, kafka=False).passwords
         authentication = AuthenticationServices(users, s.authentication.decoys, passwords)
         authentication.tokens = authentication.bearer.tokens = tokens.authentication
+        lookup = tokens.service.lookup = NameLookup(users, lambda: authentication.issuers)
         realm = Realm(
             name=name,
             number=metadata.number,
@@ -196,6 +198,7 @@ class RealmBuilder:
             tokens=tokens.service,
             authentication=authentication,
             external_names=ExternalNames(OwnNames(users, frozenset())),
+            lookup=lookup,
             validators=sessions.validators,
         )
         realm.tenant = realm
@@ -226,6 +229,7 @@ class RealmBuilder:
             tokens=tenant.tokens,
             authentication=tenant.authentication,
             external_names=tenant.external_names,
+            lookup=tenant.lookup,
             validators=tenant.validators,
         )
         realm.tenant = tenant

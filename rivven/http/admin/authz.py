@@ -1,6 +1,7 @@
 """Routes that explain access decisions, list who has a permission, and list a principal's permissions.
 
-Callers may always ask about themselves. Asking about others needs Describe on the cluster.
+Callers may always ask about themselves. Asking about others needs Describe on the cluster, which is checked
+before their name is looked up.
 
 A question is the action and resource that a caller asks about. Each realm has its own rules. In a tenant, a
 question is answered by the realm that would decide the real request, and may use the action and resource
@@ -44,13 +45,14 @@ from rivven.http.admin.routes import (
     tenant_only_list,
 )
 from rivven.identity.authenticator import Credential
+from rivven.identity.name_lookup import NameLookup, Who
 from rivven.identity.tokens import in_ranges
 from rivven.protocol.namespaces import tenant_of
 from rivven.rights.authorizer import Action, Decision, Subject, Verdict, canonical_host
 from rivven.rights.explain import Account, Effect, Explainer, parse_question
 from rivven.rights.request_access import Access
 from rivven.text import is_address, token_id_in
-from rivven.types import CLUSTER_NAME, WILDCARD, Operation, ResourceType
+from rivven.types import CLUSTER_NAME, WILDCARD, Operation, Principal, ResourceType
 from rivven_shared.realms import data_realm
 
 NAME_LENGTH_MAX = 2_048
@@ -67,6 +69,9 @@ EFFECTS_MAX = 10_000
 GROUPS_MAX = 100
 
 _REALM = "The tenant or namespace whose rules answer."
+_DENY_ONLY = "Further groups, whose denials apply, but whose grants do not."
+_REFUSED = "Whether the password provider has no such user, or has disabled it."
+_GROUPS_UNKNOWN = "Why the user's groups cannot be known, so that this answer leaves them out; or empty."
 
 
 class _Query(BaseModel):
@@ -159,6 +164,9 @@ class ExplainAnswer(BaseModel):
     principal: str
     realm: str = tenant_only_field(_REALM)
     groups: list[str]
+    deny_only_groups: list[str] = Field(description=_DENY_ONLY)
+    groups_unknown: str = Field(description=_GROUPS_UNKNOWN)
+    refused_by_provider: bool = Field(description=_REFUSED)
     roles: list[str]
     scope: list[str] | None
     disabled: bool = Field(description="Whether the user is disabled, and so cannot use any right.")
@@ -216,6 +224,9 @@ class ShowAnswer(BaseModel):
     principal: str
     realm: str = tenant_only_field(_REALM)
     groups: list[str]
+    deny_only_groups: list[str] = Field(description=_DENY_ONLY)
+    groups_unknown: str = Field(description=_GROUPS_UNKNOWN)
+    refused_by_provider: bool = Field(description=_REFUSED)
     roles: list[str]
     scope: list[str] | None
     disabled: bool = Field(description="Whether the user is disabled, and so cannot use any right.")
@@ -229,8 +240,9 @@ class ShowAnswer(BaseModel):
 class AuthzRoutes:
     """The handlers of /v1/authz. `explainer` explains the access decisions outside of tenants."""
 
-    def __init__(self, explainer: Explainer, realms: LiveRealms) -> None:
+    def __init__(self, explainer: Explainer, lookup: NameLookup, realms: LiveRealms) -> None:
         self._root = explainer
+        self._lookup = lookup
         self._realms = realms
 
     def _explainer(self, call: AdminRequest) -> Explainer:
@@ -278,9 +290,9 @@ class AuthzRoutes:
         call, actions = self._parse_action_and_resource(call, query.action, query.resource)
         explainer = self._explainer(call)
         if query.token_id:
-            subject = self._subject_of_token(call, query)
+            subject, who = self._subject_of_token(call, query), None
         else:
-            subject = self._subject(call, query.principal, query.address, tuple(query.groups))
+            subject, who = await self._subject(call, query.principal, query.address, tuple(query.groups))
         changed = {
             name: value for name in ("listener", "mechanism", "client_id") if (value := getattr(query, name))
         }
@@ -292,6 +304,9 @@ class AuthzRoutes:
             realm=call.chosen,
             principal=_member_name(subject),
             groups=list(subject.groups),
+            deny_only_groups=_deny_only_groups(subject),
+            groups_unknown="" if who is None else who.why_unknown,
+            refused_by_provider=who is not None and who.state == "refused",
             roles=list(explainer.roles_of(subject)),
             scope=None if subject.scope is None else list(subject.scope),
             disabled=is_disabled(call, self._realms, subject),
@@ -344,12 +359,16 @@ class AuthzRoutes:
 
     async def show(self, call: AdminRequest[object, ShowQuery]) -> ShowAnswer:
         query = call.query
-        subject, explainer = self._subject(call, query.principal), self._explainer(call)
+        subject, who = await self._subject(call, query.principal)
+        explainer = self._explainer(call)
         effects, complete = _list_effects(explainer.effects(subject), EFFECTS_MAX)
         answer = ShowAnswer(
             realm=call.chosen,
             principal=_member_name(subject),
             groups=list(subject.groups),
+            deny_only_groups=_deny_only_groups(subject),
+            groups_unknown="" if who is None else who.why_unknown,
+            refused_by_provider=who is not None and who.state == "refused",
             roles=list(explainer.roles_of(subject)),
             scope=None if subject.scope is None else list(subject.scope),
             disabled=is_disabled(call, self._realms, subject),
@@ -430,23 +449,38 @@ class AuthzRoutes:
             token, replace(self._explainer(call).unprivileged_subject(query.address), principal=owner)
         )
 
-    def _subject(
+    async def _subject(
         self, call: AdminRequest, member: str, address: str = "", groups: tuple[str, ...] = ()
-    ) -> Subject:
-        """Returns whose access is asked about: the caller, or another principal as it
-        would be after a login.
+    ) -> tuple[Subject, Who | None]:
+        """Returns whose access is asked about: the caller, or another principal as it would be after a login.
+
+        Also returns who the name is, if it was looked up.
         """
         own = call.subject
         try:
-            about_self = not member or parse_member(member) == str(own.principal)
-            if about_self and not groups:
-                call.access.used = True  # Callers may always ask about themselves.
-                return own
-            call.require(Operation.DESCRIBE, ResourceType.CLUSTER)
-            return self._explainer(call).subject(member or f"user:{own.principal.name}", address, groups)
+            asked = Principal.parse(parse_member(member)) if member else own.principal.plain
         except WordError as error:
             call.require(Operation.DESCRIBE, ResourceType.CLUSTER)
             raise Problem(422, str(error)) from None
+        if asked == own.principal.plain and not groups:
+            call.access.used = True  # Callers may always ask about themselves.
+            return own, None
+        call.require(Operation.DESCRIBE, ResourceType.CLUSTER)
+        explainer = self._explainer(call)
+        if asked.kind == "Group":
+            return explainer.subject(member, address), None
+        lookup = self._lookup if call.realm is None else call.realm.lookup
+        who = await lookup.who_is(asked.name)
+        return _subject_of(who, explainer, address, groups), who
+
+
+def _subject_of(who: Who, explainer: Explainer, address: str, further_groups: tuple[str, ...]) -> Subject:
+    subject = explainer.subject(f"user:{who.name}", address, (*who.groups, *further_groups))
+    return replace(subject, owner_groups=tuple((*each, *further_groups) for each in who.owner_groups))
+
+
+def _deny_only_groups(subject: Subject) -> list[str]:
+    return sorted(set(subject.all_groups).difference(subject.groups))
 
 
 def is_disabled(call: AdminRequest, realms: LiveRealms, subject: Subject) -> bool:
@@ -465,8 +499,8 @@ def _explainer_of(realm: Realm) -> Explainer:
     return Explainer(realm.chain, realm.roles, realm.users, lambda: realm.metadata.image.acls, walled)
 
 
-def routes(explainer: Explainer, realms: LiveRealms) -> list[AnyRoute]:
-    on = AuthzRoutes(explainer, realms)
+def routes(explainer: Explainer, lookup: NameLookup, realms: LiveRealms) -> list[AnyRoute]:
+    on = AuthzRoutes(explainer, lookup, realms)
     row = partial(Route, in_realms=True, for_tenant="default unless named")
     others = Filter("any user about himself, describe on the cluster about others")
     return [

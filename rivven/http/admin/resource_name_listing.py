@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import fields, replace
 from itertools import islice
 from typing import Protocol
@@ -11,10 +12,10 @@ from pydantic import BaseModel, Field
 from rivven.api.permissions import Permission, Reach
 from rivven.api.realm_security import Realm
 from rivven.http.admin.coverage import find_left_out, may_describe, may_list_tenants
-from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 from rivven_shared.names.principals import ROLE
-from rivven_shared.names.unknown_names import KnownNames
+from rivven_shared.names.unknown_names import LOOKED_UP_AT_ONCE, KnownNames
 
 _LISTED = 10_000
 """The most topics, and the most granted principals, in an answer. They serve only to suggest a spelling."""
@@ -23,6 +24,15 @@ _LISTED = 10_000
 class NameSource(Protocol):
     def known(self, realm: Realm | None) -> KnownNames: ...
     def file_warnings(self) -> list[str]: ...
+    async def look_up(self, denied: Collection[str]) -> dict[str, str]: ...
+
+
+class KnownNamesQuery(Input):
+    """The principals whose spelling is to be checked at the password provider."""
+
+    denied: list[str] = Field(
+        default=[], max_length=LOOKED_UP_AT_ONCE, description="User:NAME or Group:NAME."
+    )
 
 
 class KnownNamesInfo(BaseModel):
@@ -42,6 +52,7 @@ class KnownNamesInfo(BaseModel):
     realm: str = Field(description="The namespace that these names are of; empty outside tenants.")
     left_out: list[str] = Field(description="Says which tenants or namespaces a denial here does not reach.")
     warnings: list[str] = Field(description="What matches nothing in the files of this node.")
+    looked_up: dict[str, str] = Field(description="For those of `denied` that a denial may miss: why.")
 
 
 def names_visible_to_caller(call: AdminRequest, source: NameSource) -> KnownNames:
@@ -63,14 +74,24 @@ def names_visible_to_caller(call: AdminRequest, source: NameSource) -> KnownName
     return replace(known, topics=topics, granted=granted, tenants=tenants, left_out=left_out)
 
 
+async def look_up_for_caller(
+    call: AdminRequest, source: NameSource, denied: Collection[str]
+) -> dict[str, str]:
+    """Returns the doubts about these principals, if the caller may inspect the provider's users."""
+    if call.realm is not None or not call.access.sees(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME):
+        return {}
+    return await source.look_up(denied)
+
+
 def routes(source: NameSource) -> list[AnyRoute]:
 
-    async def listing(call: AdminRequest) -> KnownNamesInfo:
+    async def listing(call: AdminRequest[object, KnownNamesQuery]) -> KnownNamesInfo:
         known = names_visible_to_caller(call, source)
-        lists = (field.name for field in fields(known) if field.name != "realm")
+        lists = (field.name for field in fields(known) if field.name not in ("realm", "looked_up"))
         names = {name: sorted(getattr(known, name)) for name in lists}
         warnings = [] if call.realm else source.file_warnings()
-        return KnownNamesInfo(**names, realm=known.realm, warnings=warnings)
+        looked_up = await look_up_for_caller(call, source, call.query.denied)
+        return KnownNamesInfo(**names, realm=known.realm, warnings=warnings, looked_up=looked_up)
 
     return [
         Route(
@@ -81,6 +102,7 @@ def routes(source: NameSource) -> list[AnyRoute]:
             listing,
             "The names that ACLs, policies and quotas can match",
             KnownNamesInfo,
+            query=KnownNamesQuery,
             in_realms=True,
             for_tenant="default",
         )

@@ -34,6 +34,7 @@ from rivven_shared.names.certificates import normal_fingerprint, normal_serial
 _Item = TypeVar("_Item")
 
 _WARNINGS_LISTED = 100
+_USERS_NAMED = 100
 _CHECKS_PER_TURN = 100
 _LEFT_OUT = "Says which tenants may still accept the JWT."
 
@@ -132,6 +133,16 @@ class RevocationRequest(Input):
         return self
 
 
+class MatchesQuery(RevocationRequest):
+    """A revocation whose effect is asked about."""
+
+    users: list[str] = Field(
+        default=[],
+        description="Users whom it hits on other nodes. Their other sessions and tokens are named too.",
+        max_length=_USERS_NAMED,
+    )
+
+
 class RevocationRoutes:
     """The handlers of /v1/revocations. Each acts in the root, or in the caller's tenant."""
 
@@ -171,15 +182,15 @@ class RevocationRoutes:
     async def remove(self, call: AdminRequest) -> None:
         await call.submit(self._metadata(call), TakeBack(call.path["id"]))
 
-    async def matches(self, call: AdminRequest[object, RevocationRequest]) -> RevocationMatches:
+    async def matches(self, call: AdminRequest[object, MatchesQuery]) -> RevocationMatches:
         review = self._review(call)
-        entry = review.with_canonical_issuer(Revocation(**dict(call.query)))
+        entry = review.with_canonical_issuer(Revocation(**call.query.model_dump(exclude={"users"})))
         hit = {
             (use.kind, use.id): use
             async for use in _iterate_with_pauses(review.uses)
             if review.matches_credential(entry, use)
         }
-        users = {use.user for use in hit.values()}
+        users = {use.user for use in hit.values()}.union(call.query.users)
         found = [RevocationMatch(kind=use.kind, id=use.id, user=use.user) for use in hit.values()]
         async for use in _iterate_with_pauses(review.uses):
             if (use.kind, use.id) not in hit and (why := review.explain_miss(entry, use, users)):
@@ -228,7 +239,7 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             on.matches,
             "The sessions and tokens that a revocation would affect",
             RevocationMatches,
-            query=RevocationRequest,
+            query=MatchesQuery,
         ),
         row(
             "GET",

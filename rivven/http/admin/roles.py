@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING
 
 from pydantic import BaseModel, ConfigDict, Field
@@ -23,7 +24,7 @@ from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.rights.grants import GrantFinder, abbreviate_lines, source_text
 from rivven.rights.roles import Role, member_text
-from rivven.types import Operation
+from rivven.types import AclBinding, Operation
 from rivven_shared.names import never_matches
 from rivven_shared.names.principals import why_principal_never_matches
 from rivven_shared.names.resources import why_resource_never_matches
@@ -133,7 +134,8 @@ class RoleRoutes:
     def __init__(self, own: AdminServices | Realm) -> None:
         self._roles = own.roles
         self._metadata = own.metadata
-        self._groups_of = own.authentication.users.groups_of
+        self._local_groups_of = own.authentication.users.groups_of
+        self._lookup = own.lookup
         self._grants = GrantFinder(lambda: own.metadata.image, own.roles, own.chain)
 
     async def listing(self, call: AdminRequest[object, PageQuery]) -> Listing[RoleInfo]:
@@ -160,7 +162,8 @@ class RoleRoutes:
         name = call.path["name"]
         member = None if call.query.member is None else _parse_principal(call.query.member)
         return RoleSources(
-            references=self._references(name, call.now_ms), remaining=self._remaining_access(name, member)
+            references=self._references(name, call.now_ms),
+            remaining=await self._remaining_access(name, member),
         )
 
     async def create(self, call: AdminRequest[NewRole]) -> CreatedRole:
@@ -175,7 +178,7 @@ class RoleRoutes:
         before = set(self._grants.rights_of(role.name))
         changed = await self._put(role.name, call.body, replace=True)
         removed = before.difference(self._grants.rights_of(role.name))
-        remaining = self._grants.other_sources(role.name, removed, None, self._groups_of)
+        remaining = await self._other_sources(role.name, removed, None)
         return ChangedRole(**dict(changed), remaining=abbreviate_lines(remaining))
 
     async def delete(self, call: AdminRequest) -> None:
@@ -212,21 +215,48 @@ class RoleRoutes:
                 raise Problem(409, f"{member} has the role in the whole tenant: remove it there")
             if held:
                 raise Problem(409, f"{member} has the role through {source_text(held[0])}: remove it there")
-            others = abbreviate_lines(self._grants.remaining_memberships(name, principal, self._groups_of))
+            groups_of, doubts = await self._look_up_groups([principal])
+            others = abbreviate_lines(
+                [*self._grants.remaining_memberships(name, principal, groups_of), *doubts]
+            )
             if others:
                 raise not_found(f"no grant to {member} itself was found; {'; '.join(others)}")
             raise not_found(f"{member} does not have the role {name}")
         return RevokedMembers(
             changed=[member_text(member) for member in changed],
-            remaining=self._remaining_access(name, principal),
+            remaining=await self._remaining_access(name, principal),
         )
 
-    def _remaining_access(self, role: str, member: str | None) -> list[str]:
-        grants = self._grants
-        same_role = grants.remaining_memberships(role, member, self._groups_of) if member else ()
-        return abbreviate_lines(
-            [*same_role, *grants.other_sources(role, grants.rights_of(role), member, self._groups_of)]
+    async def _remaining_access(self, role: str, member: str | None) -> list[str]:
+        return abbreviate_lines(await self._other_sources(role, self._grants.rights_of(role), member))
+
+    async def _other_sources(
+        self, role: str, rights: Collection[AclBinding], member: str | None
+    ) -> list[str]:
+        """Says what else gives `rights` to a member or to any, and for one member what gives the role."""
+        if member is None and not rights:
+            return []
+        members = (
+            [member] if member else [each.member for each in self._roles.bindings() if each.role == role]
         )
+        groups_of, doubts = await self._look_up_groups(members)
+        same_role = self._grants.remaining_memberships(role, member, groups_of) if member else ()
+        return [*same_role, *self._grants.other_sources(role, rights, member, groups_of), *doubts]
+
+    async def _look_up_groups(self, members: list[str]) -> tuple[Callable[[str], Sequence[str]], list[str]]:
+        """Returns a function that gives a user's groups, and a sentence for each doubt about these users."""
+        users = sorted({each.removeprefix("User:") for each in members if each.startswith("User:")})
+        found = dict(zip(users, await self._lookup.who_are(users), strict=True))
+        doubts = [
+            f"user:{name} is spelled user:{who.name}" for name, who in found.items() if who.name != name
+        ]
+        unknown = [who for who in found.values() if who.state == "unknown"]
+        if unknown and any(each.startswith("Group:") for each in self._grants.find_named_principals()):
+            doubts += [
+                f"user:{who.name} may keep rights through groups, which are unknown because {who.why_unknown}"
+                for who in unknown
+            ]
+        return lambda name: found[name].groups if name in found else self._local_groups_of(name), doubts
 
     def _references(self, role: str, now_ms: int) -> list[str]:
         principals = [f"Role:{role}"]

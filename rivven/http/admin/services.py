@@ -16,6 +16,7 @@ from rivven.core.agreed_clock import ClockState
 from rivven.groups.service import GroupCoordinator
 from rivven.identity.authenticator import Entropy
 from rivven.identity.authenticator_services import AuthenticationServices
+from rivven.identity.name_lookup import NameLookup
 from rivven.identity.sessions import Sessions
 from rivven.identity.token_service import TokenService
 from rivven.keys.secrets import SecretService
@@ -110,6 +111,7 @@ class AdminServices(Struct, frozen=True):
     chain: AuthorizerChain
     roles: RoleDirectory
     names: NameSource
+    lookup: NameLookup
     realms: LiveRealms
     sessions: Sessions
     transactions: Transactions

@@ -28,6 +28,7 @@ from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route, forbidden_problem, tenant_only_field
 from rivven.identity.authenticator import NO_CREDENTIAL
+from rivven.identity.name_lookup import Who
 from rivven.identity.token_format import NewToken
 from rivven.identity.token_service import TokenService, TokenTerms, may_manage_tokens, visible_tokens
 from rivven.identity.tokens import canonical_range
@@ -46,6 +47,8 @@ TTL_DEFAULT_MS = 90 * 86_400_000
 
 PRINCIPAL_CHARACTERS_MAX = 256
 
+_GROUPS_NAMED = 5
+
 SEE = Filter("its owner, or describe-tokens on the owner, or describe on the token")
 CHANGE = Filter("its owner, or create-tokens on the owner; never with a token")
 
@@ -59,6 +62,7 @@ class TokenInfo(BaseModel):
     creator: str = Field(description="Who made it.")
     namespace: str = tenant_only_field("The one namespace in which a tenant's token acts.")
     state: str = Field(description="active, expired or revoked; ended tokens are listed for a week.")
+    refused: str = Field(default="", description="Why this node refuses it now, although it is active.")
     scope: list[str] | None = Field(description="The ceiling of what it may do; null: what its owner may.")
     allowed_cidrs: list[str] = Field(description="Where it works from; empty: everywhere.")
     renewers: list[str]
@@ -88,6 +92,9 @@ class TokenSecret(BaseModel):
     )
     warning: str = Field(
         default="", description="Says so if a new token has all its owner's rights, or an unknown role."
+    )
+    owner_warning: str = Field(
+        default="", description="Says so if the owner's groups give it nothing, or the owner is misspelt."
     )
 
 
@@ -197,14 +204,7 @@ def routes(
 
 def _change_routes(tokens: TokenService, roles: RoleDirectory, limits: Callable[[], bool]) -> list[AnyRoute]:
     async def create(call: AdminRequest[TokenRequest]) -> TokenSecret:
-        _refuse_token_logins(call)
-        asked = call.body
-        owner = call.subject.principal.plain if asked.owner is None else Principal.parse(asked.owner)
-        if not call.access.may_create_token(owner):
-            raise forbidden_problem()
-        token, new = await tokens.issue(_token_terms(call, owner))
-        call.made = f"delegation-token:{token.token_id}"
-        return _add_scope_warning(_secret_response(_detailed_token_info(token, tokens, limits), new), roles)
+        return await _create_token(call, tokens, roles, limits)
 
     async def rotate(call: AdminRequest[RotationRequest]) -> TokenSecret:
         token = _find_changeable_token(call, tokens)
@@ -267,6 +267,22 @@ def _change_routes(tokens: TokenService, roles: RoleDirectory, limits: Callable[
     ]
 
 
+async def _create_token(
+    call: AdminRequest[TokenRequest], tokens: TokenService, roles: RoleDirectory, limits: Callable[[], bool]
+) -> TokenSecret:
+    _refuse_token_logins(call)
+    asked = call.body
+    owner = call.subject.principal.plain if asked.owner is None else Principal.parse(asked.owner)
+    if not call.access.may_create_token(owner):
+        raise forbidden_problem()
+    who = await tokens.look_up_owner(owner, call.subject.principal)
+    token, new = await tokens.issue(_token_terms(call, owner))
+    call.made = f"delegation-token:{token.token_id}"
+    made = _secret_response(_detailed_token_info(token, tokens, limits), new)
+    made.owner_warning = _owner_warning(tokens.owners.with_pending_changes(token), made.info, who)
+    return _add_scope_warning(made, roles)
+
+
 def _token_terms(call: AdminRequest[TokenRequest], owner: Principal) -> TokenTerms:
     asked = call.body
     return TokenTerms(
@@ -326,6 +342,18 @@ def _secret_response(info: TokenInfo, new: NewToken) -> TokenSecret:
     return TokenSecret(info=info, token=new.text, kafka_password=new.kafka_password)
 
 
+def _owner_warning(token: Token, info: TokenInfo, who: Who | None) -> str:
+    owner = f"user:{token.owner.name}"
+    if who is not None and who.name != token.owner.name:
+        return f"the password provider spells the name user:{who.name}, whose rules miss a token of {owner}"
+    if who is not None and who.state == "unknown" and info.may_escape_denials:
+        return f"the token may escape the denials of the groups of {owner}, because {who.why_unknown}"
+    if groups := sorted(set().union(*token.external_groups)):
+        shown = ", ".join(groups[:_GROUPS_NAMED]) + (", ..." if len(groups) > _GROUPS_NAMED else "")
+        return f"the token has only what is granted to {owner} itself, and nothing of its groups ({shown})"
+    return ""
+
+
 def _add_scope_warning(made: TokenSecret, roles: RoleDirectory) -> TokenSecret:
     # A tenant's token may name a role that only one of its namespaces has.
     known = KnownNames(roles=[role.name for role in roles.roles()], complete=() if roles.realm else (ROLE,))
@@ -347,6 +375,8 @@ def _detailed_token_info(
     info.may_escape_denials = (
         info.state == "active" and tokens.may_escape_denials(token) and groups_may_limit()
     )
+    if info.state == "active":
+        info.refused = tokens.why_refused(token) or ""
     info.derived_from = tokens.owners.parent_of(token)
     return info
 

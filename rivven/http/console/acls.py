@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Annotated, Any, Literal
 
 from pydantic import ConfigDict, Field
@@ -11,7 +12,7 @@ from rivven.api.permissions import Permission, Reach
 from rivven.core.permission_actions import TYPE_WORDS, WordError, operations_for, parse_resource
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.problem_details import Problem, not_found
-from rivven.http.admin.resource_name_listing import NameSource, names_visible_to_caller
+from rivven.http.admin.resource_name_listing import NameSource, look_up_for_caller, names_visible_to_caller
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.console.responses import TEXT_LENGTH_MAX, ListQuery, answer, paginate
 from rivven.http.relay.in_process_client import RELAYED, Kafka, raise_on_error
@@ -53,7 +54,7 @@ def routes(kafka: Kafka, names: NameSource) -> list[AnyRoute]:
 
     async def add(call: AdminRequest[NewRule]) -> Raw:
         try:
-            creations, warnings = _acl_creations(call.body, names_visible_to_caller(call, names))
+            creations, warnings = _acl_creations(call.body, await _names_for_rule(call, names))
         except WordError as error:
             raise Problem(422, str(error)) from None
         request = m.CreateAclsRequest(creations=creations)
@@ -125,6 +126,13 @@ def _acl_fields(rule: AclBinding) -> dict[str, str]:
         "permission": rule.permission.name.lower(),
         "host": rule.host,
     }
+
+
+async def _names_for_rule(call: AdminRequest[NewRule], names: NameSource) -> KnownNames:
+    """Raises WordError."""
+    denied = [read_principal(call.body.principal)] if call.body.permission == "deny" else []
+    looked_up = await look_up_for_caller(call, names, denied)
+    return replace(names_visible_to_caller(call, names), looked_up=looked_up)
 
 
 def _acl_creations(rule: NewRule, known: KnownNames) -> tuple[list[Any], dict[str, Any]]:

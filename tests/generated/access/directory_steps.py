@@ -227,7 +227,7 @@ class DirectorySteps(UserSteps, RoleSteps, RuleSteps, TokenSteps):
         self._wait_for_lookups()
         expect(None, None)
         self._admit("dot", {"crew"})
-        expect({*of_crew, own}, None)
+        expect({*of_crew, own}, {own})
         self.make_api_token_as(self._logins["dot"], None)
         self._give_token(user)
         self._check_all(self._tokens()[-2:])

@@ -184,7 +184,9 @@ class Inspector:
             return  # 0.6.0 cannot be asked about a token.
         elif not credential.is_token and random.random() < 0.5:
             asker = self._site.admin
-            query |= {"principal": f"user:{credential.user}", "groups": sorted(credential.claimed_groups)}
+            query["principal"] = f"user:{credential.user}"
+            if not credential.of_directory:  # The broker looks a directory's groups up by itself.
+                query["groups"] = sorted(credential.claimed_groups)
         answer = asker.must("GET", f"/v1/authz/explain?{urlencode(query, doseq=True)}")
         if kind_of(resource) == "topic" and operation in ("create", "delete"):
             condition = on_cluster_or(operation, resource)

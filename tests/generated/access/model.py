@@ -198,10 +198,8 @@ class Model:
                 credential.claimed_groups = groups
 
     def remove_from_directory(self, name):
-        """Disables or deletes a user. Its password works again if it returns, but no token does."""
+        """Disables or deletes a user. No history outlasts the grace period, so a return undoes it."""
         self.directory.remove(name)
-        for credential in self.owned_by(name):
-            credential.ended |= credential.of_directory and credential.is_token
 
     def new_directory_token(self, kind, name, scope):
         groups = self.newest_groups[name]

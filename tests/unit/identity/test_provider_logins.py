@@ -171,7 +171,8 @@ async def test_leavers_lose_their_sessions_although_there_are_more_than_the_cach
         credentials.append((await logins.verify(name, "right", HERE)).credential)
     calls.answer = Refused("gone")
     sessions = SimpleNamespace(all=lambda: [SimpleNamespace(credentials=credentials)], recheck_soon=str)
-    await ProviderRechecks(logins, sessions, SimpleNamespace(all=list), list, clock, Metrics()).check_all()
+    tokens, departures = SimpleNamespace(all=list), SimpleNamespace(users_to_look_up=set, round_ended=str)
+    await ProviderRechecks(logins, sessions, tokens, departures, list, clock, Metrics()).check_all()
     assert all(map(logins.no_longer_valid, credentials))
 
 

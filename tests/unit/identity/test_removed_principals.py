@@ -4,7 +4,7 @@ import pytest
 
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.roles import RoleGranted, Roles
-from rivven.identity.removed_principals import FileNames
+from rivven.identity.removed_principals import Leavers, StoredNames
 
 
 @pytest.mark.parametrize(
@@ -28,8 +28,8 @@ def test_membership_is_suspended_until_the_same_entry_returns(name, versions, su
     image = MetadataImage()
     image.of(Roles).apply(RoleGranted("clerk", ("User:ann",)), 1)
     image.of(Roles).apply(RoleGranted("other", ("Group:ann",)), 2)
-    names = FileNames()
+    names = Leavers(StoredNames(), 300, 0)
     for version in versions:
-        names.update({} if version is None else {name: frozenset(version)}, (), image)
+        names.observe("file", {name: None if version is None else frozenset(version)}, image, 0, alone=True)
     found = [pair for each in names.departures for pair in each.memberships]
     assert found == ([("clerk", "User:ann")] if suspended else [])

@@ -21,9 +21,10 @@ async function warnOfOtherSources({ principal, operation, resource, pattern, hos
   const address = host === "*" ? "" : host.split("/")[0];
   const question = { principal, action: operation, resource: pattern === "prefixed" ? `${resource}*` : resource, address };
   try {
-    const { operations } = await get("/v1/authz/explain", question);
+    const { operations, groups_unknown: unknown } = await get("/v1/authz/explain", question);
     const left = operations.filter((each) => each.allowed).map((each) => `${each.operation} (${each.reason})`);
     if (left.length > 0) toast(`${principal} may still ${left.join(", ")}.`, "warn");
+    else if (unknown) toast(`The groups of ${principal} were not checked, because ${unknown}.`, "warn");
   } catch (error) {
     toast(`Other sources of this permission were not checked: ${error.message}`, "warn");
   }

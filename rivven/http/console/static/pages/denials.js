@@ -32,10 +32,14 @@ function account(page, answer, operation, reload) {
     copyable(command),
   ];
   const byRule = operation.denials.some(({ engine }) => engine === "acl") && page.me.may.includes("DESCRIBE");
-  const [verdict, tone, may] = operation.allowed ? ["Allowed", "good", "may"] : ["Denied", "bad", "may not"];
+  const isOpen = Boolean(answer.groups_unknown) && !operation.denials.some(({ engine }) => engine === "acl");
+  const refusal = isOpen ? ["Unknown", "warn", "needs a group to"] : ["Denied", "bad", "may not"];
+  const [verdict, tone, may] = operation.allowed ? ["Allowed", "good", "may"] : refusal;
   return h("section.card", {},
     h("h2", {}, badge(verdict, tone), ` ${principal} ${may} ${operation.operation} on ${resource}`),
     answer.disabled === true && h("p", {}, badge("Disabled", "bad"), ` ${principal} is disabled, and can do nothing until enabled.`),
+    Boolean(answer.groups_unknown) && h("p", {}, `This leaves out the user's groups, because ${answer.groups_unknown}.`),
+    answer.refused_by_provider === true && h("p", {}, `The password provider has no ${principal}, or has disabled that user.`),
     operation.allowed && rule(operation.decided_by, operation.rule || operation.reason),
     operation.denials.map((denial) => rule(denial.engine, denial.rule || denial.reason)),
     !operation.allowed && !operation.denials.length && h("p", {}, "No ACL, role or policy allows it."),

@@ -9,8 +9,12 @@ export default function rights(page) {
   async function load(part) {
     const answer = await get("/v1/authz/permissions", { principal: principalOf(page.query.principal) });
     const listed = (names) => (names.length ? badges(names) : muted("none"));
+    const groups = answer.groups_unknown ? muted("unknown") : listed(answer.groups);
     const above = [
-      facts({ Principal: answer.principal, Groups: listed(answer.groups), Roles: listed(answer.roles), "Limited to": answer.scope && badges(answer.scope) }),
+      facts({ Principal: answer.principal, Groups: groups, Roles: listed(answer.roles), "Limited to": answer.scope && badges(answer.scope) }),
+      Boolean(answer.groups_unknown) && notice("warn", `This leaves out the user's groups, because ${answer.groups_unknown}.`),
+      answer.refused_by_provider && notice("warn", "The password provider has no such user, or has disabled it."),
+      answer.deny_only_groups.length > 0 && notice("warn", `Only the denials of these groups apply: ${answer.deny_only_groups.join(", ")}.`),
       answer.not_listed.length > 0 && notice("warn", `These also apply, but cannot be listed: ${answer.not_listed.join(", ")}.`),
       !answer.complete && notice("warn", "There are more permissions than can be listed."),
     ];

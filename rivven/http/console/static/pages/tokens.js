@@ -8,7 +8,9 @@ const principal = (name) => (name ? `User:${name.replace(/^user:/i, "")}` : null
 const userName = (text) => text.replace(/^User:/, "");
 
 async function revealed(made) {
-  if (made) await showSecret(`Token ${made.info.name}`, made.token, made.warning ? notice("warn", `Note that ${made.warning}.`) : null);
+  if (!made) return;
+  const warnings = [made.warning, made.owner_warning].filter(Boolean).map((text) => notice("warn", `Note that ${text}.`));
+  await showSecret(`Token ${made.info.name}`, made.token, warnings.length > 0 ? warnings : null);
   return made;
 }
 
@@ -50,7 +52,7 @@ export default function tokens(page) {
   const rows = list(load, [
     ["Token", (token) => [token.name, detail(token.id)]],
     ["Owner", (token) => [userName(token.owner), token.creator !== token.owner && detail(`created by ${userName(token.creator)}`)]],
-    ["State", (token) => badge(token.state, token.state === "active" ? "good" : "bad"), "short"],
+    ["State", (token) => (token.refused ? [badge("refused", "bad"), ` ${token.refused}`] : badge(token.state, token.state === "active" ? "good" : "bad")), "short"],
     ["Scope", (token) => [token.scope ? badges(token.scope) : muted("as its owner"), detail(token.allowed_cidrs.join(", "))]],
     ["Expires", (token) => when(token.expires_at_ms), "short"],
     ["Last used", (token) => [when(token.last_used_at_ms), detail(token.last_used_from)], "short"],

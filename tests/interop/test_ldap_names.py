@@ -1,0 +1,229 @@
+"""Commands know slapd's users as they know local ones, and one rule handles those who leave."""
+
+from __future__ import annotations
+
+import pytest
+from confluent_kafka import KafkaException
+
+from tests.cli.in_process import Terminal
+from tests.conformance.web import web_of
+from tests.interop import with_confluent as confluent
+from tests.interop.samples import samples
+from tests.shipped.cluster import ShippedCluster
+from tests.shipped.connection import Account
+from tests.shipped.plain_logins import PlainLoginBroker
+from tests.shipped.slapd import GROUPS, Slapd, dn_of
+from tests.shipped.trail import events
+
+pytestmark = pytest.mark.slow
+
+SETTINGS = {"num.partitions": 1, "connection.failed.authentication.delay.ms": 0}
+EXPLAIN = "authz explain --action produce --resource topic:orders --principal"
+
+
+@pytest.fixture(scope="module")
+def slapd(tmp_path_factory):
+    with Slapd(tmp_path_factory.mktemp("slapd")) as running:
+        yield running
+
+
+def auth(slapd, grace, recheck=1, **settings):
+    provider = {"name": "ldap", "settings": slapd.settings(**settings), "timeout_secs": 60}
+    return {"auth": {"password_provider": provider | {"recheck_secs": recheck}, "removal_grace_secs": grace}}
+
+
+def started(folder, extra):
+    with PlainLoginBroker(folder, settings=SETTINGS, extra=extra).unharmed() as made:
+        Terminal(made)("topic create orders")
+        yield made
+
+
+@pytest.fixture(scope="module")
+def broker(slapd, tmp_path_factory):
+    """It rechecks nobody and ends nothing while the tests run, so only commands cause look-ups."""
+    yield from started(tmp_path_factory.mktemp("patient"), auth(slapd, 3600, recheck=86_400))
+
+
+@pytest.fixture
+def hasty(slapd, tmp_path):
+    yield from started(tmp_path, auth(slapd, 1))
+
+
+def produces(broker, who):
+    try:
+        return bool(confluent.produce(broker.connection(account=who), "orders", samples(1)))
+    except KafkaException:
+        return False
+
+
+def token_for(node, name, maker=None):
+    web = web_of(node) if maker is None else web_of(node).as_user(maker)
+    made = web.post("/v1/tokens", {"name": "job", "owner": f"User:{name}"})
+    assert made.status == 201, made.text
+    return made.json
+
+
+def as_account(token):
+    return Account("token", token["token"])
+
+
+def status_with(node, token):
+    return web_of(node).with_token(token["token"]).get("/v1/users").status
+
+
+def state_of(node, token):
+    return web_of(node).get(f"/v1/tokens/{token['info']['id']}").json["state"]
+
+
+def test_denial_that_misses_the_directorys_spelling_gets_a_warning(broker, slapd):
+    slapd.add_user("JSmith")
+    slapd.add_group("Contractors", dn_of("JSmith"))
+
+    def warning(principal):
+        return Terminal(broker)(
+            f"acl create --deny --principal {principal} --resource topic:pay --action '*'"
+        ).err
+
+    assert "user:JSmith" in warning("user:jsmith")
+    assert "group:Contractors" in warning("group:contractors")
+    assert "DN" in warning(f"group:cn=Contractors,{GROUPS}")
+    assert "user:nobody" in warning("user:nobody")
+    assert "warning" not in warning("user:JSmith") + warning("group:Contractors")
+    assert broker.logs("did you mean user:JSmith"), "Kafka's clients get their warning in the log"
+    assert slapd.binds(dn_of("JSmith")) == 0
+
+
+def test_explain_describe_and_revocations_know_a_users_groups(broker, slapd):
+    boss, operator = slapd.add_user("Boss"), Terminal(broker)
+    slapd.add_group("heads", dn_of("Boss"))
+    operator("role grant producer group:heads user:Boss")
+    assert "group:heads" in operator("role revoke producer user:Boss").err
+    described = operator.json("authz describe user:boss")
+    assert (described["principal"], described["groups"]) == ("user:Boss", ["heads"])
+    assert described["roles"] == ["producer"]
+    assert operator(f"{EXPLAIN} user:boss").out.startswith("ALLOWED: user:Boss")
+    assert slapd.binds(dn_of("Boss")) == 0
+    assert produces(broker, boss)
+    slapd.replace(f"cn=heads,{GROUPS}", member=dn_of("bob"))
+    assert operator(f"{EXPLAIN} user:boss").out.startswith("DENIED")
+    assert not produces(broker, boss)
+
+
+def test_group_with_a_local_name_shows_only_its_denials(broker, slapd):
+    twin, operator = slapd.add_user("twin"), Terminal(broker)
+    slapd.add_group("locals", dn_of("twin"))
+    assert web_of(broker).post("/v1/users", {"name": "local", "groups": ["locals"]}).status == 201
+    operator("role grant producer group:locals")
+    operator("acl create --deny --principal group:locals --resource topic:wages --action produce")
+    described = operator.json("authz describe user:twin")
+    assert (described["groups"], described["deny_only_groups"]) == ([], ["locals"])
+    assert {each["effect"] for each in described["effects"]} == {"deny"}
+    assert not operator.json(f"{EXPLAIN} user:twin")["allowed"]
+    assert not produces(broker, twin)
+
+
+def test_no_command_says_denied_while_the_groups_cannot_be_known(broker, slapd):
+    operator = Terminal(broker)
+    operator("role grant readonly user:ann group:staff")
+    slapd.stop()
+    try:
+        explained = operator(f"{EXPLAIN} user:ann")
+        assert explained.out.startswith("UNKNOWN") and "warning" in explained.err
+        assert operator.json("authz describe user:ann")["groups_unknown"]
+        assert "unknown" in operator("role revoke readonly user:ann").err
+        denial = "acl create --deny --principal user:ann --resource topic:orders --action produce"
+        assert "not checked" in operator(denial).err
+        assert operator(f"{EXPLAIN} user:ann").out.startswith("DENIED"), "no group overrides that"
+    finally:
+        slapd.start()
+
+
+def test_only_who_may_inspect_a_user_causes_a_lookup(broker, slapd):
+    web = web_of(broker).as_user(slapd.add_user("nosy"))
+    question = "principal=user:sought"
+    for path in ("authz/permissions?", "authz/explain?action=produce&resource=topic:orders&"):
+        assert web.get(f"/v1/{path}{question}").status == 403
+    assert web.get("/v1/known-names?denied=User:sought").status == 403
+    assert web.post("/v1/tokens", {"name": "job", "owner": "User:sought"}).status == 403
+    assert "sought" not in slapd.log.read_text()
+    assert web_of(broker).get(f"/v1/authz/permissions?{question}").status == 200
+    assert "sought" in slapd.log.read_text()
+
+
+def test_token_gets_the_denials_of_its_owners_groups_at_once_and_is_said_to_lack_their_grants(broker, slapd):
+    operator = Terminal(broker)
+    for name, group in ("Temp", "temps"), ("packer", "packers"):
+        slapd.add_user(name)
+        slapd.add_group(group, dn_of(name))
+    operator("role grant producer user:Temp group:packers")
+    operator("acl create --deny --principal group:temps --resource topic:orders --action produce")
+    assert not produces(broker, as_account(token_for(broker, "Temp")))
+    assert not produces(broker, as_account(token_for(broker, "packer")))
+    create = "auth token create --name job --scope topic:orders:produce --owner"
+    assert "packers" in operator(f"{create} user:packer").err
+    assert "user:Temp" in operator(f"{create} user:temp").err
+
+
+def test_slip_suspends_tokens_and_roles_and_destroys_none_also_across_an_outage(slapd, tmp_path):
+    sam = slapd.add_user("sam", title="user")
+    extra = auth(slapd, 3600, user_filter="(title=user)")
+    with PlainLoginBroker(tmp_path, settings=SETTINGS, extra=extra).unharmed() as broker:
+        Terminal(broker)("topic create orders")
+        Terminal(broker)("role grant admin user:sam")
+        token = token_for(broker, "sam", sam)
+        slapd.replace(dn_of("sam"), title="mistyped")
+        broker.until(lambda: status_with(broker, token) == 401)
+        assert " refused " in Terminal(broker)("auth token list").out
+        broker.stop()
+        slapd.stop()
+        try:
+            broker.start()
+            assert (status_with(broker, token), state_of(broker, token)) == (401, "active")
+        finally:
+            slapd.start()
+        slapd.replace(dn_of("sam"), title="user")
+        broker.until(lambda: status_with(broker, token) == 200)
+        assert produces(broker, as_account(token))
+
+
+def test_leaver_loses_tokens_and_roles_for_good_but_a_services_token_goes_on(hasty, slapd):
+    pat, operator = slapd.add_user("pat"), Terminal(hasty)
+    assert web_of(hasty).post("/v1/users", {"name": "billing"}).status == 201
+    operator("role grant admin user:pat user:billing user:not-hired-yet")
+    own, of_service = token_for(hasty, "pat", pat), token_for(hasty, "billing", pat)
+    slapd.delete("pat")
+    [event] = hasty.until(lambda: [each for each in events(hasty) if each["action"] == "left-directory"])
+    assert event["details"] == {"revoked": [own["info"]["id"]], "memberships": ["user:pat of admin"]}
+    assert produces(hasty, as_account(of_service))
+    assert not produces(hasty, slapd.add_user("pat"))
+    assert state_of(hasty, own) == "revoked"
+    assert produces(hasty, slapd.add_user("not-hired-yet"))
+
+
+def test_namesake_who_arrives_within_the_grace_period_gets_nothing(broker, slapd):
+    kim, operator = slapd.add_user("kim"), Terminal(broker)
+    operator("role grant admin user:kim")
+    token = token_for(broker, "kim", kim)
+    slapd.delete("kim")
+    described = operator.json("authz describe user:kim")
+    assert (described["refused_by_provider"], described["roles"]) == (True, [])
+    assert not produces(broker, slapd.add_user("kim"))
+    assert status_with(broker, token) == 401
+    operator("role grant admin user:kim")
+    assert produces(broker, kim)
+
+
+@pytest.mark.cluster
+def test_one_nodes_mistyped_filter_ends_nothing_and_a_real_leaver_ends_on_all(slapd, tmp_path):
+    def extra(node):
+        return auth(slapd, 1, user_filter="(!(uid=lou))" if node == 3 else None)
+
+    for name in ("lou", "max"):
+        slapd.add_user(name)
+    with ShippedCluster(tmp_path, extra=extra) as cluster:
+        Terminal(cluster[1])("role grant admin user:lou user:max")
+        lou, leaver = token_for(cluster[1], "lou"), token_for(cluster[1], "max")
+        cluster.until(lambda: "user:lou has left" in cluster[3].logged())
+        slapd.disable("max")
+        cluster.until(lambda: state_of(cluster[1], leaver) == "revoked")
+        assert [status_with(cluster[key], lou) for key in (1, 2, 3)] == [200, 200, 401]

@@ -1,0 +1,169 @@
+"""Seeded histories of one name in a cluster whose nodes stop, lag, misread their source, and lose it."""
+
+import random
+
+import msgspec
+import pytest
+
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.roles import RoleGranted, RoleRevoked, Roles
+from rivven.identity.removed_principals import Leavers, StoredNames
+from tests.seeds import seeds
+
+SEEDS = seeds(40)
+NAME, GRACE = "User:ann", 60
+OF_LEAVER, OF_NEWCOMER = ("admin", NAME), ("clerk", NAME)
+SOURCES = pytest.mark.parametrize("source", ["file", "provider"])
+
+
+class Cluster:
+    """Each node has a clock of its own, which begins anywhere at each start."""
+
+    def __init__(self, seed, source):
+        self.random, self.source = random.Random(seed), source
+        self.size = self.random.choice([1, 2, 3, 3, 5])
+        self.image = MetadataImage()
+        self.grant(OF_LEAVER)
+        self.now, self.entry = 0, "first"
+        self.disks = dict.fromkeys(range(self.size), b"{}")
+        self.running, self.offsets = {}, {}
+        for node in self.disks:
+            self.start(node)
+
+    def grant(self, membership):
+        self.image.of(Roles).apply(RoleGranted(membership[0], (NAME,)), 1)
+
+    def has(self, membership):
+        return membership in set(self.image.of(Roles).bindings())
+
+    def counts_on(self, node, membership):
+        suspended = any(membership in each.memberships for each in self.running[node].departures)
+        return self.has(membership) and not suspended
+
+    def start(self, node):
+        self.offsets[node] = self.random.uniform(-1e6, 1e6)
+        stored = msgspec.json.decode(self.disks[node], type=StoredNames)
+        self.running[node] = Leavers(stored, GRACE, self.now + self.offsets[node])
+        self.read(node, self.entry)
+
+    def read(self, node, entry):
+        found = {NAME: entry and frozenset([entry])}
+        leavers, now = self.running[node], self.now + self.offsets[node]
+        leavers.observe(self.source, found, self.image, now, alone=self.size == 1)
+        self.save(node)
+
+    def read_everywhere(self):
+        for node in self.running:
+            self.read(node, self.entry)
+
+    def save(self, node):
+        self.disks[node] = msgspec.json.encode(self.running[node].stored(self.image))
+
+    def ask(self, node):
+        leavers = self.running[node]
+        for departure in leavers.open_questions():
+            views = [(key, each.view(self.source, NAME)) for key, each in self.running.items() if key != node]
+            verdict = leavers.decide(departure, views, node, self.size)
+            if verdict == "adopt":
+                leavers.adopt(departure, [view for _, view in views])
+            if verdict == "end":
+                for role, member in filter(self.has, departure.memberships):
+                    self.image.of(Roles).apply(RoleRevoked(role, (member,)), 1)
+            if verdict in ("end", "keep"):
+                leavers.settle(departure)
+        self.save(node)
+
+    def churn(self, reads=None, spared=()):
+        """One step: time passes, or a node crashes, starts, asks the others, or `reads` its source."""
+        node, step = self.random.randrange(self.size), self.random.randrange(6)
+        if node not in self.running:
+            self.start(node)
+        elif step == 0 and node not in spared:
+            del self.running[node]
+        elif step == 1:
+            self.now += self.random.choice([1, GRACE / 2, 2 * GRACE])
+        elif step < 4:
+            self.ask(node)
+        elif reads is not None:
+            self.read(node, reads(node))
+
+    def calm_down(self):
+        for node in self.disks.keys() - self.running.keys():
+            self.start(node)
+        for _ in range(3):
+            self.now += GRACE + 1
+            self.read_everywhere()
+            for node in self.running:
+                self.ask(node)
+        assert [each.departures for each in self.running.values()] == [[]] * self.size
+
+
+@SOURCES
+@pytest.mark.parametrize("seed", SEEDS)
+def test_slips_destroy_nothing_while_one_node_reads_its_source_well(seed, source):
+    cluster = Cluster(seed, source)
+    for _ in range(200):
+        cluster.churn(lambda node: None if node and cluster.random.random() < 0.7 else "first", spared=[0])
+    cluster.calm_down()
+    assert cluster.has(OF_LEAVER)
+
+
+@SOURCES
+@pytest.mark.parametrize("seed", SEEDS)
+def test_new_passwords_destroy_nothing_whichever_nodes_were_stopped(seed, source):
+    cluster = Cluster(seed, source)
+    for step in range(200):
+        if cluster.random.random() < 0.1:
+            cluster.entry = f"password {step}"
+        cluster.churn(lambda _node: cluster.entry)
+    cluster.calm_down()
+    assert cluster.has(OF_LEAVER)
+
+
+@SOURCES
+@pytest.mark.parametrize("seed", SEEDS)
+def test_absence_that_is_not_confirmed_after_the_grace_period_destroys_nothing(seed, source):
+    cluster = Cluster(seed, source)
+    cluster.entry = None
+    cluster.read_everywhere()
+    for _ in range(200):  # Only a node that starts gets an answer.
+        cluster.churn()
+        assert not any(cluster.counts_on(node, OF_LEAVER) for node in cluster.running)
+    cluster.entry = "first"
+    cluster.read_everywhere()
+    cluster.calm_down()
+    assert cluster.has(OF_LEAVER)
+
+
+@SOURCES
+@pytest.mark.parametrize("seed", SEEDS)
+def test_leaver_stays_gone_whichever_minority_was_stopped_and_a_newcomer_keeps_its_own(seed, source):
+    cluster = Cluster(seed, source)
+    for node in cluster.random.sample(range(cluster.size), cluster.random.randint(0, cluster.size // 2)):
+        del cluster.running[node]
+    witnesses, cluster.entry = set(cluster.running), None
+    cluster.read_everywhere()
+    for _ in range(cluster.random.choice([0, 5, 50])):
+        cluster.churn(lambda _node: None, spared=witnesses)
+    cluster.entry = "newcomer"
+    cluster.read_everywhere()
+    cluster.grant(OF_NEWCOMER)
+    for _ in range(200):
+        cluster.churn(lambda _node: "newcomer")
+        assert not any(cluster.counts_on(node, OF_LEAVER) for node in cluster.running)
+    cluster.calm_down()
+    assert (cluster.has(OF_LEAVER), cluster.has(OF_NEWCOMER)) == (False, True)
+
+
+@SOURCES
+@pytest.mark.parametrize("seed", SEEDS)
+def test_only_a_majority_that_saw_no_absence_overrules_one(seed, source):
+    cluster = Cluster(seed, source)
+    saw_absence = cluster.random.sample(range(cluster.size), cluster.random.randint(1, cluster.size))
+    for node in saw_absence:
+        cluster.read(node, None)
+    cluster.entry = "second"
+    cluster.calm_down()
+    # A node asks its provider only now and then, so it is no witness against an absence.
+    is_overruled = source == "file" and 2 * len(saw_absence) < cluster.size
+    assert cluster.has(OF_LEAVER) is is_overruled
