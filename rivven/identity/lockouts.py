@@ -14,7 +14,6 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Sequence
 
-from rivven.config.password_provider import PasswordProviderConfig
 from rivven.identity.authenticator import PROVIDER
 from rivven.identity.issuers import TrustedIssuer
 from rivven.identity.sessions import LiveSession
@@ -43,14 +42,10 @@ def find_connected_principals(sessions: Iterable[LiveSession], tenant: str) -> s
     return found
 
 
-def external_prefixes(
-    issuers: Sequence[TrustedIssuer], provider: PasswordProviderConfig | None
-) -> tuple[str, ...]:
-    """Returns the beginnings of the principals that these sources can supply, such as ``Group:corp-``."""
+def prefixes_of_issuers(issuers: Sequence[TrustedIssuer]) -> tuple[str, ...]:
+    """Returns the beginnings of the principals that these issuers can supply, such as ``Group:corp-``."""
     prefixes = [f"{USER}:{issuer.prefix}" for issuer in issuers]
     prefixes += [f"{GROUP}:{issuer.group_prefix}" for issuer in issuers if issuer.groups_claim]
-    if provider is not None:
-        prefixes += [f"{USER}:{provider.prefix}", f"{GROUP}:{provider.own_group_prefix}"]
     return tuple(prefixes)
 
 

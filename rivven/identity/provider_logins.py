@@ -134,6 +134,8 @@ class ProviderLogins:
         self._asking: dict[bytes, asyncio.Task[ProviderAnswer]] = {}
         self._asking_from = Counter[str]()
         self._turns = WeakValueDictionary[str, asyncio.Semaphore]()
+        self._locks = WeakValueDictionary[Attempt, asyncio.Lock]()
+        """Held while asking, so that another spelling of the name waits for the answer."""
         self._local_names: tuple[int, frozenset[str]] | None = None
         self.on_groups: list[LoginObserver] = []
         """Called with each new statement of a user's groups, the deny-only ones included."""
@@ -215,7 +217,7 @@ class ProviderLogins:
     async def _ask_in_turn(self, digest: bytes, user: str, password: str, peer: str) -> ProviderAnswer:
         # An address fills the provider's queue only as far as its threads, so others wait one round at most.
         turns = self._turns.setdefault(peer, asyncio.Semaphore(self.section.threads))
-        lock = self.refused.lock_of(self.refused.attempt_of(user, password))
+        lock = self._locks.setdefault(self.refused.attempt_of(user, password), asyncio.Lock())
         asked_at = self._clock.monotonic()
         try:
             if own_answer := await self._answer_without_asking(user, password):

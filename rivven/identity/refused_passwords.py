@@ -10,11 +10,9 @@ Clients repeat a wrong password many times a minute, and a directory counts each
 
 from __future__ import annotations
 
-import asyncio
 import hmac
 from collections import Counter, OrderedDict
 from typing import NamedTuple
-from weakref import WeakValueDictionary
 
 from rivven.clock import Clock
 from rivven.identity.external_principal_names import fold_name
@@ -51,15 +49,10 @@ class RefusedPasswords:
         self._refusals: OrderedDict[Attempt, _Refusal] = OrderedDict()
         """The oldest comes first."""
         self._count_of_peer = Counter[str]()
-        self._locks = WeakValueDictionary[Attempt, asyncio.Lock]()
 
     def attempt_of(self, user: str, password: str) -> Attempt:
         name = self._hash_name(user)
         return Attempt(name, hmac.digest(self._secret, b"password\0" + name + password.encode(), "sha256"))
-
-    def lock_of(self, attempt: Attempt) -> asyncio.Lock:
-        """Returns the lock to hold while asking, so that another spelling waits for the answer."""
-        return self._locks.setdefault(attempt, asyncio.Lock())
 
     def __contains__(self, attempt: Attempt) -> bool:
         self._drop_expired()

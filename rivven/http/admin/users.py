@@ -234,10 +234,11 @@ class UserRoutes:
         return [group for group in dict.fromkeys(groups) if group not in known]
 
     def _external_prefixes(self) -> tuple[str, ...]:
-        provider = None if self._tenant else self._passwords.provider
-        return lockouts.external_prefixes(
-            self._authentication.issuers.all(), provider.section if provider else None
-        )
+        prefixes = lockouts.prefixes_of_issuers(self._authentication.issuers.all())
+        provider = self._passwords.provider
+        if provider is None or self._tenant:
+            return prefixes
+        return *prefixes, f"User:{provider.section.prefix}", f"Group:{provider.section.own_group_prefix}"
 
     def _refuse_own_group(self, call: AdminRequest, groups: Sequence[str]) -> None:
         """The caller might lose the right to take the change back."""
