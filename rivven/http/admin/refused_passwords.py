@@ -46,7 +46,7 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             nodes=list(counts),
             silent_nodes=[node for node in nodes if node not in counts],
         )
-        call.outcome = result.model_dump()
+        call.outcome = {"cleared": result.cleared, "silent_nodes": list(map(str, result.silent_nodes))}
         return result
 
     return [
