@@ -203,8 +203,10 @@ def test_revocation_names_the_same_users_session_on_another_node_and_a_token_tha
         assert thief.metadata().brokers and shop.metadata().brokers
         token = issue(cluster[1], owner="User:x509:shop")
         lines = Terminal(cluster[1])(f"revocation create --serial {stolen.serial}").err.splitlines()
-        assert any(line.startswith("warning: the session 2/") and "x509:shop" in line for line in lines)
-        assert any(line.startswith(f"warning: the token {token['info']['id']}") for line in lines)
+        assert any(
+            line.startswith("rivven: warning: the session 2/") and "x509:shop" in line for line in lines
+        )
+        assert any(line.startswith(f"rivven: warning: the token {token['info']['id']}") for line in lines)
         assert thief.is_closed()
         assert shop.metadata().brokers
 
