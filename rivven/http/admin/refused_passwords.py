@@ -36,7 +36,7 @@ def routes(services: AdminServices) -> list[AnyRoute]:
 
     async def clear(call: AdminRequest) -> ClearedRefusals:
         """The name is the login or the principal's name, in any letter case. This works without a quorum."""
-        if services.authentication.passwords.provider is None:
+        if services.lookup.provider is None:
             raise Problem(422, "this node has no password provider, and local passwords are always checked")
         nodes = started_nodes(services)
         answers = await asyncio.gather(*(ask(node, call.path["name"]) for node in nodes))

@@ -156,6 +156,7 @@ class UserRoutes:
         self._authentication = own.authentication
         self._tenant = own.roles.realm
         self._sessions = sessions
+        self._lookup = own.lookup
         self._metadata = own.metadata
         self._grants = GrantFinder(lambda: own.metadata.image, own.roles, own.chain)
         self._chain = own.chain
@@ -235,8 +236,8 @@ class UserRoutes:
 
     def _external_prefixes(self) -> tuple[str, ...]:
         prefixes = lockouts.prefixes_of_issuers(self._authentication.issuers.all())
-        provider = self._passwords.provider
-        if provider is None or self._tenant:
+        provider = self._lookup.provider
+        if provider is None:
             return prefixes
         return *prefixes, f"User:{provider.section.prefix}", f"Group:{provider.section.own_group_prefix}"
 
