@@ -12,9 +12,9 @@ from __future__ import annotations
 
 import hmac
 from collections import Counter, OrderedDict
+from collections.abc import Callable
 from typing import NamedTuple
 
-from rivven.clock import Clock
 from rivven.identity.external_principal_names import fold_name
 
 REFUSAL_SECS = 15 * 60
@@ -43,8 +43,8 @@ class _Refusal(NamedTuple):
 class RefusedPasswords:
     """The refusals of one node. It runs on the event loop."""
 
-    def __init__(self, clock: Clock, secret: bytes) -> None:
-        self._clock = clock
+    def __init__(self, monotonic: Callable[[], float], secret: bytes) -> None:
+        self._monotonic = monotonic
         self._secret = secret
         self._refusals: OrderedDict[Attempt, _Refusal] = OrderedDict()
         """The oldest comes first."""
@@ -61,7 +61,7 @@ class RefusedPasswords:
     def remember(self, attempt: Attempt, peer: str) -> None:
         if attempt in self or not self._has_room_for(peer):
             return
-        self._refusals[attempt] = _Refusal(self._clock.monotonic(), peer)
+        self._refusals[attempt] = _Refusal(self._monotonic(), peer)
         self._count_of_peer[peer] += 1
 
     def clear(self, user: str) -> int:
@@ -83,7 +83,7 @@ class RefusedPasswords:
         return len(self._refusals) < REFUSALS_MAX and self._count_of_peer[peer] < _SHARE_OF_AN_ADDRESS
 
     def _drop_expired(self) -> None:
-        now = self._clock.monotonic()
+        now = self._monotonic()
         while self._refusals:
             attempt, refusal = next(iter(self._refusals.items()))
             if now - refusal.at < REFUSAL_SECS:

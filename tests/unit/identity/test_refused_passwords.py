@@ -9,7 +9,7 @@ HERE, THERE = "10.0.0.1", "10.0.0.2"
 
 def make_memory(secret=b"key"):
     clock = ManualClock()
-    return RefusedPasswords(clock, secret), clock
+    return RefusedPasswords(clock.monotonic, secret), clock
 
 
 def test_refusal_lasts_15_minutes_however_often_it_is_repeated():
