@@ -17,13 +17,13 @@ from tests.shipped.command import RIVVEN, execute
 OWN = {
     "AWS_ACCESS_KEY_ID": "own",
     "AWS_PROFILE": "production",
-    "GOOGLE_APPLICATION_CREDENTIALS": "/home/ann/key.json",
-    "KUBECONFIG": "/home/ann/kube",
+    "GOOGLE_APPLICATION_CREDENTIALS": "/srv/ann/key.json",
+    "KUBECONFIG": "/srv/ann/kube",
     "PGHOST": "db.example.com",
     "RIVVEN_DATA_DIR": "/var/lib/rivven",
     "RIVVEN_PROFILE": "production",
     "VAULT_TOKEN": "own",
-    "XDG_CONFIG_HOME": "/home/ann/config",
+    "XDG_CONFIG_HOME": "/srv/ann/config",
     "A_CLOUD_OF_NEXT_YEAR": "own",
 }
 
@@ -62,7 +62,7 @@ def test_process_without_variables_gets_the_tests_home_and_asks_no_metadata_serv
 
 
 def test_variables_that_no_list_names_are_dropped(tmp_path):
-    found = isolated_variables(OWN | {"PATH": "/bin", "HOME": "/home/ann"}, tmp_path)
+    found = isolated_variables(OWN | {"PATH": "/bin", "HOME": "/srv/ann"}, tmp_path)
     assert not found.keys() & OWN.keys()
     assert (found["PATH"], found["HOME"]) == ("/bin", str(tmp_path))
 

@@ -88,8 +88,9 @@ class Features:
 
     def unpack(self, commit):
         self.commit = commit
-        with tarfile.open(HERE / f"{commit}-features.tar.xz") as archive:
-            unpack(archive, self.directory)
+        for part in HERE.glob(f"{commit}-features*.tar.xz"):
+            with tarfile.open(part) as archive:
+                unpack(archive, self.directory)
         self.notes = json.loads((self.directory / "notes.json").read_text())
         for key in self.seaweed.keys(PREFIX):  # The metadata names the prefix, so all tests share it.
             self.seaweed.delete(key)
@@ -208,8 +209,9 @@ def write(commit, program, directory, seaweed):
         notes["objects"][key.removeprefix(PREFIX)] = str(number)
         (directory / "bucket" / str(number)).write_bytes(seaweed.read(key))
     (directory / "notes.json").write_text(json.dumps(notes | {"ended_ns": time.time_ns()}))
-    kept = (*features.stored(), directory / "bucket", directory / "notes.json")
-    write_archive(f"{commit}-features", directory, kept)
+    # Encrypted data does not compress, and one archive would exceed the repository's bound on a file.
+    write_archive(f"{commit}-features", directory, (*features.stored(), directory / "notes.json"))
+    write_archive(f"{commit}-features-bucket", directory, [directory / "bucket"])
 
 
 if __name__ == "__main__":
