@@ -163,8 +163,8 @@ def test_malformed_oauthbearer_message_is_refused_at_once(broker: ShippedBroker)
 def test_jwt_that_claims_a_local_name_is_refused(tmp_path: Path, issuer: ScriptedIssuer) -> None:
     with broker_for(tmp_path / "b", issuer.settings(groups_claim="groups")) as broker:
         assert "super user" in refusal(broker, issuer.token("admin")) or broker.logs("local user")
-        assert "the group name" in refusal(broker, issuer.token("bob", groups=["admin"]))
-        with login(broker, issuer.token("bob")) as wire:
+        assert "the group name" in refusal(broker, issuer.token("bob", groups=["*"]))
+        with login(broker, issuer.token("bob", groups=["admin"])) as wire:
             assert works(wire)
 
 
