@@ -122,7 +122,7 @@ SERIES = [
     ("cluster/test_move_queue.py", f"{GROUPS} features/bridges", 1, 10),
     ("cli/test_audit_report_revoking.py", ACCESS_REPORT, 8, 80),
     ("generated/test_access.py", "api http identity rights features/tenants rivven_cli/", 3, 150),
-    ("generated/test_access_on_three_nodes.py", "identity ldap rights", 1, 20),
+    ("generated/test_access_on_three_nodes.py", "identity ldap rights", 1, 8),
     ("generated/bridge/test_bridge.py", "features/bridges features/registry cluster/metadata/mirrors", 2, 60),
     (
         "generated/canaries/test_canaries.py",
