@@ -31,6 +31,8 @@ IGNORED_DEFAULTS = "RIVVEN_IGNORED_DEFAULTS"
 
 The plugin for pytest sets it. It is a variable so that it also reaches the programs that a test starts.
 """
+ignored_in_this_process: set[str] = set()
+"""The same files, for a test that clears its variables."""
 
 SECRETS = frozenset(
     {
@@ -217,6 +219,11 @@ def default_files(env: Mapping[str, str], directory: Path) -> list[Path]:
     return [profiles_path(env), directory / DEV_PROPERTIES, directory / _DEV_CLUSTER_PROPERTIES]
 
 
+def is_ignored(file: Path, env: Mapping[str, str]) -> bool:
+    """Whether the file is one of the user's own, which a test must neither find by itself nor change."""
+    return os.path.realpath(file) in (*ignored_in_this_process, *env.get(IGNORED_DEFAULTS, "").split("\n"))
+
+
 def find_profile(
     *,
     command_config: Path | None = None,
@@ -252,10 +259,9 @@ def stored_profile(
     """Returns the profile that `find_profile` finds in files, or None if there is none."""
     if command_config is not None:
         return read_properties(command_config)
-    ignored = env.get(IGNORED_DEFAULTS, "").split("\n")
 
     def is_default(file: Path) -> bool:
-        return os.path.realpath(file) not in ignored and file.is_file()
+        return file.is_file() and not is_ignored(file, env)
 
     stored, *files = default_files(env, directory)
     if name or is_default(stored):

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from rivven_client.profile import SECRETS, ProfileError, parse_profiles, read_text
+from rivven_client.profile import SECRETS, ProfileError, is_ignored, parse_profiles, read_text
 from rivven_shared.file_owners import keep_owner, why_failed
 from rivven_shared.gitignore import make_ignored_directory
 from rivven_shared.symlinks import file_to_replace
@@ -233,6 +233,11 @@ def _mode(path: Path) -> int:
 
 def _replace(path: Path, text: str, mode: int) -> None:
     """Replaces a file atomically, with the permissions `mode`."""
+    if is_ignored(path.with_name("profiles.yaml"), os.environ):
+        raise ProfileError(
+            f"{path}: a test with `rivven_broker` does not change your own profiles; set XDG_CONFIG_HOME to a"
+            " folder of the test"
+        )
     try:
         path = file_to_replace(path.absolute())
         make_ignored_directory(path.parent)

@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any
 from rivven import NEEDS_WSL
 from rivven.testing.faults import FaultsOnDemand, duration
 from rivven.testing.given_plugins import GivenPlugins, register_plugins
+from rivven.testing.own_defaults import STARTED
 from rivven.testing.processes import LOG_NAME, START_SECONDS_MAX, BrokerProcess
 from rivven.testing.tenants import GivenTenants, as_name_list, normalize_tenants, with_groups, with_partitions
 
@@ -165,6 +166,11 @@ class Broker(FaultsOnDemand):
         addresses = facts["listeners"]
         self._admin_url = f"{'http' if self._users is None else 'https'}://{facts['admin']}"
         self.bootstrap_servers, self._own_servers = addresses["tests"], addresses["fixture"]
+        STARTED.add(self)
+
+    def is_named_by(self, addresses: str) -> bool:
+        """Whether a value of RIVVEN_SERVERS or RIVVEN_ADMIN_URL leads to this broker."""
+        return addresses in (self.bootstrap_servers, self._admin_url)
 
     @property
     def registry_url(self) -> str:

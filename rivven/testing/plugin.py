@@ -8,7 +8,7 @@ brokers of their own, which are not reset. No test with one of these fixtures fi
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
@@ -31,8 +31,8 @@ _launcher: list[object] = []
 def pytest_configure(config: pytest.Config) -> None:
     """Registers the fixtures. They are built here, since this module must import without pytest."""
     config.addinivalue_line("markers", f"{MARK}(**options): the broker that rivven_broker gives this test")
-    defaults = OwnDefaults(config.invocation_params.dir, config.rootpath)
-    config.pluginmanager.register(_fixtures(defaults), "rivven-fixtures")
+    config.pluginmanager.register(_fixtures(), "rivven-fixtures")
+    config.pluginmanager.register(_hiding_of_defaults(config), "rivven-defaults")
     config.add_cleanup(_launcher.clear)
 
 
@@ -45,7 +45,52 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 
 def _uses_a_broker(item: pytest.Item) -> bool:
-    return any(name.startswith("rivven_broker") for name in getattr(item, "fixturenames", ()))
+    return any(name.startswith("rivven_broker") for name in _fixtures_of(item))
+
+
+def _fixtures_of(item: pytest.Item) -> Sequence[str]:
+    return getattr(item, "fixturenames", ())
+
+
+def _hiding_of_defaults(config: pytest.Config) -> object:
+    """Returns the hooks that say when the user's default brokers are hidden.
+
+    They are wrappers of the older kind, because this plugin also loads in the pytest of Debian 12.
+    """
+    import pytest
+
+    defaults = OwnDefaults(config.invocation_params.dir, config.rootpath)
+    defaults.note_environment()
+    beside_a_broker: set[str] = set()
+
+    class Hooks:
+        def pytest_collection_finish(self, session: pytest.Session) -> None:
+            defaults.note_environment()  # The application's imports may have loaded a file such as .env.
+            for item in filter(_uses_a_broker, session.items):
+                beside_a_broker.update(_fixtures_of(item))
+
+        @pytest.hookimpl(hookwrapper=True)
+        def pytest_runtest_protocol(self, item: pytest.Item) -> Iterator[None]:
+            """Surrounds all fixtures of a test, because the user's own may connect before ours is set up."""
+            if _uses_a_broker(item):
+                defaults.hold(item)
+            yield
+            defaults.release(item)
+
+        @pytest.hookimpl(hookwrapper=True)
+        def pytest_fixture_setup(self, fixturedef: pytest.FixtureDef[Any]) -> Iterator[None]:
+            is_a_broker = fixturedef.argname.startswith("rivven_broker")
+            # An earlier test may set up a client that it shares with a test that has a broker.
+            is_shared = fixturedef.scope != "function" and fixturedef.argname in beside_a_broker
+            if is_a_broker or is_shared:
+                defaults.hold(fixturedef)
+            yield
+            if is_a_broker:  # Any test may ask for it by `getfixturevalue`, and pytest would not tell us.
+                fixturedef.addfinalizer(lambda: defaults.release(fixturedef))
+            else:
+                defaults.release(fixturedef)
+
+    return Hooks()
 
 
 class _Pool:
@@ -74,23 +119,8 @@ class _Pool:
             broker.stop()
 
 
-def _fixtures(defaults: OwnDefaults) -> ModuleType:
+def _fixtures() -> ModuleType:
     import pytest
-
-    @pytest.hookimpl(wrapper=True)
-    def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
-        """Surrounds all fixtures of a test, because the user's own may connect before ours is set up."""
-        try:
-            if _uses_a_broker(item):
-                defaults.hide()
-            return (yield)
-        finally:
-            defaults.restore()
-
-    def pytest_fixture_setup(fixturedef: pytest.FixtureDef[Any]) -> None:
-        """Covers a test that asks for a fixture only while it runs, by `getfixturevalue`."""
-        if fixturedef.argname.startswith("rivven_broker"):
-            defaults.hide()
 
     def skip_on_windows() -> None:
         if sys.platform == "win32":
@@ -127,8 +157,6 @@ def _fixtures(defaults: OwnDefaults) -> ModuleType:
 
     found = ModuleType("rivven_fixtures")  # pytest discovers fixtures in modules.
     found.__dict__.update(
-        pytest_runtest_protocol=pytest_runtest_protocol,
-        pytest_fixture_setup=pytest_fixture_setup,
         _rivven_brokers=_rivven_brokers,
         rivven_broker=rivven_broker,
         rivven_broker_factory=rivven_broker_factory,

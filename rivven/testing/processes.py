@@ -22,7 +22,9 @@ LOG_NAME = "log"
 START_SECONDS_MAX = 30.0
 """The time limit for a test broker's start. It takes under a second, but CI machines may be overloaded."""
 
-_OF_A_REAL_BROKER = ("RIVVEN_DATA_DIR", "RIVVEN_LISTENERS__", "RIVVEN_CLUSTER__")
+_TUNING = ("RIVVEN_BROKER__", "RIVVEN_LIMITS__", "RIVVEN_LOGGING__", "RIVVEN_SERVER__TLS_ENGINE")
+"""The only keys that a test broker takes from variables. The others may be exported for a real broker, and
+name its data, keys, bucket, audit trail, directory or ports."""
 
 
 class _Launcher:
@@ -91,7 +93,7 @@ class BrokerProcess:
             return
         with suppress(OSError, ValueError):
             self._pid = int(self._alive.recv(32))
-            self._alive.sendall(json.dumps([str(self._directory), _environment()]).encode() + b"\n")
+            self._alive.sendall(json.dumps([str(self._directory), dict(os.environ)]).encode() + b"\n")
 
     def _await_launcher(self) -> bool:
         """Wait until the broker writes or the launcher ends. False if neither happens in time."""
@@ -123,13 +125,6 @@ class BrokerProcess:
         self._launcher = None
 
 
-def _environment() -> dict[str, str]:
-    """Returns our variables, without those that would give a test broker the data or place of a real one."""
-    return {
-        name: value for name, value in os.environ.items() if not name.upper().startswith(_OF_A_REAL_BROKER)
-    }
-
-
 def fork_on_request(requests: socket.socket) -> tuple[Path, socket.socket]:
     """Runs the launcher's loop. Returns only in a forked child, with its directory and control socket."""
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # The kernel then leaves no zombies.
@@ -145,6 +140,8 @@ def fork_on_request(requests: socket.socket) -> tuple[Path, socket.socket]:
 
 
 def _become_broker(orders: int, alive: int) -> tuple[Path, socket.socket]:
+    from rivven.config.environment import is_configuration_variable
+
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     try:
         os.write(alive, b"%d" % os.getpid())
@@ -153,7 +150,9 @@ def _become_broker(orders: int, alive: int) -> tuple[Path, socket.socket]:
     except (OSError, ValueError):  # The test gave up before the start.
         os._exit(0)
     os.environ.clear()
-    os.environ.update(environment)
+    for name, value in environment.items():
+        if name.startswith(_TUNING) or not is_configuration_variable(name):
+            os.environ[name] = value
     os.chdir(directory)
     with open(os.devnull, "rb") as nothing, open(LOG_NAME, "ab") as log:
         for number, file in enumerate((nothing, log, log)):
