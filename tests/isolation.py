@@ -70,6 +70,7 @@ def _places_of_build_tools(own: Mapping[str, str]) -> dict[str, str]:
         "XDG_CACHE_HOME": home / ".cache",
         "CARGO_HOME": home / ".cargo",
         "GOPATH": home / "go",
+        "MAMBA_ROOT_PREFIX": home / ".local/share/mamba",
         "npm_config_cache": home / ".npm",
     }
     optional = [

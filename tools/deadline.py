@@ -1,7 +1,8 @@
 """A plugin of pytest that starts no test after a deadline, and names the files that were left out.
 
-It keeps no state. The tests of `ALWAYS` go first and know no deadline. Recently changed files follow, and
-then the others in an order that the commit seeds, so that a slow host leaves out other files each time.
+It keeps no state. The tests of `ALWAYS` go first and know no deadline. Recently changed files follow, then
+those with medium tests, which are cheap, and then the others. The commit seeds the order of the last two
+kinds, so that a slow host leaves out other files each time.
 A test that was left out counts as "not run": neither as passed nor as skipped.
 """
 
@@ -10,7 +11,7 @@ from __future__ import annotations
 import hashlib
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import Any
 
 import pytest
@@ -40,14 +41,14 @@ def recently_changed() -> list[str]:
     return list(dict.fromkeys(changed.splitlines()))
 
 
-def rank(file: str, changed: Sequence[str], commit: str) -> tuple[int, int | str]:
+def rank(file: str, changed: Sequence[str], cheap: Container[str], commit: str) -> tuple[int, int | str]:
     """Files run in this order. Every worker of xdist must find the same one."""
     for place, always in enumerate(ALWAYS):
         if file.startswith(_file_of(always)):
             return 0, place
     if file in changed:
         return 1, changed.index(file)
-    return 2, hashlib.sha256(f"{commit} {file}".encode()).hexdigest()
+    return 2 if file in cheap else 3, hashlib.sha256(f"{commit} {file}".encode()).hexdigest()
 
 
 def _file_of(nodeid: str) -> str:
@@ -57,7 +58,9 @@ def _file_of(nodeid: str) -> str:
 @pytest.hookimpl(tryfirst=True)  # xdist reports the order in this hook.
 def pytest_collection_finish(session: pytest.Session) -> None:
     changed, commit = recently_changed(), git("rev-parse", "HEAD")
-    ranks = {file: rank(file, changed, commit) for file in {_file_of(item.nodeid) for item in session.items}}
+    files = {_file_of(item.nodeid) for item in session.items}
+    cheap = {_file_of(item.nodeid) for item in session.items if item.get_closest_marker("medium")}
+    ranks = {file: rank(file, changed, cheap, commit) for file in files}
     session.items.sort(key=lambda item: ranks[_file_of(item.nodeid)])
 
 

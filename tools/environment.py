@@ -2,8 +2,8 @@
 
 Runs on the machine's own Python, before anything is installed, so it uses the standard library only and must
 not import the project. It installs exactly what the locks name (`--require-hashes`) and does nothing when
-they have not changed since. An environment whose installation was interrupted, that came along with a
-moved or copied folder, or that has another version of Python, is made anew.
+they have not changed since. An environment whose installation was interrupted, or that came along with a
+moved or copied folder, is made anew.
 Usage: `python3 tools/environment.py TARGET [DIRECTORY]`, the directory being `.venv` in the project. The
 targets are `run` and `dev`, and the same with the Raft engine as `cluster` and `optimised`. The target `test`
 is `optimised` with an engine that is built sooner and runs slower. The target `docs` installs only what
@@ -220,20 +220,35 @@ class Environment(object):
         self.python = os.path.join(directory, "bin", "python")
 
     def usable(self):
-        """Whether it is there, whole, and was made for this place and this version of Python.
+        """Whether it is there, whole, and was made for this place.
 
         The path of an environment is written into its commands, and the project's into it: one that came
         with a copy of the folder would run the original's code.
         """
         if not os.path.exists(self.python) or os.path.exists(self._path(UNFINISHED)):
             return False
-        if not os.path.isdir(self._path("lib/python%d.%d" % sys.version_info[:2])):
-            return False
         made_for = self._made_for()
         return made_for is None or os.path.realpath(made_for) == os.path.realpath(self.directory)
 
+    def check_python(self):
+        """`PYTHON=` cannot change an environment's Python, and a running broker may still need that."""
+        found = [os.path.basename(each) for each in glob.glob(glob.escape(self._path("lib")) + "/python3*")]
+        if found and "python%d.%d" % sys.version_info[:2] not in found:
+            fail(
+                "%s was made with %s, and this is Python %d.%d; "
+                "name that one with `PYTHON=`, or remove the folder"
+                % (os.path.relpath(self.directory, ROOT), found[0], *sys.version_info[:2])
+            )
+
+    def add_pip(self):
+        """Tools such as uv make environments without it."""
+        if not glob.glob(glob.escape(self._path("lib")) + "/python3*/site-packages/pip"):
+            run([self.python, "-m", "ensurepip"], heard=lambda _line: None)
+
     def make(self):
         """Make it, in the place of one that cannot be used."""
+        if os.path.islink(self.directory):
+            fail("%s is a link to an environment that cannot be used; remove the link" % self.directory)
         if any(os.path.exists(self._path(name)) for name in ("pyvenv.cfg", UNFINISHED)):
             shutil.rmtree(self.directory)
         print("rivven: making the virtual environment %s" % os.path.relpath(self.directory, ROOT), flush=True)
@@ -326,12 +341,18 @@ class Environment(object):
             maturin = os.path.join(self.directory, "bin", "maturin")
             options = ["--release"] if optimised else []
             options += ["--locked", "--quiet", "--manifest-path", "native/Cargo.toml"]
-            shutil.rmtree(kept + ".new", ignore_errors=True)
-            if run([maturin, "build", *options, "--interpreter", self.python, "--out", kept + ".new"]):
+            new = "%s.%d" % (kept, os.getpid())  # Another clone may build the same at this time.
+            shutil.rmtree(new, ignore_errors=True)
+            if run([maturin, "build", *options, "--interpreter", self.python, "--out", new]):
                 raise EngineBuildFailed(
                     "the Raft engine did not build (it needs a C compiler, and the lines above say more)"
                 )
-            os.rename(kept + ".new", kept)
+            try:
+                os.rename(new, kept)
+            except OSError:
+                if not os.path.isdir(kept):
+                    raise
+                shutil.rmtree(new)
         return os.path.join(kept, os.listdir(kept)[0])
 
     def install_engine(self, optimised):
@@ -437,8 +458,10 @@ def prepare(target, environment):
     with alone():
         if not environment.usable():
             environment.make()
+        environment.check_python()
         if environment.is_current(target, wanted):
             return
+        environment.add_pip()
         takes = "up to four minutes" if target == "dev" else "about a minute"
         print("rivven: installing what %s needs, %s" % (REQUIRED[target][-1], takes), flush=True)
         with environment.unfinished():

@@ -10,6 +10,7 @@ finds the profile. This uses the standard library only, and needs the ports of `
 
 from __future__ import annotations
 
+import fcntl
 import os
 import pwd
 import re
@@ -49,6 +50,9 @@ class Newcomer:
     def move_in(self) -> None:
         link_programs(self.home / "bin")
         copy_project(self.project)
+        pip_settings = Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config", "pip")
+        if pip_settings.is_dir():  # They may name a mirror.
+            shutil.copytree(pip_settings, self.home / ".config/pip")
         if self._account:
             subprocess.run(["chown", "-hR", f"{USER}:", self.home], check=True)
 
@@ -171,4 +175,6 @@ def main(arguments: list[str]) -> None:
 
 if __name__ == "__main__":
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))  # The broker must end too.
-    main(sys.argv[1:])
+    with open("/etc/os-release") as machine:  # Runs of all clones share the user and the ports.
+        fcntl.flock(machine, fcntl.LOCK_EX)
+        main(sys.argv[1:])

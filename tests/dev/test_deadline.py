@@ -84,9 +84,10 @@ def test_each_commit_has_its_own_order_of_the_unchanged_files():
     files = [f"tests/test_{number}.py" for number in range(20)]
 
     def order(commit):
-        return sorted(files, key=lambda file: deadline.rank(file, [], commit))
+        return sorted(files, key=lambda file: deadline.rank(file, [], files[-1:], commit))
 
     assert order("409de0c") == order("409de0c") != order("f9bf25d")
+    assert order("409de0c")[0] == order("f9bf25d")[0] == files[-1], "the one with medium tests"
 
 
 @pytest.mark.parametrize("essential", deadline.ALWAYS)

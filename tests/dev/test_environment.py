@@ -80,15 +80,24 @@ def test_newest_python_of_the_setup_is_the_newest_whose_wheels_are_checked(envir
     assert pythons.SUPPORTED[-1] == environment.PYTHON_MAX
 
 
-def test_virtual_environment_of_another_python_version_is_not_used(environment, tmp_path):
-    """Otherwise `PYTHON=` would have no effect after a first attempt."""
+def test_setup_neither_uses_nor_removes_the_environment_of_another_python(
+    environment, tmp_path, monkeypatch, capsys
+):
+    monkeypatch.setattr(environment, "SIGNALS", ())
     (tmp_path / "bin").mkdir()
     (tmp_path / "bin/python").touch()
     (tmp_path / "lib/python3.15").mkdir(parents=True)
-    made = environment.Environment(str(tmp_path))
-    assert not made.usable()
-    (tmp_path / "lib/python3.15").rename(tmp_path / "lib/python{}.{}".format(*sys.version_info))
-    assert made.usable()
+    with pytest.raises(SystemExit):
+        environment.main(["run", str(tmp_path)])
+    assert re.search("made with python3.15, .* remove the folder", one_line(capsys))
+    assert (tmp_path / "bin/python").exists()
+
+
+@pytest.mark.slow
+def test_setup_adds_pip_to_an_environment_without_it(environment, tmp_path):
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path], check=True)
+    environment.Environment(str(tmp_path)).add_pip()
+    subprocess.run([tmp_path / "bin/python", "-m", "pip", "--version"], check=True)
 
 
 def test_repeated_setup_installs_nothing_again() -> None:

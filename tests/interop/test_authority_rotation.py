@@ -152,4 +152,4 @@ def test_ca_rotation_disconnects_no_client_that_switched_in_time(
         assert count > 0
         assert sum(reference.end_offsets(name).values()) == acknowledged[name] + count
     if "java" not in late:
-        pytest.skip(f"done without the Java client: {java_programs()[1]}")
+        pytest.skip(f"{java_programs()[1]}; done without the Java client")

@@ -118,4 +118,4 @@ def test_repeated_server_certificate_swaps_do_not_disturb_producing_clients(
     assert swapped.broker.metric('rivven_tls_reloads_total{outcome="success",section="server.tls"}') >= SWAPS
     assert swapped.broker.metric('rivven_tls_reloads_total{outcome="failure",section="server.tls"}') == 0
     if java is None:
-        pytest.skip(f"done without the Java client: {why}")
+        pytest.skip(f"{why}; done without the Java client")

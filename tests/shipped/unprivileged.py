@@ -16,7 +16,7 @@ def bind_by_modes(broker: ShippedBroker) -> None:
     if os.geteuid() != 0:
         return
     if shutil.which("setpriv") is None:
-        pytest.skip("root ignores file modes, and setpriv is missing")
+        pytest.skip("setpriv is not installed, and root ignores file modes")
     script = broker.directory / "rivven-unprivileged"
     dropped = "--bounding-set=-dac_override,-dac_read_search"
     script.write_text(f'#!/bin/sh\nexec setpriv {dropped} {shlex.quote(str(broker.program))} "$@"\n')
