@@ -41,6 +41,7 @@ class Who(NamedTuple):
     owner_groups: GroupSets = ()
     """The groups that count only for denials: see `Subject.owner_groups`."""
     why_unknown: str = ""
+    is_disabled_by_provider: bool = False
 
 
 class NameLookup:
@@ -59,7 +60,7 @@ class NameLookup:
             return Who(name, "enabled")
         who = await self._ask_provider(name)
         if who.state in ("refused", "absent") and (why := self._why_only_a_login_shows_groups(name)):
-            return Who(name, "unknown", why_unknown=why)
+            return who._replace(state="unknown", why_unknown=why)
         return who
 
     async def who_are(self, names: Sequence[str]) -> list[Who]:
@@ -97,7 +98,7 @@ class NameLookup:
             return Who(name, "unknown", why_unknown="the password provider cannot look users up")
         answer = await provider.find_user(own_name)
         if isinstance(answer, Refused):
-            return Who(name, "refused")
+            return Who(name, "refused", is_disabled_by_provider=answer.is_disabled)
         if not isinstance(answer, Identity):
             return Who(name, "unknown", why_unknown=_NO_ANSWER)
         spelling = provider.section.principal_name(answer.name)

@@ -38,10 +38,13 @@ class Refused:
     The broker does not send a refused password again for 15 minutes, so that it locks no account. Set
     `password_was_tried` to False if the refusal came before any check of the password, as for an unknown or
     disabled user. That user can then log in as soon as the directory allows it.
+
+    Set `is_disabled` if the user exists. An unknown name can be given a token, and a disabled user cannot.
     """
 
     reason: str
     password_was_tried: bool = True
+    is_disabled: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -138,6 +138,7 @@ class DepartureService:
         self.recheck_sessions: Callable[[], object] = lambda: None
         self.awaits_provider: Callable[[Principal], bool] = lambda _principal: False
         """Whether the provider may have this user, and has not answered about it yet."""
+        self.is_named_by_a_denial: Callable[[str], bool] = lambda _role: False
 
     def start(self) -> None:
         """Compares the files with those of the last run. Call it before any login."""
@@ -322,8 +323,9 @@ class DepartureService:
         machines = {own, *(node.machine for node in nodes.by_id.values() if node.epoch)}
         match self._leavers.decide(departure, views, own, len(machines) if self._links else 1):
             case "end":
-                await self._revoke_grants(departure)
-                self._leavers.settle(departure)
+                restricting = {pair for pair in departure.memberships if self.is_named_by_a_denial(pair[0])}
+                await self._revoke_grants(departure, departure.memberships - restricting)
+                self._leavers.end(departure, restricting & departure.memberships)
             case "keep":
                 if _is_worth_a_warning(departure):
                     _warn(
@@ -356,10 +358,10 @@ class DepartureService:
             return name in self._metadata.image.of(Roles).roles
         return bool(self._metadata.image.of(ScramCredentials).verifiers(name))
 
-    async def _revoke_grants(self, departure: Departure) -> None:
+    async def _revoke_grants(self, departure: Departure, ended: set[tuple[str, str]]) -> None:
         known = self._metadata.image.of(Tokens)
         tokens = sorted(each for each in departure.tokens if known.find(each) is not None)
-        memberships = [(role, member_text(member)) for role, member in sorted(departure.memberships)]
+        memberships = [(role, member_text(member)) for role, member in sorted(ended)]
         commands: list[Command[object]] = [
             *map(RevokeToken, tokens),
             *(RevokeRole(role, (member,)) for role, member in memberships),
@@ -461,7 +463,11 @@ def _encode(names: StoredNames) -> bytes:
 
 
 def _is_worth_a_warning(departure: Departure) -> bool:
-    return departure.has_grants and departure.cause in _PLACE and not departure.is_doubted
+    return (
+        departure.has_grants
+        and departure.cause in _PLACE
+        and not (departure.is_doubted or departure.is_ended)
+    )
 
 
 def _warn(departures: list[Departure], message: str) -> None:

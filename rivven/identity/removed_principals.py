@@ -7,10 +7,12 @@ the roles file or the password provider goes through these states, on each node:
     departed   its source has lacked it. The tokens and stored memberships that it had then are suspended.
     doubted    it has changed where this node could not see an absence. It is suspended until the others tell.
     returned   it is back with one of its fingerprints, and has its grants again.
-    ended      `removed_principal_cleanup` has revoked them.
+    ended      `removed_principal_cleanup` has revoked them. Roles that a denial names stay suspended instead,
+               or a user who returns later, with the grants of its groups, would have shed that denial.
 
 A name that is back with other fingerprints only is a namesake, and the departure stays. A departure lists its
-grants one by one, so what the namesake is given later is neither suspended nor ended.
+grants one by one, so what the namesake is given later is neither suspended nor ended. In a file, a change in
+one step is a new password. At a provider it is a namesake too, because an entry's id never changes.
 
 Ending cannot be undone, so it is safe only because of these conditions:
 
@@ -64,6 +66,8 @@ class Departure(Struct, eq=False, omit_defaults=True):
     memberships: set[tuple[str, str]] = set()
     cause: Cause = "file"
     is_doubted: bool = False
+    is_ended: bool = False
+    """Only memberships that restrict are left."""
 
     @property
     def has_grants(self) -> bool:
@@ -124,7 +128,7 @@ class Leavers:
         provided = {name: own for name, own in self.present["provider"].items() if name in holders}
         stored = StoredNames(dict(self.present["file"]), provided=provided)
         for each in self._since:
-            is_known_to_older_versions = each.cause == "file" and not each.is_doubted
+            is_known_to_older_versions = each.cause == "file" and not (each.is_doubted or each.is_ended)
             (stored.departures if is_known_to_older_versions else stored.further_departures).append(each)
         return stored
 
@@ -176,6 +180,8 @@ class Leavers:
             differs = bool(own) and known is not None and not is_same_entry(source, known, own)
             if differs and may_have_missed_it and not alone:
                 new.append(Departure(name, known or frozenset(), cause=source, is_doubted=True))
+            elif differs and source == "provider":
+                new.append(Departure(name, known or frozenset(), cause=source))
             # An entry that is cut off before its password keeps the fingerprints that it had.
             present[name] = own or known or own
             if present[name] != known:
@@ -257,13 +263,14 @@ class Leavers:
     # -- what the nodes say ----------------------------------------------------------------------------------
 
     def is_due(self, departure: Departure) -> bool:
-        if departure.cause == "disabled":
+        if departure.cause == "disabled" or departure.is_ended:
             return True
         return self._confirmed.get(departure, -math.inf) - self._since[departure] >= self._grace_secs
 
     def open_questions(self) -> list[Departure]:
         """Returns the departures about which the other nodes must be asked now."""
-        return [each for each in self._since if each.is_doubted or self.is_due(each)]
+        unsettled = (each for each in self._since if not (each.is_ended and each.has_grants))
+        return [each for each in unsettled if each.is_doubted or self.is_due(each)]
 
     def view(self, source: Source, name: str) -> View:
         departures = [each for each in self._of(name) if each.cause == source]
@@ -291,15 +298,18 @@ class Leavers:
             return "adopt"
         if states & {"waits", "unsure"}:
             return "wait"
-        if departure.is_doubted:
+        cause = departure.cause
+        if departure.is_doubted and cause != "provider":
             return "keep"
         holders = [(machine, view.fingerprints) for machine, view in views if view.state == "has"]
         if not holders:
-            return "end"
-        cause = departure.cause
+            return "adopt" if departure.is_doubted else "end"
         namesake = None if cause == "disabled" else self.present[cause].get(departure.principal)
         if namesake is None or not all(is_same_entry(cause, namesake, each) for _, each in holders):
             return "wait"  # Those nodes still have the leaver.
+        if cause == "provider":
+            # Those nodes have dealt with the leaver while this one was away, or have never known it.
+            return "keep" if departure.is_doubted else "end"
         # They have seen the name change in one step. Only a majority shows that the absence was a slip here.
         witnesses = len({machine for machine, _ in holders})
         if 2 * witnesses > machines:
@@ -313,6 +323,14 @@ class Leavers:
             departure.tokens = {token for view in told for token in view.tokens or ()}
             departure.memberships = {pair for view in told for pair in view.memberships}
         departure.is_doubted = False
+        self.version += 1
+
+    def end(self, departure: Departure, restricting: set[tuple[str, str]]) -> None:
+        """Notes that all grants of a departure are revoked, but these memberships."""
+        if not restricting:
+            self.settle(departure)
+            return
+        departure.tokens, departure.memberships, departure.is_ended = set(), restricting, True
         self.version += 1
 
     def settle(self, departure: Departure) -> None:

@@ -184,11 +184,14 @@ class TokenService:
     async def look_up_owner(self, owner: Principal, creator: Principal) -> Who | None:
         """Finds out who another user is, before a token is issued for it. The token then has its groups.
 
-        Call it only for a creator who may make that token.
+        Call it only for a creator who may make that token. Raises RivvenError.
         """
         if self.lookup is None or owner.plain == creator.plain:
             return None
-        return await self.lookup.who_is(owner.name)
+        who = await self.lookup.who_is(owner.name)
+        if who.is_disabled_by_provider:  # Its groups are unknown, so the token would escape their denials.
+            raise InvalidRequest(f"the token's owner {owner} is disabled: enable the user first")
+        return who
 
     async def issue(self, terms: TokenTerms) -> tuple[Token, NewToken]:
         """Make a token. Raises RivvenError when it is refused."""

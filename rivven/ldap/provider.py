@@ -191,7 +191,7 @@ class LdapProvider:
             return _NoEntry(reason, password_was_tried=False)
         report_step(f"found {user.dn}")
         if state := why_disabled(user, time.time()):
-            return Refused(f"{user.dn} is {state}", password_was_tried=False)
+            return Refused(f"{user.dn} is {state}", password_was_tried=False, is_disabled=True)
         attribute = self._settings.user_attribute
         name = own_name(user, attribute)
         if name is None:

@@ -6,7 +6,7 @@ I/O and audits no decision, because an explanation does not use a permission.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from typing import Protocol
 
@@ -259,6 +259,10 @@ class Explainer:
         ``user:*`` stands for a user without permissions of its own.
         """
         subject = self.unprivileged_subject(host) if member == "user:*" else self.subject(member, host)
+        return self.decide(subject, action)
+
+    def decide(self, subject: Subject, action: Action) -> Decision:
+        """The decision that a request of the subject gets."""
         return self._walled(subject, action) or self._effective_decision(subject, action)
 
     def effects(self, subject: Subject) -> Iterator[Effect]:
@@ -348,9 +352,19 @@ def _super_user_effects(written: list[Effect]) -> Iterator[Effect]:
 
 def policies_name_role(chain: AuthorizerChain, name: str) -> bool:
     """Whether a Cedar policy names a role, which then means more than its permissions."""
+    return bool(_policies_naming_role(chain, name))
+
+
+def denials_name_role(chain: AuthorizerChain, acls: Iterable[AclBinding], name: str) -> bool:
+    """Whether a Deny or a `forbid` names a role, so that losing it can give a member more access."""
+    in_acl = any(acl.principal == f"Role:{name}" and acl.permission is Permission.DENY for acl in acls)
+    return in_acl or not all(policy.permits for policy in _policies_naming_role(chain, name))
+
+
+def _policies_naming_role(chain: AuthorizerChain, name: str) -> list[Policy]:
     engines = (engine for engine in chain.engines.values() if isinstance(engine, CedarAuthorizer))
     policies = (policy for engine in engines for policy in engine.policies)
-    return any((ROLE, name) in (policy.principal.uid, *policy.mentions.entities) for policy in policies)
+    return [each for each in policies if (ROLE, name) in (each.principal.uid, *each.mentions.entities)]
 
 
 def _effect(rule: AclBinding, via: str) -> Effect:

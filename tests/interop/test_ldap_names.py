@@ -7,6 +7,7 @@ from confluent_kafka import KafkaException
 
 from tests.cli.in_process import Terminal
 from tests.conformance.web import web_of
+from tests.features.data_rules.masks import mask, ok
 from tests.interop import with_confluent as confluent
 from tests.interop.samples import samples
 from tests.shipped.cluster import ShippedCluster
@@ -198,6 +199,42 @@ def test_leaver_loses_tokens_and_roles_for_good_but_a_services_token_goes_on(has
     assert not produces(hasty, slapd.add_user("pat"))
     assert state_of(hasty, own) == "revoked"
     assert produces(hasty, slapd.add_user("not-hired-yet"))
+
+
+def test_user_who_returns_after_the_grace_period_has_lost_its_grants_but_not_its_denials(hasty, slapd):
+    ray, operator = slapd.add_user("ray"), Terminal(hasty)
+    slapd.add_group("writers", dn_of("ray"))
+    operator("role create restricted --permission topic:notices:consume")
+    operator("acl create --deny --principal role:restricted --resource topic:orders --action produce")
+    operator("role grant producer group:writers")
+    operator("role grant readonly user:ray")
+    operator("role grant restricted user:ray")
+    assert not produces(hasty, ray)
+    slapd.disable("ray")
+    [event] = hasty.until(lambda: [each for each in events(hasty) if each["action"] == "left-directory"])
+    assert event["details"]["memberships"] == ["user:ray of readonly"]
+    assert web_of(hasty).post("/v1/tokens", {"name": "job", "owner": "User:ray"}).status == 422
+    hasty.stop()
+    slapd.unlock("ray")
+    hasty.start()
+    assert operator.json("authz describe user:ray")["roles"] == ["producer", "restricted"]
+    assert not produces(hasty, ray)
+
+
+def test_dry_run_of_data_rules_knows_the_readers_groups_or_says_that_it_cannot(broker, slapd):
+    slapd.add_user("Fay")
+    slapd.add_group("finance", dn_of("Fay"))
+    Terminal(broker)("role create clear --permission topic:cards:consume --permission rule:cards:unmask")
+    Terminal(broker)("role grant clear group:finance")
+    asked = {"topic": "cards", "rules": [mask("cards")], "as": "user:fay", "records": [{"value": "{}"}]}
+    tried = ok(web_of(broker).post("/v1/rules/test", asked))
+    assert tried["masked_by"] == [] and "may not read" not in str(tried["notes"])
+    slapd.stop()
+    try:
+        notes = str(ok(web_of(broker).post("/v1/rules/test", asked))["notes"])
+    finally:
+        slapd.start()
+    assert "unknown" in notes and "may not read" not in notes
 
 
 def test_namesake_who_arrives_within_the_grace_period_gets_nothing(broker, slapd):

@@ -7,16 +7,14 @@ from dataclasses import replace
 from typing import Any
 
 from rivven.api.permissions import Permission, Reach
-from rivven.core.permission_actions import WordError
 from rivven.errors import RivvenError
 from rivven.features.data_rules.routes.masks import topic_masks
 from rivven.features.data_rules.rule_validation import is_imported
 from rivven.features.data_rules.start import CONFIGURED_RULE
 from rivven.features.data_rules.topic_rules import TopicRules
 from rivven.features.data_rules.unmatched_mask_warnings import MaskReview
-from rivven.http.admin.authz import explainer_for_realm, is_disabled
+from rivven.http.admin.authz import explainer_for_realm, is_disabled, look_up_member
 from rivven.http.admin.large_responses import JSON
-from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, Route
 from rivven.http.admin.services import AdminServices
 from rivven.http.console.data_rules import ReaderView
@@ -45,7 +43,7 @@ class RulePages:
         stored = stored_topic(call, self._services.kafka().topic(call, call.path["topic"]).name)
         return (None, True) if is_imported(call, stored) else (self._rules_of(stored), False)
 
-    def view_as(self, call: AdminRequest, reader: str) -> ReaderView:
+    async def view_as(self, call: AdminRequest, reader: str) -> ReaderView:
         """Let a caller who may read the topic see it as another reader does. The caller gets a scope that
         lifts only the masks that both may lift.
 
@@ -53,12 +51,10 @@ class RulePages:
         """
         call.require(Operation.ALTER, ResourceType.CLUSTER)
         topic, explainer = call.path["topic"], explainer_for_realm(call, self._explainer)
+        asked, why_unknown = await look_up_member(call, reader, explainer, self._services.lookup)
 
         def reader_may(operation: Operation, kind: ResourceType, name: str) -> bool:
-            try:
-                return explainer.holds(reader, Action(operation, kind, name)).allowed
-            except WordError as error:
-                raise Problem(422, str(error)) from None
+            return explainer.decide(asked, Action(operation, kind, name)).allowed
 
         rules, imported = self._rules(call)
         names = {rule.name for rule in rules.masks} if rules else set()
@@ -69,8 +65,10 @@ class RulePages:
             lifted = (f"rule:{name}:unmask" for name in sorted(names - masks - own))
             subject = replace(subject, scope=(f"topic:{topic}:consume", *lifted))
         may_read = reader_may(Operation.READ, ResourceType.TOPIC, topic)
-        disabled = is_disabled(call, self._services.realms, explainer.subject(reader))
-        return ReaderView(subject, may_read, sorted(masks), sorted(own - masks), imported, disabled)
+        disabled = is_disabled(call, self._services.realms, asked)
+        return ReaderView(
+            subject, may_read, sorted(masks), sorted(own - masks), imported, disabled, why_unknown
+        )
 
     async def masks(self, call: AdminRequest, topic: str) -> dict[str, Any]:
         return (await topic_masks(self._services, self._rules_of, call, topic)).model_dump()

@@ -13,7 +13,6 @@ from msgspec.structs import replace
 
 from rivven.cluster.metadata.data_rules import TopicCover
 from rivven.cluster.metadata.mirrors.inherited_rules import Inheritances, merge_rules
-from rivven.core.permission_actions import WordError
 from rivven.features.data_rules.record_sampling import RecordSample
 from rivven.features.data_rules.routes.models import (
     RecordShown,
@@ -25,9 +24,11 @@ from rivven.features.data_rules.routes.models import (
 from rivven.features.data_rules.rule_validation import is_imported
 from rivven.features.data_rules.topic_rules import TopicRules
 from rivven.features.data_rules.unmatched_mask_warnings import MaskReview, RulesFor
+from rivven.http.admin.authz import look_up_member
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.in_process_client import Kafka, stored_topic
+from rivven.identity.name_lookup import NameLookup
 from rivven.records.batch import build_batch, parse_header, read_records
 from rivven.records.record import Record
 from rivven.rights.authorizer import Action
@@ -47,9 +48,10 @@ class RuleDryRun:
         rules_for: RulesFor,
         call: AdminRequest[TrialRequest],
         explainer: Explainer,
+        lookup: NameLookup,
     ) -> None:
         self._kafka, self._workers, self._rules_for = kafka, workers, rules_for
-        self._call, self._explainer = call, explainer
+        self._call, self._explainer, self._lookup = call, explainer, lookup
         self._body = call.body
         self._stored = stored_topic(call, self._body.topic)
         self._notes: list[str] = []
@@ -71,7 +73,7 @@ class RuleDryRun:
         if candidate is not None:
             covering = merge_rules(TopicCover(candidate).of(body.topic), inherited)
         rules = self._rules_for(self._stored, covering)
-        masks = self._masks_of_reader(rules.masks)
+        masks = await self._masks_of_reader(rules.masks)
         if not covering:
             self._notes.append(f"no rule covers the topic {body.topic}")
         if inherited:
@@ -106,7 +108,7 @@ class RuleDryRun:
                 "an imported topic is read-only, so rules can be tried only on its stored records:"
                 " send no sample records",
             )
-        self._masks_of_reader(())  # Adds a note if the reader may not read the topic at all.
+        await self._masks_of_reader(())  # Adds a note if the reader may not read the topic at all.
         self._notes.append(
             f"{self._body.topic} is imported, so all readers here get it under the exporter's masks alone"
         )
@@ -116,18 +118,18 @@ class RuleDryRun:
         ]
         return RulesTried(rules=[], masked_by=[], records=records, notes=self._notes)
 
-    def _masks_of_reader(self, masks: tuple[DataRule, ...]) -> tuple[DataRule, ...]:
+    async def _masks_of_reader(self, masks: tuple[DataRule, ...]) -> tuple[DataRule, ...]:
         """Returns the masks that the reader named in `as` may not lift, or all without a reader."""
         if (member := self._body.as_) is None:
             return masks
+        reader, why_unknown = await look_up_member(self._call, member, self._explainer, self._lookup)
 
         def reader_may(operation: Operation, kind: ResourceType, name: str) -> bool:
-            try:
-                return self._explainer.holds(member, Action(operation, kind, name)).allowed
-            except WordError as error:
-                raise Problem(422, str(error)) from None
+            return self._explainer.decide(reader, Action(operation, kind, name)).allowed
 
-        if not reader_may(Operation.READ, ResourceType.TOPIC, self._body.topic):
+        if why_unknown:
+            self._notes.append(f"{member} may see more or less, by groups that are unknown: {why_unknown}")
+        elif not reader_may(Operation.READ, ResourceType.TOPIC, self._body.topic):
             self._notes.append(
                 f"{member} may not read this topic at all; this is what it would see if it might"
             )

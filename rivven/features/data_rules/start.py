@@ -152,9 +152,8 @@ class DataRulesFeature:
     def dry_run(self, call: AdminRequest[TrialRequest], explainer: Explainer) -> RuleDryRun:
         from rivven.features.data_rules.dry_run import RuleDryRun
 
-        return RuleDryRun(
-            self._s.kafka_relay, self._s.node_relay.workers, self.candidate_rules, call, explainer
-        )
+        workers, lookup = self._s.node_relay.workers, self._s.authentication.lookup
+        return RuleDryRun(self._s.kafka_relay, workers, self.candidate_rules, call, explainer, lookup)
 
     def pii_search(self) -> PiiSearch:
         from rivven.features.data_rules.pii_search import PiiSearch

@@ -474,6 +474,26 @@ class AuthzRoutes:
         return _subject_of(who, explainer, address, groups), who
 
 
+async def look_up_member(
+    call: AdminRequest, member: str, explainer: Explainer, root_lookup: NameLookup
+) -> tuple[Subject, str]:
+    """Returns the subject of a user or group, and why its groups cannot be known, or "". Raises 422.
+
+    Call it only for a caller who may inspect users.
+    """
+    if member == "user:*":
+        return explainer.unprivileged_subject(), ""
+    try:
+        subject = explainer.subject(member)
+    except WordError as error:
+        raise Problem(422, str(error)) from None
+    if Principal.parse(parse_member(member)).kind == "Group":
+        return subject, ""
+    lookup = root_lookup if call.realm is None else call.realm.lookup
+    who = await lookup.who_is(subject.principal.name)
+    return _subject_of(who, explainer, "", ()), who.why_unknown
+
+
 def _subject_of(who: Who, explainer: Explainer, address: str, further_groups: tuple[str, ...]) -> Subject:
     subject = explainer.subject(f"user:{who.name}", address, (*who.groups, *further_groups))
     return replace(subject, owner_groups=tuple((*each, *further_groups) for each in who.owner_groups))

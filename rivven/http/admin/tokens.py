@@ -348,6 +348,8 @@ def _owner_warning(token: Token, info: TokenInfo, who: Who | None) -> str:
         return f"the password provider spells the name user:{who.name}, whose rules miss a token of {owner}"
     if who is not None and who.state == "unknown" and info.may_escape_denials:
         return f"the token may escape the denials of the groups of {owner}, because {who.why_unknown}"
+    if who is not None and who.state == "refused" and info.may_escape_denials:
+        return f"the password provider does not list {owner}, so no denial of a group applies to the token"
     if groups := sorted(set().union(*token.external_groups)):
         shown = ", ".join(groups[:_GROUPS_NAMED]) + (", ..." if len(groups) > _GROUPS_NAMED else "")
         return f"the token has only what is granted to {owner} itself, and nothing of its groups ({shown})"

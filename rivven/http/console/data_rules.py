@@ -19,11 +19,13 @@ class ReaderView(NamedTuple):
     """The masks that the reader may lift, but the caller may not."""
     imported: bool
     disabled: bool
+    groups_unknown: str
+    """Why the reader's groups cannot be known, or ""."""
 
 
 class ConsoleRules(Protocol):
     def routes(self) -> list[AnyRoute]: ...
-    def view_as(self, call: AdminRequest, reader: str) -> ReaderView: ...
+    async def view_as(self, call: AdminRequest, reader: str) -> ReaderView: ...
 
     async def masks(self, call: AdminRequest, topic: str) -> dict[str, Any]:
         """The Admin API's answer about the masks of a topic that the caller may read."""

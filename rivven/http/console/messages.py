@@ -254,10 +254,12 @@ def routes(kafka: Kafka, workers: WorkerPool, schemas: ConsoleSchemas, rules: Co
                 del running[who]
 
     async def search_as(call: AdminRequest[ReaderQuery]) -> Raw:
-        view = rules.view_as(call, call.body.member)
+        view = await rules.view_as(call, call.body.member)
         call.outcome = {"may_read": view.may_read, "masks": view.masks, "own_masks": view.own_masks}
         query = call.body if view.may_read else call.body.model_copy(update={"left": {}})
         reader = {**call.outcome, "imported": view.imported} | ({"disabled": True} if view.disabled else {})
+        if view.groups_unknown:
+            reader["groups_unknown"] = view.groups_unknown
         return await search(replace(call, subject=view.subject, body=query), reader=reader)
 
     read = Permission(Operation.READ, ResourceType.TOPIC, "{topic}")

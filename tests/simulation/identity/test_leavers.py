@@ -108,10 +108,33 @@ def test_slips_destroy_nothing_while_one_node_reads_its_source_well(seed, source
     assert cluster.has(OF_LEAVER)
 
 
-@SOURCES
 @pytest.mark.parametrize("seed", SEEDS)
-def test_new_passwords_destroy_nothing_whichever_nodes_were_stopped(seed, source):
-    cluster = Cluster(seed, source)
+def test_replaced_entry_of_a_provider_inherits_nothing_whichever_nodes_were_stopped(seed):
+    cluster = Cluster(seed, "provider")
+    for node in cluster.random.sample(range(cluster.size), cluster.random.randint(0, cluster.size)):
+        del cluster.running[node]
+    cluster.entry = "newcomer"
+    for _ in range(200):
+        cluster.churn(lambda _node: "newcomer")
+    cluster.calm_down()
+    assert not cluster.has(OF_LEAVER)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_nodes_that_never_knew_a_providers_leaver_do_not_overrule_one_that_saw_it_leave(seed):
+    cluster = Cluster(seed, "provider")
+    cluster.read(0, None)
+    cluster.entry = "newcomer"
+    for node in range(1, cluster.size):  # As after an upgrade.
+        cluster.disks[node] = b"{}"
+        cluster.start(node)
+    cluster.calm_down()
+    assert not cluster.has(OF_LEAVER)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_new_passwords_destroy_nothing_whichever_nodes_were_stopped(seed):
+    cluster = Cluster(seed, "file")
     for step in range(200):
         if cluster.random.random() < 0.1:
             cluster.entry = f"password {step}"

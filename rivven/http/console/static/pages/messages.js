@@ -129,12 +129,13 @@ function heldBackNotice(heldBack) {
     link("See the transactions", "transactions"), ".");
 }
 
-function readerNotice(topic, name, { may_read: mayRead, masks, own_masks: own, imported, disabled }) {
+function readerNotice(topic, name, { may_read: mayRead, masks, own_masks: own, imported, disabled, groups_unknown: unknown }) {
   const why = link("Why?", "denials", { principal: name, action: "consume", resource: `topic:${topic.name}` });
   const off = disabled ? `${name} is disabled, and reads nothing until enabled. ` : "";
-  if (!mayRead) return notice("warn", `${off}${name} may not read this topic at all. `, why);
+  const doubt = unknown ? `The groups of ${name} are unknown, because ${unknown}. Without them: ` : "";
+  if (!mayRead) return notice("warn", `${off}${doubt}${name} may not read this topic at all. `, why);
   const effect = imported ? "under the exporter's masks" : masks.length ? `masked by ${masks.join(", ")}` : "without masks";
-  return notice(disabled ? "warn" : "accent", off, h("strong", {}, `Viewing as ${name}`), `, who ${disabled ? "would read" : "reads"} this topic ${effect}. `,
+  return notice(disabled || unknown ? "warn" : "accent", off + doubt, h("strong", {}, `Viewing as ${name}`), `, who ${disabled ? "would read" : "reads"} this topic ${effect}. `,
     own.length > 0 && `You see less, because you may not unmask ${own.join(", ")}. `, "This view is audited.");
 }
 
