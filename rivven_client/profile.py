@@ -219,7 +219,7 @@ def default_files(env: Mapping[str, str], directory: Path) -> list[Path]:
     return [profiles_path(env), directory / DEV_PROPERTIES, directory / _DEV_CLUSTER_PROPERTIES]
 
 
-def is_ignored(file: Path, env: Mapping[str, str]) -> bool:
+def is_ignored(file: Path, env: Mapping[str, str] = os.environ) -> bool:
     """Whether the file is one of the user's own, which a test must neither find by itself nor change."""
     return os.path.realpath(file) in (*ignored_in_this_process, *env.get(IGNORED_DEFAULTS, "").split("\n"))
 

@@ -233,7 +233,7 @@ def _mode(path: Path) -> int:
 
 def _replace(path: Path, text: str, mode: int) -> None:
     """Replaces a file atomically, with the permissions `mode`."""
-    if is_ignored(path.with_name("profiles.yaml"), os.environ):
+    if is_ignored(path.with_name("profiles.yaml")):
         raise ProfileError(
             f"{path}: a test with `rivven_broker` does not change your own profiles; set XDG_CONFIG_HOME to a"
             " folder of the test"

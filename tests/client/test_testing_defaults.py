@@ -17,7 +17,6 @@ import os
 import subprocess
 import sys
 from pathlib import Path
-from unittest.mock import patch
 
 import pytest
 
@@ -53,10 +52,11 @@ def test_that_shares_it(shared_client, rivven_broker):
     pass
 
 
-def test_cleared_variables(rivven_broker):
-    with patch.dict(os.environ, {"XDG_CONFIG_HOME": os.environ["XDG_CONFIG_HOME"]}, clear=True):
-        with pytest.raises(ProfileError):
-            send(b"without variables")
+def test_cleared_variables(rivven_broker, monkeypatch):
+    for name in os.environ.keys() - {"XDG_CONFIG_HOME"}:
+        monkeypatch.delenv(name)
+    with pytest.raises(ProfileError):
+        send(b"without variables")
 
 
 def test_new_profile(rivven_broker):

@@ -3,6 +3,7 @@
 import re
 from datetime import UTC, datetime
 from pathlib import Path
+from zoneinfo import available_timezones
 
 import click
 import pytest
@@ -39,14 +40,17 @@ def options(command=cli, path=""):
         (99_999_999_999_999, ["99999999999999"]),
         (NEW_YEAR, ["1767225600000", "@1767225600", "2026-01-01", "2026-01-01T00:00:00Z", "20260101T000000"]),
         (NEW_YEAR, ["2026-01-01T01:00:00+01:00", "2026-01-01 01:00:00 +0100", "2026-01-01 00:00 utc"]),
-        (
-            NEW_YEAR,
-            ["2026-01-01 09:00 Asia/Tokyo", "2026-01-01T09:00+09:00[Asia/Tokyo]", "2026-01-01 01:00 CET"],
-        ),
+        (NEW_YEAR, ["2026-01-01 09:00 Asia/Tokyo", "2026-01-01T09:00+09:00[Asia/Tokyo]"]),
     ],
 )
 def test_equivalent_time_spellings_parse_to_the_same_timestamp(expected, texts):
     assert [parse_timestamp(text, NOW) for text in texts] == [expected] * len(texts)
+
+
+def test_abbreviation_that_names_a_time_zone_is_accepted_in_winter():
+    if "CET" not in available_timezones():  # Debian 13 has moved such names.
+        pytest.skip("tzdata-legacy is not installed")
+    assert parse_timestamp("2026-01-01 01:00 CET", NOW) == NEW_YEAR
 
 
 @pytest.mark.parametrize(

@@ -250,14 +250,20 @@ async def test_previously_correct_password_is_verified_ahead_of_any_number_of_qu
 
 
 async def test_password_checks_are_served_round_robin_by_address(world: World) -> None:
-    busy = await world.occupied()
+    # One thread stays busy with a decoy. Two threads could note their passwords in either order.
+    world.directory.decoy.opened = threading.Event()
+    world.directory.gate.opened.clear()
+    stuck, busy = world.start("nobody", "guess", "192.0.2.9"), world.start("user40", "guess", "192.0.2.9")
+    await settled()
     crowd = [world.start("ann", f"guess{i}", HERE) for i in range(4)]
     await settled()
     alone = world.start("bob", "right", THERE)
     await settled()
     world.directory.gate.opened.set()
-    await asyncio.gather(alone, *crowd, *busy)
-    waited = world.directory.gate.checked[THREADS:]
+    await asyncio.gather(alone, *crowd, busy)
+    world.directory.decoy.opened.set()
+    await stuck
+    waited = world.directory.gate.checked[1:]
     assert waited.index("right") <= 1
     assert isinstance(alone.result(), Authenticated)
 

@@ -60,6 +60,7 @@ class World:
             metadata=self.metadata,
             authentication=self.services,
             roles=RoleDirectory(),
+            lookup=self.services.lookup,
             chain=SimpleNamespace(engines={}, super_users=()),
         )
         rows = module.routes(own, os.urandom, 4096, Sessions())
