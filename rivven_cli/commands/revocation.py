@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from contextlib import nullcontext
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -25,6 +25,9 @@ from rivven_cli.output import (
 )
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.unit_options import Instant, print_parsed_time
+
+if TYPE_CHECKING:
+    from rivven_client.admin.http import AdminApi
 
 _USERS_NAMED = 100
 """The most users that the broker takes in a question about a revocation."""
@@ -150,9 +153,21 @@ class _RevocationEffect:
         answers = nodes.answers(lambda api: rest.revocation_matches(api, query=self._query))
         yield from self._take(answers)
         if len(answers) > 1 and self._users:  # Each node knows only whom its own sessions belong to.
-            query = [*self._query, *(("users", user) for user in sorted(self._users)[:_USERS_NAMED])]
-            yield from self._take(nodes.answers(lambda api: rest.revocation_matches(api, query=query)))
+            yield from self._take(nodes.answers(self._ask_about_users))
         nodes.require_complete()
+
+    def _ask_about_users(self, api: AdminApi) -> Any:
+        from rivven_client.admin import rest
+        from rivven_client.failures import ClientFailed, FailureKind
+
+        query = [*self._query, *(("users", user) for user in sorted(self._users)[:_USERS_NAMED])]
+        try:
+            return rest.revocation_matches(api, query=query)
+        except ClientFailed as failure:
+            if failure.kind is not FailureKind.INVALID:
+                raise
+        # A node of 0.7.0 refuses `users`. It has told all that it can in the first round.
+        return {"matches": [], "warnings": []}
 
     def _take(self, answers: Mapping[str, Any]) -> Iterator[str]:
         for prefix, answer in answers.items():
