@@ -15,7 +15,7 @@ from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.config.password_provider import PasswordProviderConfig
 from rivven.core.plugin_lookup import UnknownExtension
-from rivven.identity.authenticator import PROVIDER, AuthenticatorSource, Credential
+from rivven.identity.authenticator import OWN_MECHANISMS, PROVIDER, AuthenticatorSource, Credential
 from rivven.identity.external_principal_names import ExternalNames
 from rivven.identity.installed_mechanisms import (
     THREADS,
@@ -62,7 +62,17 @@ def start_password_provider(s: Services, section: PasswordProviderConfig) -> Non
     logins.on_answer.append(s.departures.provider_answered)
     s.departures.awaits_provider = partial(_awaits_answer, logins)
     writers = partial(_dead_letter_writers, s, logins)
-    rechecks = ProviderRechecks(logins, s.sessions, s.tokens, s.departures, writers, s.clock, s.metrics)
+    installed = set(s.config.offered_mechanisms) - OWN_MECHANISMS
+    rechecks = ProviderRechecks(
+        logins,
+        s.sessions,
+        s.tokens,
+        s.departures,
+        writers,
+        s.clock,
+        s.metrics,
+        has_installed_mechanisms=bool(installed),
+    )
     s.tasks.spawn(rechecks.run(), "users of the password provider")
 
 

@@ -24,7 +24,9 @@ from rivven.config.oidc import OidcIssuerConfig
 from rivven.core.permission_actions import TYPE_WORDS
 from rivven.identity.authenticator import OWN_MECHANISMS
 from rivven.identity.issuers import TrustedIssuer
+from rivven.identity.lockouts import describe_released_groups
 from rivven.rights.cedar.engine import CedarAuthorizer
+from rivven.rights.grants import GrantFinder
 from rivven.rights.ineffective_denials import why_ineffective
 from rivven.types import AclBinding, PatternType, Permission
 from rivven_shared.names import without_type
@@ -71,13 +73,16 @@ class BrokerNames:
 
     async def look_up(self, denied: Collection[str]) -> dict[str, str]:
         """Returns, by principal, why a denial in the root may miss the provider's user or group."""
-        lookup = self._s.authentication.lookup
         # The owner of a token need not be a user.
         owners = {str(token.owner) for token in self._s.tokens.all() if token.owner_groups is None}
-        doubts = await asyncio.gather(
-            *(lookup.doubt_about(each, may_be_absent=each in owners) for each in denied)
-        )
-        return {principal: doubt for principal, doubt in zip(denied, doubts, strict=True) if doubt}
+        return await self._s.authentication.lookup.doubts_about(denied, may_be_absent=owners)
+
+    def released_group_warnings(self, groups: Collection[str]) -> list[str]:
+        """Names those of the root's former local groups whose rights an external group may get."""
+        s = self._s
+        prefixes = tuple(f"Group:{prefix}" for prefix in self._prefixes(None)["group_prefixes"])
+        in_rules = GrantFinder(lambda: s.metadata.image, s.roles, s.chain).find_named_principals()
+        return list(describe_released_groups(sorted(groups), prefixes, in_rules))
 
     def file_warnings(self) -> list[str]:
         """Names what matches nothing in the users file, the roles file and the super users."""
@@ -151,7 +156,10 @@ class BrokerNames:
 
 
 class NameLog:
-    """Logs what matches nothing in the broker's files, and in new denials and quotas."""
+    """Logs what matches nothing in the broker's files, and in new denials and quotas.
+
+    It also logs the groups that stop being local, and so leave their rights to an external group.
+    """
 
     def __init__(self, s: Services) -> None:
         self._s = s
@@ -159,13 +167,22 @@ class NameLog:
         self._new: dict[str, list[AclBinding | QuotasChanged]] = {}
         """What awaits the review, by tenant or namespace. The root is ""."""
         self._has_warned_of_forbids = False
+        self._local_groups = s.authentication.users.known_groups()
 
     def start(self) -> None:
         self._log_forbids_outside_tenants()
         self._log_file_warnings()
         self._s.authentication.users.on_file_change.append(self._log_file_warnings)
         self._s.roles.on_file_change.append(self._log_file_warnings)
+        self._s.authentication.users.on_change.append(self._log_released_groups)
         self._s.metadata.on_commit(self._on_commit)
+
+    def _log_released_groups(self) -> None:
+        before = self._local_groups
+        self._local_groups = self._s.authentication.users.known_groups()
+        if released := before - self._local_groups:
+            for warning in self._names.released_group_warnings(released):
+                _log.warning("%s", warning)
 
     def _log_file_warnings(self) -> None:
         for warning in self._names.file_warnings():

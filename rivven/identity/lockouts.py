@@ -1,4 +1,4 @@
-"""Says what a new local user or group takes away from other logins.
+"""Says what a new local user or group takes away from other logins, and what a former one leaves to them.
 
 A local name wins, so that nobody from outside can pose as a local user or gain a local group's rights:
 
@@ -60,6 +60,19 @@ def describe_external_losses(
             yield f"{loss}, which is connected now"
         elif principal in in_rules and principal.startswith(prefixes):
             yield f"{loss}, if a provider has one: a role or rule names {kind.lower()}:{name}"
+
+
+def describe_released_groups(
+    groups: Iterable[str], prefixes: tuple[str, ...], in_rules: Container[str]
+) -> Iterator[str]:
+    """Yields a sentence for each of these former local groups whose rights an external group may get."""
+    for group in groups:
+        principal = f"{GROUP}:{group}"
+        if principal in in_rules and principal.startswith(prefixes):
+            yield (
+                f"no local user is left in {group}, so its roles and rules now apply to the external group of"
+                " that name, if a provider has one"
+            )
 
 
 def describe_taken_login(name: str, tenants: Container[str]) -> Iterator[str]:

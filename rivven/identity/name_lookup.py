@@ -10,7 +10,7 @@ A question can reach the directory. So callers check first that their own caller
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from rivven.identity.issuers import Issuers
@@ -25,6 +25,9 @@ if TYPE_CHECKING:
 
 _NO_ANSWER = "the password provider does not answer"
 """The provider's own reasons are only for the log."""
+
+_DOUBTED_AT_ONCE = 100
+"""How many principals of denials one request or review has looked up."""
 
 
 class Who(NamedTuple):
@@ -67,18 +70,26 @@ class NameLookup:
         """Looks several users up at once, so that an outage costs one time-out."""
         return await asyncio.gather(*map(self.who_is, names))
 
-    async def doubt_about(self, principal: str, *, may_be_absent: bool = False) -> str:
-        """Says why a denial for a user or group may miss the one that the provider has, or returns ""."""
-        kind, name = split_principal(principal)
+    async def doubts_about(self, denied: Iterable[str], may_be_absent: Container[str] = ()) -> dict[str, str]:
+        """Returns, by principal, why a denial may miss the user or group that the provider has."""
         provider = self.provider
         if provider is None:
-            return ""
-        if kind == USER and provider.name_of(Principal(USER, name)):
+            return {}
+        wanted = sorted(each for each in set(denied) if _may_be_provided(provider, each))
+        asked, unasked = wanted[:_DOUBTED_AT_ONCE], wanted[_DOUBTED_AT_ONCE:]
+        doubts = await asyncio.gather(
+            *(self._doubt_about(provider, each, may_be_absent=each in may_be_absent) for each in asked)
+        )
+        found = {principal: doubt for principal, doubt in zip(asked, doubts, strict=True) if doubt}
+        why = f"only {_DOUBTED_AT_ONCE} names are looked up at once"
+        return found | {each: f"{NOT_CHECKED} for {each}, because {why}" for each in unasked}
+
+    async def _doubt_about(self, provider: ProviderLogins, principal: str, *, may_be_absent: bool) -> str:
+        kind, name = split_principal(principal)
+        if kind == USER:
             who = await self._ask_provider(name)
-        elif kind == GROUP and name.startswith(provider.section.own_group_prefix):
-            who = await self._which_group_is(provider, name)
         else:
-            return ""
+            who = await self._which_group_is(provider, name)
         if who.state == "unknown":
             return f"{NOT_CHECKED} for {kind.lower()}:{name}, because {who.why_unknown}"
         if who.state == "refused" and not (may_be_absent or self.has_installed_mechanisms):
@@ -128,3 +139,10 @@ class NameLookup:
         if any(each.groups_claim and name.startswith(each.prefix) for each in self._issuers().all()):
             return "an identity provider states them only in the user's JWT"
         return "an installed mechanism states them only at a login" if self.has_installed_mechanisms else ""
+
+
+def _may_be_provided(provider: ProviderLogins, principal: str) -> bool:
+    kind, name = split_principal(principal)
+    if kind == USER:
+        return provider.name_of(Principal(USER, name)) is not None
+    return kind == GROUP and name.startswith(provider.section.own_group_prefix)

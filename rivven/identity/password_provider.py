@@ -66,6 +66,9 @@ class PasswordProvider(Protocol):
     The entry point, in the group ``rivven.password_providers``, names the class. If that has an attribute
     `Settings`, the constructor gets the validated settings. It must not need the network, because
     ``rivven config check`` calls it too. An optional method `close` is called when the broker stops.
+
+    Set an attribute `ignores_case` to True if names that differ only in letter case or in spaces are one
+    account. A password that was refused for one spelling is then not tried for the others.
     """
 
     def check_password(self, name: str, password: str, /) -> ProviderAnswer | Awaitable[ProviderAnswer]:

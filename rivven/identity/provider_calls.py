@@ -59,6 +59,7 @@ class ProviderCalls:
         self.lookup_problem = why_no_lookup(provider)
         """Why the provider cannot look users up, or "" if it can."""
         self.finds_groups = not self.lookup_problem and callable(getattr(provider, "look_up_group", None))
+        self.ignores_case = getattr(provider, "ignores_case", False) is True
 
     async def check_password(
         self,

@@ -127,7 +127,7 @@ class ProviderLogins:
         """By the name as it was typed: when its newest password in `_correct` was asked about."""
         self._newest_password: OrderedDict[str, tuple[float, Attempt]] = OrderedDict()
         """By the provider's spelling of the name: the only password that the cache serves, and its time."""
-        self.refused = RefusedPasswords(clock.monotonic, secret)
+        self.refused = RefusedPasswords(clock.monotonic, secret, ignores_case=calls.ignores_case)
         self._standings: OrderedDict[str, Standing] = OrderedDict()
         self.users_looked_up = 0
         """How many users the rechecks ask about. A refusal that is forgotten would end no session."""

@@ -17,6 +17,7 @@ import logging
 from collections.abc import Callable, Iterable
 
 from rivven.clock import Clock
+from rivven.cluster.metadata.token_records import Token
 from rivven.identity.authenticator import PROVIDER
 from rivven.identity.password_provider import Unavailable
 from rivven.identity.provider_logins import ROUNDS_PER_RECHECK, ProviderLogins
@@ -41,6 +42,8 @@ class ProviderRechecks:
         stored_logins: Callable[[], Iterable[str]],
         clock: Clock,
         metrics: Metrics,
+        *,
+        has_installed_mechanisms: bool = False,
     ) -> None:
         self._logins = logins
         self._sessions = sessions
@@ -48,6 +51,7 @@ class ProviderRechecks:
         self._departures = departures
         self._stored_logins = stored_logins
         self._clock = clock
+        self._has_installed_mechanisms = has_installed_mechanisms
         self._unchecked = 0
         metrics.watch_unchecked_users(lambda: self._unchecked)
 
@@ -97,18 +101,22 @@ class ProviderRechecks:
         for session in self._sessions.all():
             users.update(each.subject for each in session.credentials if each.kind == PROVIDER)
         principals = set(map(Principal.parse, self._departures.users_to_look_up()))
-        now_ms = self._clock.now_ms()
         for token in self._tokens.all():
-            if token.state(now_ms) != "active" or token.local_owner:
+            # A departure lists expired tokens too, and cannot end before each node has looked its user up.
+            if token.revoked_at_ms is not None or token.local_owner:
                 continue
-            if self._logins.is_owner_of(token):
+            if self._proves_provided_owner(token):
                 self._departures.assume_provided(token.owner, {token.token_id})
                 principals.add(token.owner)
-            elif (
-                token.creator != token.owner
-            ):  # Anybody may be given a token, also a name that no directory has.
+            elif token.creator != token.owner:  # Its owner may be a name that no directory has.
                 principals.add(token.owner)
         return users.union(filter(None, map(self._logins.name_of, principals)))
+
+    def _proves_provided_owner(self, token: Token) -> bool:
+        """Whether the provider has once accepted the token's owner, who may therefore leave."""
+        if self._has_installed_mechanisms and token.creator != token.owner:
+            return False  # The groups that it has of its owner may come from a login by such a mechanism.
+        return self._logins.is_owner_of(token)
 
     def _is_watched(self, user: Principal, looked_up: set[str]) -> bool:
         name = self._logins.name_of(user)

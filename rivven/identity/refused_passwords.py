@@ -3,7 +3,8 @@
 Clients repeat a wrong password many times a minute, and a directory counts each try against the account.
 
 - An entry is a keyed hash of name and password. Only this process has the key, and nothing is stored.
-- Spellings of a name that differ in case or spaces share their entries, as they share a directory's account.
+- Spellings of a name that differ in case or spaces share their entries only if the provider says that they
+  share an account. Otherwise a refusal of the unknown `Ann` would keep `ann` out. Clearing finds them all.
 - An entry ends only by age, or when an administrator clears it. So no flood can push one out.
 - Once half of the room is taken, each address gets only a little of the rest.
 """
@@ -32,6 +33,7 @@ class Attempt(NamedTuple):
     """The keyed hashes that stand for a name and a password."""
 
     name: bytes
+    """The same for all spellings."""
     password: bytes
 
 
@@ -43,16 +45,18 @@ class _Refusal(NamedTuple):
 class RefusedPasswords:
     """The refusals of one node. It runs on the event loop."""
 
-    def __init__(self, monotonic: Callable[[], float], secret: bytes) -> None:
+    def __init__(self, monotonic: Callable[[], float], secret: bytes, *, ignores_case: bool) -> None:
         self._monotonic = monotonic
         self._secret = secret
+        self._ignores_case = ignores_case
         self._refusals: OrderedDict[Attempt, _Refusal] = OrderedDict()
         """The oldest comes first."""
         self._count_of_peer = Counter[str]()
 
     def attempt_of(self, user: str, password: str) -> Attempt:
-        name = self._hash_name(user)
-        return Attempt(name, hmac.digest(self._secret, b"password\0" + name + password.encode(), "sha256"))
+        name = self._hash(b"name", _fold(user))
+        account = name if self._ignores_case else self._hash(b"name", user)
+        return Attempt(name, self._hash(b"password" + account, password))
 
     def __contains__(self, attempt: Attempt) -> bool:
         self._drop_expired()
@@ -67,15 +71,14 @@ class RefusedPasswords:
     def clear(self, user: str) -> int:
         """Forgets the refused passwords of a name, and returns their number."""
         self._drop_expired()
-        name = self._hash_name(user)
+        name = self._hash(b"name", _fold(user))
         attempts = [attempt for attempt in self._refusals if attempt.name == name]
         for attempt in attempts:
             self._drop(attempt)
         return len(attempts)
 
-    def _hash_name(self, user: str) -> bytes:
-        words = fold_name(user).split()
-        return hmac.digest(self._secret, b"name\0" + " ".join(words).encode(), "sha256")
+    def _hash(self, purpose: bytes, text: str) -> bytes:
+        return hmac.digest(self._secret, purpose + b"\0" + text.encode(), "sha256")
 
     def _has_room_for(self, peer: str) -> bool:
         if len(self._refusals) < REFUSALS_MAX // 2:
@@ -95,3 +98,7 @@ class RefusedPasswords:
         self._count_of_peer[peer] -= 1
         if not self._count_of_peer[peer]:
             del self._count_of_peer[peer]
+
+
+def _fold(user: str) -> str:
+    return " ".join(fold_name(user).split())

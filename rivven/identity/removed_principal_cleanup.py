@@ -178,8 +178,10 @@ class DepartureService:
         image, now = self._metadata.image, self._clock.monotonic()
         new = self._leavers.observe("file", found, image, now, alone=self._is_alone)
         self._observe_disabled_users()
+        self._leavers.observe_groups(self._users.file_groups(), now)
         self._save_soon()
         self._apply()
+        self._apply_departed_groups()
         self._warn_of_namesakes(new)
         self.arrived([*new, *stored])
 
@@ -255,6 +257,11 @@ class DepartureService:
         )
         self._logged = set(seen)
 
+    def _apply_departed_groups(self) -> None:
+        if self._users.keep_groups_local(self._leavers.departed_groups):
+            self.recheck_sessions()
+            self._save_soon()
+
     def _warn_of_namesakes(self, names: Collection[str]) -> None:
         if names:
             new = set(names)
@@ -288,8 +295,11 @@ class DepartureService:
     async def follow(self) -> None:
         """Runs until cancelled."""
         while True:
-            await wait_for_event(self._changed, POLL_SECONDS if self._leavers.departures else None)
+            is_waiting = self._leavers.departures or self._leavers.departed_groups
+            await wait_for_event(self._changed, POLL_SECONDS if is_waiting else None)
             self._changed.clear()
+            self._leavers.release_groups(self._clock.monotonic())
+            self._apply_departed_groups()
             if self._unsaved:
                 await self.save()
             with suppress(RivvenError, OSError):  # The grants stay suspended until a later attempt.

@@ -21,6 +21,9 @@ Ending cannot be undone, so it is safe only because of these conditions:
 - Most machines run, and none that runs still has the leaver, or waits for it.
 
 A user whom the file disables is no slip, so that departure has no grace period. It takes only tokens.
+
+A group that leaves the users file stays local for the grace period. Otherwise a half-written file would give
+its roles and ACLs to an external group of that name. Nothing ends with it, so no other node is asked.
 """
 
 from __future__ import annotations
@@ -82,6 +85,8 @@ class StoredNames(Struct):
     version: Literal[1] = 1
     provided: dict[str, Fingerprints] = {}
     further_departures: list[Departure] = []
+    groups: frozenset[str] = frozenset()
+    """Those of the users file, and those that have left it and are still local."""
 
 
 class View(Struct, frozen=True):
@@ -110,12 +115,18 @@ class Leavers:
         self._since = dict.fromkeys([*stored.departures, *stored.further_departures], now)
         self._confirmed: dict[Departure, float] = {}
         self._unseen_since_start = set(stored.present)
+        self._file_groups = stored.groups
+        self._groups_left_at: dict[str, float] = {}
         self.version = 0
         """Rises when a departure begins, changes or is over."""
 
     @property
     def departures(self) -> list[Departure]:
         return list(self._since)
+
+    @property
+    def departed_groups(self) -> frozenset[str]:
+        return frozenset(self._groups_left_at)
 
     def __contains__(self, departure: Departure) -> bool:
         return departure in self._since
@@ -126,7 +137,8 @@ class Leavers:
             map(str, image.of(Tokens).owners())
         )
         provided = {name: own for name, own in self.present["provider"].items() if name in holders}
-        stored = StoredNames(dict(self.present["file"]), provided=provided)
+        groups = self._file_groups | self.departed_groups
+        stored = StoredNames(dict(self.present["file"]), provided=provided, groups=groups)
         for each in self._since:
             is_known_to_older_versions = each.cause == "file" and not (each.is_doubted or each.is_ended)
             (stored.departures if is_known_to_older_versions else stored.further_departures).append(each)
@@ -237,6 +249,18 @@ class Leavers:
             if new := tokens - suspended:
                 self._since[Departure(name, frozenset(), new, cause="disabled")] = now
                 self.version += 1
+
+    def observe_groups(self, groups: frozenset[str], now: float) -> None:
+        """Takes all groups of the users file."""
+        left_at = self._groups_left_at | dict.fromkeys(self._file_groups, now)
+        self._groups_left_at = {group: at for group, at in left_at.items() if group not in groups}
+        self._file_groups = groups
+        self.release_groups(now)
+
+    def release_groups(self, now: float) -> None:
+        """Forgets the groups that have been gone for the grace period."""
+        left_at = self._groups_left_at.items()
+        self._groups_left_at = {group: at for group, at in left_at if now - at < self._grace_secs}
 
     def confirm(self, departure: Departure, now: float) -> None:
         """Notes that the leaver is still gone. Infinity says that it can never return."""

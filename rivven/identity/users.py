@@ -124,6 +124,7 @@ class Users:
         self._file_versions: dict[str, int] = {}
         self._generation = 0
         self._groups: tuple[int, frozenset[str]] | None = None
+        self._departed_groups: frozenset[str] = frozenset()
         self._other = (-1, "")
         """Any one stored user, as (the user store's version, the user's name). It stands in for an unknown
         name, so that the lookup in `_find_in_constant_time` takes constant time.
@@ -225,12 +226,22 @@ class Users:
         return user.roles if user is not None else ()
 
     def known_groups(self) -> frozenset[str]:
-        """Every local group that has a member: external groups must not use these names."""
+        """Every local group that has a member, or has just left the users file. External groups with these
+        names grant nothing.
+        """
         version = self.version
         if self._groups is None or self._groups[0] != version:
-            of_file = frozenset(group for user in self._file.values() for group in user.groups)
-            self._groups = (version, of_file | self._store.groups())
+            self._groups = (version, self.file_groups() | self._departed_groups | self._store.groups())
         return self._groups[1]
+
+    def file_groups(self) -> frozenset[str]:
+        return frozenset(group for user in self._file.values() for group in user.groups)
+
+    def is_last_member(self, name: str, group: str) -> bool:
+        """Whether a group of this user would stop being local without it."""
+        if group in self._departed_groups:
+            return False
+        return not any(group in self.groups_of(other) for other in self.names() if other != name)
 
     def identity(self, name: str) -> Authenticated | None:
         """The identity of a user whose password was verified; None for an unknown or disabled user."""
@@ -279,6 +290,15 @@ class Users:
         for listener in self.on_file_change:
             listener()
         self.changed()
+
+    def keep_groups_local(self, departed: frozenset[str]) -> bool:
+        """Takes the groups that have left the file, and still count as local. Returns whether that is new."""
+        if departed == self._departed_groups:
+            return False
+        self._departed_groups = departed
+        self._generation += 1
+        self.changed()
+        return True
 
     def changed(self) -> None:
         """Notify the subscribers that users may have changed."""

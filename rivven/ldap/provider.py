@@ -41,6 +41,7 @@ class _NoEntry(Refused):
 
 class LdapProvider:
     Settings = LdapSettings
+    ignores_case = True
 
     def __init__(self, settings: LdapSettings) -> None:
         self._settings = settings

@@ -98,6 +98,13 @@ class GrantFinder:
         named.update(binding.member for binding in self._bindings())
         return named
 
+    def has_denial(self, principal: str) -> bool:
+        """Whether a Deny or a `forbid` names a principal."""
+        rules = (rule for image, _ in self._realm_images() for rule in image.of(Acls).bindings)
+        if any(rule.principal == principal and rule.permission is Permission.DENY for rule in rules):
+            return True
+        return any(principal in _principals_named_by(each) for each in self._policies() if not each.permits)
+
     def misspelling_warnings(self, principals: Collection[str]) -> Iterator[str]:
         """Warns of the new users and groups that rules miss, by a type in the name or by their capitals."""
         if not principals:

@@ -177,9 +177,11 @@ def _add_members(session: CliSession, name: str, members: tuple[str, ...]) -> li
     """Returns the new members. A role may carry a denial, which a misspelt member would escape unnoticed."""
     known = known_names(session)  # Afterwards, the grant would vouch for its own spelling.
     meant = [normalize_principal(session, each) for each in members]
-    changed: list[str] = rest.add_members(session.admin, name, meant)["changed"]
-    for unknown in filter(None, map(known.misspelt, meant)):
-        warn(f"warning: {unknown.as_clause()}")
+    answer = rest.add_members(session.admin, name, meant)
+    changed: list[str] = answer["changed"]
+    misspelt = [unknown.as_clause() for unknown in filter(None, map(known.misspelt, meant))]
+    for warning in dict.fromkeys([*misspelt, *answer.get("warnings", ())]):
+        warn(f"warning: {warning}")
     _warn_of_tokens(session, changed)
     return changed
 

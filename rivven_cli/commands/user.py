@@ -316,6 +316,8 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
     from rivven_client.admin.security import delete_user
 
     effect = AccessChange(session)
+    with suppress(ClientFailed):  # Afterwards nobody knows its groups. The check below reports a failure.
+        effect.remaining += rest.user_rights(effect.asking.admin, name).get("after_deletion", ())
     with effect.ending_user_sessions(name, ALL_LOGINS), confirming_revocation(session, name):
         delete_user(session.connection, name)
     if not session.logs_in_as(name):

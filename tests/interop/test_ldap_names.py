@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import contextmanager
+
 import pytest
 from confluent_kafka import KafkaException
 
@@ -92,6 +94,70 @@ def test_denial_that_misses_the_directorys_spelling_gets_a_warning(broker, slapd
     assert "warning" not in warning("user:JSmith") + warning("group:Contractors")
     assert broker.logs("did you mean user:JSmith"), "Kafka's clients get their warning in the log"
     assert slapd.binds(dn_of("JSmith")) == 0
+
+
+def test_member_of_a_role_with_a_denial_and_a_forbid_are_checked_at_the_directory(slapd, tmp_path):
+    slapd.add_user("MMajor")
+    policies = tmp_path / "policies"
+    policies.mkdir()
+    (policies / "banned.cedar").write_text(
+        '@id("wrong") forbid (principal == User::"mmajor", action, resource);\n'
+        '@id("right") forbid (principal == User::"MMajor", action, resource);\n'
+    )
+    engines = {"authorizers": ["acl", "rbac", "cedar"], "cedar": {"policy_dir": str(policies)}}
+    extra = auth(slapd, 3600) | {"authorization": engines | {"super_users": ["User:admin"]}}
+    with PlainLoginBroker(tmp_path, settings=SETTINGS, extra=extra).unharmed() as broker:
+        operator = Terminal(broker)
+        warnings = {each["id"]: each["warnings"] for each in web_of(broker).get("/v1/policies").json["items"]}
+        assert warnings == {"right": [], "wrong": ["user:mmajor is not known; did you mean user:MMajor?"]}
+        operator("acl create --deny --principal role:readonly --resource topic:pay --action '*'")
+        assert "did you mean user:MMajor" in operator("role grant readonly user:mmajor").err
+        assert "warning" not in operator("role grant readonly user:ann").err
+        assert "warning" not in operator("role grant producer user:not-hired-yet").err
+
+
+@contextmanager
+def emptied_users_file(slapd, folder, group, grace):
+    """Yields a broker whose users file has lost a group of administrators, and its namesake's member."""
+    heir = slapd.add_user(f"heir-of-{group}")
+    slapd.add_group(group, dn_of(f"heir-of-{group}"))
+    password, users = folder / "keeper.password", folder / "users.yaml"
+    password.write_text("a long Password, 4 the keeper")
+    password.chmod(0o600)
+    users.write_text(f"users: {{keeper: {{password_file: {password}, groups: [{group}]}}}}")
+    extra = {"auth": auth(slapd, grace)["auth"] | {"users_file": str(users)}}
+    with PlainLoginBroker(folder, settings=SETTINGS, extra=extra).unharmed() as broker:
+        Terminal(broker)(f"role grant admin group:{group}")
+        users.write_text("users: {}")
+        broker.until(lambda: "holds 0 users" in broker.logged())
+        yield broker, heir
+
+
+def test_half_written_users_file_gives_the_directorys_group_nothing_also_after_a_restart(slapd, tmp_path):
+    with emptied_users_file(slapd, tmp_path, "keepers", grace=3600) as (broker, heir):
+        assert web_of(broker).as_user(heir).get("/v1/users").status == 403
+        broker.stop()
+        broker.start()
+        assert web_of(broker).as_user(heir).get("/v1/users").status == 403
+
+
+def test_group_that_has_left_the_users_file_for_good_is_the_directorys_and_the_log_says_so(slapd, tmp_path):
+    with emptied_users_file(slapd, tmp_path, "stewards", grace=1) as (broker, heir):
+        broker.until(lambda: web_of(broker).as_user(heir).get("/v1/users").status == 200)
+        assert broker.logs("no local user is left in stewards")
+
+
+def test_deleting_a_groups_last_local_member_warns_that_the_directorys_group_inherits(broker):
+    operator = Terminal(broker)
+    for name in ("first", "last"):
+        assert (
+            web_of(broker).post("/v1/users", {"name": name, "groups": ["wardens", "unnamed"]}).status == 201
+        )
+    operator("role grant consumer group:wardens")
+    assert "no local user" not in operator("user delete first --yes").err
+    said = operator("user delete last --yes").err
+    assert "no local user is left in wardens" in said and "unnamed" not in said
+    assert broker.logs("no local user is left in wardens")
 
 
 def test_explain_describe_and_revocations_know_a_users_groups(broker, slapd):

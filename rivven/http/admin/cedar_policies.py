@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 
 from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
 from rivven.http.admin.pagination import Listing, PageQuery, page
-from rivven.http.admin.resource_name_listing import NameSource, names_visible_to_caller
+from rivven.http.admin.resource_name_listing import NameSource, look_up_for_caller, names_visible_to_caller
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route, tenant_only_list
 from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.cedar.engine import CedarAuthorizer
-from rivven.rights.cedar.unknown_names import unknown_names
+from rivven.rights.cedar.unknown_names import denied_principals, unknown_names
 from rivven.rights.cedar.validated_policies import Policy
 from rivven.types import Operation
 
@@ -40,7 +41,9 @@ def routes(chain: AuthorizerChain, names: NameSource) -> list[AnyRoute]:
             for policy in engine.policies
         }
         shown = page(found.values(), lambda policy: policy.id, _policy_info, call.query)
-        known = names_visible_to_caller(call, names)
+        denied = {each for item in shown.items for each in denied_principals(found[item.id])}
+        looked_up = await look_up_for_caller(call, names, denied)
+        known = replace(names_visible_to_caller(call, names), looked_up=looked_up)
         for item in shown.items:
             policy = found[item.id]
             item.warnings = unknown_names(policy, known)

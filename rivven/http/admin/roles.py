@@ -24,7 +24,7 @@ from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.rights.grants import GrantFinder, abbreviate_lines, source_text
 from rivven.rights.roles import Role, member_text
-from rivven.types import AclBinding, Operation
+from rivven.types import CLUSTER_NAME, AclBinding, Operation, ResourceType
 from rivven_shared.names import never_matches
 from rivven_shared.names.principals import why_principal_never_matches
 from rivven_shared.names.resources import why_resource_never_matches
@@ -86,6 +86,16 @@ class ChangedMembers(BaseModel):
     """The users and groups whose membership of the role the request actually changed."""
 
     changed: list[str]
+
+
+class GrantedMembers(ChangedMembers):
+    """The members that have got a role, and the doubts about them."""
+
+    warnings: list[str] = Field(
+        default=[],
+        description="For a role with a denial: the members that may miss the password provider's spelling.",
+        exclude_if=lambda value: not value,
+    )
 
 
 class RevokedMembers(ChangedMembers):
@@ -188,7 +198,7 @@ class RoleRoutes:
             raise Problem(409, f"the role belongs to {role.where}: delete it there")
         await self._metadata.submit(DeleteRole(role.name))
 
-    async def grant(self, call: AdminRequest[Members]) -> ChangedMembers:
+    async def grant(self, call: AdminRequest[Members]) -> GrantedMembers:
         role = self._find(call.path["name"])
         for member in call.body.members:
             if doubt := why_principal_never_matches(member):
@@ -198,7 +208,19 @@ class RoleRoutes:
         if earlier:
             await self._metadata.submit(RevokeRole(role.name, tuple(earlier)))
         changed = await self._metadata.submit(GrantRole(role.name, tuple(call.body.members)))
-        return ChangedMembers(changed=[member_text(member) for member in changed])
+        return GrantedMembers(
+            changed=[member_text(member) for member in changed],
+            warnings=await self._doubts_about_members(call, role.name),
+        )
+
+    async def _doubts_about_members(self, call: AdminRequest[Members], role: str) -> list[str]:
+        """A member in another spelling escapes the role's denials, and nobody would notice."""
+        if self._lookup.provider is None or not self._grants.has_denial(f"Role:{role}"):
+            return []
+        if not call.access.sees(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME):
+            return []
+        doubts = await self._lookup.doubts_about(map(_parse_principal, call.body.members))
+        return list(doubts.values())
 
     async def revoke(self, call: AdminRequest) -> RevokedMembers:
         """Take a role from a member. This also works if the role has been deleted."""
@@ -386,7 +408,7 @@ def _change_routes(on: RoleRoutes) -> list[AnyRoute]:
             ALTER,
             on.grant,
             "Grant a role to users and groups",
-            ChangedMembers,
+            GrantedMembers,
             Members,
             audited=change,
             facts=lambda call: {"given_to": call.body.members},

@@ -145,6 +145,11 @@ class UserRights(BaseModel):
         description="Who would lose a login or rights to the names that are new.",
         exclude_if=lambda value: not value,
     )
+    after_deletion: list[str] = Field(
+        default=[],
+        description="The external groups that would gain rights, because it is the last local member.",
+        exclude_if=lambda value: not value,
+    )
 
 
 class UserRoutes:
@@ -213,6 +218,7 @@ class UserRoutes:
             references=abbreviate_lines(line for _, line in self._grants.rules_naming(principals)),
             tokens=abbreviate_lines(line for _, line in tokens),
             lockouts=self._find_lockouts(call.path["name"], call.query.groups),
+            after_deletion=self._find_groups_released_by_deletion(user),
         )
 
     def _find_lockouts(self, user: str, groups: Sequence[str]) -> list[str]:
@@ -253,14 +259,21 @@ class UserRoutes:
 
     def _find_released_groups(self, groups: Sequence[str]) -> list[str]:
         """Says which of the groups that a user has left now give their rights to an external group."""
-        released = [f"Group:{group}" for group in self._find_new_groups(groups)]
-        in_rules = self._grants.find_named_principals() if released else set()
-        return [
-            f"no local user is left in {group.removeprefix('Group:')}, so its roles and rules now apply to"
-            " the external group of that name, if a provider has one"
-            for group in released
-            if group in in_rules and group.startswith(self._external_prefixes())
-        ]
+        return self._describe_released_groups(self._find_new_groups(groups))
+
+    def _find_groups_released_by_deletion(self, user: User | None) -> list[str]:
+        if user is None or user.source == "file":
+            return []
+        # Only a group that would be worth a warning is worth a look at all users.
+        in_question = (group for group in user.groups if self._describe_released_groups([group]))
+        last = [group for group in in_question if self._users.is_last_member(user.name, group)]
+        return self._describe_released_groups(last)
+
+    def _describe_released_groups(self, groups: Sequence[str]) -> list[str]:
+        prefixes = ("Group:",) if self._lookup.has_installed_mechanisms else self._external_prefixes()
+        if not groups or not prefixes:
+            return []
+        return list(lockouts.describe_released_groups(groups, prefixes, self._grants.find_named_principals()))
 
     def _rights(self, name: str, groups: Sequence[str]) -> list[str]:
         return abbreviate_lines(self._grants.of_user(name, groups))

@@ -15,6 +15,7 @@ from rivven.rights.cedar.expressions import Uid, nodes_of
 from rivven.rights.cedar.validated_policies import Policy
 from rivven.rights.cedar.vocabulary import ACTION, GROUP, RESOURCES, ROLE, TENANT, USER
 from rivven.types import CLUSTER_NAME
+from rivven_shared.names.principals import split_principal
 from rivven_shared.names.resources import resource_word
 from rivven_shared.names.unknown_names import KnownNames, UnknownName
 
@@ -35,7 +36,19 @@ def unknown_names(policy: Policy, known: KnownNames) -> list[str]:
     found += [_describe_unknown(each, '"{}"') for each in _unknown_in_strings(policy, known) if each]
     if not policy.permits and policy.principal.uid and policy.actions != ((ACTION, "Erase"),):
         found += known.super_user_warnings(":".join(policy.principal.uid))
+    for principal in sorted(denied_principals(policy).intersection(known.looked_up)):
+        if not known.principal(*split_principal(principal)):  # That is among the findings already.
+            found.append(known.looked_up[principal])
     return list(dict.fromkeys(found))
+
+
+def denied_principals(policy: Policy) -> set[str]:
+    """Returns the users and groups with which a `forbid` compares the principal."""
+    if policy.permits:
+        return set()
+    named = {policy.principal.uid, *_entities_compared_with(policy, _PRINCIPAL)}
+    named.update((USER, name) for name in _strings_compared_with(policy, _PRINCIPAL_NAME))
+    return {f"{kind}:{name}" for kind, name in filter(None, named) if kind in (USER, GROUP)}
 
 
 def _describe_unknown(unknown: UnknownName, form: str) -> str:

@@ -9,12 +9,14 @@ from types import SimpleNamespace
 
 import pytest
 
+from rivven.cluster.metadata.token_records import OwnerGroups, TokenOrigin
 from rivven.config.oidc import OidcIssuerConfig, issuers_problem
 from rivven.config.password_provider import PasswordProviderConfig
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode
-from rivven.identity.authenticator import Authenticated, Rejected
+from rivven.identity.authenticator import PROVIDER, Authenticated, Rejected
 from rivven.identity.external_principal_names import ExternalNames, OwnNames
+from rivven.identity.name_lookup import NameLookup
 from rivven.identity.password_provider import Identity, Refused, Unavailable, report_step
 from rivven.identity.provider_calls import ProviderCalls
 from rivven.identity.provider_logins import CALLS_PER_ADDRESS_MAX, ClusterView, ProviderLogins
@@ -22,6 +24,7 @@ from rivven.identity.provider_rechecks import ProviderRechecks
 from rivven.telemetry import Metrics
 from rivven.types import Principal
 from tests.unit.clock import ManualClock
+from tests.unit.identity.token_store import Store
 from tests.unit.waiting import until
 
 HERE, THERE = "10.0.0.1", "10.0.0.2"
@@ -31,6 +34,7 @@ class Calls:
     """Stands for `ProviderCalls`. A login's answer is fixed at once, and comes when `open` is set."""
 
     lookup_problem = ""
+    ignores_case = True
     password = "right"
 
     def __init__(self):
@@ -51,13 +55,13 @@ async def is_current(_seconds):
     pass
 
 
-def make_logins(catch_up=is_current, **settings):
+def make_logins(catch_up=is_current, calls=None, **settings):
     users = SimpleNamespace(
         version=1, names=lambda: ["admin"], find={"admin": object()}.get, known_groups=frozenset
     )
     local = SimpleNamespace(users=users, shown=lambda _name: "(unknown)")
     section = PasswordProviderConfig(name="test", timeout_secs=60, **settings)
-    calls, clock, names = Calls(), ManualClock(), ExternalNames(OwnNames(users, frozenset()))
+    calls, clock, names = calls or Calls(), ManualClock(), ExternalNames(OwnNames(users, frozenset()))
     cluster = ClusterView(catch_up, lambda _text: False)
     logins = ProviderLogins(section, calls, local, cluster, names, clock, Metrics(), Tasks(), b"key")
     return logins, calls, clock
@@ -97,6 +101,19 @@ async def test_refused_password_is_sent_once_for_all_spellings_until_it_is_clear
     clock.ms += 15 * 60_000
     await logins.verify("ann", "wrong", HERE)
     assert len(calls.asked) == 4
+
+
+async def test_refusal_of_one_spelling_keeps_no_other_out_unless_the_provider_ignores_case():
+    def check_password(name, password):
+        return Identity(name) if (name, password) == ("ann", "right") else Refused("no")
+
+    async with calling(check_password) as calls:
+        logins, _, _ = make_logins(calls=calls)
+        for name in ("Ann", "ANN"):
+            assert isinstance(await logins.verify(name, "right", HERE), Rejected)
+        assert isinstance(await logins.verify("ann", "right", HERE), Authenticated)
+        assert "it is not asked" in (await logins.verify("Ann", "right", HERE)).reason
+        assert logins.clear_refusals("ann") == 2
 
 
 @pytest.mark.parametrize("answer", [Unavailable("down"), Refused("disabled", password_was_tried=False)])
@@ -174,6 +191,68 @@ async def test_leavers_lose_their_sessions_although_there_are_more_than_the_cach
     tokens, departures = SimpleNamespace(all=list), SimpleNamespace(users_to_look_up=set, round_ended=str)
     await ProviderRechecks(logins, sessions, tokens, departures, list, clock, Metrics()).check_all()
     assert all(map(logins.no_longer_valid, credentials))
+
+
+async def recheck_owner(has_installed_mechanisms=False, **token):
+    """Returns whether a token makes a round look Ann up, and take her for the provider's."""
+    logins, calls, clock = make_logins()
+    store, assumed, calls.answer = Store(), [], Refused("unknown")
+    store.make(owner=Principal("User", "ann"), local_owner=False, **token)
+    sessions, tokens = SimpleNamespace(all=list, recheck_soon=str), SimpleNamespace(all=store.tokens.values)
+    departures = SimpleNamespace(
+        users_to_look_up=set, round_ended=str, assume_provided=lambda owner, _ids: assumed.append(owner)
+    )
+    await ProviderRechecks(
+        logins,
+        sessions,
+        tokens,
+        departures,
+        list,
+        clock,
+        Metrics(),
+        has_installed_mechanisms=has_installed_mechanisms,
+    ).check_all()
+    return logins.standing_of("ann") is not None, bool(assumed)
+
+
+async def test_beside_a_mechanism_only_its_owners_own_login_shows_a_token_to_be_the_providers():
+    given = {"owner_groups": OwnerGroups(("staff",), ("staff",), 0)}
+    assert await recheck_owner(**given) == (True, True)
+    assert await recheck_owner(True, **given) == (True, False)
+    assert await recheck_owner(True, origin=TokenOrigin(PROVIDER, "alice"), **given) == (True, False)
+    own = {"creator": Principal("User", "ann"), "origin": TokenOrigin(PROVIDER, "ann")}
+    assert await recheck_owner(True, **own) == (True, True)
+
+
+async def test_owner_is_looked_up_for_an_expired_token_which_a_departure_lists_too():
+    assert await recheck_owner(expires_at_ms=0) == (True, False)
+    assert await recheck_owner(revoked_at_ms=0) == (False, False)
+
+
+async def test_token_that_0_7_0_stored_with_its_makers_login_outlives_the_maker():
+    logins, calls, _ = make_logins()
+    store, ann = Store(), Principal("User", "ann")
+    store.authentication.origins[PROVIDER] = logins.no_longer_valid
+    store.authentication.judge_maker = logins.maker_problem
+    origin = TokenOrigin(PROVIDER, "ann", issuer="test", subject="ann")
+    of_service = store.make(creator=ann, origin=origin)
+    own = store.make(owner=ann, creator=ann, local_owner=False, origin=origin)
+    of_other_provider = store.make(creator=ann, origin=TokenOrigin(PROVIDER, "ann", "former", "ann"))
+    assert store.accepted(own.text).principal == ann
+    calls.answer = Refused("gone")
+    await logins.look_up("ann")
+    assert store.accepted(of_service.text).principal.name == "alice"
+    assert "refuses the user" in store.refused(own.text)
+    assert "another one now" in store.refused(of_other_provider.text)
+
+
+async def test_doubts_are_bounded_and_say_which_names_were_not_looked_up():
+    logins, calls, _ = make_logins()
+    lookup, calls.answer = NameLookup(None, list), Refused("unknown")
+    lookup.provider = logins
+    doubts = await lookup.doubts_about(["User:admin", "Role:x", *(f"User:u{n}" for n in range(101))])
+    assert len(doubts) == 101
+    assert sum("not checked" in doubt for doubt in doubts.values()) == 1
 
 
 async def test_flood_from_one_address_is_bounded_and_leaves_room_for_others():

@@ -7,9 +7,9 @@ from tests.unit.clock import ManualClock
 HERE, THERE = "10.0.0.1", "10.0.0.2"
 
 
-def make_memory(secret=b"key"):
+def make_memory(secret=b"key", ignores_case=True):
     clock = ManualClock()
-    return RefusedPasswords(clock.monotonic, secret), clock
+    return RefusedPasswords(clock.monotonic, secret, ignores_case=ignores_case), clock
 
 
 def test_refusal_lasts_15_minutes_however_often_it_is_repeated():

@@ -1,10 +1,17 @@
 """The states of a name that leaves its file."""
 
+from types import SimpleNamespace
+from typing import Literal
+
+import msgspec
 import pytest
+from msgspec import msgpack
 
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.roles import RoleGranted, Roles
-from rivven.identity.removed_principals import Leavers, StoredNames
+from rivven.cluster.peer_interfaces import Call
+from rivven.identity.removed_principal_cleanup import _ask_older_node
+from rivven.identity.removed_principals import Departure, Leavers, StoredNames, View
 
 
 @pytest.mark.parametrize(
@@ -33,3 +40,63 @@ def test_membership_is_suspended_until_the_same_entry_returns(name, versions, su
         names.observe("file", {name: None if version is None else frozenset(version)}, image, 0, alone=True)
     found = [pair for each in names.departures for pair in each.memberships]
     assert found == ([("clerk", "User:ann")] if suspended else [])
+
+
+def test_group_stays_local_for_the_grace_period_which_a_restart_begins_anew():
+    names = Leavers(StoredNames(), 300, 0)
+    names.observe_groups(frozenset({"ops", "dev", "qa"}), 0)
+    names.observe_groups(frozenset({"qa"}), 100)
+    names.observe_groups(frozenset({"dev", "qa"}), 200)
+    names.release_groups(399)
+    assert names.departed_groups == {"ops"}
+    restarted = Leavers(names.stored(MetadataImage()), 300, 399)
+    names.release_groups(400)
+    assert names.departed_groups == set()
+    restarted.observe_groups(frozenset({"dev"}), 399)
+    restarted.release_groups(698)
+    assert restarted.departed_groups == {"ops", "qa"}
+
+
+async def test_node_of_0_7_0_is_not_asked_about_the_providers_users_and_keeps_them_from_ending():
+    asked = {}
+
+    async def call(_node, kind, request, _seconds):
+        asked[kind] = msgpack.decode(request[0], type=set[str])
+        return memoryview(msgpack.encode({}))
+
+    questions = [("provider", "User:ann"), ("file", "User:bob")]
+    views = await _ask_older_node(SimpleNamespace(call=call), 2, questions)
+    assert views == [View("unsure"), View("left")]
+    assert asked == {Call.FILE_NAMES: {"User:bob"}, Call.ENABLED_USERS: set()}
+    departure = Departure("User:ann", frozenset(), {"token"}, cause="provider")
+    assert Leavers(StoredNames(), 0, 0).decide(departure, [(2, views[0]), (3, View("left"))], 1, 3) == "wait"
+
+
+class ReleasedDeparture(msgspec.Struct):
+    principal: str
+    fingerprints: frozenset[str]
+    tokens: set[str] = set()
+    memberships: set[tuple[str, str]] = set()
+
+
+class ReleasedNames(msgspec.Struct):
+    """How 0.7.0 reads file-names.json."""
+
+    present: dict[str, frozenset[str]] = {}
+    departures: list[ReleasedDeparture] = []
+    version: Literal[1] = 1
+
+
+def test_0_7_0_reads_the_stored_names_and_sees_only_those_of_the_files():
+    image, names = MetadataImage(), Leavers(StoredNames(), 300, 0)
+    image.of(Roles).apply(RoleGranted("clerk", ("User:ann", "User:bob", "User:cy")), 1)
+    for source, staying, leaving in ("file", "User:dee", "User:ann"), ("provider", "User:bob", "User:cy"):
+        names.observe(source, dict.fromkeys((staying, leaving), frozenset("a")), image, 0, alone=True)
+        names.observe(source, {leaving: None}, image, 0, alone=True)
+    names.observe_groups(frozenset({"ops"}), 0)
+    stored = names.stored(image)
+    assert stored.provided and stored.further_departures and stored.groups
+    assert msgspec.json.decode(msgspec.json.encode(stored), type=ReleasedNames) == ReleasedNames(
+        {"User:dee": frozenset("a")},
+        [ReleasedDeparture("User:ann", frozenset("a"), memberships={("clerk", "User:ann")})],
+    )
