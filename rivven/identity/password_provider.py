@@ -52,9 +52,13 @@ class Unavailable:
     """The directory has given no answer. This counts as no failed login, and revokes nothing.
 
     An exception or a time-out has the same effect. `reason` is for the log and the audit trail.
+
+    Set `password_was_tried` if the directory has got the password, and has then stayed silent. It may have
+    counted a failure, so the broker holds that password back as it does a refused one.
     """
 
     reason: str
+    password_was_tried: bool = False
 
 
 ProviderAnswer = Identity | Refused | Unavailable

@@ -66,11 +66,12 @@ class ProviderCalls:
         name: str,
         password: str,
         on_step: StepObserver | None = None,
-        on_refusal: Callable[[Refused], None] | None = None,
+        on_refusal: Callable[[Refused | Unavailable], None] | None = None,
     ) -> ProviderAnswer:
         """Asks whether this is the user's password. `on_step` is called on the provider's threads.
 
-        `on_refusal` gets a blocking method's refusal on the caller's loop, even after the time-out.
+        `on_refusal` gets a blocking method's answer, if that is no identity, even after the time-out.
+        It runs on the caller's loop.
         """
         if not name or not password or "\0" in name + password:
             return Refused("the name or the password is empty, or contains NUL", password_was_tried=False)
@@ -78,7 +79,7 @@ class ProviderCalls:
 
         def check() -> Any:
             answer = self._provider.check_password(name, password)
-            if on_refusal is not None and isinstance(answer, Refused):
+            if on_refusal is not None and isinstance(answer, Refused | Unavailable):
                 loop.call_soon_threadsafe(on_refusal, answer)
             return answer
 

@@ -72,6 +72,9 @@ UNAVAILABLE_TEXT = "the password cannot be checked now; try again"
 _REFUSED_BEFORE = Refused(
     f"it is not asked: it has refused this password in the last {REFUSAL_SECS // 60} minutes"
 )
+_UNANSWERED_BEFORE = Unavailable(
+    f"it is not asked: it has stayed silent about this password in the last {REFUSAL_SECS // 60} minutes"
+)
 
 Key = TypeVar("Key")
 Value = TypeVar("Value")
@@ -155,8 +158,8 @@ class ProviderLogins:
 
     async def verify(self, user: str, password: str, host: str) -> Authenticated | Rejected:
         """Checks a login for which `why_kept_local` has no reason."""
-        if self.refused.attempt_of(user, password) in self.refused:
-            return self._conclude(user, _REFUSED_BEFORE)
+        if earlier := self._earlier_answer(self.refused.attempt_of(user, password)):
+            return self._conclude(user, earlier)
         digest = hmac.digest(self._secret, f"{user}\0{password}".encode(), "sha256")
         if (name := self._find_cached_name(digest, password)) is not None:
             self._metrics.password_provider_cache_hit()
@@ -166,6 +169,11 @@ class ProviderLogins:
         is_guess = digest not in self._correct and self._is_fresh(self._accepted_at.get(user, -math.inf))
         step = self._conclude(user, await self._share_call(digest, user, password, host))
         return replace(step, unavailable=False) if is_guess and isinstance(step, Rejected) else step
+
+    def _earlier_answer(self, attempt: Attempt) -> Refused | Unavailable | None:
+        if attempt not in self.refused:
+            return None
+        return _REFUSED_BEFORE if self.refused.was_answered(attempt) else _UNANSWERED_BEFORE
 
     def clear_refusals(self, name: str) -> int:
         """Forgets the refused passwords of a login or a principal's name, and returns their number."""
@@ -231,10 +239,11 @@ class ProviderLogins:
             del self._asking[digest]
             self._asking_from -= Counter([peer])
         self._correct.pop(digest, None)
-        if isinstance(answer, Identity) and self._cache_secs:
-            _remember(self._correct, digest, (answer.name, asked_at))
-            _remember(self._accepted_at, user, asked_at)
+        if isinstance(answer, Identity):
             self._note_password(answer.name, password, asked_at)
+            if self._cache_secs:
+                _remember(self._correct, digest, (answer.name, asked_at))
+                _remember(self._accepted_at, user, asked_at)
         return answer
 
     def _note_password(self, name: str, password: str, asked_at: float) -> None:
@@ -245,19 +254,23 @@ class ProviderLogins:
 
     async def _ask(self, user: str, password: str, peer: str) -> ProviderAnswer:
         attempt = self.refused.attempt_of(user, password)
-        if attempt in self.refused:  # Another spelling of the name was asked about meanwhile.
-            return _REFUSED_BEFORE
+        if earlier := self._earlier_answer(attempt):  # Another spelling was asked about meanwhile.
+            return earlier
 
-        def note_refusal(refusal: Refused) -> None:
-            if refusal.password_was_tried:
-                self.refused.remember(attempt, peer)
+        def note_refusal(refusal: Refused | Unavailable) -> None:
+            if not refusal.password_was_tried:
+                return
+            was_answered = isinstance(refusal, Refused)
+            # Silence about the password with which the user has last logged in is only an outage.
+            if was_answered or all(attempt != newest for _, newest in self._newest_password.values()):
+                self.refused.remember(attempt, peer, was_answered=was_answered)
 
         asked = self._clock.monotonic(), self._clock.now_ms()
         answer = await self.calls.check_password(user, password, on_refusal=note_refusal)
         self._metrics.password_provider_answered("login", _outcome_of(answer))
         if isinstance(answer, Identity):
             self._note(answer.name, self._standing_from(answer, *asked))
-        elif isinstance(answer, Refused):
+        else:
             note_refusal(answer)
         return answer
 

@@ -40,6 +40,7 @@ class Attempt(NamedTuple):
 class _Refusal(NamedTuple):
     at: float
     peer: str
+    was_answered: bool
 
 
 class RefusedPasswords:
@@ -62,10 +63,14 @@ class RefusedPasswords:
         self._drop_expired()
         return attempt in self._refusals
 
-    def remember(self, attempt: Attempt, peer: str) -> None:
+    def was_answered(self, attempt: Attempt) -> bool:
+        """Whether the provider has refused a remembered password, or has only stayed silent about it."""
+        return self._refusals[attempt].was_answered
+
+    def remember(self, attempt: Attempt, peer: str, *, was_answered: bool = True) -> None:
         if attempt in self or not self._has_room_for(peer):
             return
-        self._refusals[attempt] = _Refusal(self._monotonic(), peer)
+        self._refusals[attempt] = _Refusal(self._monotonic(), peer, was_answered)
         self._count_of_peer[peer] += 1
 
     def clear(self, user: str) -> int:

@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 import ldap
 from ldap.extop import ExtendedRequest
 
-from rivven.ldap.entries import Entry, NoAnswer, OverLimit, Withheld, is_same_dn
+from rivven.ldap.entries import Entry, NoAnswer, OverLimit, TimedOut, Withheld, is_same_dn
 from rivven.ldap.settings import LdapSettings
 from rivven.ldap.transport import Relay, connect, start_tls
 
@@ -121,7 +121,8 @@ def _translating_errors(action: str) -> Iterator[None]:
     except (ldap.SIZELIMIT_EXCEEDED, ldap.ADMINLIMIT_EXCEEDED) as error:
         raise OverLimit(f"{action} failed: {_describe(error)}") from None
     except (ldap.LDAPError, OSError, ValueError) as error:
-        raise NoAnswer(f"{action} failed: {_describe(error)}") from None
+        kind = TimedOut if isinstance(error, TimeoutError) else NoAnswer
+        raise kind(f"{action} failed: {_describe(error)}") from None
 
 
 def _describe(error: Exception) -> str:

@@ -34,6 +34,10 @@ class NoAnswer(Exception):
     """This server cannot tell. The text says why."""
 
 
+class TimedOut(NoAnswer):
+    """The server has stayed silent. It may still have acted on the request."""
+
+
 class Withheld(NoAnswer):
     """The server works, but the entry is another server's, is hidden from us, or does not exist."""
 

@@ -22,6 +22,7 @@ from rivven.ldap.entries import (
     STATE_ATTRIBUTES,
     Entry,
     NoAnswer,
+    TimedOut,
     first_value,
     own_name,
     why_disabled,
@@ -33,6 +34,10 @@ from rivven.plugins import Identity, ProviderAnswer, Refused, Unavailable, repor
 
 class _Ambiguous(Exception):
     """Entries or servers contradict each other. That allows no login, and proves no removal."""
+
+
+class _UnansweredPassword(NoAnswer):
+    """A server that delays its refusals may have counted the user's bind as a failure."""
 
 
 class _NoEntry(Refused):
@@ -93,6 +98,7 @@ class LdapProvider:
 
     def _ask_servers(self, ask: Callable[[str], Identity | Refused]) -> ProviderAnswer:
         urls, first, problems = self._settings.urls, self._first_server, []
+        password_was_tried = False
         for index in (*range(first, len(urls)), *range(first)):
             url = urls[index]
             report_step(f"asking {url}" + (" with StartTLS" if url.startswith("ldap://") else ""))
@@ -101,10 +107,11 @@ class LdapProvider:
             except NoAnswer as error:
                 report_step(str(error))
                 problems.append(f"{url}: {error}")
+                password_was_tried |= isinstance(error, _UnansweredPassword)
             else:
                 self._first_server = index
                 return answer
-        return Unavailable("; ".join(problems))
+        return Unavailable("; ".join(problems), password_was_tried)
 
     def _find_then_bind(self, url: str, typed: str, password: str) -> Identity | Refused:
         with Connection(url, self._settings) as service:
@@ -229,7 +236,11 @@ class LdapProvider:
 
 
 def _bind_user(connection: Connection, dn: str, password: str) -> Refused | None:
-    if refusal := connection.bind(dn, password):
+    try:
+        refusal = connection.bind(dn, password)
+    except TimedOut as error:
+        raise _UnansweredPassword(str(error)) from None
+    if refusal:
         return Refused(f"the directory refused the password: {refusal}")
     report_step(f"the directory accepted the password of {dn}")
     return None

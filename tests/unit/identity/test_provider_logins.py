@@ -125,6 +125,27 @@ async def test_outage_or_untried_password_is_not_remembered(answer):
     assert isinstance(await logins.verify("ann", "right", HERE), Authenticated)
 
 
+async def test_unanswered_password_is_held_back_unless_the_user_has_last_logged_in_with_it():
+    logins, _, clock = make_logins(cache_secs=0)
+    sent = []
+
+    def check_password(_name, password):
+        sent.append(password)
+        return Identity("ann") if len(sent) == 1 else Unavailable("silent", password_was_tried=True)
+
+    logins.calls = ProviderCalls(SimpleNamespace(check_password=check_password), threads=1, timeout_secs=60)
+    try:
+        assert isinstance(await logins.verify("ann", "right", HERE), Authenticated)
+        for password in ("typo", "right") * 2:
+            assert (await logins.verify("ann", password, HERE)).unavailable
+        assert sent == ["right", "typo", "right", "right"]
+        clock.ms += 15 * 60_000
+        await logins.verify("ann", "typo", HERE)
+        assert sent[4:] == ["typo"]
+    finally:
+        logins.calls.close()
+
+
 async def test_refusal_that_comes_after_the_time_out_is_remembered():
     logins, _, _ = make_logins()
     answered = threading.Event()

@@ -82,6 +82,18 @@ def test_server_that_falls_silent_is_given_up_and_its_connection_closed(slapd, s
         settings = slapd.settings(urls=[f"{scheme}://{address}"], server_timeout_secs=0.05)
         answer = provider_with(settings).check_password("ann", PASSWORD)
     assert isinstance(answer, Unavailable) and "server_timeout_secs" in answer.reason
+    assert not answer.password_was_tried, "only the service has tried to bind"
+
+
+@pytest.mark.slow
+def test_silence_after_a_users_bind_counts_as_a_tried_password(slapd):
+    with scripted(slapd.pki, "TLS") as (address, received):
+        settings = slapd.settings(urls=[f"ldaps://{address}"], server_timeout_secs=3, user_dn=dn_of("{name}"))
+        for key in ("bind_dn", "bind_password", "user_base"):
+            settings.pop(key)
+        answer = provider_with(settings).check_password("ann", PASSWORD)
+    assert PASSWORD.encode() in received[0]
+    assert isinstance(answer, Unavailable) and answer.password_was_tried
 
 
 def test_server_that_refuses_starttls_gets_nothing_more(slapd):

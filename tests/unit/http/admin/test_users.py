@@ -25,6 +25,7 @@ from rivven.http.admin.routes import AdminRequest, Route
 from rivven.identity.authenticator import Authenticated
 from rivven.identity.authenticator_services import AuthenticationServices
 from rivven.identity.decoy_credentials import Decoys
+from rivven.identity.name_lookup import NameLookup
 from rivven.identity.password_check_queue import PasswordVerifications
 from rivven.identity.sessions import Sessions
 from rivven.identity.users import FileUser, Users
@@ -60,7 +61,7 @@ class World:
             metadata=self.metadata,
             authentication=self.services,
             roles=RoleDirectory(),
-            lookup=self.services.lookup,
+            lookup=NameLookup(self.users, lambda: self.services.issuers),
             chain=SimpleNamespace(engines={}, super_users=()),
         )
         rows = module.routes(own, os.urandom, 4096, Sessions())
