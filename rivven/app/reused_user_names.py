@@ -38,7 +38,6 @@ def _follow_leavers(s: Services, grants: GrantFinder) -> None:
     if not (remembers or s.cluster or any(sources)):
         return
     from rivven.identity.removed_principal_cleanup import DepartureService
-    from rivven.rights.explain import denials_name_role
 
     def warn_of_new_principals(principals: Collection[str]) -> None:
         if not principals:
@@ -63,7 +62,7 @@ def _follow_leavers(s: Services, grants: GrantFinder) -> None:
     )
     service.arrived = warn_of_new_principals
     service.audit = s.trail.event
-    service.is_named_by_a_denial = lambda role: denials_name_role(s.chain, s.metadata.image.acls[1], role)
+    service.is_named_by_a_denial = lambda role: grants.has_denial(f"Role:{role}")
     tokens = s.authentication.services.tokens
     assert tokens is not None
     tokens.suspended = grants.suspended_tokens = service.suspended_tokens

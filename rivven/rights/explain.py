@@ -6,7 +6,7 @@ I/O and audits no decision, because an explanation does not use a permission.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Protocol
 
@@ -352,19 +352,9 @@ def _super_user_effects(written: list[Effect]) -> Iterator[Effect]:
 
 def policies_name_role(chain: AuthorizerChain, name: str) -> bool:
     """Whether a Cedar policy names a role, which then means more than its permissions."""
-    return bool(_policies_naming_role(chain, name))
-
-
-def denials_name_role(chain: AuthorizerChain, acls: Iterable[AclBinding], name: str) -> bool:
-    """Whether a Deny or a `forbid` names a role, so that losing it can give a member more access."""
-    in_acl = any(acl.principal == f"Role:{name}" and acl.permission is Permission.DENY for acl in acls)
-    return in_acl or not all(policy.permits for policy in _policies_naming_role(chain, name))
-
-
-def _policies_naming_role(chain: AuthorizerChain, name: str) -> list[Policy]:
     engines = (engine for engine in chain.engines.values() if isinstance(engine, CedarAuthorizer))
     policies = (policy for engine in engines for policy in engine.policies)
-    return [each for each in policies if (ROLE, name) in (each.principal.uid, *each.mentions.entities)]
+    return any((ROLE, name) in (policy.principal.uid, *policy.mentions.entities) for policy in policies)
 
 
 def _effect(rule: AclBinding, via: str) -> Effect:

@@ -86,14 +86,9 @@ class ChangedMembers(BaseModel):
     """The users and groups whose membership of the role the request actually changed."""
 
     changed: list[str]
-
-
-class GrantedMembers(ChangedMembers):
-    """The members that have got a role, and the doubts about them."""
-
     warnings: list[str] = Field(
         default=[],
-        description="For a role with a denial: the members that may miss the password provider's spelling.",
+        description="For a grant of a role with a denial: members that may miss the provider's spelling.",
         exclude_if=lambda value: not value,
     )
 
@@ -198,7 +193,7 @@ class RoleRoutes:
             raise Problem(409, f"the role belongs to {role.where}: delete it there")
         await self._metadata.submit(DeleteRole(role.name))
 
-    async def grant(self, call: AdminRequest[Members]) -> GrantedMembers:
+    async def grant(self, call: AdminRequest[Members]) -> ChangedMembers:
         role = self._find(call.path["name"])
         for member in call.body.members:
             if doubt := why_principal_never_matches(member):
@@ -208,7 +203,7 @@ class RoleRoutes:
         if earlier:
             await self._metadata.submit(RevokeRole(role.name, tuple(earlier)))
         changed = await self._metadata.submit(GrantRole(role.name, tuple(call.body.members)))
-        return GrantedMembers(
+        return ChangedMembers(
             changed=[member_text(member) for member in changed],
             warnings=await self._doubts_about_members(call, role.name),
         )
@@ -408,7 +403,7 @@ def _change_routes(on: RoleRoutes) -> list[AnyRoute]:
             ALTER,
             on.grant,
             "Grant a role to users and groups",
-            GrantedMembers,
+            ChangedMembers,
             Members,
             audited=change,
             facts=lambda call: {"given_to": call.body.members},
