@@ -333,7 +333,7 @@ class DepartureService:
         machines = {own, *(node.machine for node in nodes.by_id.values() if node.epoch)}
         match self._leavers.decide(departure, views, own, len(machines) if self._links else 1):
             case "end":
-                restricting = {pair for pair in departure.memberships if self.is_named_by_a_denial(pair[0])}
+                restricting = self._restrictions_to_keep(departure)
                 await self._revoke_grants(departure, departure.memberships - restricting)
                 self._leavers.end(departure, restricting & departure.memberships)
             case "keep":
@@ -345,6 +345,17 @@ class DepartureService:
                 self._leavers.settle(departure)
             case "adopt":
                 self._leavers.adopt(departure, (view for _, view in views))
+
+    def _restrictions_to_keep(self, departure: Departure) -> set[tuple[str, str]]:
+        """Returns the memberships whose denials a user must not shed by returning late.
+
+        A suspended membership still denies. So none is kept once the name is somebody else's.
+        """
+        name = departure.principal
+        has_namesake = self._is_stored(name) or any(name in each for each in self._leavers.present.values())
+        if has_namesake or not name.startswith("User:"):
+            return set()
+        return {pair for pair in departure.memberships if self.is_named_by_a_denial(pair[0])}
 
     def _confirm_departures(self) -> None:
         """A file speaks at all times, but the provider only with each answer."""

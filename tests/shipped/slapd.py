@@ -7,6 +7,7 @@ ann is in `analysts`, which is in `staff`, which is in `analysts` again. bob is 
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import signal
 import socket
@@ -237,7 +238,10 @@ class Slapd:
         """
         dn, verb = f"cn={name},{OTHER_DOMAIN}", "add" if is_member else "delete"
         change = f"dn: {member}\nchangetype: modify\n{verb}: memberOf\nmemberOf: {dn}\n"
-        command = [self._program, "-T", "modify", "-f", self.directory / "slapd.conf"]
+        # With `lastmod`, the tool would give the entry a new entryUUID, and so make it another user.
+        settings, of_tool = (self.directory / "slapd.conf").read_text(), self.directory / "tool.conf"
+        of_tool.write_text(re.sub(r"(?m)^database mdb\n", r"\g<0>lastmod off\n", settings))
+        command = [self._program, "-T", "modify", "-f", of_tool]
         subprocess.run(command, input=change, text=True, check=True, timeout=60)
         return dn
 

@@ -17,7 +17,12 @@ from rivven.types import Operation
 from rivven_shared.names.unknown_names import KnownNames
 from tests.unit.rights.cedar.policy_world import authorizer, user
 
-NO_NAMES = SimpleNamespace(known=lambda realm: KnownNames())
+
+async def no_doubts(_denied):
+    return {}
+
+
+NO_NAMES = SimpleNamespace(known=lambda realm: KnownNames(), look_up=no_doubts)
 POLICIES = """
 @id("b") forbid(principal == User::"x", action, resource);
 @id("a") permit(principal, action, resource);
