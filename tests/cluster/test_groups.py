@@ -131,7 +131,8 @@ def test_group_coordinator_confirms_no_offset_commit_while_its_followers_are_dow
         assert client.commit(group, topic, 1) == 0
         for node in {1, 2, 3} - {own}:
             cluster[node].kill()
-        assert client.commit(group, topic, 2) == E.COORDINATOR_NOT_AVAILABLE
+        # On a slow host the node has already noticed that it is alone, and has given up the group.
+        assert client.commit(group, topic, 2) in (E.COORDINATOR_NOT_AVAILABLE, E.NOT_COORDINATOR)
     cluster.start()
     cluster.wait_whole()
     with cluster.client(coordinator(cluster, group)) as client:
