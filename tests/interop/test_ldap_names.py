@@ -303,6 +303,13 @@ def test_dry_run_of_data_rules_knows_the_readers_groups_or_says_that_it_cannot(b
     assert "unknown" in notes and "may not read" not in notes
 
 
+def test_namesake_of_a_user_who_left_before_the_first_recheck_gets_nothing(broker, slapd):
+    slapd.add_user("dan")
+    Terminal(broker)("role grant admin user:dan")
+    slapd.delete("dan")
+    assert not produces(broker, slapd.add_user("dan"))
+
+
 def test_namesake_who_arrives_within_the_grace_period_gets_nothing(broker, slapd):
     kim, operator = slapd.add_user("kim"), Terminal(broker)
     operator("role grant admin user:kim")

@@ -209,13 +209,19 @@ class RoleRoutes:
         )
 
     async def _doubts_about_members(self, call: AdminRequest[Members], role: str) -> list[str]:
-        """A member in another spelling escapes the role's denials, and nobody would notice."""
-        if self._lookup.provider is None or not self._grants.has_denial(f"Role:{role}"):
+        """A member in another spelling escapes the role's denials, and nobody would notice.
+
+        The look-up also notes whose entry has the role, so that a later namesake does not inherit it.
+        """
+        if self._lookup.provider is None:
             return []
         if not call.access.sees(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME):
             return []
-        doubts = await self._lookup.doubts_about(map(_parse_principal, call.body.members))
-        return list(doubts.values())
+        members = list(map(_parse_principal, call.body.members))
+        if self._grants.has_denial(f"Role:{role}"):
+            return list((await self._lookup.doubts_about(members)).values())
+        await self._lookup.doubts_about(each for each in members if each.startswith("User:"))
+        return []
 
     async def revoke(self, call: AdminRequest) -> RevokedMembers:
         """Take a role from a member. This also works if the role has been deleted."""
