@@ -131,7 +131,7 @@ def test_group_coordinator_confirms_no_offset_commit_while_its_followers_are_dow
         assert client.commit(group, topic, 1) == 0
         for node in {1, 2, 3} - {own}:
             cluster[node].kill()
-        # On a slow host the node has already noticed that it is alone, and has given up the group.
+        # NOT_COORDINATOR is right too, if an election has moved the group just before the kills.
         assert client.commit(group, topic, 2) in (E.COORDINATOR_NOT_AVAILABLE, E.NOT_COORDINATOR)
     cluster.start()
     cluster.wait_whole()
