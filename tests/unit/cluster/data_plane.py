@@ -86,11 +86,12 @@ class DataPlane:
     async def run(self, work: Coroutine[Any, Any, T]) -> T:
         """Await something that needs the threads."""
         task = asyncio.ensure_future(work)
-        for _ in range(1000):
+        # The last turns take real time, because data rules are prepared on a real thread.
+        for pause in [0.0] * 1000 + [0.01] * 2000:
             if task.done():
                 return task.result()
             self.threads.run_until_idle()
-            await asyncio.sleep(0)
+            await asyncio.sleep(pause)
         task.cancel()
         raise AssertionError("it never ended")
 
