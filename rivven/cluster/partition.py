@@ -356,6 +356,15 @@ class Partition:
             self._commit_waiters.fail(PartitionDeleted())
         self._wake_fetches()
 
+    def detach(self) -> None:
+        """Ends the references back to this retired partition once its log is deleted, so that both are freed
+        without the garbage collector. Whoever still holds them sees the last values.
+        """
+        last = self.high_watermark
+        self.log.high_watermark = lambda: last
+        if self.remote is not None:
+            self.remote.detach()
+
     def _advance(self, log: LogStore, end: int | None = None) -> None:
         """Raises the high watermark and wakes the waiters, or fails them if the log is offline.
 

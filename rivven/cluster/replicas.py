@@ -544,7 +544,10 @@ class Replicas:
         if self.review is not None:
             async for partition in iterate_with_pauses(partitions):
                 self.review(partition)
-        return await self._delete([(hosted.topic_id, index) for index in indexes], hosted.name)
+        gone = await self._delete([(hosted.topic_id, index) for index in indexes], hosted.name)
+        for partition in partitions:
+            partition.detach()
+        return gone
 
     async def _delete(self, keys: Iterable[PartitionById], name: str = "") -> bool:
         """Deletes partitions from the disk, and returns whether all are gone. Failures are logged."""

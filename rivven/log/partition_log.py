@@ -60,8 +60,20 @@ class PartitionLog(LogStore):
             self.context.committer.mark_dirty(self.writer)
 
     def delete(self) -> None:
-        self.writer.cancel_flush()
+        """Also lets go of the writer and the reader. They refer to this log, and such a cycle is never freed
+        once `gc.freeze` has seen it.
+
+        Work that is under way keeps them until it ends. Later callers get those of an empty, deleted store,
+        which refuse in the same way.
+        """
+        self.writer.close()
         super().delete()
+        stand_in = LogStore(self.context, self.topic_id, self.partition, self.config, self.checkpoint_entry)
+        stand_in.deleted = True
+        stand_in.offline_reason = self.offline_reason
+        self.writer = LogWriter(stand_in)
+        self.reader = LogReader(stand_in)
+        self.writer.close()
 
     async def close_segments(self, end: int) -> None:
         """Makes the segments that begin below `end` ready to be rewritten, so that `closed_segments` lists

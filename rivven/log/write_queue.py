@@ -239,6 +239,19 @@ class QueueOwner(Protocol):
     def batches_failed(self, batches: Sequence[Queued], failure: WriteFailed) -> None: ...
 
 
+class _NoOwner:
+    """The owner of a closed queue. Its log is deleted, so the result of a last write does not matter."""
+
+    syncing = False
+    in_checkpoint = 0
+
+    def batches_written(self, batches: Sequence[Queued]) -> None:
+        pass
+
+    def batches_failed(self, batches: Sequence[Queued], failure: WriteFailed) -> None:
+        pass
+
+
 class WriteQueue:
     """One partition's write queue. It needs no bound of its own: the batches belong to requests in flight,
     whose memory is budgeted.
@@ -303,6 +316,11 @@ class WriteQueue:
                 self._owner.batches_written(batches)
             else:
                 self._on_write_failed(batches, failure)
+
+    def close(self) -> None:
+        """Drop the waiting batches, and the reference to the owner, which would keep both in a cycle."""
+        self.take()
+        self._owner = _NoOwner()
 
     def take(self) -> list[Queued]:
         batches, self._waiting = self._waiting, []

@@ -45,6 +45,18 @@ class TieredPartition(Protocol):
     def downloaded(self) -> None: ...
 
 
+class _DeletedPartition:
+    """What a `RemotePart` keeps of its partition after the deletion."""
+
+    def __init__(self, log: PartitionLog) -> None:
+        self.log = log
+        self.leads = False
+        self.remote: RemotePart | None = None
+
+    def downloaded(self) -> None:
+        """No fetch waits any more."""
+
+
 class RemotePart:
     """A replica's tiered storage state, used on the event loop. It lasts until the topic's data in the bucket
     is deleted (one *era*).
@@ -96,6 +108,12 @@ class RemotePart:
         log = self._partition.log
         self._saved = remote_start.load(log.context.files, log.path, self.era)
         log.remote_end = lambda: self.end
+
+    def detach(self) -> None:
+        """Ends the reference cycles with the partition and its log, which are deleted."""
+        log, last = self._partition.log, self.end
+        log.remote_end = lambda: last
+        self._partition = _DeletedPartition(log)
 
     @property
     def is_tiered(self) -> bool:
