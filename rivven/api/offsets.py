@@ -77,6 +77,21 @@ OFFSET_FOR_LEADER_EPOCH_RULES = (
 )
 
 
+async def _repeated_partitions(request: m.ListOffsetsRequest) -> set[tuple[str, int]]:
+    """The partitions that a request names more than once. Kafka refuses each of their entries."""
+    seen: dict[str, set[int]] = {}
+    repeated, turn = set(), current_time_slice()
+    for topic in request.topics:
+        indexes = seen.setdefault(topic.name, set())
+        for asked in topic.partitions:
+            if asked.partition_index in indexes:
+                repeated.add((topic.name, asked.partition_index))
+            indexes.add(asked.partition_index)
+            if turn.over():
+                await turn.next()
+    return repeated
+
+
 class OffsetHandlers:
     """Handles ListOffsets 1-11 and OffsetForLeaderEpoch 2-4."""
 
@@ -94,18 +109,17 @@ class OffsetHandlers:
         deadline = asyncio.get_running_loop().time() + NEW_LEADER_SECONDS
         committed_only = request.isolation_level == READ_COMMITTED
         remote: list[tuple[_Lookup, _Offset]] = []
+        repeated = await _repeated_partitions(request)
         for topic in request.topics:
-            seen: set[int] = set()
             entries = []
             for asked in topic.partitions:
                 entry = _Offset(partition_index=asked.partition_index)
                 entries.append(entry)
                 try:
-                    if asked.partition_index in seen:
+                    if repeated and (topic.name, asked.partition_index) in repeated:
                         raise RivvenError(
                             "a partition is named twice in the ListOffsets request", ErrorCode.INVALID_REQUEST
                         )
-                    seen.add(asked.partition_index)
                     await self._handles.replicas.wait_to_open(topic.name, asked.partition_index)
                     partition = self._handles.get(context, topic.name).leader(asked.partition_index)
                     check_leader_epoch(partition, asked.current_leader_epoch)

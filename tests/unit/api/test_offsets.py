@@ -39,10 +39,22 @@ async def test_list_offsets_returns_nothing_beyond_the_high_watermark(plane: Dat
     assert ends.topics[0].partitions[0].end_offset == 1
 
 
-async def test_list_offsets_refuses_the_second_mention_of_a_partition(plane: DataPlane) -> None:
+async def test_list_offsets_refuses_both_mentions_of_a_partition(plane: DataPlane) -> None:
     await plane.partition()
     first, second = await list_offsets(plane, EARLIEST, EARLIEST)
-    assert (first.error_code, second.error_code) == (0, E.INVALID_REQUEST)
+    assert (first.error_code, second.error_code) == (E.INVALID_REQUEST, E.INVALID_REQUEST)
+
+
+async def test_list_offsets_refuses_a_partition_that_two_topic_entries_name(plane: DataPlane) -> None:
+    await plane.partition()
+    kind = m.ListOffsetsRequest
+    first, other = (kind.ListOffsetsPartition(partition_index=index, timestamp=LATEST) for index in (0, 7))
+    topics = [kind.ListOffsetsTopic(name="t", partitions=parts) for parts in ([first, other], [first])]
+    answer = await OffsetHandlers(handles_of(plane.replicas)).list_offsets(context(9), kind(topics=topics))
+    assert [[entry.error_code for entry in topic.partitions] for topic in answer.topics] == [
+        [E.INVALID_REQUEST, E.UNKNOWN_TOPIC_OR_PARTITION],
+        [E.INVALID_REQUEST],
+    ]
 
 
 async def test_list_offsets_reports_unknown_partitions_old_versions_and_unmatched_times(
