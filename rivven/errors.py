@@ -8,9 +8,23 @@ not see.
 
 from __future__ import annotations
 
+from typing import TypeVar
+
 from rivven_shared.errors import ErrorCode as ErrorCode
 from rivven_shared.errors import RivvenError as RivvenError
 from rivven_shared.errors import StorageFailed as StorageFailed
+
+_Error = TypeVar("_Error", bound=BaseException)
+
+
+def without_traceback(error: _Error) -> _Error:
+    """Returns the error without its traceback and its causes, so that it can be kept as a value.
+
+    A traceback holds the variables of its frames and their callers. If the error is among them, they form a
+    reference cycle, which keeps the request and its connection until the garbage collector runs.
+    """
+    error.__traceback__ = error.__context__ = error.__cause__ = None
+    return error
 
 
 class DiskFull(StorageFailed):

@@ -141,6 +141,8 @@ class Session:
 
     It closes with the connection.
     """
+    detached: bool = False
+    """Whether the connection has closed. A request that is still running must then prepare nothing."""
     id: str = field(init=False)
 
     def __post_init__(self) -> None:
@@ -224,6 +226,21 @@ class Session:
         self.closing = self.closing or reason
         if self.closer is not None:
             self.closer(reason)
+
+    def detach(self) -> None:
+        """Drop the callbacks and caches of a connection that has closed.
+
+        They lead back to the connection or to this session, so only the garbage collector could free either.
+        The session itself may live on: a task or timer that began in a request keeps that request's context.
+        """
+        self.detached = True
+        self.closer = self.mute = None
+        self.overlap = lambda: None
+        self.take_slot = None  # A login that is still running must not take a slot.
+        self.prepared = None
+        self.topics.clear()
+        if self.last_fetch is not None:
+            self.last_fetch.close()
 
     def refuse(self, mechanism: str, reason: str, realm: str = "") -> None:
         """Report a failed login. `reason` is for the operator."""

@@ -421,7 +421,7 @@ class Dispatch:
 
         Returns None if this request must not be cached.
         """
-        if not self.prepares or call.denied:
+        if not self.prepares or call.denied or call.context.session.detached:
             return None
         session, subject = call.context.session, call.access.subject
         if session.prepared is None or session.prepared.subject is not subject:

@@ -30,14 +30,14 @@ from rivven.api.advertised_topology import LEADER_MOVED, Topology
 from rivven.api.invalid_timestamps import UntimelyRecords
 from rivven.api.permissions import Require, Split
 from rivven.api.request_context import RequestContext
-from rivven.api.topic_log_access import Checked, CheckedBatches, Opening, TopicHandles, without_traceback
+from rivven.api.topic_log_access import Checked, CheckedBatches, Opening, TopicHandles
 from rivven.api.transactions import error_code_for_version
 from rivven.cluster.metadata.topic_names import name_problem
 from rivven.cluster.partition import AppendSlot, Partition
 from rivven.cluster.partition_waiters import RequestWait
 from rivven.core.tasks import Tasks
 from rivven.core.timer_wheel import TimerWheel
-from rivven.errors import ErrorCode, InvalidRecord, InvalidRequest, RivvenError
+from rivven.errors import ErrorCode, InvalidRecord, InvalidRequest, RivvenError, without_traceback
 from rivven.protocol import messages as m
 from rivven.records.batch import BatchHeader, parse_header
 from rivven.shards.service import CoordinatorLoading

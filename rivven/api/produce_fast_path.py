@@ -128,7 +128,8 @@ class RepeatedProduce:
         self._last_topic: _KnownTopic | None = None
         """The topic that `_parse_flexible` has found last."""
         self._by_id = version >= TOPIC_IDS_SINCE
-        self._split = self._parse_flexible if flexible else self._parse_non_flexible
+        # A bound method would be a reference cycle, which would keep the session beyond its connection.
+        self._split = RepeatedProduce._parse_flexible if flexible else RepeatedProduce._parse_non_flexible
         self._counts = _FLEXIBLE_COUNTS if flexible else _CLASSIC_COUNTS
         self._no_tags = b"\0" if flexible else b""
 
@@ -182,7 +183,7 @@ class RepeatedProduce:
             self._pause -= 1
             return False
         try:
-            split = self._split(frame)
+            split = self._split(self, frame)
         except _MALFORMED:
             return False
         if split is None:

@@ -17,7 +17,7 @@ from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow
 from rivven.cluster.metadata.placement import ElectLeaders, Reassign
 from rivven.cluster.metadata.service import MetadataService
 from rivven.core.time_slices import current_time_slice, iterate_with_pauses
-from rivven.errors import ErrorCode, RivvenError
+from rivven.errors import ErrorCode, RivvenError, without_traceback
 from rivven.protocol import messages as m
 from rivven.rights import cluster_right_shortcuts
 from rivven.types import Operation, ResourceType
@@ -221,7 +221,8 @@ class PlacementHandlers:
                 try:
                     errors = await self._metadata.submit(command(tuple(item for _, item in some)))
                 except RivvenError as error:
-                    failure = error  # Without a quorum, each further command would wait just as long.
+                    # Without a quorum, each further command would wait just as long.
+                    failure = without_traceback(error)
                 await turn.after_command()
             for number, (entry, _) in enumerate(some):
                 if refusal := failure or errors[number]:

@@ -38,6 +38,7 @@ from rivven.errors import (
     RivvenError,
     StorageFailed,
     TopicIsMirror,
+    without_traceback,
 )
 from rivven.log.aborted_transactions import Aborted
 from rivven.log.batch_search import ReadRequest
@@ -743,12 +744,6 @@ async def find_waiting_record(partition: Partition, offset: int) -> tuple[int, i
                 return found
         offset = header.last_offset + 1
     return header.base_offset, header.max_timestamp
-
-
-def without_traceback(error: RivvenError) -> RivvenError:
-    """Returns the error without its tracebacks, which would keep the request's batches in a cycle."""
-    error.__traceback__ = error.__context__ = error.__cause__ = None
-    return error
 
 
 @asynccontextmanager

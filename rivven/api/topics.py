@@ -31,7 +31,14 @@ from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.core.time_slices import TimeSlice, current_time_slice
-from rivven.errors import ErrorCode, InvalidRequest, RivvenError, TopicIsMirror, UnknownTopicOrPartition
+from rivven.errors import (
+    ErrorCode,
+    InvalidRequest,
+    RivvenError,
+    TopicIsMirror,
+    UnknownTopicOrPartition,
+    without_traceback,
+)
 from rivven.protocol import messages as m
 from rivven.protocol.namespaces import realm_of, tenant_of
 from rivven.rights import cluster_right_shortcuts
@@ -237,7 +244,7 @@ class TopicHandlers:
         try:
             await wait_for_partitions(self._replicas, current)
         except RivvenError as error:
-            return error
+            return without_traceback(error)
         if context.names.by_id(topic.topic_id) is None:
             # The topic was deleted while its partitions were opened, so the removal may have missed them.
             await self._replicas.sync_with(self._metadata.image, [topic.topic_id])

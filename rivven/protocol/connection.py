@@ -173,7 +173,7 @@ class ProtocolCore:
             except ProtocolError as error:
                 if not frames:
                     raise
-                self.failure = error
+                self.failure = error.with_traceback(None)  # Its frames would keep this object alive.
             return frames
         self._filled += count
         if self._filled < len(self._frame):

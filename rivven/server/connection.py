@@ -32,6 +32,12 @@ OPEN until it has served them, so quotas, revocations and limits apply as before
     `_output_ended`  Responses are discarded. The socket may still hold requests.
 
 Nothing waits long for such a peer: see `_limit_long_poll` and `HUNG_UP_SECONDS`.
+
+A closed connection is in no reference cycle, so it is freed when its last request ends. The garbage collector
+would come late, and never for a connection that was open at a `gc.freeze`. So a part of the connection holds
+a callback to it only while it waits for something, and `abort` ends every such wait. The session has lasting
+callbacks, and `abort` detaches it. The TLS state, which is most of the memory, goes at the close itself,
+because a handler that keeps an exception keeps the frames of its callers too.
 """
 
 from __future__ import annotations
@@ -69,7 +75,7 @@ from rivven.server.stalled_transfers import (
     undelivered_bytes,
     unread_bytes,
 )
-from rivven.server.transport import Transport, WouldBlock, is_certificate_error, tls_reason
+from rivven.server.transport import PlainTransport, Transport, WouldBlock, is_certificate_error, tls_reason
 from rivven.telemetry import Metrics
 
 _log = logging.getLogger("rivven.server")
@@ -203,7 +209,7 @@ class ClientConnection:
         self._pacing = dispatch.pacing
         self._clock = clock
         self._tasks = tasks
-        self._memory = FrameMemory(request_budget, unauthenticated_budget, self._update_reading)
+        self._memory = FrameMemory(request_budget, unauthenticated_budget)
         self._in_flight_max = requests_in_flight_max
         self._metrics = observer
         self._closed = closed
@@ -236,7 +242,7 @@ class ClientConnection:
         self._first_answer = first_answer
         self._flush_due = False
         self._continue_reading: asyncio.Handle | None = None
-        self._mute = MuteTimer(self._loop, self._descriptor, self._resume)
+        self._mute = MuteTimer(self._loop, self._descriptor)
         self._low_water = LowWater(transport.socket, self._loop)
 
     def _init_output(self) -> None:
@@ -327,23 +333,26 @@ class ClientConnection:
         self.state = _CLOSED
         if self._continue_reading is not None:
             self._continue_reading.cancel()
+        if self._long_poll_timer is not None:
+            self._long_poll_timer.cancel()
         self._mute.cancel()
         self._low_water.cancel()
         self._set_reader(False)
         self._set_writer(False)
         self.transport.close()
+        self.transport = PlainTransport(self.transport.socket)  # This frees the TLS state.
         if self._exclusive is not None:
             self._exclusive.cancel()
-        self.session.prepared = None
-        self.session.topics.clear()
-        if self.session.last_fetch is not None:
-            self.session.last_fetch.close()
+            self._exclusive = None
+        if self._pacing.waiting:
+            self._pacing.answered(self)
+        self.session.detach()
         self._release_all()
         self._closed(self)
 
     def _release_all(self) -> None:
         self._memory.release_all()
-        self._core.drop_unfinished_frame()  # Only the cycle collector frees the connection itself.
+        self._core.drop_unfinished_frame()  # A running request may keep the connection for long.
         for lease in self._response_leases:
             lease.release()
         self._response_leases.clear()
@@ -681,7 +690,7 @@ class ClientConnection:
                 self._start_ready_requests()
                 # The valid frames before a malformed one have had their chance to start.
                 if core.failure is not None:
-                    raise core.failure
+                    self.close_after_answers(str(core.failure))
                 if self.state is not _OPEN:
                     return
             if core.expected_bytes:
@@ -698,7 +707,9 @@ class ClientConnection:
         """Reserve the memory for the arriving frame, unless that is done or the frame is small."""
         subject = self.session.subject
         who = self.session.host if subject is None else subject.principal
-        self._memory.expect(self._core.expected_bytes, known=subject is not None, who=who)
+        self._memory.expect(
+            self._core.expected_bytes, self._update_reading, known=subject is not None, who=who
+        )
 
     # -- requests --------------------------------------------------------------------------------------------
 
@@ -803,7 +814,7 @@ class ClientConnection:
 
     def _throttle(self, milliseconds: int) -> None:
         if self.state is _OPEN:
-            self._mute.extend(milliseconds)
+            self._mute.extend(milliseconds, self._resume)
 
     def _on_produce_response(self, sequence: int, started: float, buffers: Buffers | None) -> None:
         """Take the response of a short Produce. `buffers` is None for acks=0."""
@@ -844,7 +855,7 @@ class ClientConnection:
             finally:
                 if self._exclusive is task:
                     self._exclusive = None
-                else:  # `_allow_pipelining` has moved this request to `_produces`.
+                elif self.state is not _CLOSED:  # `_allow_pipelining` has moved it to `_produces`.
                     self._produces -= 1
                     if self._pacing.waiting and not self._produces:
                         self._pacing.answered(self)

@@ -23,17 +23,11 @@ They have their own budget, so that they cannot delay authenticated clients.
 
 
 class FrameMemory:
-    """Reserves memory for one connection's large request frames.
+    """Reserves memory for one connection's large request frames."""
 
-    `granted` is called when a reservation that had to wait is made.
-    """
-
-    def __init__(
-        self, requests: MemoryBudget, unauthenticated: MemoryBudget, granted: Callable[[], None]
-    ) -> None:
+    def __init__(self, requests: MemoryBudget, unauthenticated: MemoryBudget) -> None:
         self._requests = requests
         self._unauthenticated = unauthenticated
-        self._granted = granted
         self._arriving: Lease | None = None
         self._awaited: Callable[[Lease], None] | None = None
         self._awaited_from = requests
@@ -59,9 +53,9 @@ class FrameMemory:
         own_waits = 1 if self.waiting else 0
         return self._awaited_from.count_waiters_helped_by(self._who) > own_waits
 
-    def expect(self, size: int, *, known: bool, who: Hashable = None) -> None:
+    def expect(self, size: int, reserved: Callable[[], None], *, known: bool, who: Hashable = None) -> None:
         """Reserves memory for an arriving frame of `size` bytes, from the share of the budget that
-        `who` has.
+        `who` has. `reserved` is called once that is done, which may be at once.
         """
         if size <= (LEASED_FRAME_BYTES if known else LEASED_UNAUTHENTICATED_FRAME_BYTES):
             return
@@ -74,7 +68,7 @@ class FrameMemory:
             if self._closed:
                 lease.release()
                 return
-            self._granted()
+            reserved()
 
         self._awaited, self.waiting = granted, True
         self._awaited_from = self._requests if known else self._unauthenticated

@@ -352,7 +352,6 @@ class Listener:
         self._admission.fair_shares.release(connection.session)
         if self._admission.tenants is not None:
             self._admission.tenants.release(connection.session)
-        connection.session.take_slot = None  # A login that is still running must not take a slot.
         self._admission.untrack_unauthenticated(connection, connection.session.host)
         self._admission.release(connection.session.host)
 
@@ -360,12 +359,14 @@ class Listener:
         """Close connections whose handshake, login or idle time has exceeded its limit, and stalled ones."""
         while True:
             await asyncio.sleep(SWEEP_INTERVAL_S)
-            now = self._clock.monotonic()
-            for connection in list(self.connections):
-                self._check_deadlines(connection, now)
-                connection.check_progress(now)
-            if self._entrance is not None:
-                self._entrance.close_overdue(now)
+            self._sweep(self._clock.monotonic())
+
+    def _sweep(self, now: float) -> None:
+        for connection in list(self.connections):
+            self._check_deadlines(connection, now)
+            connection.check_progress(now)
+        if self._entrance is not None:
+            self._entrance.close_overdue(now)
 
     def _check_deadlines(self, connection: ClientConnection, now: float) -> None:
         age = now - connection.opened_at

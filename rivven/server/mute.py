@@ -21,24 +21,26 @@ _PEER_CLOSED = getattr(select, "POLLRDHUP", select.POLLHUP)
 
 
 class MuteTimer:
-    """Mutes a throttled connection, on the event loop. `ended` is called when it may be read again."""
+    """Mutes a throttled connection, on the event loop."""
 
-    __slots__ = ("_descriptor", "_ended", "_loop", "_timer", "_until", "active")
+    __slots__ = ("_descriptor", "_loop", "_timer", "_until", "active")
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, descriptor: int, ended: Callable[[], None]) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, descriptor: int) -> None:
         self._loop = loop
         self._descriptor = descriptor
-        self._ended = ended
         self._timer: asyncio.TimerHandle | None = None
         self._until = 0.0
         self.active = False
 
-    def extend(self, milliseconds: int) -> None:
-        """Mute the connection for this long from now, unless it is already muted for longer."""
+    def extend(self, milliseconds: int, ended: Callable[[], None]) -> None:
+        """Mute the connection for this long from now, unless it is already muted for longer.
+
+        The `ended` that began the mute is called when the connection may be read again.
+        """
         self._until = max(self._until, self._loop.time() + milliseconds / 1000)
         self.active = True
         if self._timer is None:
-            self._schedule_check()
+            self._schedule_check(ended)
 
     def cancel(self) -> None:
         """Cancel the mute without calling `ended`, because the connection has closed."""
@@ -47,16 +49,16 @@ class MuteTimer:
             self._timer.cancel()
             self._timer = None
 
-    def _schedule_check(self) -> None:
-        self._timer = self._loop.call_at(min(self._until, self._loop.time() + WAIT_MAX_S), self._check)
+    def _schedule_check(self, ended: Callable[[], None]) -> None:
+        self._timer = self._loop.call_at(min(self._until, self._loop.time() + WAIT_MAX_S), self._check, ended)
 
-    def _check(self) -> None:
+    def _check(self, ended: Callable[[], None]) -> None:
         if self._loop.time() < self._until and not self._peer_has_left():
-            self._schedule_check()
+            self._schedule_check(ended)
             return
         self._timer = None
         self.active = False
-        self._ended()
+        ended()
 
     def _peer_has_left(self) -> bool:
         poll = select.poll()

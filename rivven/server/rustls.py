@@ -27,6 +27,7 @@ from rivven.server.transport import (
     TlsTransport,
     WouldBlock,
     drop_sent_bytes,
+    tls_error,
 )
 
 SEND_BYTES = 256 * 1024
@@ -89,13 +90,15 @@ class RustlsTransport(TlsTransport):
     def _read_hello(self) -> None:
         """Read the first TLS record, or enough to see that it is no ClientHello.
 
-        Raises WouldBlock and OSError.
+        Raises WouldBlock, OSError and ssl.SSLError.
         """
         while lacking := _first_record_bytes(self._hello) - len(self._hello):
             try:
                 arrived = self.socket.recv(lacking)
             except (BlockingIOError, InterruptedError):
                 raise WouldBlock(needs_write=False) from None
+            if not arrived and not self._hello:  # A health check needs no TLS state.
+                raise tls_error("UNEXPECTED_EOF_WHILE_READING", ssl.SSLEOFError)
             if not arrived:
                 return
             self._hello += arrived

@@ -289,7 +289,7 @@ class TlsTransport:
         """Send one chunk. After WouldBlock its plain bytes stay in `buffers` until all of it has left."""
         if not self._chunk_bytes:
             if self._sent_bytes >= BYTES_PER_KEY:
-                raise _error("the connection has sent the most data that one TLS key may safely encrypt")
+                raise tls_error("the connection has sent the most data that one TLS key may safely encrypt")
             self._chunk_bytes = self._tls.write(_next_chunk(buffers, self._chunk_bytes_max))
             self._sent_bytes += self._chunk_bytes + WRITE_OVERHEAD_BYTES
         self._send_ciphertext()
@@ -299,14 +299,14 @@ class TlsTransport:
 
     def _check_dataless(self) -> None:
         if self._dataless_bytes > DATALESS_BYTES_MAX:
-            raise _error("the peer sends messages without data") from None
+            raise tls_error("the peer sends messages without data") from None
 
     def _send_protocol_replies(self) -> None:
         """Send the replies that TLS itself owes, as after a key update. Raises ssl.SSLError."""
         if self._outgoing.pending:
             self._try_send_ciphertext()
             if self._outgoing.pending > UNTAKEN_BYTES_MAX:
-                raise _error("the peer sends TLS control messages, but does not read the replies")
+                raise tls_error("the peer sends TLS control messages, but does not read the replies")
 
     def _receive_ciphertext(self) -> int:
         """Read the socket's encrypted bytes, and return how many. Raises WouldBlock and OSError."""
@@ -410,8 +410,9 @@ def drop_sent_bytes(buffers: deque[memoryview], sent: int) -> None:
         sent -= size
 
 
-def _error(reason: str) -> ssl.SSLError:
-    error = ssl.SSLError(reason)
+def tls_error(reason: str, kind: type[ssl.SSLError] = ssl.SSLError) -> ssl.SSLError:
+    """An error with a `reason`, like those that OpenSSL raises."""
+    error = kind(reason)
     error.reason = reason
     return error
 

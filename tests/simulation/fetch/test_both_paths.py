@@ -100,7 +100,9 @@ class Broker(World):
     def connect(self, realm=""):
         wired = Wired(dispatch=self.dispatch, observer=self.metrics)
         wired.session.subject = replace(wired.session.subject, principal=Principal("User", "alice", realm))
-        wired.connection._mute = SimpleNamespace(active=False, extend=self.throttles.append, cancel=list)
+        wired.connection._mute = SimpleNamespace(
+            active=False, extend=lambda ms, _: self.throttles.append(ms), cancel=list
+        )
         self.wires.append(wired)
         return wired
 

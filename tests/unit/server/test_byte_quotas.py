@@ -38,7 +38,7 @@ class Reader:
         self.session_id, self.epoch = 0, 0 if in_session else -1
         self.ready_ms = node.plane.clock.ms
 
-    def mute(self, milliseconds):
+    def mute(self, milliseconds, _ended):
         self.ready_ms = self.node.plane.clock.ms + milliseconds
 
     async def fetch(self):
@@ -194,7 +194,7 @@ class Writer:
         )
         self.muted_ms = 0
 
-    def extend(self, milliseconds):
+    def extend(self, milliseconds, _ended):
         self.mute.active, self.muted_ms = True, milliseconds
 
     async def send(self, worth_s):
@@ -305,7 +305,9 @@ async def test_long_produce_is_throttled_for_the_bytes_of_all_its_pieces(nodes, 
 async def test_long_produce_is_throttled_for_a_topic_that_is_not_its_last(nodes):
     node = await limited(nodes, TOPIC, key="producer_byte_rate")
     mutes = []
-    node.wired.connection._mute = SimpleNamespace(active=False, extend=mutes.append, cancel=list)
+    node.wired.connection._mute = SimpleNamespace(
+        active=False, extend=lambda ms, _: mutes.append(ms), cancel=list
+    )
     request = produce("t", batch_of(bytes(60 * RATE)))
     others = [produce(f"other-{number}", batch_of(b"a")) for number in range(2 * PRODUCE_PIECE)]
     request.topic_data += [each.topic_data[0] for each in others]

@@ -27,19 +27,19 @@ async def test_connection_throttling_lasts_for_the_longest_requested_duration_an
         ended.append(loop.time())
         over.set()
 
-    silence = MuteTimer(loop, descriptor, end)
+    silence = MuteTimer(loop, descriptor)
     assert not silence.active
     started = loop.time()
-    silence.extend(1)
-    silence.extend(60)
-    silence.extend(5)
+    silence.extend(1, end)
+    silence.extend(60, end)
+    silence.extend(5, end)
     assert silence.active
     await asyncio.wait_for(over.wait(), 10)
     assert not silence.active
     assert len(ended) == 1
     assert ended[0] - started >= 0.06 - 0.001  # a clock tick
 
-    silence.extend(1)
+    silence.extend(1, end)
     assert silence.active
     silence.cancel()
     assert not silence.active

@@ -281,7 +281,7 @@ async def test_prepared_requests_count_against_the_request_time_quota(nodes):
 async def test_prepared_and_decoded_idle_fetches_are_throttled_and_muted_alike(
     nodes, monkeypatch, version, in_session, table, rates
 ):
-    monkeypatch.setattr("rivven.server.mute.MuteTimer.extend", lambda _, ms: mutes[-1].append(ms))
+    monkeypatch.setattr("rivven.server.mute.MuteTimer.extend", lambda _, ms, _ended: mutes[-1].append(ms))
     fast, plain = await nodes(rates=rates), await nodes(prepares=False, rates=rates)
     mutes, answers = [], []
     for node in (fast, plain):
@@ -375,6 +375,7 @@ async def test_repeated_produce_under_tenant_quotas_makes_few_extra_calls(nodes)
     for node in beside, inside:
         node.throttling.start_metering_tenants(lambda _realm: limits)
     await in_namespace(inside, "acme/prod")
+    inside.wired.session.sessions.realm_validators.clear()  # The tenant exists.
     inside.wired.session.set_identity(Authenticated(Principal("User", "alice", "acme/prod")), "PLAIN")
     plain = await calls_of_a_repeated_produce(root)
     assert await calls_of_a_repeated_produce(beside) == plain
