@@ -125,8 +125,6 @@ class HttpListener(ABC):
         return await asyncio.to_thread(build)
 
     async def _accept(self) -> None:
-        from rivven.http.connection import HttpConnection
-
         assert self._socket is not None
         while True:
             await first_connection(self._socket)
@@ -138,21 +136,26 @@ class HttpListener(ABC):
                 except OSError:
                     await asyncio.sleep(ACCEPT_RETRY_SECONDS)
                     break
-                host = address[0]
-                if "." in host:  # A socket for both families names an IPv4 client ::ffff:a.b.c.d.
-                    host = host.removeprefix("::ffff:")
-                transport = None
-                with contextlib.suppress(OSError):
-                    sock.setblocking(False)
-                    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                    keep_alive(sock)
-                    transport = self._admit(sock, host)
-                if transport is None:
-                    sock.close()
-                    continue
-                connection = HttpConnection(transport, host, self._forget)
-                self._connections[connection] = None
-                self._serving.spawn(self._serve_and_close(connection), "HTTP connection")
+                self._take_over(sock, address[0])
+
+    def _take_over(self, sock: socket.socket, host: str) -> None:
+        """Begin to serve an accepted socket, or close it if it is refused."""
+        from rivven.http.connection import HttpConnection
+
+        if "." in host:  # A socket for both families names an IPv4 client ::ffff:a.b.c.d.
+            host = host.removeprefix("::ffff:")
+        transport = None
+        with contextlib.suppress(OSError):
+            sock.setblocking(False)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            keep_alive(sock)
+            transport = self._admit(sock, host)
+        if transport is None:
+            sock.close()
+            return
+        connection = HttpConnection(transport, host, self._forget)
+        self._connections[connection] = None
+        self._serving.spawn(self._serve_and_close(connection), "HTTP connection")
 
     async def _serve_and_close(self, connection: HttpConnection) -> None:
         with contextlib.closing(connection), contextlib.suppress(OSError):

@@ -3,6 +3,9 @@
 It must not parse HTTP itself or know a route. It reads only when it needs more bytes, answers one request at
 a time, and has a deadline for every wait. A handler runs to its end even if its connection closes, so that a
 change is not left half done.
+
+A closed connection is freed, without the garbage collector, once its handler has ended. So nothing that it
+owns may refer back to it, except the deadline's timer, which `close` cancels.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ import h11
 from rivven.core.tasks import Tasks
 from rivven.http.remote_endpoint import SCOPE_KEY, HttpPeer
 from rivven.server.stalled_transfers import STEP_BYTES, TransferProgress, undelivered_bytes
-from rivven.server.transport import TlsTransport, Transport, WouldBlock, as_views
+from rivven.server.transport import PlainTransport, TlsTransport, Transport, WouldBlock, as_views
 from rivven.telemetry import get_logger
 
 HEAD_BYTES_MAX = 32_768
@@ -170,6 +173,7 @@ class HttpConnection:
         self._loop.remove_reader(self._descriptor)
         self._loop.remove_writer(self._descriptor)
         self._transport.close()
+        self._transport = PlainTransport(self._transport.socket)  # A handler must not keep the TLS state.
         for event in (self._readable, self._writable, self._answered):
             event.set()
         self._closed(self)
@@ -269,7 +273,8 @@ class HttpConnection:
             self._check_open()
             try:
                 event = self._http.next_event()
-            except h11.RemoteProtocolError:
+            except h11.RemoteProtocolError as error:
+                error.with_traceback(None)  # h11 leaves it in a reference cycle, which would hold this frame.
                 await self._refuse(400, b"Invalid HTTP request received.")
                 return None
             if event is not h11.NEED_DATA:

@@ -106,18 +106,21 @@ class RegistryApplication:
         call.dry_run = dry_run
         query = parse_qs(scope["query_string"].decode("ascii", "replace"), keep_blank_values=True)
         request = call.body = RegistryRequest(call, self._backend, query, context)
-        _authorize(row, request)
-        if row.method in ("POST", "PUT"):
-            _check_content_type(header(b"content-type"), header(b"content-encoding"))
 
         async def reauthorize() -> AdminRequest:
             again = await admit()
             _authorize(row, RegistryRequest(again, self._backend, query, context))
             return again
 
-        body = await AdmittedBody(receive, call, reauthorize).read()
-        request.body = _as_utf8(body, header(b"content-type"))
-        answer = await self._dispatch.perform(route, call)
+        try:
+            _authorize(row, request)
+            if row.method in ("POST", "PUT"):
+                _check_content_type(header(b"content-type"), header(b"content-encoding"))
+            body = await AdmittedBody(receive, call, reauthorize).read()
+            request.body = _as_utf8(body, header(b"content-type"))
+            answer = await self._dispatch.perform(route, call)
+        finally:
+            call.body = None  # It refers back to the call, and that cycle would keep the schema's text.
         assert isinstance(answer, Raw)
         return answer, call.request_id
 

@@ -62,7 +62,10 @@ def routes(backend: Callable[[], RegistryBackend]) -> list[AnyRoute]:
         request = inner.body = RegistryRequest(inner, backend(), {"verbose": ["true"]}, None)
         references = [each.model_dump() for each in draft.references]
         request.body = json.encode({"schema": draft.text, "schemaType": draft.type, "references": references})
-        answered = await handle(row, inner)
+        try:
+            answered = await handle(row, inner)
+        finally:
+            inner.body = None  # It refers back to the call, and that cycle would keep the schema's text.
         call.made, call.outcome = f"subject:{request.subject}", inner.outcome
         return answered
 

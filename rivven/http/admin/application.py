@@ -143,7 +143,11 @@ class Router:
             call.body = arriving.read if row.reads_body else body
         elif row.request is None and body.strip() not in (b"", b"{}"):
             raise Problem(422, "this route takes no body")
-        answer = await self._perform(row, call, request, body)
+        try:
+            answer = await self._perform(row, call, request, body)
+        finally:
+            if row.reads_body:
+                call.body = None  # The reader refers back to the call, and holds the connection.
         if call.unheard:
             _add_unconfirmed_nodes(answer, call.unheard)
         return answer if isinstance(row.response, Media) else _escape_control_characters(answer)

@@ -23,7 +23,7 @@ from rivven.audit.request_context import CURRENT
 from rivven.clock import Clock
 from rivven.core.fair_share import Ledger
 from rivven.core.time_slices import Scheduler
-from rivven.errors import RivvenError
+from rivven.errors import RivvenError, without_traceback
 from rivven.http.admin.authentication import RequestAuthentication, unauthenticated_problem
 from rivven.http.admin.kafka_realm import require_same_realm
 from rivven.http.admin.problem_details import Problem, from_error, internal_error_problem, not_found
@@ -157,7 +157,10 @@ class AdminDispatch:
         finally:
             self._running.add(who, -1)
         if isinstance(answer, Problem):
-            raise answer
+            try:
+                raise answer
+            finally:
+                del answer  # Its traceback has this frame, and that cycle would keep the connection.
         if route.revokes:
             call.unheard = await self.isolation.unconfirmed_nodes()
         elif route.method == "GET":
@@ -219,7 +222,7 @@ class _RouteRequest(GatedRequest[BaseModel | Raw | Problem | None]):
         try:
             return await self._run_handler(self._route, self._call)
         except Problem as problem:
-            return problem
+            return without_traceback(problem)
 
     async def failure(self, error: Exception | None) -> Problem:
         return from_error(error) if isinstance(error, RivvenError) else internal_error_problem()

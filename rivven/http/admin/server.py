@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
+import weakref
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
@@ -207,7 +208,7 @@ class AdminServer(HttpListener):
             tls=proxy.tls or self._proxies.end_tls,
             certificate=None,  # The connection's certificate is the proxy's, and must log no client in.
             still_trusted=proxy.still_trusted,
-            take_slot=partial(self._take_slot, connection),
+            take_slot=partial(self._take_slot, weakref.ref(connection)),
             proxied=True,
         )
 
@@ -307,13 +308,15 @@ class AdminServer(HttpListener):
                 return f"too many connections are open, {len(held)} of them from this address"
         return None
 
-    def _take_slot(self, connection: HttpConnection, principal: Principal) -> str | None:
+    def _take_slot(self, reference: weakref.ref[HttpConnection], principal: Principal) -> str | None:
         """Count a connection against its principal's connection limits.
 
-        Returns why it is refused, or None.
+        Returns why it is refused, or None. The reference is weak, because the connection owns the peer that
+        holds this callback.
         """
         assert self._admission is not None
-        if connection not in self._connections:  # It closed during the login.
+        connection = reference()
+        if connection is None or connection not in self._connections:  # It closed during the login.
             return None
         host = self._forwarded.get(connection, connection.peer).host
         refused = self._fair_shares.take(connection, principal, host)
@@ -338,7 +341,7 @@ class AdminServer(HttpListener):
     async def _serve(self, connection: HttpConnection) -> None:
         assert self._admission is not None
         peer = connection.peer
-        peer.take_slot = partial(self._take_slot, connection)
+        peer.take_slot = partial(self._take_slot, weakref.ref(connection))
         connection.is_crowded = self._is_crowded
         try:
             chain = await connection.handshake(self._admission.handshake_timeout_s)

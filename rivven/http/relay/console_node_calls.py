@@ -332,6 +332,8 @@ class NodeRelay:
         self._links = links
         self._dispatch = dispatch
         self._sessions = sessions
+        self._unlisted = Sessions()
+        """For the sessions of relayed requests, which nobody can list or end."""
         self._trail = trail
         self._audit_files = audit_files
         self._transactions = transactions
@@ -433,12 +435,18 @@ class NodeRelay:
             await room.wait()
         subject = call.subject
         listener = ListenerFacts(subject.listener, subject.tls, False, "", 0)
-        session = Session(listener, subject.host, None, subject=subject, awaits_bucket=True)
+        session = Session(listener, subject.host, None, self._unlisted, subject=subject, awaits_bucket=True)
         session.id = call.request_id
         session.may_postpone_produce = False  # The console keeps a user's throttle across its requests.
+        try:
+            return await self._dispatch_frame(session, memoryview(bytearray(call.frame)))
+        finally:
+            session.detach()
+
+    async def _dispatch_frame(self, session: Session, frame: memoryview) -> tuple[bytes, int]:
+        """Returns the response and the throttle time. `frame` is writable: offsets are patched in place."""
         throttles = [0]
         answered: asyncio.Future[Buffers | None] = asyncio.get_running_loop().create_future()
-        frame = memoryview(bytearray(call.frame))  # Writable, because offsets are patched in place.
         pending = self._dispatch.serve(
             session, frame, answered.set_result, throttles.append, lambda: answered.set_result(None)
         )
