@@ -44,11 +44,11 @@ class PeerCaller:
     def __init__(self, wire: Wire, peer: Peer) -> None:
         self.wire = wire
         self.peer = peer
-        self.usable = wire.ended is None
+        self.usable = True
         self._loop = asyncio.get_running_loop()
         self._waiting: dict[int, asyncio.Future[memoryview]] = {}
         self._last_id = CAST
-        wire.on_close.append(self._closed)
+        wire.when_closed(self._closed)
         wire.listen(self._received)
 
     async def call(self, call: Call, request: Buffers, seconds: float) -> memoryview:
@@ -58,8 +58,8 @@ class PeerCaller:
                 f"node {self.peer.node_id} is not reading from its connection, so the send buffer is full"
             )
         call_id = self._last_id = self._last_id + 1
-        answer: asyncio.Future[memoryview] = self._loop.create_future()
-        self._waiting[call_id] = answer
+        # No variable holds the future: its exception's traceback has this frame, which would close a cycle.
+        self._waiting[call_id] = self._loop.create_future()
         deadline = self._loop.time() + seconds
         timer: asyncio.TimerHandle
 
@@ -68,13 +68,13 @@ class PeerCaller:
             # A late timer means a stall: the answer may be unread, or the peer may have stalled too.
             late = self._loop.time() - deadline
             grace = min(late, seconds) if late > TICK_S else 0
-            timer = self._loop.call_later(grace, self._fail_call, answer, "it did not answer in time")
+            timer = self._loop.call_later(grace, self._fail_call, call_id, "it did not answer in time")
 
         timer = self._loop.call_later(seconds, expired)
         try:
             if not self.wire.send(REQUEST, call, call_id, request):
                 raise Unreachable(f"node {self.peer.node_id}: {self.wire.ended or 'the call is too large'}")
-            return await answer
+            return await self._waiting[call_id]
         finally:
             timer.cancel()
             del self._waiting[call_id]
@@ -109,14 +109,15 @@ class PeerCaller:
         elif kind == UNSERVED:
             answer.set_exception(Unreachable(f"node {self.peer.node_id}: {str(body, 'utf-8', 'replace')}"))
 
-    def _fail_call(self, answer: asyncio.Future[memoryview], reason: str) -> None:
+    def _fail_call(self, call_id: int, reason: str) -> None:
+        answer = self._waiting[call_id]
         if not answer.done():
             answer.set_exception(Unanswered(f"node {self.peer.node_id}: {reason}"))
 
     def _closed(self) -> None:
         self.usable = False
-        for answer in self._waiting.values():
-            self._fail_call(answer, str(self.wire.ended))
+        for call_id in self._waiting:
+            self._fail_call(call_id, str(self.wire.ended))
 
 
 class Answerer:
@@ -135,7 +136,7 @@ class Answerer:
         self._greeted = False
         self._loop = asyncio.get_running_loop()
         self._running: set[asyncio.Task[None]] = set()
-        wire.on_close.append(self._closed)
+        wire.when_closed(self._closed)
         wire.listen(self._received)
 
     def retire(self) -> None:

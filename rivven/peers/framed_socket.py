@@ -10,11 +10,15 @@ A frame is a `HEADER` and a body. A `Wire` goes through three phases, all on the
 bounds the queue by `unsent_bytes`.
 
 The transports are those of clients. A frame is decrypted straight into the buffer that its receiver gets.
+
+A closed wire is freed without the garbage collector. It keeps no callback, and takes no new one. `ended` is
+only ever a copy that was not raised, because a traceback would lead back to the wire.
 """
 
 from __future__ import annotations
 
 import asyncio
+import copy
 import mmap
 import socket
 import struct
@@ -106,7 +110,7 @@ class Wire:
             await self._woken.wait()
             self._silent_ticks = 0
             self._unwatch()
-        raise self.ended
+        raise copy.copy(self.ended)
 
     async def receive(self) -> bytes:
         """Returns the next message of the login, without reading anything that follows it. Raises OSError."""
@@ -123,7 +127,7 @@ class Wire:
         self._start_reading(take)
         while not messages:
             if self.ended is not None:
-                raise self.ended
+                raise copy.copy(self.ended)
             self._woken.clear()
             await self._woken.wait()
         return messages[0]
@@ -132,6 +136,13 @@ class Wire:
         """Ends the login phase of the connection, and passes every further frame to `receiver`."""
         self._logged_in = True
         self._start_reading(receiver)
+
+    def when_closed(self, callback: Callable[[], None]) -> None:
+        """Call `callback` when the connection closes, or now if it has."""
+        if self.ended is None:
+            self.on_close.append(callback)
+        else:
+            callback()
 
     def send(self, kind: int, code: int = 0, call_id: int = 0, body: Buffers = ()) -> bool:
         """Queues a frame, whose buffers must stay unchanged. Returns False if the frame is too large or the
@@ -165,7 +176,7 @@ class Wire:
         if self.ended is not None:
             return
         self._unwatch()
-        self.ended = ConnectionError(reason) if isinstance(reason, str) else reason.with_traceback(None)
+        self.ended = ConnectionError(reason) if isinstance(reason, str) else copy.copy(reason)
         self._receiver = None
         self._arriving = self._header
         self._unsent.clear()

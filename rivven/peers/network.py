@@ -7,6 +7,7 @@ A *lane* is one outgoing connection to another node.
 from __future__ import annotations
 
 import asyncio
+import copy
 import logging
 import socket
 from pathlib import Path
@@ -227,7 +228,7 @@ class PeerNetwork:
         """Register a connection that has logged in. Raises OSError if it has ended meanwhile."""
         wire = end.wire
         if wire.ended is not None:
-            raise wire.ended
+            raise copy.copy(wire.ended)
         wire.frame_bytes_max = GREET_FRAME_BYTES_MAX if login.greeting else FRAME_BYTES_MAX
         wire.silent_ticks_max = SILENT_TICKS
         wire.on_close.append(lambda: self._unregister(end))

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import socket
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
 from rivven.cluster.peer_interfaces import Buffers, Call, Unreachable
@@ -87,15 +89,23 @@ class Lane:
         self._pause_s = min(max(2 * self._pause_s, PAUSE_MIN_S), PAUSE_MAX_S)
         self._not_before = self._loop.time() + self._pause_s
         try:
-            self._caller = await self._connect(self._node_id)
+            caller = self._caller = await self._connect(self._node_id)
         except Unreachable as error:
-            return error
+            return type(error)(error.message)  # Its traceback would keep the failed connection.
         finally:
             casts, self._casts, self._cast_bytes = self._casts, [], 0
         self._pause_s = 0.0
         for call, message in casts:
-            self._caller.cast(call, message)
-        return self._caller
+            caller.cast(call, message)
+        caller.wire.when_closed(partial(self._forget, caller, self._attempt))
+        return caller
+
+    def _forget(self, caller: PeerCaller, attempt: asyncio.Task[PeerCaller | Unreachable] | None) -> None:
+        """Let go of a closed connection, since the node may never be called again."""
+        if self._caller is caller:
+            self._caller = None
+        if self._attempt is attempt:
+            self._attempt = None
 
 
 async def connect(address: str) -> tuple[socket.socket, str]:
@@ -123,5 +133,5 @@ async def connect(address: str) -> tuple[socket.socket, str]:
         except ConnectionRefusedError:
             continue
         except OSError as error:
-            failure = error
-    raise failure
+            failure = copy.copy(error)
+    raise copy.copy(failure)  # This frame holds the original, so its traceback must not hold the frame.
