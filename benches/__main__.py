@@ -20,24 +20,25 @@ from functools import partial
 from pathlib import Path
 
 from benches.harness import loads, measures, results
-from benches.harness.checkouts import ROOT, candidate_of, on_python
-from benches.harness.report import Report, machine
-from benches.scenarios import aged, cloud, kafka
+from benches.harness.checkouts import OURS, ROOT, candidate_of, on_python
+from benches.harness.report import Report
+from benches.scenarios import aged, cloud, kafka, memory, start
 from benches.scenarios.catalogue import Scenarios
 
 SECONDS = 3.0  # one throughput measurement; long enough for several segment flushes
 DEFAULT_RUN = {
-    "kafka": 1080,
+    "kafka": 1200,
+    "start_and_idle": 240,
     "cluster": 330,
     "security": 240,
-    "start_and_idle": 60,
     "fail_over": 120,
     "cloud": 240,
 }
 """Its scenarios, those of the README first, each with the seconds after which it is ended."""
-RUN_SECONDS_MAX = 1500
+RUN_SECONDS_MAX = 1800
 _CATALOGUE = [name for name in vars(Scenarios) if not name.startswith("_")]
-NAMES = list(dict.fromkeys([*DEFAULT_RUN, "aged", *_CATALOGUE]))
+NAMES = list(dict.fromkeys([*DEFAULT_RUN, "aged", "memory", *_CATALOGUE]))
+BESIDE_A_COMMIT = ("kafka", "cluster", "cloud", "start_and_idle", "aged", "memory", "stalls", "turns")
 OTHER_PYTHON = "BENCH_PYTHON"
 """This variable may name the interpreter of another environment, which becomes one more side."""
 
@@ -54,8 +55,7 @@ def main() -> None:
     names, end = given.scenario or list(DEFAULT_RUN), time.monotonic() + RUN_SECONDS_MAX
     report = results.read(ROOT) if given.update else Report("make bench")
     if given.update:
-        again = " ".join(given.rows or names)
-        report.note("`{}` is from a later run: {date}, commit {commit}".format(again, **machine()))
+        report.note_later_run(" ".join(given.rows or names))
     if not given.scenario:
         _check_setting(report)
     for name in names:
@@ -131,8 +131,9 @@ def run_apart(name: str, scenario: Callable[[], None], report: Report, seconds: 
 
 
 def _run(name: str, report: Report, directory: Path, given: argparse.Namespace) -> None:
+    beside = candidate_of(given.beside, directory / "beside") if given.beside else None
+    candidates = [OURS, beside] if beside else [OURS]
     if name in ("kafka", "cluster"):
-        beside = given.beside and candidate_of(given.beside, directory / "beside")
         python = on_python(os.environ[OTHER_PYTHON]) if os.environ.get(OTHER_PYTHON) else None
         length = given.seconds or kafka.SECONDS
         turns = kafka.Turns(
@@ -141,12 +142,15 @@ def _run(name: str, report: Report, directory: Path, given: argparse.Namespace) 
         if rows := [load for load in given.loads if (load.nodes > 1) == (name == "cluster")]:
             turns.measure(rows)
     elif name == "cloud":
-        cloud.measure(report, directory, given.loads, given.seconds or kafka.SECONDS, given.rounds)
+        cloud.measure(report, directory, given.loads, given.seconds or kafka.SECONDS, given.rounds, beside)
     elif name == "aged":
-        beside = candidate_of(given.beside, directory / "beside") if given.beside else None
         aged.measure(report, directory / "broker", beside)
+    elif name == "memory":
+        memory.measure(report, directory / "broker", candidates)
+    elif name == "start_and_idle":
+        start.measure(report, directory, candidates, not given.alone, given.rounds)
     else:
-        getattr(Scenarios(report, directory, given.seconds or SECONDS), name)()
+        getattr(Scenarios(report, directory, given.seconds or SECONDS, candidates), name)()
 
 
 def _arguments() -> argparse.Namespace:
@@ -159,21 +163,25 @@ def _arguments() -> argparse.Namespace:
     )
     parser.add_argument("--update", action="store_true", help="put what is measured into the saved results")
     parser.add_argument("--rewrite", action="store_true", help="only write the pages from the saved results")
+    said = f"also measure this commit or checkout, in {', '.join(BESIDE_A_COMMIT)}"
+    parser.add_argument("--beside", metavar="COMMIT", help=said)
     options = parser.add_argument_group(
-        "for kafka (one node) and cluster (three); cloud takes rows and rounds, and aged --beside"
+        "for kafka (one node) and cluster (three); cloud takes rows and rounds,"
+        " and start_and_idle --alone and rounds"
     )
     options.add_argument("--rows", nargs="+", help="only print these, such as live-100x5000 or bulk")
     options.add_argument("--alone", action="store_true", help="only print Rivven's figures")
-    options.add_argument("--beside", metavar="COMMIT", help="also measure this commit or checkout")
     options.add_argument("--rounds", type=int, help="the turns of each side")
-    options.add_argument("--profile", action="store_true", help="also profile rows that meet their target")
+    options.add_argument("--profile", action="store_true", help="print where Rivven's time goes")
     given = parser.parse_args()
     try:
         given.loads = loads.select(given.rows) if given.rows else loads.DEFAULT_LOADS
     except ValueError as error:
         parser.error(str(error))
-    if given.update and (given.alone or given.beside or not given.scenario):
-        parser.error("--update needs the names of scenarios, and takes neither --alone nor --beside")
+    if given.update and (given.alone or not given.scenario):
+        parser.error("--update needs the names of scenarios, and does not take --alone")
+    if given.beside and not set(given.scenario or DEFAULT_RUN) <= set(BESIDE_A_COMMIT):
+        parser.error(f"--beside is for these scenarios: {', '.join(BESIDE_A_COMMIT)}")
     if unknown := set(given.scenario) - set(NAMES):
         parser.error(f"no such scenario: {', '.join(sorted(unknown))}")
     return given

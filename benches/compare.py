@@ -1,7 +1,7 @@
 """Compares two commits or checkouts, and names what got slower. `make bench-quick` calls it.
 
 It measures the broker's processor time, which other work on the machine disturbs far less than the clock.
-It also measures the delay of a live load, and a synced speed that has a target. Those need a quiet machine.
+It also measures each load's delay or speed. Those need a quiet machine.
 The rows `live` and `java` need Java.
 Both brokers use the Python and the packages of this environment, so that only the code differs. Linux only.
 """
@@ -19,10 +19,10 @@ from itertools import product
 from operator import attrgetter
 from pathlib import Path
 
-from benches.harness import measures
+from benches.harness import measures, results
 from benches.harness.brokers import Rivven
 from benches.harness.checkouts import ROOT, Candidate, candidate_of
-from benches.harness.comparisons import KAFKA, RIVVEN, SYNCED, Sample, verdict
+from benches.harness.comparisons import RIVVEN, Sample, verdict
 from benches.harness.loads import Load, select
 from benches.harness.report import Report, number, table
 from benches.harness.sides import Side, rivven_side
@@ -59,7 +59,7 @@ ROWS = (
     "default-fetch",
     "recompress",
 )
-"""The live loads and applications that have targets, and one of each other kind, on one node."""
+"""Live loads of each shape, and at least one load of each other kind, on one node."""
 
 
 def compare(
@@ -80,7 +80,7 @@ def compare(
                 rivven_side(new, Path(directory), nodes) as second,
             ):
                 for load in (load for load in loads if load.nodes == nodes):
-                    for side in dict.fromkeys(each.side for each in load.targets) or (RIVVEN, SYNCED):
+                    for side in load.our_sides:
                         _take_turns(load, side, (first, second), range(start, pairs, starts), found)
             print(f"start {start + 1} of {starts}", flush=True)
     lines = []
@@ -102,9 +102,9 @@ def _take_turns(
 ) -> None:
     """Every figure is a time, so that less is better."""
     figures: dict[str, Callable[[Sample], float]] = {f"processor µs/{load.unit}": attrgetter("cost")}
-    if load.traffic and load.traffic.rate:
-        figures["ms p50"] = lambda sample: sample.p50 / 1000
-    elif any((each.figure, each.side, each.peer) == ("rate", SYNCED, KAFKA) for each in load.targets):
+    if "p50" in load.figures:
+        figures[load.unit_of("p50")] = lambda sample: load.shown(sample.p50, "p50")
+    if "rate" in load.figures:
         figures[f"wall µs/{load.unit}"] = lambda sample: 1e6 / sample.rate
     title = load.title + side.removeprefix(RIVVEN)
     with ExitStack() as stack:
@@ -127,6 +127,16 @@ def started(candidate: Candidate, directory: Path) -> Iterator[Rivven]:
             yield broker
 
 
+def _save(report: Report) -> None:
+    saved = results.read(ROOT)
+    saved.sections |= report.sections
+    for note in report.notes:
+        saved.note(note)
+    for group in report.sections:
+        saved.note_later_run(group)
+    results.write(saved, ROOT)
+
+
 def main() -> None:
     """Print the comparison. Exits with 1 if a row is slower."""
     parser = argparse.ArgumentParser(prog="python -m benches.compare", description=__doc__)
@@ -134,6 +144,7 @@ def main() -> None:
     parser.add_argument("new", nargs="?", default=str(ROOT), help="the same; by default this checkout")
     parser.add_argument("--rows", nargs="+", default=ROWS, help="the loads, such as fetch-12 or parked")
     parser.add_argument("--pairs", type=int, default=PAIRS, help="how often each broker runs")
+    parser.add_argument("--update", action="store_true", help="put the table into the saved results")
     given = parser.parse_args()
     if given.pairs < 2:
         parser.error("a spread needs at least 2 pairs")
@@ -148,7 +159,10 @@ def main() -> None:
         for candidate in (base, new):
             if not (candidate.checkout / COMPILED).exists():
                 report.note(f"comparison: {candidate.name} runs without compiled record checks")
-        slower = compare(report, "beside another commit", base, new, given.pairs, given.rows)
+        rows = "each kind of load" if given.rows is ROWS else ", ".join(given.rows)
+        slower = compare(report, f"beside {base.name}: {rows}", base, new, given.pairs, given.rows)
+    if given.update:
+        _save(report)
     sys.exit(1 if slower else 0)
 
 

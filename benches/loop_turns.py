@@ -15,11 +15,14 @@ import signal
 import sys
 import time
 from asyncio import base_events
+from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from types import FrameType
 from typing import Any, Final
 
-from benches.harness.report import Report
+from benches.harness.checkouts import OURS, Candidate
+from benches.harness.report import Report, number, table
 from benches.harness.wide_requests import wide_requests
 from rivven.protocol.api import ApiKey
 from rivven.protocol.messages import DeleteTopicsRequest
@@ -29,7 +32,9 @@ from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
 
 FILE_VARIABLE: Final = "BENCH_LOOP_TURNS"
-TURN_TARGET_MS: Final = 50.0
+LONG_TURN_MS: Final = 50.0
+"""After a longer turn, a request that has changed nothing is asked again."""
+CASES_SHOWN: Final = 8
 ANSWER_SECONDS_MAX: Final = 600.0
 TRIES_MAX: Final = 5
 PROTOCOL: Final = "sasl_plaintext"
@@ -38,15 +43,31 @@ COSTLY: Final = {ApiKey.CREATE_TOPICS: 20_000, ApiKey.METADATA: 2_000}
 Metadata gets fewer, so that CreateTopics finds room: it commits each topic alone, in turns of its own."""
 
 
+def measure(report: Report, directory: Path, candidates: Sequence[Candidate]) -> None:
+    """Every case is printed. The table has those that are among the longest of any candidate."""
+    found = {}
+    for place, candidate in enumerate(candidates):
+        (home := directory / str(place)).mkdir()
+        found[candidate.name] = TurnsBench(home, candidate).run()
+    longest = (case for turns in found.values() for case in list(turns)[:CASES_SHOWN])
+    rows = [
+        [case, *(number(turns[case]) if case in turns else "" for turns in found.values())]
+        for case in dict.fromkeys(longest)
+    ]
+    report.section("longest turns", table(["processor time of the longest turn, ms", *found], rows))
+
+
 class TurnsBench:
-    """One scenario."""
+    """The requests to one broker."""
 
-    def __init__(self, report: Report, directory: Path) -> None:
-        self._report = report
+    def __init__(self, directory: Path, candidate: Candidate) -> None:
+        self._name = candidate.name
+        self._found: dict[str, float] = {}
         self._between: list[float] = []
-        self._broker = measured_broker(directory, (PROTOCOL,))
+        self._broker = measured_broker(directory, (PROTOCOL,), candidate)
 
-    def run(self) -> None:
+    def run(self) -> dict[str, float]:
+        """Milliseconds by case, the longest first."""
         with self._broker as broker:
             admin = broker.connection(PROTOCOL)
             with Client(admin) as client:
@@ -63,6 +84,7 @@ class TurnsBench:
                 "DELETE_TOPICS all that exist, administrator", 1, admin, ApiKey.DELETE_TOPICS, 5, deletion
             )
             self._add("between the requests", max(self._between[1:]))  # The first holds the broker's start.
+        return dict(sorted(self._found.items(), key=lambda item: -item[1]))
 
     @staticmethod
     def _fewer(key: ApiKey, name: str, elements: int) -> Any:
@@ -72,7 +94,7 @@ class TurnsBench:
         self, case: str, tries: int, connection: Connection, key: ApiKey, version: int, request: Any
     ) -> None:
         longest, refused = float("inf"), ""
-        while tries and longest > TURN_TARGET_MS:
+        while tries and longest > LONG_TURN_MS:
             tries -= 1
             self._between.append(longest_turn(self._broker))
             try:
@@ -85,17 +107,17 @@ class TurnsBench:
         self._add(case + refused, longest)
 
     def _add(self, case: str, longest: float) -> None:
-        self._report.add("longest turn", "Rivven", case, longest, "ms", f"<= {TURN_TARGET_MS:.0f}")
+        self._found[case] = longest
+        print(f"{self._name:16} {case:70} {number(longest):>10} ms", flush=True)
 
 
-def measured_broker(directory: Path, protocols: tuple[str, ...]) -> ShippedBroker:
-    program = directory / "rivven-measured"
-    program.write_text(f'#!/bin/sh\nexec {sys.executable} -m benches.loop_turns "$@"\n')
-    program.chmod(0o700)
+def measured_broker(
+    directory: Path, protocols: tuple[str, ...], candidate: Candidate = OURS
+) -> ShippedBroker:
     broker = ShippedBroker(directory / "turns", protocols=protocols)
-    broker.program = program
+    candidate.install([broker])
+    broker.program = replace(candidate, entry=("-m", "benches.loop_turns")).program_in(directory)
     os.environ[FILE_VARIABLE] = str(directory / "turns.json")
-    os.environ["PYTHONPATH"] = str(Path(__file__).parent.parent)
     return broker
 
 

@@ -41,10 +41,8 @@ class Target(NamedTuple):
 
     figure: str
     bound: float
-    side: str = RIVVEN
-    peer: str = KAFKA
-    or_of_device: float | None = None
-    """A rate also meets the target with this share of the device's limit."""
+    side: str
+    peer: str
 
     def met(self, ratio: float) -> bool:
         return not is_worse(self.figure, ratio / self.bound)
@@ -81,16 +79,10 @@ class Comparison:
     def share_of_device(self, side: str) -> float:
         return self.median(side, "rate") / median(self.device_limits)
 
-    def meets(self, target: Target) -> bool:
-        if target.met(self.ratio(target.side, target.peer, target.figure)):
-            return True
-        if target.or_of_device is None or not self.device_limits:
-            return False
-        return self.share_of_device(target.side) >= target.or_of_device
-
-    def missed(self, targets: Sequence[Target]) -> list[Target]:
+    def judged(self, targets: Sequence[Target]) -> list[tuple[Target, float]]:
+        """The targets whose two sides were measured, each with its ratio."""
         measured = (each for each in targets if {each.side, each.peer} <= set(self.samples))
-        return [each for each in measured if not self.meets(each)]
+        return [(each, self.ratio(each.side, each.peer, each.figure)) for each in measured]
 
 
 def is_worse(figure: str, ratio: float) -> bool:

@@ -1,4 +1,4 @@
-"""The loads that brokers are compared under, and their targets."""
+"""The loads that brokers are compared under."""
 
 from __future__ import annotations
 
@@ -30,6 +30,10 @@ SMALL_BYTES, PARTITIONS = 100, 12
 SECURE, PLAIN = "sasl_ssl", "plaintext"
 SYNCING = {"flush.messages": "1"}
 USUAL = (KAFKA, RIVVEN, SYNCED)
+DELAYS = ("p50", "p99", "cost")
+"""The figures of a load that measures delays."""
+BEFORE_PACING = "409de0c46"
+"""0.7.0, the last release that began each commit round at once."""
 FETCHED_RECORDS_PER_S, BACKLOG_BATCHES_PER_S = 700_000, 40_000
 TOPIC_MEGABYTES_MAX = 1500
 """Of all replicas. Then a producer gets a new topic, so that the page cache never fills the memory."""
@@ -51,8 +55,8 @@ class Load:
     unit: str
     prepared: Prepared
     sides: tuple[str, ...]
-    targets: Sequence[Target] = ()
     figures: tuple[str, ...] = ("rate", "cost")
+    targets: Sequence[Target] = ()
     nodes: int = 1
     rounds: int = 5
     traffic: Traffic | None = None
@@ -60,6 +64,13 @@ class Load:
     on_other_python: bool = False
     stretch: int = 1
     """How many usual turns a measured turn of a live load lasts, on every side."""
+    beside_device: bool = False
+    """Whether each round also measures what the device alone can sync."""
+
+    @property
+    def our_sides(self) -> list[str]:
+        """Those of this checkout without encryption. The synced one is last."""
+        return [side for side in (RIVVEN, SYNCED) if side in self.sides]
 
     def on(self, broker: Side, side: str, seconds: float) -> AbstractContextManager[Turn]:
         return self.prepared(SYNCING if side.endswith(SYNCS) else RELAXED, broker, seconds)
@@ -320,35 +331,23 @@ def _live_load(client: Callable, traffic: Traffic, nodes: int = 1, **facts: Any)
         name, title = f"librdkafka-{name}", f"{title}, librdkafka"
     if nodes > 1:
         name, title = f"replicas-{name}", f"{title}, three replicas"
-    figures = ("p50", "p99", "cost") if traffic.rate else ("rate", "cost")
+    figures = DELAYS if traffic.rate else ("rate", "cost")
     facts = {"sides": USUAL, "figures": figures, "nodes": nodes, "traffic": traffic} | facts
     return Load(name, title, "record", partial(_live, client, traffic), **facts)
 
 
 def _lives() -> Iterator[Load]:
-    """Streams. Each target has two bounds: without syncs, and with them."""
-
-    def judged(traffic: Traffic, bounds: Mapping[str, tuple[float | None, float]], **facts: Any) -> Load:
-        targets = [
-            Target(figure, bound, side)
-            for figure, both in bounds.items()
-            for side, bound in zip((RIVVEN, SYNCED), both, strict=True)
-            if bound
-        ]
-        return _live_load(live.java, traffic, targets=targets, **facts)
-
     usual, quiet = Traffic(100, 5000), Traffic(1000, 200)
-    bounds = {"p50": (0.7, 1), "p99": (None, 1.2), "cost": (0.6, 0.75)}
-    yield judged(usual, bounds, stretch=LAP_TURNS, rounds=4, on_other_python=True)
-    yield judged(Traffic(1000, 5000), {"p50": (0.4, 0.7)}, stretch=2, rounds=3)
-    yield judged(quiet, {"cost": (0.4, 0.5)}, rounds=3)
+    yield _live_load(live.java, usual, stretch=LAP_TURNS, rounds=4, on_other_python=True)
+    yield _live_load(live.java, Traffic(1000, 5000), stretch=2, rounds=3)
+    yield _live_load(live.java, quiet, rounds=3)
     yield _live_load(live.java, Traffic(10, 200), rounds=3)
-    yield judged(Traffic(16, 2000, 4, 4), {"p50": (0.8, 1.1)}, stretch=2)
-    yield judged(Traffic(100, 0), {"rate": (1.2, 1)})
+    yield _live_load(live.java, Traffic(16, 2000, 4, 4), stretch=2)
+    yield _live_load(live.java, Traffic(100, 0))
     for rate in (20_000, 1000, 200):
         yield _live_load(live.java, Traffic(100, rate), rounds=3)
     # With librdkafka or three replicas on two cores, Kafka does not keep up with the usual rate. Its delay
-    # shows only that, so the README's row with three replicas has a lower rate.
+    # shows only that, so the first table's row with three replicas has a lower rate.
     yield _live_load(live.librdkafka, usual, rounds=3)
     yield _live_load(live.librdkafka, quiet, rounds=3)
     yield _live_load(live.java, usual, 3, rounds=3)
@@ -357,79 +356,67 @@ def _lives() -> Iterator[Load]:
 
 
 def _applications() -> Iterator[Load]:
-    """What Python applications do. The bounds are for Rivven with syncs, beside Kafka without."""
+    """What Python applications do."""
 
-    def load(name: str, title: str, unit: str, prepared: Prepared, **bounds: float) -> Load:
-        targets = [Target(figure, bound, SYNCED) for figure, bound in bounds.items()]
-        return Load(name, title, unit, prepared, USUAL, targets)
+    def load(name: str, title: str, unit: str, application: applications.Application) -> Load:
+        return Load(name, title, unit, partial(_application, application), USUAL)
 
-    def of(application: applications.Application) -> Prepared:
-        return partial(_application, application)
-
-    title = "commits, 8 consumers that wait"
-    commits = load("commits-8", title, "commit", of(applications.commits), rate=0.7, cost=1.4)
+    commits = load("commits-8", "commits, 8 consumers that wait", "commit", applications.commits)
     yield replace(commits, sides=(KAFKA, SYNCED))  # Rivven syncs offsets, whatever the topic says.
-    title = "transactions, 4 producers"
-    yield load("transactions-4", title, "transaction", of(applications.transactions), cost=0.7)
-    yield load("web-20", "sends, 20 aiokafka producers that wait", "record", of(applications.web), cost=0.9)
+    yield load("transactions-4", "transactions, 4 producers", "transaction", applications.transactions)
+    web = load("web-20", "sends, 20 aiokafka producers that wait", "record", applications.web)
+    yield replace(web, targets=[Target("cost", 0.75, SYNCED, BEFORE_PACING + SYNCS)])
     for kind, traffic in product(("idempotent", "stream"), (Traffic(12, 2000), Traffic(100, 4000))):
         idempotent = kind == "idempotent"
         client = partial(live.librdkafka, record_bytes=applications.EVENT_BYTES, idempotent=idempotent)
         name = f"{kind}-{traffic.partitions}x{traffic.rate}"
         title = f"{traffic.partitions} partitions, {traffic.rate:,} events/s, "
         title += "idempotent librdkafka" if idempotent else "librdkafka"
-        bounds = {"cost": 0.9} if name == "idempotent-12x2000" else {}
-        stream = load(name, title, "record", partial(_live, client, traffic), **bounds)
-        yield replace(stream, figures=("p50", "p99", "cost"), traffic=traffic)
+        yield Load(name, title, "record", partial(_live, client, traffic), USUAL, DELAYS, traffic=traffic)
     for codec in ("lz4", "zstd"):
-        yield load(f"bulk-{codec}", f"bulk, {codec}", "record", of(partial(applications.bulk, codec)), cost=1)
-    yield load("bulk-none", "bulk, not compressed", "record", of(partial(applications.bulk, "none")))
-    yield replace(load("backlog", "backlog, batches of one event", "record", _backlog), sides=(KAFKA, SYNCED))
-    yield load("scripts", "scripts, a new producer for each event", "record", of(applications.scripts))
+        yield load(f"bulk-{codec}", f"bulk, {codec}", "record", partial(applications.bulk, codec))
+    yield load("bulk-none", "bulk, not compressed", "record", partial(applications.bulk, "none"))
+    yield Load("backlog", "backlog, batches of one event", "record", _backlog, (KAFKA, SYNCED))
+    yield load("scripts", "scripts, a new producer for each event", "record", applications.scripts)
 
 
 def _batches() -> Iterator[Load]:
-    """Full batches, read later. Kafka cannot encrypt its disk, so encryption has no target."""
+    """Full batches, read later."""
     clients = (("librdkafka", _librdkafka, _fetch), ("Java", _java, _java_fetch))
     for nodes, (client, writer, fetch) in product((1, 3), clients):
         first = "java-" * (client == "Java") + ("default" if nodes == 1 else "replicas")
         how, more = client + ", three replicas" * (nodes > 1), (ENCRYPTED,) * (nodes == 1)
         facts = {"nodes": nodes, "rounds": 4 if nodes == 1 else 3}
-        bounds = {"rate": 1.7, "cost": 0.6} if nodes == 1 else {"rate": 1.5}
-        targets = [Target(*bound, SYNCED, KAFKA_SYNCED) for bound in bounds.items()]
         load, sides = partial(_produce, writer, SECURE, PARTITIONS), (*USUAL, KAFKA_SYNCED, *more)
-        produce = Load(f"{first}-produce", f"produce, {how}", "MB", load, sides, targets, **facts)
+        produce = Load(f"{first}-produce", f"produce, {how}", "MB", load, sides, **facts)
         if (nodes, client) == (1, "Java"):
-            # The rounds of this load differ by a factor of three, so its targets need more of them.
-            beside_no_sync = [Target("rate", 1.1), Target("rate", 0.9, SYNCED, or_of_device=0.8)]
-            produce = replace(produce, targets=[*beside_no_sync, *targets], rounds=7)
+            # The rounds of this load differ by a factor of three, so its median needs more of them.
+            produce = replace(produce, rounds=7, beside_device=True)
         yield produce
-        load, targets = partial(fetch, SECURE), [Target("cost", 0.5, SYNCED)] * (nodes == 1)
-        yield Load(f"{first}-fetch", f"fetch, {how}", "MB", load, (KAFKA, SYNCED, *more), targets, **facts)
+        load = partial(fetch, SECURE)
+        yield Load(f"{first}-fetch", f"fetch, {how}", "MB", load, (KAFKA, SYNCED, *more), **facts)
 
 
 def _others() -> Iterator[Load]:
-    def judged(name: str, title: str, unit: str, prepared: Prepared, target: Target, **facts: Any) -> Load:
-        rounds = 3 if unit == "MB" else 5  # Each turn of megabytes needs a new topic.
-        return Load(name, title, unit, prepared, (target.peer, target.side), [target], rounds=rounds, **facts)
+    unsynced, synced = (KAFKA, RIVVEN), (KAFKA_SYNCED, SYNCED)
 
-    load, target = partial(_connections, PLAIN), Target("rate", 1)
-    yield judged("connections-50", "small requests, plaintext", "request", load, target)
-    load, target = partial(_connections, SECURE), Target("rate", 1, SYNCED, KAFKA_SYNCED)
-    yield judged("connections-synced-50", "small requests", "request", load, target)
-    load, figures = partial(_latency, SECURE), ("p50", "p99", "cost")
-    yield judged("latency-tls", "one record", "request", load, Target("p50", 0.9), figures=figures)
-    title, target = "one record, three replicas", Target("p50", 1, SYNCED, KAFKA_SYNCED)
-    yield judged("replicas-latency", title, "request", load, target, figures=figures, nodes=3)
-    load = partial(_produce, _librdkafka, SECURE, 1)
-    yield judged("produce-tls-1", "produce, 1 partition", "MB", load, Target("cost", 0.5))
-    load = partial(_produce, _librdkafka, PLAIN, PARTITIONS)
-    yield judged("produce-12", "produce, plaintext", "MB", load, Target("rate", 2.5))
-    yield judged("fetch-12", "fetch, plaintext", "MB", partial(_fetch, PLAIN), Target("cost", 1.1))
-    load, target = partial(_parked, 1000), Target("cost", 1)
-    yield judged("parked-1000", "1,000 idle consumers, plaintext", "request", load, target, figures=("cost",))
+    def of_megabytes(name: str, title: str, prepared: Prepared, **facts: Any) -> Load:
+        return Load(name, title, "MB", prepared, unsynced, rounds=3, **facts)  # Each turn needs a new topic.
+
+    load = partial(_connections, PLAIN)
+    yield Load("connections-50", "small requests, plaintext", "request", load, unsynced)
+    load = partial(_connections, SECURE)
+    yield Load("connections-synced-50", "small requests", "request", load, synced)
+    load = partial(_latency, SECURE)
+    yield Load("latency-tls", "one record", "request", load, unsynced, DELAYS)
+    yield Load("replicas-latency", "one record, three replicas", "request", load, synced, DELAYS, nodes=3)
+    yield of_megabytes("produce-tls-1", "produce, 1 partition", partial(_produce, _librdkafka, SECURE, 1))
+    yield of_megabytes("produce-12", "produce, plaintext", partial(_produce, _librdkafka, PLAIN, PARTITIONS))
+    yield of_megabytes("fetch-12", "fetch, plaintext", partial(_fetch, PLAIN))
+    load = partial(_parked, 1000)
+    yield Load("parked-1000", "1,000 idle consumers, plaintext", "request", load, unsynced, ("cost",))
     title = "recompress lz4 to zstd, plaintext"
-    yield judged("recompress-lz4-zstd", title, "MB", _recompress, target, figures=("cost",))
+    yield of_megabytes("recompress-lz4-zstd", title, _recompress, figures=("cost",))
 
 
 def select(names: Sequence[str]) -> list[Load]:
@@ -477,5 +464,5 @@ WARMING = {
     3: select(["live-100x5000"]),
 }
 """By nodes, what Kafka gets before any row. Without syncs its code runs often, and is compiled soon."""
-WIDE, NARROW, WIDE_TO_NARROW = "live-1000x200", "live-10x200", Target("cost", 1.3)
-"""Partitions without news should cost next to nothing."""
+WIDE, NARROW = "live-1000x200", "live-10x200"
+"""Together they show what partitions without news cost."""

@@ -10,9 +10,11 @@ import re
 import statistics
 import subprocess
 import sys
+import threading
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
@@ -21,10 +23,14 @@ from confluent_kafka import Producer
 
 from benches.harness.librdkafka import consume_all, produce_for
 from benches.harness.wire import Wire, error_codes, produce_request
+from rivven.protocol.api import ApiKey
+from rivven.protocol.messages import ApiVersionsRequest
+from tests.conformance.client import Client
 from tests.shipped.broker import RIVVEN
 from tests.shipped.connection import Connection
 
 LATENCY_REQUESTS_MAX = 3000
+PROBE_PAUSE_SECONDS, PROBE_SECONDS_MAX = 0.005, 120
 SETTLE_SECONDS = 0.2  # between measurements, so that one's background work does not count for the next
 
 
@@ -143,6 +149,31 @@ def client_latency(connection: Connection, topic: str, seconds: float = 3.0) -> 
             raise RuntimeError("a record was not acknowledged within ten seconds")
         durations.append(time.perf_counter() - started)
     return percentiles(durations[len(durations) // 10 :])
+
+
+@contextlib.contextmanager
+def probing(connection: Connection) -> Iterator[list[float]]:
+    """Collect how long another client waits for ApiVersions, which needs nothing but a turn of the loop.
+
+    The broker's own metric of stalls would not do, because it includes the imports before it is ready.
+    """
+    waits: list[float] = []
+    enough = threading.Event()
+
+    def probe(client: Client) -> None:
+        while not enough.is_set():
+            sent = time.monotonic()
+            client.call(ApiKey.API_VERSIONS, 0, ApiVersionsRequest(), PROBE_SECONDS_MAX)
+            waits.append(time.monotonic() - sent)
+            enough.wait(PROBE_PAUSE_SECONDS)
+
+    with Client(connection) as client, ThreadPoolExecutor(1) as threads:
+        running = threads.submit(probe, client)
+        try:
+            yield waits
+        finally:
+            enough.set()
+    running.result()
 
 
 def processor_seconds(pid: int) -> float:

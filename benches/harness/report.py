@@ -17,7 +17,7 @@ import confluent_kafka
 
 from benches.harness.comparisons import Comparison
 
-WORST_ROWS = 3
+LATER_RUN = "is from a later run"
 _COMPARISONS = {"<": operator.lt, "<=": operator.le, ">=": operator.ge}
 _LOAD_AT_START = os.getloadavg()[0]  # above 0.5 other work disturbs the numbers, latencies and stalls most
 
@@ -83,28 +83,30 @@ class Report:
             print(f"note: {text}", flush=True)
             self.changed()
 
+    def note_later_run(self, names: str) -> None:
+        """Say that this process has measured these parts of a saved run again."""
+        said = f"`{names}` {LATER_RUN}: "
+        self.notes = [note for note in self.notes if not note.startswith(said)]
+        self.note(said + "{date}, commit {commit}, on Python {python} and {processor}".format_map(machine()))
+
     def groups(self) -> dict[str, str]:
         """The Markdown of each group."""
         return {
-            group: _condensed([row for row in self.rows if row.group == group])
+            group: _table_of([row for row in self.rows if row.group == group])
             for group in dict.fromkeys(row.group for row in self.rows)
         } | self.sections
 
 
-def _condensed(rows: list[Row]) -> str:
-    """One line for each figure. A long list under one upper limit shows only its worst cases."""
-    judged, remark = [row for row in rows if row.target], ""
-    limits = {row.target for row in judged}
-    if len(judged) > WORST_ROWS and len(limits) == 1 and limits.pop().startswith("<="):
-        worst = [row.case for row in sorted(judged, key=lambda row: -row.value)[:WORST_ROWS]]
-        rows = [row for case in worst for row in rows if row.case == case]
-        missed = sum(row.verdict != row.target for row in judged)
-        remark = f"The worst {WORST_ROWS} of {len(judged)} cases, of which {missed} missed the target.\n\n"
+def _table_of(rows: list[Row]) -> str:
+    """One line for each figure. Only a table with a target has a column for it."""
+    head = ["case", "of", "figure", "unit"]
+    if any(row.target for row in rows):
+        head.append("target")
     lines = []
     for case in dict.fromkeys(row.case for row in rows):
         for index, row in enumerate(row for row in rows if row.case == case):
             lines.append(["" if index else case, row.broker, number(row.value), row.unit, row.verdict])
-    return remark + table(["case", "of", "figure", "unit", "target"], lines)
+    return table(head, [line[: len(head)] for line in lines])
 
 
 def table(head: list[str], rows: list[list[str]]) -> str:
@@ -141,6 +143,6 @@ def commit_of(checkout: Path) -> str:
     if shutil.which("git") is None:
         return "unknown"
     done = subprocess.run(
-        ["git", "rev-parse", "--short", "HEAD"], cwd=checkout, capture_output=True, text=True, check=False
+        ["git", "rev-parse", "--short=9", "HEAD"], cwd=checkout, capture_output=True, text=True, check=False
     )
     return done.stdout.strip() or "unknown"

@@ -19,13 +19,12 @@ from benches.harness.comparisons import (
     WARM_COMPILER_CORES,
     Comparison,
     Sample,
-    Target,
     is_worse,
 )
-from benches.harness.loads import IN_SHORT, LOADS, NARROW, USUAL, WIDE, WIDE_TO_NARROW, Load
+from benches.harness.loads import IN_SHORT, LOADS, NARROW, USUAL, WIDE, Load
 from benches.harness.plot import Point, plot
 from benches.harness.profiles import ALONE, LIBRARIES, WITH_CALLEES
-from benches.harness.report import Report, Row, number, table
+from benches.harness.report import LATER_RUN, Report, Row, number, table
 
 SAVED, PLOT = "benches/results.json", "benches/delay.svg"
 README, RESULTS = "README.md", "benches/RESULTS.md"
@@ -41,8 +40,10 @@ MACHINE = (
 FIGURE_NAMES = {"rate": "speed", "cost": "processor time", "p50": "delay", "p99": "delay"}
 SHARES_SHOWN = {LIBRARIES: 4, WITH_CALLEES: 10, ALONE: 6}
 FAST_PATH_APIS, FAST_PATH_USUAL = ("Produce", "Fetch"), 98
-IN_THE_README = ("live-100x5000", "replicas-live-100x1000", "java-default-produce")
+IN_THE_README = ("live-100x5000", "java-default-produce")
 """The loads of `IN_SHORT` that the README shows too."""
+START, FIRST_RECORD, IDLE_MEMORY = "start", ("to the first accepted produce", "s"), ("idle memory", "MB")
+"""The group, and the cases with their units, that the README shows too."""
 FALLEN_BEHIND_US = 100_000
 BETTER = "better is"
 LOADS_EXPLAINED = (
@@ -83,7 +84,7 @@ LIMITS = {
     " kernel. Without TLS, the interpreter's time for each request and partition remains.",
     "recompress": "Both brokers spend their time in the same C codecs. Only a lower level would cost less.",
 }
-"""What limits the live loads, and the work with these first words. Shown where a target is missed."""
+"""What limits the live loads, and the work with these first words."""
 
 Found = Sequence[tuple[Load, Comparison]]
 
@@ -136,19 +137,21 @@ def _json(everything: dict[str, object]) -> str:
 
 
 def document(report: Report) -> str:
-    """The generated part of `RESULTS.md`. Each measured figure is in one table; `_targets` judges ratios."""
+    """The generated part of `RESULTS.md`. Each measured figure is in one table; some ratios are in two."""
     found = _found(report)
     groups = {
-        "targets": _targets(report),
+        "targets": _targets(found),
+        "spread of the first table": _first_spreads(found),
         "more beside Kafka": _other_figures(found)
         + [f"![Delay against rate]({Path(PLOT).name})"] * bool(_curves(found)),
+        "partitions without news": _widening(report),
         "beside a Kafka that syncs": _beside_synced_kafka(found),
         "with encryption at rest": _encrypted(found),
         **{group: [text] for group, text in report.groups().items()},
-        "on another Python": _pythons(found),
+        "other commits and Pythons": _guests(found),
         "requests on the fast path": _fast_paths(found),
         "what shared the cores": _cores(found),
-        "where Rivven's time goes": _profiles(report),
+        "where Rivven's time goes": _profiles(found),
         "notes": ["\n".join(f"- {note}" for note in report.notes)] if report.notes else [],
     }
     sections = {group[0].upper() + group[1:]: texts for group, texts in groups.items() if texts}
@@ -173,6 +176,8 @@ def _first_screen(report: Report) -> list[str]:
     if "kafka" in report.machine:
         parts.insert(0, LOADS_EXPLAINED)
     said = [MACHINE.format_map(report.machine)] if found or report.groups() else []
+    if any(LATER_RUN in note for note in report.notes):
+        said.append("Some rows are from [later runs](#notes). Compare figures only within a row.")
     if "kafka" in report.machine:
         clients = "The clients are {client}, and Kafka's Java client. Rivven's TLS ran on `{tls engine}`."
         said.append(clients.format_map(report.machine))
@@ -226,7 +231,10 @@ def _headlines(report: Report, names: Sequence[str]) -> list[str]:
             limit = (
                 f"{number(median(each.device_limits))}; Rivven has {each.share_of_device(SYNCED):.2f} of it"
             )
-            rows.append(["the device's own limit for those bytes, MB/s", "", "", "", limit])
+            rows.append(
+                ["the device's own limit for those bytes in 12 growing files, MB/s", "", "", "", limit]
+            )
+    rows += _start_rows(report)
     legend = [
         "In brackets is Rivven's figure divided by Kafka's. It is bold where Rivven is worse.",
         *_fallen_behind([found[name] for name in names if name in found]),
@@ -235,6 +243,25 @@ def _headlines(report: Report, names: Sequence[str]) -> list[str]:
     ]
     parts += [table(["work", BETTER, *map(_label, USUAL)], rows)] if rows else []
     return [*parts, "\n".join(legend)]
+
+
+def _start_rows(report: Report) -> list[list[str]]:
+    """A figure is shown only beside Kafka's. The broker has its defaults, so it syncs."""
+    values = {(row.broker, row.case): row.value for row in report.rows if row.group == START}
+    rows = []
+    titles = {FIRST_RECORD: "from the start to the first record", IDLE_MEMORY: "idle memory"}
+    for (case, unit), title in titles.items():
+        if (KAFKA, case) in values:
+            ours, theirs = values[RIVVEN, case], values[KAFKA, case]
+            cell = f"{number(ours)} ({_marked(ours / theirs, 'cost')})"
+            rows.append([f"{title}, {unit}", "lower", number(theirs), "", cell])
+    return rows
+
+
+def _marked(ratio: float, figure: str) -> str:
+    """Bold where Rivven is worse."""
+    bold = "**" * is_worse(figure, round(ratio, 2))
+    return f"{bold}{ratio:.2f}{bold}"
 
 
 def _fallen_behind(found: Found) -> Iterator[str]:
@@ -278,10 +305,8 @@ def _cell(load: Load, each: Comparison, side: str, figure: str, *, spread: bool)
     value = _figure(load, each, side, figure)
     if side == KAFKA:
         return value
-    ratio = round(each.ratio(side, KAFKA, figure), 2)
-    bold = "**" * is_worse(figure, ratio)
     rounds = f"; {_spread(each, side, KAFKA, figure)}" if spread else ""
-    return f"{value} ({bold}{ratio:.2f}{bold}{rounds})"
+    return f"{value} ({_marked(each.ratio(side, KAFKA, figure), figure)}{rounds})"
 
 
 def _spread(each: Comparison, side: str, peer: str, figure: str) -> str:
@@ -294,9 +319,27 @@ def _ratio_with_spread(each: Comparison, side: str, peer: str, figure: str) -> s
     return f"{each.ratio(side, peer, figure):.2f} ({_spread(each, side, peer, figure)})"
 
 
+def _rounds(each: Comparison) -> str:
+    return str(max(map(len, each.samples.values())))
+
+
+def _first_spreads(found: Found) -> list[str]:
+    def cell(each: Comparison, side: str, figure: str) -> str:
+        return _ratio_with_spread(each, side, KAFKA, figure) if side in each.samples else ""
+
+    rows = [
+        [_title(load, figure), cell(each, RIVVEN, figure), cell(each, SYNCED, figure), _rounds(each)]
+        for load, each in found
+        if KAFKA in each.samples
+        for figure in IN_SHORT.get(load.name, ())
+    ]
+    said = "After each ratio to Kafka come the least and the greatest of a single round."
+    return [said, table(["work", _label(RIVVEN), _label(SYNCED), "rounds"], rows)] if rows else []
+
+
 def _other_figures(found: Found) -> list[str]:
     rows = [
-        _row(load, each, figure, spread=True)
+        [*_row(load, each, figure, spread=True), _rounds(each)]
         for load, each in found
         if KAFKA in each.samples
         for figure in load.figures
@@ -307,7 +350,7 @@ def _other_figures(found: Found) -> list[str]:
         " of a single round. Syncs do not concern a fetch, and Rivven always syncs offsets, so each of those"
         " is measured once."
     )
-    return [said, table(["work", BETTER, *map(_label, USUAL)], rows)] if rows else []
+    return [said, table(["work", BETTER, *map(_label, USUAL), "rounds"], rows)] if rows else []
 
 
 def _beside_synced_kafka(found: Found) -> list[str]:
@@ -319,12 +362,14 @@ def _beside_synced_kafka(found: Found) -> list[str]:
             _figure(load, each, KAFKA_SYNCED, figure),
             "above" if KAFKA in each.samples else _figure(load, each, SYNCED, figure),
             _ratio_with_spread(each, SYNCED, KAFKA_SYNCED, figure),
+            _rounds(each),
         ]
         for load, each in found
         if KAFKA_SYNCED in each.samples
         for figure in load.figures
     ]
-    return [table(["work", BETTER, KAFKA_SYNCED, SYNCED, "ratio (single rounds)"], rows)] if rows else []
+    head = ["work", BETTER, KAFKA_SYNCED, SYNCED, "ratio (single rounds)", "rounds"]
+    return [table(head, rows)] if rows else []
 
 
 def _encrypted(found: Found) -> list[str]:
@@ -339,42 +384,33 @@ def _encrypted(found: Found) -> list[str]:
     return [table(head, rows)] if rows else []
 
 
-def _bound(target: Target, *, met: bool) -> str:
-    bound = f"{'>=' if target.figure == 'rate' else '<='} {target.bound:g}"
-    if target.or_of_device:
-        bound += f", or {target.or_of_device:g} of the device's limit"
-    return bound + ", **missed**" * (not met)
-
-
-def _targets(report: Report) -> list[str]:
+def _targets(found: Found) -> list[str]:
     rows = [
         [
             _title(load, target.figure),
             _label(target.side),
             _label(target.peer),
-            number(each.ratio(target.side, target.peer, target.figure)),
-            _bound(target, met=each.meets(target)),
-            f"{_spread(each, target.side, target.peer, target.figure)} in {len(each.samples[target.side])}",
+            number(ratio),
+            f"{'>=' if target.figure == 'rate' else '<='} {target.bound:g}"
+            + ("" if target.met(ratio) else ", **missed**"),
+            f"{_spread(each, target.side, target.peer, target.figure)} in {_rounds(each)}",
         ]
-        for load, each in _found(report)
-        for target in load.targets
-        if target.peer in each.samples
+        for load, each in found
+        for target, ratio in each.judged(load.targets)
     ]
-    for side, ratio in _widening(report).items():
-        title = "1,000 partitions, 200 records/s: processor time, µs/record"
-        bound = _bound(WIDE_TO_NARROW, met=WIDE_TO_NARROW.met(ratio))
-        rows.append([title, _label(side), "the same with 10 partitions", number(ratio), bound, ""])
-    return (
-        [table(["work", "of", "as a multiple of", "ratio", "target", "single rounds"], rows)] if rows else []
-    )
+    head = ["work", "of", "as a multiple of", "ratio", "target", "single rounds"]
+    return [table(head, rows)] if rows else []
 
 
-def _widening(report: Report) -> dict[str, float]:
-    """For Rivven's sides, the processor time with many partitions divided by that with few."""
+def _widening(report: Report) -> list[str]:
     if not {NARROW, WIDE} <= set(report.comparisons):
-        return {}
+        return []
     few, many = report.comparisons[NARROW], report.comparisons[WIDE]
-    return {side: many.median(side, "cost") / few.median(side, "cost") for side in (RIVVEN, SYNCED)}
+    unsynced, synced = (many.median(side, "cost") / few.median(side, "cost") for side in (RIVVEN, SYNCED))
+    return [
+        f"At 200 records a second, 1,000 partitions cost Rivven {unsynced:.2f} times the processor time of"
+        f" 10 partitions without syncs, and {synced:.2f} times with them."
+    ]
 
 
 def _kafka_was_cold(load: Load, each: Comparison) -> bool:
@@ -416,36 +452,35 @@ def _fast_paths(found: Found) -> list[str]:
     return [f"{said}."] if counted else []
 
 
-def _pythons(found: Found) -> list[str]:
+def _guests(found: Found) -> list[str]:
+    """The sides that `--beside` and another Python add."""
     rows = [
-        [_title(load, figure), _label(side), _figure(load, each, side, figure)]
-        + [
-            _ratio_with_spread(each, side, peer, figure)
-            for peer in (SYNCED if side.endswith(SYNCS) else RIVVEN, KAFKA)
+        [
+            _title(load, figure),
+            _label(side),
+            _figure(load, each, side, figure),
+            _ratio_with_spread(each, SYNCED if side.endswith(SYNCS) else RIVVEN, side, figure),
+            _ratio_with_spread(each, side, KAFKA, figure) if KAFKA in each.samples else "",
         ]
         for load, each in found
         for figure in load.figures
         for side in each.samples
-        if side.startswith("Python") and KAFKA in each.samples
+        if side not in load.sides
     ]
-    head = ["work", "Rivven on", "figure", "ratio to the run's Python", "ratio to Kafka without syncs"]
+    head = ["work", "of", "figure", "Rivven's as a multiple of that", "ratio to Kafka without syncs"]
     return [table(head, rows)] if rows else []
 
 
-def _profiles(report: Report) -> list[str]:
+def _profiles(found: Found) -> list[str]:
     rows, kinds = [], set()
-    wide = {side for side, ratio in _widening(report).items() if not WIDE_TO_NARROW.met(ratio)}
-    for load, each in _found(report):
-        missed = {target.side for target in each.missed(load.targets)} | (
-            wide if load.name == WIDE else set()
-        )
-        for side in (side for side in each.profiles if side in missed):
+    for load, each in found:
+        for side in each.profiles:
             rows.append([load.title, _label(side), *_profile_cells(each, side)])
             kinds.add("live" if load.traffic else load.title)
     limits = [
         f"- **{kind}:** {text}" for kind, text in LIMITS.items() if any(k.startswith(kind) for k in kinds)
     ]
-    said = "Shares of the processor time in per cent, for the work that missed a target."
+    said = "Shares of the processor time in per cent."
     parts = [said, table(["work", "of", *SHARES_SHOWN], rows), "\n".join(limits)]
     return [part for part in parts if part] if rows else []
 

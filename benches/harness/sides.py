@@ -26,7 +26,7 @@ from tests.shipped.apache_kafka import ACCOUNT, ApacheKafka
 from tests.shipped.broker import FOR_EARLIER_COMMITS, ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.connection import Connection
-from tests.shipped.pki import make_pki
+from tests.shipped.pki import Pki, make_pki
 from tests.shipped.tenants import api_of, make_tenant
 
 QUOTA = {"producer_byte_rate": 10**11, "consumer_byte_rate": 10**11}
@@ -163,18 +163,23 @@ def kafka_classpath() -> str:
         return Path(listing.name).read_text().strip()
 
 
-@contextmanager
-def kafka_side(directory: Path, size: int = 1) -> Iterator[Side]:
-    """The user of SASL_SSL has a quota, and the nodes use TLS among themselves."""
-    classpath, pki = kafka_classpath(), make_pki(directory / "pki")
-    with ApacheKafka(
+def apache_kafka(directory: Path, pki: Pki, size: int = 1) -> ApacheKafka:
+    classpath = kafka_classpath()
+    return ApacheKafka(
         directory,
         lambda main: ["java", *JAVA_OPTIONS, "-cp", classpath, main],
         size,
         pki=pki,
         # Deleted topics go at once, and no client brings them back.
         settings={"log.initial.task.delay.ms": 0, "auto.create.topics.enable": "false"},
-    ) as kafka:
+    )
+
+
+@contextmanager
+def kafka_side(directory: Path, size: int = 1) -> Iterator[Side]:
+    """The user of SASL_SSL has a quota, and the nodes use TLS among themselves."""
+    pki = make_pki(directory / "pki")
+    with apache_kafka(directory, pki, size) as kafka:
         listeners = {
             "sasl_ssl": [Connection(address, pki.ca, ACCOUNT) for address in kafka.secure_addresses.values()],
             "plaintext": [Connection(address) for address in kafka.addresses.values()],
@@ -195,5 +200,5 @@ def kafka_side(directory: Path, size: int = 1) -> Iterator[Side]:
                 .entries[0]
                 .error_code
             )
-        name = "Kafka " + re.findall(r"kafka-clients-([\d.]+)\.jar", classpath)[0]
+        name = "Kafka " + re.findall(r"kafka-clients-([\d.]+)\.jar", kafka_classpath())[0]
         yield Side(name, [process.pid for process in kafka.processes.values()], listeners, data=directory)

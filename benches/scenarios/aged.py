@@ -7,21 +7,16 @@ from __future__ import annotations
 
 import os
 import shutil
-import threading
 import time
-from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from collections.abc import Callable
 from dataclasses import dataclass, field, fields
 from pathlib import Path
 
 from benches.harness import measures
-from benches.harness.aging import ANSWER_SECONDS_MAX, PROTOCOL, USUAL_AGE, History
+from benches.harness.aging import PROTOCOL, USUAL_AGE, History
 from benches.harness.brokers import Rivven
 from benches.harness.checkouts import OURS, Candidate
 from benches.harness.report import Report, number, table
-from rivven.protocol import messages as m
-from rivven.protocol.api import ApiKey
 from tests.conformance.client import Client
 from tests.shipped.broker import ShippedBroker
 
@@ -39,7 +34,6 @@ SETTINGS = {
 WATCH_SECONDS = PERIOD_SECONDS + 2
 START_SECONDS_MAX = 600
 POLL_SECONDS = 0.05
-PROBE_SECONDS = 0.005
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +87,8 @@ def start_and_use(broker: ShippedBroker, history: History) -> StartFigures:
     try:
         broker.wait_until_ready(START_SECONDS_MAX)
         ready = time.monotonic() - began
-        with probing(broker) as waits, Client(broker.connection(PROTOCOL)) as client:
+        connection = broker.connection(PROTOCOL)
+        with measures.probing(connection) as waits, Client(connection) as client:
             checks = [history.serves_offsets, history.serves_transactions, history.serves_share_groups]
             offsets, transactions, share_groups = seconds_until_served(client, checks, began)
             processor = measures.family_seconds(broker.pid)
@@ -118,31 +113,6 @@ def seconds_until_served(client: Client, checks: list[Callable[[Client], bool]],
             return [served[check] for check in checks]
         assert time.monotonic() - began < START_SECONDS_MAX, "a coordinator has not loaded"
         time.sleep(POLL_SECONDS)
-
-
-@contextmanager
-def probing(broker: ShippedBroker) -> Iterator[list[float]]:
-    """Collect how long another client waits for ApiVersions, which needs nothing but a turn of the loop.
-
-    The broker's own metric of stalls would not do, because it includes the imports before it is ready.
-    """
-    waits: list[float] = []
-    enough = threading.Event()
-
-    def probe(client: Client) -> None:
-        while not enough.is_set():
-            sent = time.monotonic()
-            client.call(ApiKey.API_VERSIONS, 0, m.ApiVersionsRequest(), ANSWER_SECONDS_MAX)
-            waits.append(time.monotonic() - sent)
-            enough.wait(PROBE_SECONDS)
-
-    with Client(broker.connection(PROTOCOL)) as client, ThreadPoolExecutor(1) as threads:
-        running = threads.submit(probe, client)
-        try:
-            yield waits
-        finally:
-            enough.set()
-    running.result()
 
 
 def figures_table(columns: dict[str, list[StartFigures]]) -> str:

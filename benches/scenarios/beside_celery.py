@@ -138,7 +138,7 @@ def _report_queueing(report: Report, rates: dict[str, list[float]]) -> None:
     for name, ours in rates.items():
         if not name.startswith("Celery"):
             ratios = [own / peer for own, peer in zip(ours, rates[SYNCING_PEER], strict=True)]
-            report.add(group, name, case, median(ratios), "x", ">= 1")
+            report.add(group, name, case, median(ratios), "x")
 
 
 def _on_rivven(stack: ExitStack, folder: Path) -> dict[str, Entry]:

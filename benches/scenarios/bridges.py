@@ -106,13 +106,13 @@ def measure(report: Report, directory: Path, seconds: float) -> None:
 
 
 def _tell(report: Report, maker: list[Copied], bridge: list[Copied]) -> None:
-    rows = ("speed", "MB/s", ">= 1"), ("processor time", "s/GB", "<= 1"), ("memory", "MB", "<= 1")
-    for index, (what, unit, bound) in enumerate(rows):
+    rows = ("speed", "MB/s"), ("processor time", "s/GB"), ("memory", "MB")
+    for index, (what, unit) in enumerate(rows):
         found = measures.Pair([each[index] for each in maker], [each[index] for each in bridge])
         case = f"{what}, records of {RECORD_BYTES} bytes"
         report.add(GROUP, "MirrorMaker 2", case, statistics.median(found.first), unit)
         report.add(GROUP, "a bridge", case, statistics.median(found.second), unit)
-        report.add(GROUP, "a bridge", f"that {what}, of MirrorMaker's", found.ratio(), "x", bound)
+        report.add(GROUP, "a bridge", f"that {what}, of MirrorMaker's", found.ratio(), "x")
 
 
 def _fill(source: Connection, records: int) -> int:

@@ -8,21 +8,19 @@ import itertools
 import shutil
 import statistics
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from confluent_kafka import KafkaException, Producer
 from confluent_kafka.admin import ResourcePatternType
 
-from benches import calls
+from benches import calls, loop_turns
 from benches.compare import compare
 from benches.harness import measures
 from benches.harness.brokers import RELAXED, Rivven
 from benches.harness.checkouts import OURS, ROOT, Candidate
 from benches.harness.report import Report
-from benches.harness.wire import error_codes, produce_request
 from benches.idle_loop import IdleLoop
-from benches.loop_turns import TurnsBench
 from benches.scenarios import (
     beside_celery,
     bridges,
@@ -64,7 +62,6 @@ PARTITIONS = (1, 12)
 DIRTY = (1, 12, 100, 1000)
 COMPACTED_MEGABYTES = 150
 COMPACTION_SECONDS_MAX = 30.0
-STALL_TARGET_MS = 20.0
 RULES, POLICIES = 10_000, 1_000
 AUTHORISATION_ROUNDS = 8  # even: see below
 STALL_SAMPLES = 2000  # a 99.9th percentile of fewer than a thousand is the maximum
@@ -73,8 +70,11 @@ STALL_SAMPLES = 2000  # a 99.9th percentile of fewer than a thousand is the maxi
 class Scenarios:
     """Runs everything once; `seconds` is how long one throughput measurement lasts."""
 
-    def __init__(self, report: Report, directory: Path, seconds: float) -> None:
+    def __init__(
+        self, report: Report, directory: Path, seconds: float, candidates: Sequence[Candidate]
+    ) -> None:
         self._report, self._directory, self._seconds = report, directory, seconds
+        self._candidates = candidates
         self._number = 0
         self._stolen_before = 0.0
         self._beside: IdleLoop | None = None
@@ -101,15 +101,15 @@ class Scenarios:
 
     def stalls(self) -> None:
         """How long the broker's loop is held up under full load, for as long as a p99.9 takes."""
-        for size in SIZES:
-            for partitions in PARTITIONS:
-                with self._rivven() as rivven:
+        for size, partitions in itertools.product(SIZES, PARTITIONS):
+            for candidate in self._candidates:
+                with self._rivven(candidate=candidate) as rivven:
                     self._load_until_sampled(rivven, size, partitions)
                     self._stalls(rivven, f"throughput {size} B x {partitions}")
 
     def turns(self) -> None:
         """The longest turn of the loop while requests name as much as they may."""
-        TurnsBench(self._report, self._directory).run()
+        loop_turns.measure(self._report, self._directory, self._candidates)
 
     def clients(self) -> None:
         """Python programs on `rivven_client`, confluent-kafka and aiokafka."""
@@ -248,22 +248,6 @@ class Scenarios:
                     "commit", rivven.name, f"{partitions} dirty partitions", latency.p99, "us p99"
                 )
 
-    def start_and_idle(self) -> None:
-        """From process start to the first accepted produce, and memory at rest."""
-        with self._rivven() as rivven:
-            rivven.make_topic("first", 1, {})
-            measures.request_latency(rivven.connection("plaintext"), "first", seconds=0.2)
-            rivven.shipped.restart()
-            times = [self._start_to_produce(rivven) for _ in range(5)]
-            self._report.add(
-                "start", rivven.name, "to the first accepted produce", min(times), "s", target="<= 0.5"
-            )
-            help_time = min(measures.command_seconds("--help") for _ in range(5))
-            self._report.add("start", "rivven --help", "whole command", help_time, "s", target="<= 0.25")
-            time.sleep(2)
-            memory = measures.resident_megabytes(rivven.pid)
-            self._report.add("start", rivven.name, "idle memory", memory, "MB", target="<= 80")
-
     def compaction(self) -> None:
         """Produce latency while another topic is being compacted, beside the same without."""
         settings = {"log.cleaner.backoff.ms": 100, "log.retention.check.interval.ms": 1000}
@@ -289,7 +273,7 @@ class Scenarios:
             self._report.add("compaction", rivven.name, "idle", idle.p99, "us p99")
             self._report.add("compaction", rivven.name, "while compacting", busy.p99, "us p99")
             ratio = busy.p99 / idle.p99
-            self._report.add("compaction", rivven.name, "while compacting / idle", ratio, "times", "<= 2")
+            self._report.add("compaction", rivven.name, "while compacting / idle", ratio, "times")
             self._report.add("compaction", rivven.name, "data written", before, "MB")
             self._report.add("compaction", rivven.name, "data left", after, "MB")
             self._report.add("compaction", rivven.name, "until a fifth was left (at most)", elapsed, "s")
@@ -316,7 +300,7 @@ class Scenarios:
             self._report.add("authorisation", "Rivven", f"100 B, {case}", statistics.median(values), "MB/s")
         small_speed, large_speed = (statistics.median(values) for values in speeds.values())
         cost = 100 * (1 - large_speed / small_speed)
-        self._report.add("authorisation", "Rivven", "cost of the rules", cost, "%", target="<= 3")
+        self._report.add("authorisation", "Rivven", "cost of the rules", cost, "%")
 
     def security(self) -> None:
         """Logins a second, and the live load with Cedar, encryption and the audit trail beside none."""
@@ -372,23 +356,6 @@ class Scenarios:
             raise KafkaException("the compacted topic could not be filled")
         return _data_megabytes(rivven.shipped.data)
 
-    def _start_to_produce(self, rivven: Rivven) -> float:
-        connection = rivven.connection("plaintext")
-        rivven.shipped.stop()
-        request = produce_request("first", 1, b"x")
-        started = time.perf_counter()
-        rivven.shipped.spawn()
-        while True:
-            if time.perf_counter() - started > 20:
-                raise TimeoutError("no produce was accepted within 20 s of the start")
-            with contextlib.suppress(ConnectionError), measures.wire(connection) as client:
-                if error_codes(client.call(request), "first", 1) == {0}:
-                    break
-            time.sleep(0.002)
-        elapsed = time.perf_counter() - started
-        rivven.shipped.wait_until_ready()
-        return elapsed
-
     def _measured(
         self, broker: Rivven, protocol: str, durability: str, size: int, partitions: int
     ) -> tuple[str, float, float | None]:
@@ -425,15 +392,18 @@ class Scenarios:
         p999 = measures.metric(address, "rivven_loop_stall_p999_seconds") * 1000
         longest = measures.metric(address, "rivven_loop_stall_max_seconds") * 1000
         group = f"loop stalls ({case.partition(' ')[0]})"
-        self._report.add(group, rivven.name, case, p999, "ms p99.9", target=f"<= {STALL_TARGET_MS:.0f}")
+        self._report.add(group, rivven.name, case, p999, "ms p99.9")
         self._report.add(group, rivven.name, f"{case}, longest", longest, "ms")
         assert self._beside is not None
         p999, longest = self._beside.stop()
         self._beside = None
-        self._report.add(group, "idle loop beside it", case, p999 * 1000, "ms p99.9")
-        self._report.add(group, "idle loop beside it", f"{case}, longest", longest * 1000, "ms")
+        idle = f"idle loop beside {rivven.name}"
+        self._report.add(group, idle, case, p999 * 1000, "ms p99.9")
+        self._report.add(group, idle, f"{case}, longest", longest * 1000, "ms")
         stolen = measures.stolen_seconds() - self._stolen_before
-        self._report.add(group, "hypervisor", f"{case}, stolen from all cores", stolen * 1000, "ms")
+        self._report.add(
+            group, f"hypervisor beside {rivven.name}", f"{case}, stolen from all cores", stolen * 1000, "ms"
+        )
 
     @contextlib.contextmanager
     def _rivven(
@@ -442,11 +412,15 @@ class Scenarios:
         protocols: tuple[str, ...] = ("sasl_ssl", "plaintext"),
         authorization: dict[str, object] | None = None,
         extra: dict[str, object] | None = None,
+        candidate: Candidate = OURS,
     ) -> Iterator[Rivven]:
         self._number += 1
         self._stolen_before = measures.stolen_seconds()
         directory = self._directory / f"rivven-{self._number}"
-        with _stopped(Rivven(directory, settings, protocols, authorization, extra).start()) as broker:
+        broker = Rivven(directory, settings, protocols, authorization, extra)
+        broker.name = candidate.name
+        candidate.install([broker.shipped])
+        with _stopped(broker.start()):
             self._beside = IdleLoop()
             yield broker
         if self._beside is not None:

@@ -234,11 +234,11 @@ def run(report: Report) -> None:
             ("confluent-kafka consumes batches", "Consumer.batches"),
         ):
             ratio = median(mine[0] / its[0] for its, mine in zip(found[peer], found[ours], strict=True))
-            report.add("python clients", ours, f"{size} B, of confluent-kafka", 100 * ratio, "%", ">= 60")
-        for peer, ours, target in (
-            ("aiokafka sends", "Producer.send", ">= 3"),
-            ("aiokafka sends", "confluent-kafka produces", ""),  # `send` adds its work to this call.
-            ("aiokafka consumes", "Consumer", ">= 3"),
+            report.add("python clients", ours, f"{size} B, of confluent-kafka", 100 * ratio, "%")
+        for peer, ours in (
+            ("aiokafka sends", "Producer.send"),
+            ("aiokafka sends", "confluent-kafka produces"),  # `send` adds its work to this call.
+            ("aiokafka consumes", "Consumer"),
         ):
             ratio = median(mine[0] / its[0] for its, mine in zip(found[peer], found[ours], strict=True))
-            report.add("python clients", ours, f"{size} B, of aiokafka", ratio, "times", target)
+            report.add("python clients", ours, f"{size} B, of aiokafka", ratio, "times")

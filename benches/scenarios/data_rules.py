@@ -20,10 +20,9 @@ from benches import compare
 from benches.harness import measures
 from benches.harness.brokers import RELAXED
 from benches.harness.checkouts import ROOT, candidate_of
-from benches.harness.comparisons import NOTICEABLE
 from benches.harness.report import Report
 from benches.harness.wire import error_codes, produce_request
-from benches.loop_turns import TURN_TARGET_MS, longest_turn, measured_broker
+from benches.loop_turns import longest_turn, measured_broker
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.records.batch import Record, build_batch, parse_header, read_records
@@ -43,7 +42,6 @@ PROTOCOL = "sasl_plaintext"
 BEFORE_RULES = "2d4e7476"
 ROUNDS = 11
 RECORDS = 500
-TURN = f"<= {TURN_TARGET_MS:.0f}"
 PREFIX = b"\0\0\0\0\1"
 PATTERNS = {"card": "****-****-****-{last4}", "email": "{first}***@{domain}"}
 MASK = {"fields": list(PATTERNS), "mask_patterns": PATTERNS}
@@ -180,7 +178,7 @@ def _masking(
     bare = measures.in_turns(ROUNDS, ours, partial(_seconds, lambda: list(map(mask, values))))
     case = f"masking a batch of {source.type if source else 'JSON'}, {len(batch) // RECORDS} bytes a record"
     report.add(GROUP, "Rivven", case, len(batch) / min(found.first) / 1e6, "MB/s")
-    report.add(GROUP, "Rivven", f"that speed, of the same batch with {library}", found.ratio(), "x", ">= 3")
+    report.add(GROUP, "Rivven", f"that speed, of the same batch with {library}", found.ratio(), "x")
     report.add(GROUP, "Rivven", f"that speed, of {library} on the values alone", bare.ratio(), "x")
 
 
@@ -196,12 +194,12 @@ def _detection(report: Report) -> None:
         partial(_seconds, partial(matcher.may_hold, batch)),
     )
     report.add(GROUP, "Rivven", "detection on clean records", len(batch) / min(found.first) / 1e6, "MB/s")
-    report.add(GROUP, "Rivven", "that speed, of the bare RE2 set", found.ratio(), "x", ">= 0.5")
+    report.add(GROUP, "Rivven", "that speed, of the bare RE2 set", found.ratio(), "x")
 
 
 def engine_alone(report: Report) -> None:
     if not COMPILED:
-        report.note("rules: the engine is not compiled (`make compile`), and its targets are for one that is")
+        report.note("rules: the engine is not compiled (`make compile`)")
     for library, made in FORMATS.items():
         _masking(report, library, *made())
     _detection(report)
@@ -269,10 +267,9 @@ def _untouched(report: Report, directory: Path) -> None:
 
 
 def _compared(report: Report, case: str, found: measures.Pair) -> None:
-    """The target is the lowest ratio that would count as slower, or the spread if that is wider."""
     ratios = [second / first for first, second in zip(*found, strict=True)]
     low, _, high = statistics.quantiles(ratios, method="inclusive")
-    report.add(GROUP, "Rivven", case, found.ratio(), "x", f"<= {max(NOTICEABLE, 1 + high - low):.2f}")
+    report.add(GROUP, "Rivven", case, found.ratio(), f"x, with quartiles of {low:.2f} and {high:.2f}")
 
 
 def _turns(report: Report, directory: Path) -> None:
@@ -295,11 +292,11 @@ def _turns(report: Report, directory: Path) -> None:
             longest_turn(broker)
             for batch in batches * 3:
                 produce_to(admin, "in", batch)
-        report.add(GROUP, "Rivven", "longest turn, rules on write", longest_turn(broker), "ms", TURN)
+        report.add(GROUP, "Rivven", "longest turn, rules on write", longest_turn(broker), "ms")
         with Client(broker.connection(PROTOCOL, user)) as reader:
             for number in list(range(len(batches))) * 3:
                 assert fetch_from(reader, f"out-{number}") != batches[number]
-        report.add(GROUP, "Rivven", "longest turn, masks on read", longest_turn(broker), "ms", TURN)
+        report.add(GROUP, "Rivven", "longest turn, masks on read", longest_turn(broker), "ms")
 
 
 def _unused(report: Report, directory: Path) -> None:

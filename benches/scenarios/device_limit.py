@@ -2,7 +2,8 @@
 
 That producer has five requests in flight, each with a batch of 16 KiB for each of 12 partitions, and sends no
 more until they are durable. No broker can do better than to write all five at once and sync them once.
-`limit` is the rate of the fastest way to do that. Only the way `appended` leaves a file for each partition.
+`limit` is the rate of that with a growing file for each partition, which a broker has to keep. The scenario
+also overwrites one file, to show what those files cost.
 """
 
 from __future__ import annotations
@@ -31,8 +32,9 @@ Step = Callable[[], None]
 
 
 def limit(directory: Path, seconds: float) -> float:
-    """The MB/s of the fastest way, on the device of an existing directory. Each way takes `seconds`."""
-    return max(rates(directory, seconds).values())
+    """The MB/s on the device of an existing directory."""
+    with tempfile.TemporaryDirectory(dir=directory) as home:
+        return _rate(_appended(Path(home), os.urandom(PARTITION_BYTES)), seconds)
 
 
 def rates(directory: Path, seconds: float) -> dict[str, float]:

@@ -54,4 +54,4 @@ def measure(report: Report, directory: Path, seconds: float) -> None:
     case = "one `enqueue`"
     report.add(GROUP, "without results", case, median(pair.first), "ms")
     report.add(GROUP, "with results", case, median(pair.second), "ms")
-    report.add(GROUP, "the second to the first", case, pair.ratio(), "x", "<= 2.5")
+    report.add(GROUP, "the second to the first", case, pair.ratio(), "x")

@@ -41,12 +41,9 @@ ROUNDS = 8  # of every pair, in turns; the medians count, and for the cost that 
 BATCHES = {"64 KiB": 65_536, "1 MB": 1_000_000}  # batch.size; the largest batch the broker takes by default
 RECORD_BYTES = 1024
 PARTITIONS = 4
-THROUGHPUT_LOSS_MAX = 10.0  # percent
-LATENCY_LOSS_MAX = 1000.0  # microseconds
 FETCH_LOSS_MAX = 5.0  # percent
 HOT_BYTES = 40_000_000  # less than hot_tail_bytes keeps
 COLD_BYTES = 192 << 20
-COLD_SPEED_MIN = 400.0  # MB/s of one core
 READ_BYTES = 1 << 20
 BATCH_RECORDS = 64  # of 1 KiB: batches of 64 KiB
 FLUSH_RECORDS = 64 * BATCH_RECORDS  # what waits for the disk while it is written stays in memory
@@ -64,12 +61,12 @@ class EncryptionBench:
     def run(self) -> None:
         """Everything that needs the broker."""
         for name, size in BATCHES.items():
-            self._produce(f"{name} batches, sasl_ssl, fsync", size, {}, target=THROUGHPUT_LOSS_MAX)
-            self._produce(f"{name} batches, sasl_ssl, os-flush", size, RELAXED, target=None)
+            self._produce(f"{name} batches, sasl_ssl, fsync", size, {})
+            self._produce(f"{name} batches, sasl_ssl, os-flush", size, RELAXED)
         self._single()
         self._fetch()
 
-    def _produce(self, case: str, batch_bytes: int, config: dict[str, str], target: float | None) -> None:
+    def _produce(self, case: str, batch_bytes: int, config: dict[str, str]) -> None:
         """MB/s of record values that librdkafka gets acknowledged with acks=all."""
         connection = self._rivven.connection("sasl_ssl")
         conf = connection.librdkafka() | {"batch.size": batch_bytes, "linger.ms": 20}
@@ -80,7 +77,7 @@ class EncryptionBench:
             )
             return records * RECORD_BYTES / elapsed / 1e6
 
-        self._speeds(f"produce, {case}", self._in_turns(measure, PARTITIONS, config), target)
+        self._speeds(f"produce, {case}", self._in_turns(measure, PARTITIONS, config))
 
     def _single(self) -> None:
         """p99 of one record after another, durable."""
@@ -92,8 +89,7 @@ class EncryptionBench:
         plain, sealed = (statistics.median(found) for found in self._in_turns(measure, 1, {}))
         self._report.add("encryption", PLAIN, "single produce, fsync", plain, "us p99")
         self._report.add("encryption", SEALED, "single produce, fsync", sealed, "us p99")
-        target = f"<= {LATENCY_LOSS_MAX:.0f}"
-        self._report.add("encryption", "cost", "single produce, fsync", sealed - plain, "us p99", target)
+        self._report.add("encryption", "cost", "single produce, fsync", sealed - plain, "us p99")
 
     def _fetch(self) -> None:
         """Reading again what was just written: kept decrypted, or in the page cache."""
@@ -132,11 +128,10 @@ class EncryptionBench:
         self._rivven.make_topic(name, partitions, config | {"encryption.enabled": enabled})
         return name
 
-    def _speeds(self, case: str, pair: Pair, target: float | None) -> None:
+    def _speeds(self, case: str, pair: Pair) -> None:
         self._report.add("encryption", PLAIN, case, statistics.median(pair.first), "MB/s")
         self._report.add("encryption", SEALED, case, statistics.median(pair.second), "MB/s")
-        wanted = "" if target is None else f"<= {target:.0f}"
-        self._report.add("encryption", "cost", case, 100 * (1 - pair.ratio()), "%", wanted)
+        self._report.add("encryption", "cost", case, 100 * (1 - pair.ratio()), "%")
 
 
 def _fill(connection: Connection, topic: str, records: int) -> None:
@@ -177,8 +172,7 @@ def cold_reads(report: Report, directory: Path) -> None:
         core, wall = (statistics.median(values) for values in zip(*log.speeds, strict=True))
         opened = "" if log.algorithm is None else f" and opened, {log.algorithm}"
         broker = PLAIN if log.algorithm is None else SEALED
-        target = "" if log.algorithm is None else f">= {COLD_SPEED_MIN:.0f}"
-        report.add("encryption", broker, f"cold segments, read{opened}", core, "MB/s/core", target)
+        report.add("encryption", broker, f"cold segments, read{opened}", core, "MB/s/core")
         report.add("encryption", broker, f"cold segments, read{opened}", wall, "MB/s")
 
 

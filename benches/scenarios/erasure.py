@@ -50,10 +50,10 @@ def measure(report: Report, directory: Path) -> None:
                     assert api.get(path("erasures", order))["state"] == "running"
                     done = wait_for_order(api, order)
                     rates.append(BATCHES * len(data) / 1000 / (done["finished_ms"] - done["starts_ms"]))
-            for at, figure, target in ((0, "p50", "<= 1.5"), (1, "p99", "")):
+            for at, figure in enumerate(("p50", "p99")):
                 ratio = median(ours[at] / its[at] for ours, its in zip(during, before, strict=True))
                 report.add(
                     "erasure", name, f"live {figure} before", median(x[at] for x in before) / 1000, "ms"
                 )
-                report.add("erasure", name, f"live {figure} during an erasure", ratio, "x", target)
+                report.add("erasure", name, f"live {figure} during an erasure", ratio, "x")
             report.add("erasure", name, "segments that are done", median(rates), "MB/s")

@@ -59,13 +59,8 @@ def run(report: Report) -> None:
                 starts.setdefault("Apache Kafka|plaintext", []).append(_peer(kafka))
     for name, measured in starts.items():
         who, _, how = name.partition("|")
-        target = "<= 400" if how.startswith("TLS") else ""
-        report.add(
-            "broker for tests", who, f"start to the first topic, {how}", median(measured), "ms", target
-        )
-    report.add(
-        "broker for tests", "rivven.testing", "reset for the next test", median(resets), "ms", "<= 100"
-    )
+        report.add("broker for tests", who, f"start to the first topic, {how}", median(measured), "ms")
+    report.add("broker for tests", "rivven.testing", "reset for the next test", median(resets), "ms")
     for name, imports in IMPORTS.items():
         program = f"import gc, os; gc.disable(); {imports}; os._exit(0)"
         python = partial(subprocess.run, [sys.executable, "-c", program], check=True)

@@ -25,7 +25,7 @@ from benches.harness.comparisons import (
     Comparison,
     Sample,
 )
-from benches.harness.loads import IN_SHORT, WARMING, WIDE, Load, Turn
+from benches.harness.loads import IN_SHORT, WARMING, Load, Turn
 from benches.harness.profiles import ALONE, LIBRARIES, WITH_CALLEES, busiest, profiled, python_stacks
 from benches.harness.report import Report, number
 from benches.harness.sides import Side, kafka_side, rivven_side
@@ -97,7 +97,7 @@ class Turns:
 
     def _sides(self, load: Load, brokers: Mapping[str, Side]) -> dict[str, Side]:
         guests = filter(None, (self.beside, self.other_python if load.on_other_python else None))
-        ours = [side for side in load.sides if side.removesuffix(SYNCS) == RIVVEN]
+        ours = load.our_sides
         names = [*load.sides, *(side.replace(RIVVEN, guest.name) for guest in guests for side in ours)]
         return {name: brokers[key] for name in names if (key := name.removesuffix(SYNCS)) in brokers}
 
@@ -116,14 +116,17 @@ class Turns:
                     turn()
             found = self._take_rounds(load, sides, turns)
             _print(load, found)
-            wanted = {each.side for each in found.missed(load.targets)}
-            for name in turns:
-                every = self.profile_all or (self.with_kafka and load.name == WIDE)
-                if name in wanted or (every and name.startswith(RIVVEN)):
-                    found.profiles[name] = self.profile(sides[name], turns[name])
-                    for kind, shares in found.profiles[name].items() if self.profile_all else ():
-                        print(f"{name}; % {kind}:", *(f"{n:6.1f} {f}" for f, n in shares.items()), sep="\n")
+            for name in self._profiled(load, turns):
+                found.profiles[name] = self.profile(sides[name], turns[name])
+                for kind, shares in found.profiles[name].items() if self.profile_all else ():
+                    print(f"{name}; % {kind}:", *(f"{n:6.1f} {f}" for f, n in shares.items()), sep="\n")
         return found
+
+    def _profiled(self, load: Load, turns: Mapping[str, Turn]) -> list[str]:
+        """A run beside Kafka can become the results, which have a profile of each of our sides."""
+        if self.profile_all:
+            return [name for name in turns if name.startswith(RIVVEN)]
+        return load.our_sides if self.with_kafka else []
 
     def _take_rounds(self, load: Load, sides: Mapping[str, Side], turns: Mapping[str, Turn]) -> Comparison:
         found = Comparison(load.name, {name: [] for name in turns})
@@ -135,8 +138,8 @@ class Turns:
                     turn = partial(counting_paths, turn, sides[name], found, name)
                 found.samples[name].append(turn())
                 sides[name].wait_until_idle(measures.SETTLE_SECONDS)
-            if any(target.or_of_device for target in load.targets):
-                found.device_limits.append(device_limit.limit(self.directory, self.seconds / 2))
+            if load.beside_device:
+                found.device_limits.append(device_limit.limit(self.directory, self.seconds))
         return found
 
     def _warm_up(self, turns: Sequence[Turn], size: int, turn_lengths: float) -> None:
@@ -192,7 +195,6 @@ def _print(load: Load, found: Comparison) -> None:
         print(f"{load.name:30}{side:28}{said}", flush=True)
     if found.device_limits:
         print(f"{load.name:30}{'the device alone':28}{number(median(found.device_limits))} MB/s", flush=True)
-    for target in (each for each in load.targets if each.peer in found.samples):
-        ratio = found.ratio(target.side, target.peer, target.figure)
+    for target, ratio in found.judged(load.targets):
         said = f"{target.figure}: {ratio:.2f} times that of {target.peer}; the target is {target.bound:g}"
-        print(f"{load.name:30}{target.side:28}{said}{'' if found.meets(target) else ', missed'}", flush=True)
+        print(f"{load.name:30}{target.side:28}{said}{'' if target.met(ratio) else ', missed'}", flush=True)

@@ -43,7 +43,7 @@ def _reconnects(report: Report, broker: PlainLoginBroker, slapd: Slapd) -> None:
             pass
     case = f"{RECONNECTS} reconnects of one user"
     report.add(GROUP, "Rivven", f"{case}, time", time.monotonic() - began, "s")
-    report.add(GROUP, "slapd", case, slapd.binds() - before, "binds", "<= 10")
+    report.add(GROUP, "slapd", case, slapd.binds() - before, "binds")
 
 
 def _hung_directory(report: Report, broker: PlainLoginBroker, slapd: Slapd, seconds: float) -> None:
@@ -60,10 +60,10 @@ def _hung_directory(report: Report, broker: PlainLoginBroker, slapd: Slapd, seco
                 run(seconds / 6)
                 during.append(run(seconds)[1:])
             run(seconds / 6)  # The directory works off what has waited.
-    for at, figure, target in ((0, "p50", "<= 1.2"), (1, "p99", "")):
+    for at, figure in enumerate(("p50", "p99")):
         ratio = median(hung[at] / usual[at] for hung, usual in zip(during, before, strict=True))
         report.add(GROUP, "Rivven", f"live {figure} before", median(each[at] for each in before) / 1000, "ms")
-        report.add(GROUP, "Rivven", f"live {figure} while the directory hangs", ratio, "x", target)
+        report.add(GROUP, "Rivven", f"live {figure} while the directory hangs", ratio, "x")
 
 
 @contextmanager

@@ -37,7 +37,7 @@ def query(report: Report, directory: Path) -> None:
         pair = in_turns(ROUNDS, lambda: _run(pipe, RECORDS)[0], lambda: _run(ours, RECORDS)[0])
     report.add("query", "Rivven", "rivven consume piped into DuckDB", statistics.median(pair.first), "/s")
     report.add("query", "Rivven", "rivven query", statistics.median(pair.second), "/s")
-    report.add("query", "Rivven", "the second to the first", pair.ratio(), "x", ">= 1")
+    report.add("query", "Rivven", "the second to the first", pair.ratio(), "x")
 
 
 def query_memory(report: Report, directory: Path) -> None:
@@ -45,7 +45,7 @@ def query_memory(report: Report, directory: Path) -> None:
         _, few = _run(f"{command} query '{SQL.format('small')}'", RECORDS)
         _, many = _run(f"{command} query '{SQL.format('large')}'", 10 * RECORDS)
     report.add("query", "Rivven", "peak memory at a million records", few, "MB")
-    report.add("query", "Rivven", "peak memory at ten million to that", many / few, "x", "<= 1.1")
+    report.add("query", "Rivven", "peak memory at ten million to that", many / few, "x")
 
 
 @contextmanager

@@ -24,7 +24,6 @@ from rivven.records.validation import INLINE_INFLATED_MAX, check_inline, rules_f
 RECORD_BYTES = 1024
 REQUESTS = 500
 ROUNDS = 5
-SHARE_MAX = 5.0  # percent
 CASES = {
     "1 record": (NONE, 1),
     "64 records": (NONE, 64),
@@ -44,8 +43,7 @@ def measure(report: Report, rivven: Rivven) -> None:
         added = _check_seconds(batch)
         share = 100 * added / (whole - added)
         report.add("record checks", rivven.name, f"{case} of 1 KiB", whole * 1e6, "us processor time")
-        target = f"<= {SHARE_MAX:.0f}"
-        report.add("record checks", rivven.name, f"{case} of 1 KiB, checks", share, "% more", target=target)
+        report.add("record checks", rivven.name, f"{case} of 1 KiB, checks", share, "% more")
 
 
 def _batch(codec: int, records: int) -> bytes:

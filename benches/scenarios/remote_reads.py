@@ -31,7 +31,7 @@ def measure(report: Report, directory: Path, seconds: float) -> None:
         report.add(
             GROUP, "rivven", f"reading {case} from the bucket", statistics.median(found.second), "MB/s"
         )
-        report.add(GROUP, "rivven", f"that speed, of boto3 alone, {case}", found.ratio(), "x", ">= 0.5")
+        report.add(GROUP, "rivven", f"that speed, of boto3 alone, {case}", found.ratio(), "x")
 
 
 def _compare(server: Seaweed, directory: Path, size: int, *, sealed: bool) -> measures.Pair:

@@ -51,19 +51,19 @@ class Candidate(NamedTuple):
 
 def fail_over(report: Report, directory: Path, seconds: float) -> None:
     with rivven_nodes(directory) as (nodes, _):
-        _idle(report, GROUP, nodes, seconds, "< 80")
-        _fail_over(report, nodes, 2, "<= 3")
+        _idle(report, GROUP, nodes, seconds)
+        _fail_over(report, nodes, 2)
 
 
-def _idle(report: Report, group: str, nodes: Nodes, seconds: float, target: str = "") -> None:
+def _idle(report: Report, group: str, nodes: Nodes, seconds: float) -> None:
     before = nodes.processor_seconds()
     time.sleep(seconds)
     share = (nodes.processor_seconds() - before) / seconds / len(nodes.addresses)
     report.add(group, nodes.name, "idle, processor time of a node", 100 * share, "% of a core")
-    report.add(group, nodes.name, "idle, memory of the largest node", nodes.largest_megabytes(), "MB", target)
+    report.add(group, nodes.name, "idle, memory of the largest node", nodes.largest_megabytes(), "MB")
 
 
-def _fail_over(report: Report, nodes: Nodes, rounds: int, target: str = "") -> None:
+def _fail_over(report: Report, nodes: Nodes, rounds: int) -> None:
     for step, whom in ((1, "a leader"), (0, "the controller")):
         found = []
         for _ in range(rounds):
@@ -76,7 +76,7 @@ def _fail_over(report: Report, nodes: Nodes, rounds: int, target: str = "") -> N
                 nodes.start(index + 1)
                 nodes.wait_whole()
         case = f"kill -9 of {whom} to the next acknowledgement, worst of {rounds}"
-        report.add(GROUP, nodes.name, case, max(found), "s", target)
+        report.add(GROUP, nodes.name, case, max(found), "s")
 
 
 def at_scale(report: Report, directory: Path, seconds: float, topics: int = 100) -> None:

@@ -66,7 +66,7 @@ def _one_by_one(report: Report, login: Login, seconds: float) -> None:
     case = "one confirmed send"
     report.add(GROUP, "bare, no linger", case, median(pair.first), "ms")
     report.add(GROUP, "`sync.Producer`", case, median(pair.second), "ms")
-    report.add(GROUP, "the second to the first", case, pair.ratio(), "x", "<= 1.3")
+    report.add(GROUP, "the second to the first", case, pair.ratio(), "x")
 
 
 def _from_threads(report: Report, login: Login, seconds: float) -> None:
@@ -93,7 +93,7 @@ def _from_threads(report: Report, login: Login, seconds: float) -> None:
     case = f"{THREADS} threads that each wait"
     report.add(GROUP, "bare, no linger", case, median(pair.first), "/s")
     report.add(GROUP, "`sync.Producer`", case, median(pair.second), "/s")
-    report.add(GROUP, "the second to the first", case, pair.ratio(), "x", ">= 0.8")
+    report.add(GROUP, "the second to the first", case, pair.ratio(), "x")
 
 
 def _in_bursts(report: Report, login: Login, seconds: float) -> None:
@@ -130,7 +130,7 @@ def _in_bursts(report: Report, login: Login, seconds: float) -> None:
         for case, burst in ((at_once_case, at_once), (f"{TASKS} tasks that each wait", from_tasks)):
             pair = in_turns(ROUNDS, partial(rate, burst, lingering), partial(rate, burst, default))
             report.add(GROUP, "`Producer(linger_ms=1)`", case, median(pair.first), "/s")
-            report.add(GROUP, "`Producer()` to that", case, pair.ratio(), "x", ">= 0.9")
+            report.add(GROUP, "`Producer()` to that", case, pair.ratio(), "x")
         runner.run(default.close())
         runner.run(lingering.close())
 

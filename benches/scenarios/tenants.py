@@ -90,9 +90,7 @@ def _produce(report: Report, tenant: ShippedTenant) -> None:
                 cost(client)
             found = measures.in_turns(ROUNDS, partial(cost, root), partial(cost, own))
     report.add(GROUP, "Rivven", "a Produce in the root", min(found.first), "µs")
-    report.add(
-        GROUP, "Rivven", "a Produce in a namespace under quotas, of that", found.ratio(), "x", "<= 1.1"
-    )
+    report.add(GROUP, "Rivven", "a Produce in a namespace under quotas, of that", found.ratio(), "x")
 
 
 def _send_forever(sockets: list[socket.socket]) -> None:
@@ -148,7 +146,7 @@ def _flood(
         found = measures.in_turns(5, partial(p99, seconds), beside_the_flood)
     case = f"p99 of a quiet tenant's Produce, {'not synced' if config else 'synced'}"
     report.add(GROUP, "Rivven", case, sorted(found.first)[2], "µs")
-    report.add(GROUP, "Rivven", "that p99 beside a flooding tenant, of that", found.ratio(), "x", "<= 2")
+    report.add(GROUP, "Rivven", "that p99 beside a flooding tenant, of that", found.ratio(), "x")
 
 
 def _listing(report: Report, alone: ShippedTenant, among: ShippedTenant, neighbour: ShippedTenant) -> None:
@@ -170,7 +168,7 @@ def _listing(report: Report, alone: ShippedTenant, among: ShippedTenant, neighbo
     with _client(alone) as first, _client(among) as second:
         found = measures.in_turns(ROUNDS, partial(cost, alone, first), partial(cost, among, second))
     case = f"listing {OWN_TOPICS} topics beside {OTHER_TOPICS} of a neighbour, of the same alone"
-    report.add(GROUP, "Rivven", case, found.ratio(), "x", "<= 1.2")
+    report.add(GROUP, "Rivven", case, found.ratio(), "x")
 
 
 def _idle(report: Report, directory: Path) -> None:
@@ -190,8 +188,8 @@ def _idle(report: Report, directory: Path) -> None:
         if workers := measures.family(broker.pid)[1:]:
             size = sum(map(measures.resident_megabytes, workers))
             report.note(f"tenants: the memory after making them includes {size:.0f} MB of worker processes")
-        report.add(GROUP, "Rivven", f"{IDLE_TENANTS} idle tenants, just made", running, "MB", "<= 50")
-        report.add(GROUP, "Rivven", "the same after a restart", megabytes() - before, "MB", "<= 50")
+        report.add(GROUP, "Rivven", f"{IDLE_TENANTS} idle tenants, just made", running, "MB")
+        report.add(GROUP, "Rivven", "the same after a restart", megabytes() - before, "MB")
 
 
 def _busy_node(report: Report, directory: Path, seconds: float) -> None:
@@ -219,4 +217,4 @@ def _busy_node(report: Report, directory: Path, seconds: float) -> None:
                 assert write(1, small) and write(2, small)
                 trickled = now
     case = "what one busy node of three gets of a tenant's rate"
-    report.add(GROUP, "Rivven", case, sent / seconds / RATE, "x", ">= 0.9")
+    report.add(GROUP, "Rivven", case, sent / seconds / RATE, "x")

@@ -69,7 +69,7 @@ def _producing(report: Report, directory: Path, seaweed: Any, seconds: float) ->
         report.add(GROUP, "Rivven", f"producing, {name}", statistics.median(speeds), "MB/s")
         report.add(GROUP, "Rivven", f"the broker's processor time, {name}", statistics.median(cost), "s/GB")
     report.add(GROUP, "Rivven", "uploaded when the producer ends", 100 * statistics.median(uploaded), "%")
-    report.add(GROUP, "Rivven", "tiered speed, of the untiered", found.ratio(), "x", ">= 0.8")
+    report.add(GROUP, "Rivven", "tiered speed, of the untiered", found.ratio(), "x")
 
 
 def _pause() -> None:
@@ -102,4 +102,4 @@ def _replacing(report: Report, directory: Path, seaweed: Any, records: int) -> N
     for count, seconds in zip((records, 10 * records), found, strict=True):
         case = f"a replaced node is in sync, {count * RECORD_BYTES / 1e6:.0f} MB in the bucket"
         report.add(GROUP, "Rivven", case, statistics.median(seconds), "s")
-    report.add(GROUP, "Rivven", "that time with ten times the remote data", found.ratio(), "x", "<= 1.5")
+    report.add(GROUP, "Rivven", "that time with ten times the remote data", found.ratio(), "x")

@@ -32,7 +32,7 @@ def measure(report: Report, directory: Path) -> None:
             for load in select(ROWS):
                 with ExitStack() as clients:
                     turns = [
-                        clients.enter_context(load.on(side, load.targets[0].side, SECONDS)) for side in sides
+                        clients.enter_context(load.on(side, load.our_sides[-1], SECONDS)) for side in sides
                     ]
                     for turn in turns:  # This warms them up.
                         turn()

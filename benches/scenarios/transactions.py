@@ -107,7 +107,7 @@ def _compare(report: Report, candidates: list[Candidate], shape: str, seconds: f
         report.add(GROUP, name, cases[transactional], median(values), "MB/s")
     for base in candidates[1:]:
         ratio = measures.Pair(found[base.name, True], found["Rivven", True]).ratio()
-        report.add(GROUP, f"Rivven / {base.name}", cases[True], ratio, "times", ">= 1")
+        report.add(GROUP, f"Rivven / {base.name}", cases[True], ratio, "times")
 
 
 def _isolation(report: Report, rivven: Candidate, pid: int, seconds: float) -> None:
@@ -125,6 +125,6 @@ def _isolation(report: Report, rivven: Candidate, pid: int, seconds: float) -> N
     for level, values in zip(levels, pairs, strict=True):
         report.add(GROUP, rivven.name, f"processor time, {level}", median(values), "ms/MB")
     ratios = [committed / uncommitted for uncommitted, committed in zip(*pairs, strict=True)]
-    for word, pick, target in (("lowest", min, "<= 1"), ("median", median, ""), ("highest", max, "")):
+    for word, pick in (("lowest", min), ("median", median), ("highest", max)):
         case = f"read_committed / read_uncommitted, {word} of {PAIRS} pairs"
-        report.add(GROUP, rivven.name, case, pick(ratios), "times", target)
+        report.add(GROUP, rivven.name, case, pick(ratios), "times")

@@ -65,7 +65,7 @@ def measure(report: Report, directory: Path) -> None:
         GROUP, "rivven_client", f"a bare copy loop, {case}", statistics.median(found.first), "records/s"
     )
     report.add(GROUP, "rivven connect", f"a transform, {case}", statistics.median(found.second), "records/s")
-    report.add(GROUP, "rivven connect", "that speed, of the bare loop", found.ratio(), "x", ">= 0.5")
+    report.add(GROUP, "rivven connect", "that speed, of the bare loop", found.ratio(), "x")
 
 
 def _bare_loop(login: dict[str, Any], name: str) -> None:

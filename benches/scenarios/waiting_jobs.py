@@ -66,8 +66,8 @@ def _lateness_ms(job: Job[bytes]) -> float:
 def measure(report: Report, waiting: int = WAITING) -> None:
     """Each side has its own broker, so that what waiting jobs cost a whole process counts too."""
 
-    def add(case: str, value: float, unit: str, target: str = "") -> None:
-        report.add("waiting jobs", "sync.Worker", case, value, unit, target)
+    def add(case: str, value: float, unit: str) -> None:
+        report.add("waiting jobs", "sync.Worker", case, value, unit)
 
     with Broker(queues=["jobs"]) as empty, Broker(queues=["jobs"]) as full:
         tomorrow = _now_ms() + DAY_MS
@@ -82,12 +82,12 @@ def measure(report: Report, waiting: int = WAITING) -> None:
         add("quick jobs, with none waiting", median(rates[empty]), "jobs/s")
         add(f"quick jobs, with {waiting:,} waiting", median(rates[full]), "jobs/s")
         kept = median(ours / its for ours, its in zip(rates[full], rates[empty], strict=True))
-        add("the rate that quick jobs keep", 100 * kept, "%", ">= 90")
+        add("the rate that quick jobs keep", 100 * kept, "%")
         first = _now_ms() + DUE_FROM_MS
         _queue(full, (first + 7919 * number % DUE_OVER_MS for number in range(DUE)))
         late = _work(full, DUE, _lateness_ms)
-        add("a due job's delay, least", min(late), "ms", ">= 0")
+        add("a due job's delay, least", min(late), "ms")
         add("a due job's delay, p50", median(late), "ms")
-        add("a due job's delay, p99", quantiles(late, n=100)[-1], "ms", "<= 1000")
+        add("a due job's delay, p99", quantiles(late, n=100)[-1], "ms")
         if (left := full.lag("jobs")) != waiting:
             raise RuntimeError(f"{left} jobs wait, and not {waiting}")

@@ -81,4 +81,4 @@ def measure(report: Report) -> None:
                 report.add("work queue", name, case, median(found), "jobs/s")
                 if name != BARE:
                     ratio = median(ours / its for ours, its in zip(found, rates[BARE], strict=True))
-                    report.add("work queue", name, f"{case}, of {BARE}", 100 * ratio, "%", ">= 70")
+                    report.add("work queue", name, f"{case}, of {BARE}", 100 * ratio, "%")

@@ -70,12 +70,21 @@ class ApacheKafka:
 
     def start(self, *nodes: int) -> None:
         for node in nodes:
-            self._spawn(node, "kafka.Kafka")
+            self.spawn(node)
         deadline = time.monotonic() + START_SECONDS_MAX * len(nodes)
         for node in nodes:
             while not _listens(self.addresses[node]):
                 assert self.processes[node].poll() is None and time.monotonic() < deadline, self._tail(node)
                 time.sleep(0.1)
+
+    def spawn(self, node: int) -> int:
+        """Start without waiting. Returns the id of the process."""
+        self._spawn(node, "kafka.Kafka")
+        return self.processes[node].pid
+
+    def stop(self, node: int) -> None:
+        self.processes[node].terminate()
+        self.processes[node].wait(START_SECONDS_MAX)
 
     def kill(self, node: int) -> None:
         self.processes[node].kill()

@@ -29,12 +29,22 @@ from benches.harness.comparisons import (
     KAFKA_SYNCED,
     RIVVEN,
     SYNCED,
+    SYNCS,
     Comparison,
     Sample,
     Target,
     verdict,
 )
-from benches.harness.loads import DEFAULT_LOADS, IN_SHORT, LAP_TURNS, LOADS, NARROW, Turn, select
+from benches.harness.loads import (
+    BEFORE_PACING,
+    DEFAULT_LOADS,
+    IN_SHORT,
+    LAP_TURNS,
+    LOADS,
+    NARROW,
+    Turn,
+    select,
+)
 from benches.harness.profiles import ALONE, LIBRARIES, LOOP, WITH_CALLEES, busiest
 from benches.harness.report import Report
 from benches.harness.sides import Side
@@ -57,12 +67,14 @@ def test_benchmark_rows_are_selected_by_whole_words() -> None:
         select(["fetch", "park"])
 
 
-def test_quick_benchmark_covers_each_kind_of_load_and_every_live_target() -> None:
+def test_quick_benchmark_covers_each_kind_of_load_and_the_first_table() -> None:
     quick = select(ROWS)
     kinds = [{load.title.split(",")[0] for load in loads if not load.traffic} for loads in (quick, LOADS)]
     assert kinds[0] == kinds[1]
-    assert all(load in quick for load in LOADS if load.traffic and load.targets)
-    assert all(load in quick for load in select(list(IN_SHORT)) if load.targets and "fetch" not in load.name)
+    assert all(load in quick for load in select(["live-1000x5000", "live-1000x200"]))
+    assert all(
+        load in quick for load in select(list(IN_SHORT)) if load.nodes == 1 and "fetch" not in load.name
+    )
 
 
 def test_default_benchmark_run_has_the_rows_of_the_readme_and_of_the_first_table() -> None:
@@ -70,8 +82,9 @@ def test_default_benchmark_run_has_the_rows_of_the_readme_and_of_the_first_table
 
 
 def test_benchmark_target_is_met_by_a_lower_cost_or_a_higher_rate() -> None:
-    assert Target("cost", 0.5).met(0.25) and not Target("cost", 0.5).met(0.75)
-    assert Target("rate", 0.5).met(0.75) and not Target("rate", 0.5).met(0.25)
+    cost, rate = (Target(figure, 0.5, SYNCED, KAFKA) for figure in ("cost", "rate"))
+    assert cost.met(0.25) and not cost.met(0.75)
+    assert rate.met(0.75) and not rate.met(0.25)
 
 
 def test_benchmark_profile_summary_attributes_samples_to_functions_with_and_without_callees() -> None:
@@ -123,7 +136,9 @@ def whole_run() -> Report:
         }
         report.compared(Comparison(load.name, samples, {RIVVEN: profile, SYNCED: profile}))
     report.add("start", "Rivven", "to the first accepted produce", 0.4, "s")
-    report.add("start", "Rivven", "idle memory", 81, "MB", "<= 80")
+    report.add("start", "Rivven", "idle memory", 81, "MB")
+    report.add("start", "Kafka", "to the first accepted produce", 0.2, "s")
+    report.add("start", "Kafka", "idle memory", 324, "MB")
     return report
 
 
@@ -141,14 +156,17 @@ def test_benchmark_summary_compares_with_kafka_without_fsync_and_highlights_wors
         in page
     )
     assert "5,000 records/s: delay, ms p99 | lower | 6.00 | 3.00 (0.50) | 12.00 (**2.00**) |" in readme
-    assert results.FIGURES.findall(readme)[0].count("\n| ") == 2 + 5, "the head, and five figures"
+    assert results.FIGURES.findall(readme)[0].count("\n| ") == 2 + 6, "the head, and six figures"
+    assert "| from the start to the first record, s | lower | 0.20 |  | 0.40 (**2.00**) |" in readme
+    assert "| idle memory, MB | lower | 324 |  | 81.00 (0.25) |" in readme
+    assert "three replicas: delay, ms p50 | lower |" in page and "three replicas: delay" not in readme
     assert f"Rivven on Python {platform.python_version()}." in readme
     assert (
         "Kafka, synced" not in readme and "| idle memory | Rivven | 81.00 |" in page and "## Limits" in readme
     )
     synced = page.partition("## Beside a Kafka that syncs")[2].partition("##")[0]
     assert "| produce, Java: speed, MB/s | higher | 25.00 | above | 4.00 (" in synced
-    assert "| Python 3.13, no sync | 0.50 | 0.50 (0.50 to 0.50) | 0.25 (" in page
+    assert "| Python 3.13, no sync | 0.50 | 2.00 (2.00 to 2.00) | 0.25 (" in page
     assert "incomplete" not in page and not avoided(readme + page) and not long_sentences(page)
     drawn = ElementTree.parse(root / results.PLOT).getroot()
     assert {"200", "20,000", "Kafka, no sync: p50", "Rivven, synced: p99"} <= set(drawn.itertext())
@@ -203,15 +221,21 @@ def test_benchmark_page_shows_each_figure_once_and_opens_with_one_screen(root: P
     assert set(re.findall(r"\]\(#([^)]+)\)", page)) <= anchors(root / results.RESULTS)
 
 
-def test_benchmark_target_of_javas_batches_also_holds_by_the_limit_of_the_device(root: Path) -> None:
-    report, target = whole_run(), "| 0.50 | >= 0.9, or 0.8 of the device's limit"
-    java = report.comparisons["java-default-produce"]
-    java.device_limits = [90, 130, 140]
-    page = written(report, root)
-    assert "| 130; Rivven has 0.77 of it |" in page and f"{target}, **missed** |" in page
-    java.device_limits = [90, 120, 140]
-    assert f"{target} |" in written(report, root)
+def test_readme_shows_the_share_of_the_devices_limit_that_javas_batches_reach(root: Path) -> None:
+    report = whole_run()
+    report.comparisons["java-default-produce"].device_limits = [90, 130, 140]
+    written(report, root)
+    assert (
+        "growing files, MB/s |  |  |  | 130; Rivven has 0.77 of it |" in (root / results.README).read_text()
+    )
     assert_pages_show_the_results(root)
+
+
+def test_readme_shows_a_start_only_beside_that_of_kafka(root: Path) -> None:
+    report = whole_run()
+    report.rows = [row for row in report.rows if row.broker != KAFKA]
+    assert "| idle memory | Rivven | 81.00 |" in written(report, root)
+    assert "| idle memory" not in (root / results.README).read_text()
 
 
 def test_benchmark_page_says_where_kafka_was_not_warm(root: Path) -> None:
@@ -239,54 +263,60 @@ def test_benchmark_gives_all_sides_equal_turns_and_keeps_no_row_whose_check_fail
     for name in ("rivven_side", "kafka_side"):
         monkeypatch.setattr(kafka, name, lambda *_: nullcontext(Side("a broker", [], {}, ("ssl",))))
     monkeypatch.setattr(kafka, "WARMING", {1: []})
+    monkeypatch.setattr(kafka.Turns, "profile", lambda *_: {})
     [live] = select(["live-100x5000"])
-    sound = replace(live, targets=(), prepared=lambda *_: nullcontext(turn))
+    sound = replace(live, prepared=lambda *_: nullcontext(turn))
     failing = replace(sound, name="failing", stretch=1, prepared=losing_records)
     kafka.Turns(report := Report("make bench"), tmp_path).measure([failing, sound])
     assert stretches.count(LAP_TURNS) == live.rounds * len(live.sides) and set(stretches) == {1, LAP_TURNS}
     assert list(report.comparisons) == [live.name] and report.incomplete == ["failing"]
+    assert list(report.comparisons[live.name].profiles) == [RIVVEN, SYNCED]
 
 
 def test_benchmark_manual_names_the_python_of_the_image() -> None:
     assert f"make bench PYTHON=python{image_python()} " in (ROOT / "docs/internals/benchmarks.md").read_text()
 
 
-def test_missed_benchmark_target_is_marked_and_has_its_profile(root: Path) -> None:
+def test_benchmark_target_is_shown_once_its_commit_was_measured_and_marked_if_missed(root: Path) -> None:
+    report = whole_run()
+    assert "## Targets" not in written(report, root)
+    samples, row = report.comparisons["web-20"].samples, f"| Rivven, synced | {BEFORE_PACING}, synced"
+    for seconds, judged in (8, "0.50 | <= 0.75 |"), (5, "0.80 | <= 0.75, **missed** | 0.80 to 0.80 in 3 |"):
+        samples[BEFORE_PACING + SYNCS] = [Sample(wall=1, broker=seconds, work=1e4, rate=100)] * 3
+        page = written(report, root)
+        assert f"{row} | {judged}" in page
+    assert f"µs/record | {BEFORE_PACING}, synced | 500 | 0.80 (0.80 to 0.80) | 2.50 (" in page
+
+
+def test_benchmark_page_has_the_spreads_of_its_first_table_and_every_profile(root: Path) -> None:
     report = whole_run()
     for sample in report.comparisons[NARROW].samples[RIVVEN]:
         sample.broker = 0.5
-    page, row = written(report, root), "| 1,000 partitions, 5,000 records/s"
-    assert f"{row}: delay, ms p50 | Rivven, no sync | Kafka, no sync | 0.50 | <= 0.4, **missed** |" in page
-    assert "| Rivven, synced | Kafka, no sync | 2.00 | <= 1, **missed** |" in page
-    assert "| Rivven, no sync | Kafka, no sync | 0.50 | <= 0.7 |" in page
-    assert (
-        "| Rivven, synced | Kafka, no sync | 0.50 | >= 0.9, or 0.8 of the device's limit, **missed** |"
-        in page
-    )
-    assert (
-        "commits/s | Rivven, synced | Kafka, no sync | 0.50 | >= 0.7, **missed** | 0.50 to 0.50 in 3 |"
-        in page
-    )
-    assert "| Rivven, no sync | the same with 10 partitions | 2.00 | <= 1.3, **missed** |" in page
+    page = written(report, root)
+    assert "5,000 records/s: delay, ms p50 | 0.50 (0.50 to 0.50) | 2.00 (2.00 to 2.00) | 3 |" in page
+    assert "speed, commits/s |  | 0.50 (0.50 to 0.50) | 3 |" in page
+    assert "2.00 times the processor time of 10 partitions without syncs, and 1.00 times with them" in page
     assert "| 100 partitions, 5,000 records/s | Rivven, synced | `append` 40 |" in page
-    assert "| 100 partitions, 5,000 records/s | Rivven, no sync | `append`" not in page
+    assert "| 100 partitions, 5,000 records/s | Rivven, no sync | `append` 40 |" in page
     assert "- **live:**" in page
 
 
-def test_benchmark_results_for_cloud_disks_are_marked_as_modelled_and_judged_against_targets(
+def test_benchmark_results_for_cloud_disks_are_marked_as_modelled(
     root: Path,
 ) -> None:
     report = whole_run()
     for load in cloud.ROWS:
-        cloud.add_rows(report, load.title, [[cloud.CloudTurn(5, 10, 9, 1), cloud.CloudTurn(6, 30, 800, 2.5)]])
+        turns = [cloud.CloudTurn(5, 10, 9, 1), cloud.CloudTurn(6, 30, 800, 2.5), cloud.CloudTurn(7, 9, 9, 1)]
+        cloud.add_rows(report, load.title, [turns], [RIVVEN, "abc123"])
     page = written(report, root)
     assert_pages_show_the_results(root)
     readme = (root / results.README).read_text()
     assert "## On a model of a cloud volume" in page
     assert "| 1,000 partitions, 5,000 records/s: delay, p50 | Rivven, no sync | 5.00 | ms p50 |" in page
     assert "|  | Rivven, synced on the model | 6.00 | ms p50 |" in page
-    assert "records/s: writes | Rivven, synced on the model | 800 | device writes/s | <= 1000 |" in page
-    assert "| 1.20 | times | <= 1.5 |" in page and "| 3.00 | times | <= 2, **missed** |" in page
+    assert "records/s: writes | Rivven, synced on the model | 800 | device writes/s |" in page
+    assert "| their ratio | 1.20 | times |" in page and "| their ratio | 3.00 | times |" in page
+    assert "|  | abc123, synced on the model | 7.00 | ms p50 |" in page
     assert not avoided(readme + page) and not long_sentences(page)
 
 
@@ -314,9 +344,10 @@ def test_saved_benchmark_results_regenerate_the_same_pages_and_can_be_updated_wi
     page = written(whole_run(), root)
     saved = results.read(root)
     assert written(saved, root) == page
-    saved.add("start", "Rivven", "idle memory", 79, "MB", "<= 80")
+    saved.add("start", "Rivven", "idle memory", 79, "MB")
     page = written(saved, root)
-    assert "81.00" not in page and "| idle memory | Rivven | 79.00 |" in page
+    assert "81.00" not in page and "| Rivven | 79.00 | MB |" in page
+    assert "| idle memory, MB | lower | 324 |  | 79.00 (0.24) |" in page
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
@@ -337,12 +368,12 @@ def test_failing_or_hanging_benchmark_scenario_is_marked_and_loses_no_results(ro
     assert_pages_show_the_results(root)
 
 
-def test_benchmark_results_show_the_worst_entries_of_a_long_list(root: Path) -> None:
+def test_benchmark_results_name_only_the_latest_run_of_an_updated_part() -> None:
     report = Report("make bench")
-    for value in range(9):
-        report.add("turns", "Rivven", f"case {value}", value, "ms", "<= 5")
-    text = written(report, root)
-    assert "case 8" in text and "case 5" not in text and "of which 3 missed" in text
+    report.notes = ["`web` is from a later run: long ago", "`cloud` is from a later run: long ago"]
+    report.note_later_run("web")
+    assert [note.split()[0] for note in report.notes] == ["`cloud`", "`web`"]
+    assert f"Python {platform.python_version()}" in report.notes[1]
 
 
 def test_benchmark_report_shows_only_the_latest_run_with_one_figure_per_cell(root: Path) -> None:
