@@ -115,6 +115,7 @@ SERIES = [
     ("connect/test_postgres_random.py", "rivven_connect/postgres/", 2, 60),
     ("features/transforms/test_runner_kills.py", "rivven_connect/ rivven_client/", 1, 20),
     ("cluster/test_faults.py", CLUSTER, 1, 10),
+    ("cluster/test_churn.py", f"{CLUSTER} {CONNECTIONS} {GROUPS} app core log benches/", 1, 5),
     ("cluster/test_poor_links.py", f"{CLUSTER} server", 1, 10),
     ("cluster/test_wandering_clock.py", f"{CLUSTER} {GROUPS} log core/agreed_clock", 1, 10),
     ("cluster/test_kill_transactions.py", f"{CLUSTER} transactions", 2, 50),
