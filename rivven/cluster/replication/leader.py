@@ -545,26 +545,33 @@ class Leader:
         while True:
             for _ in range(TICKS_PER_CHECK):
                 await asyncio.sleep(TICK_SECONDS)
-                self._now += TICK_SECONDS
-                self._reads.clear()
-                for cursor in list(islice(self._held, HELD_PER_TICK)):
-                    self._end_throttle(cursor)
-                for session in list(self._sessions.values()):
-                    if session.stale:
-                        session.news_due = True
-                    if session.stale or self._now - session.heard_at >= PARK_SECONDS:
-                        session.request_prompt_response()
-                    if self._now - session.heard_at >= SESSION_SECONDS:
-                        del self._sessions[session.node]
-            while self._failed:
-                session, cursor = self._failed.pop()
-                session.offer(cursor)
-            async for cursor in iterate_with_pauses(list(self._held), 256):
-                self._end_throttle(cursor)
-            self._allowances.forget_unused(self._now)
-            watched, self._watched = self._watched, {}
-            async for replica in iterate_with_pauses(watched, 256):
-                self._check_lag(replica)
+                self._tick()
+            await self._check_partitions()
+
+    def _tick(self) -> None:
+        self._now += TICK_SECONDS
+        self._reads.clear()
+        for cursor in list(islice(self._held, HELD_PER_TICK)):
+            self._end_throttle(cursor)
+        for session in list(self._sessions.values()):
+            if session.stale:
+                session.news_due = True
+            if session.stale or self._now - session.heard_at >= PARK_SECONDS:
+                session.request_prompt_response()
+            if self._now - session.heard_at >= SESSION_SECONDS:
+                del self._sessions[session.node]
+
+    async def _check_partitions(self) -> None:
+        """This is no part of `run`, whose variables would keep deleted replicas alive."""
+        while self._failed:
+            session, cursor = self._failed.pop()
+            session.offer(cursor)
+        async for cursor in iterate_with_pauses(list(self._held), 256):
+            self._end_throttle(cursor)
+        self._allowances.forget_unused(self._now)
+        watched, self._watched = self._watched, {}
+        async for replica in iterate_with_pauses(watched, 256):
+            self._check_lag(replica)
 
     def _check_lag(self, replica: Replica) -> None:
         """Marks a partition's lagging followers, and requests the ISR change that follows from it."""

@@ -35,20 +35,24 @@ class Backlog(Generic[T]):
             if not self._items:
                 self._filled.clear()
                 await self._filled.wait()
-            items = list(islice(self._items, ITEMS_PER_STEP))
-            for item in items:
-                del self._items[item]
-            try:
-                await self._work(items)
-            except Exception as error:  # noqa: BLE001 - a node without this task would only seem alive
-                if isinstance(error, RivvenError):
-                    _log.debug("work on %d partitions will be tried again: %s", len(items), error)
-                else:
-                    _log.exception("work on %d partitions failed and will be tried again", len(items))
-                self._items.update(dict.fromkeys(items))
-                await asyncio.sleep(RETRY_SECONDS)
+            await self._step()
+
+    async def _step(self) -> None:
+        """Works on one batch. As a variable of `run`, it would keep deleted replicas alive until the next."""
+        items = list(islice(self._items, ITEMS_PER_STEP))
+        for item in items:
+            del self._items[item]
+        try:
+            await self._work(items)
+        except Exception as error:  # noqa: BLE001 - a node without this task would only seem alive
+            if isinstance(error, RivvenError):
+                _log.debug("work on %d partitions will be tried again: %s", len(items), error)
             else:
-                await asyncio.sleep(0)
+                _log.exception("work on %d partitions failed and will be tried again", len(items))
+            self._items.update(dict.fromkeys(items))
+            await asyncio.sleep(RETRY_SECONDS)
+        else:
+            await asyncio.sleep(0)
 
 
 def abbreviate_list(items: Sequence[object]) -> str:

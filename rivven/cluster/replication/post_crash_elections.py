@@ -94,15 +94,19 @@ class Doubts:
                 self._some_wait.clear()
                 await self._some_wait.wait()
             await asyncio.sleep(ROUND_SECONDS)
-            ready = [
-                each
-                async for replica in iterate_with_pauses(list(self._since))
-                if (each := self._election_if_ready(replica))
-            ]
-            silent: set[int] = set()
-            for first in range(0, len(ready), ITEMS_PER_STEP):
-                with suppress(RivvenError):  # The next round tries again.
-                    await self._elect(ready[first : first + ITEMS_PER_STEP], silent)
+            await self._elect_all_ready()
+
+    async def _elect_all_ready(self) -> None:
+        """This is no part of `_run`, whose variables would keep deleted replicas alive."""
+        ready = [
+            each
+            async for replica in iterate_with_pauses(list(self._since))
+            if (each := self._election_if_ready(replica))
+        ]
+        silent: set[int] = set()
+        for first in range(0, len(ready), ITEMS_PER_STEP):
+            with suppress(RivvenError):  # The next round tries again.
+                await self._elect(ready[first : first + ITEMS_PER_STEP], silent)
 
     def _election_if_ready(self, replica: Replica) -> _Leaderless | None:
         """Returns a leaderless replica's election state if the logs can be compared now.

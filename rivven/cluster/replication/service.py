@@ -343,8 +343,12 @@ class Replication:
             self._replicas.cut_off = unleased >= CUT_OFF_TICKS
             # The leaders are checked each second while cut off, and at once when the lease is back.
             if (before or self._replicas.cut_off) and unleased % 4 == 0:
-                async for replica in iterate_with_pauses(list(self._leader.replicas.values()), 128):
-                    self._update_serving(replica)
+                await self._update_all_serving()
+
+    async def _update_all_serving(self) -> None:
+        """This is no part of `_watch_lease`, whose variable would keep a deleted replica alive."""
+        async for replica in iterate_with_pauses(list(self._leader.replicas.values()), 128):
+            self._update_serving(replica)
 
     def _update_serving(self, replica: Replica) -> None:
         if (leadership := replica.leadership) is None:

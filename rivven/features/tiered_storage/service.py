@@ -177,10 +177,15 @@ class Tiering:
 
     async def _run(self) -> None:
         while True:
-            partitions = list(self._replicas.with_remote | self.led)
-            async for partition in iterate_with_pauses(partitions, 256):
-                self._reconcile_partition(partition)
-            await asyncio.sleep(max(TICK_SECONDS, len(partitions) / PARTITIONS_PER_SECOND))
+            count = await self._reconcile_all()
+            await asyncio.sleep(max(TICK_SECONDS, count / PARTITIONS_PER_SECOND))
+
+    async def _reconcile_all(self) -> int:
+        """Returns the number of partitions. As a variable of `_run`, the last would outlive its deletion."""
+        partitions = list(self._replicas.with_remote | self.led)
+        async for partition in iterate_with_pauses(partitions, 256):
+            self._reconcile_partition(partition)
+        return len(partitions)
 
     # -- leaderships -----------------------------------------------------------------------------------------
 
