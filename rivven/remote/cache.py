@@ -50,13 +50,17 @@ more CPU time than the download into it.
 POLL_SECONDS: Final = 0.01
 
 
+def _nobody() -> None:
+    """The `evicted` of a room whose bytes nobody holds."""
+
+
 @dataclass(slots=True, eq=False)
 class Room:
     """The cache memory reserved for one downloaded byte range (extent)."""
 
     holder: Hashable
     size: int
-    evicted: Callable[[], object] = lambda: None
+    evicted: Callable[[], object] = _nobody
     """Called when the memory is freed, so that the owner of the cached bytes drops them."""
     used_at: float = 0.0
     spent: bool = False
@@ -153,6 +157,7 @@ class ReadCache:
                 self._spare.append(room.buffer)
         self.memory.add(room.holder, -room.size)
         room.evicted()
+        room.evicted = _nobody  # The owner's bytes refer to the room, so this was a reference cycle.
 
     def _make_room(self, holder: Hashable, size: int) -> bool:
         """Evicts cached byte ranges until `size` bytes are free for `holder`. Returns False if it must

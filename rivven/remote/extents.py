@@ -176,6 +176,7 @@ class Extents:
         """
         self._closed = True
         self.forget()
+        self._failed.clear()  # The tracebacks of their causes refer to this object.
         for task, _ in self._loads.values():
             task.cancel()
 

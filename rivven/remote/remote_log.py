@@ -29,6 +29,7 @@ from rivven.log.files import Buffer
 from rivven.log.partition_log import PartitionLog
 from rivven.remote.bucket import BucketError, Missing
 from rivven.remote.manifest import Epochs, ManifestEntry, ManifestHead, Piece, joined_epochs
+from rivven.remote.manifest_reader import Archive
 from rivven.remote.manifest_writer import HeadWriter
 from rivven.remote.piece import build_entry_and_footer, split_into_blocks
 from rivven.remote.reader import RemoteReader
@@ -99,8 +100,15 @@ class RemoteLog(HeadWriter):
     def close(self) -> None:
         """Ends this leadership's use of the remote log, and evicts the partition from the read cache, so that
         nothing of a shredded topic stays there.
+
+        The reader refers to this log, and such a cycle is never freed once `gc.freeze` has seen it. So later
+        callers get a closed reader of a copy of the manifest.
         """
         super().close()
+        self.reader.close()
+        last = Archive(self.store, self.log.topic_id, self.log.partition, self.keys)
+        last.folder, last.head = self.folder, self.head
+        self.reader = RemoteReader(last, self.log.context.opener)
         self.reader.close()
 
     def _check(self, found: ManifestHead | None) -> None:
