@@ -34,8 +34,10 @@ from importlib import import_module
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final
 
+from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.topics import TopicDeleted
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.data_rules.outcome_counts import Reports
@@ -135,6 +137,12 @@ class Enforcer:
         self._preparing = asyncio.Lock()
         self._quiet_until = 0.0
         """The loop time before which no further failure is logged."""
+
+    def drop_plans_of_deleted_topics(self, events: tuple[object, ...]) -> None:
+        """Follows the metadata's commits. A plan would keep a deleted namespace's rules and schemas alive."""
+        if any(isinstance(event, TopicDeleted | ImageReplaced) for event in events):
+            topics = self._metadata.image.topics
+            self._plans = {key: plan for key, plan in self._plans.items() if key[0] in topics}
 
     async def apply(self, topic: str, rules: tuple[DataRule, ...], work: str, data: Buffer) -> Any:
         """Apply `rules` to the batches in `data`, and return the plain tuple that `PlanRunner` makes for

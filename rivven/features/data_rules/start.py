@@ -172,4 +172,6 @@ class DataRulesFeature:
         s = self._s
         reports = Reports(s.trail, s.metrics, s.clock)
         s.on_stop(Stage.WORK, reports.flush)
-        return Enforcer(s.metadata, s.client_workers, self.secret, reports)
+        enforcer = Enforcer(s.metadata, s.client_workers, self.secret, reports)
+        s.metadata.on_commit(enforcer.drop_plans_of_deleted_topics)
+        return enforcer
