@@ -90,16 +90,16 @@ def own_names(part: Struct, entity: str | None, version: int) -> Iterator[tuple[
 
 def all_names(message: Struct, entity: str) -> Iterator[str]:
     """The names of one kind (`entity`), such as topic names, at any depth of a message, in field order."""
+    return _names_within(message, message.__class__, entity)
 
-    def within(part: Struct) -> Iterator[str]:
-        for field in _fields_leading_to(message.__class__, part.__class__, entity):
-            if field.entity == entity:
-                yield from _field_values(part, field)
-            else:
-                for inner in _field_values(part, field):
-                    yield from within(inner)
 
-    return within(message)
+def _names_within(part: Struct, message: type[Struct], entity: str) -> Iterator[str]:
+    for field in _fields_leading_to(message, part.__class__, entity):
+        if field.entity == entity:
+            yield from _field_values(part, field)
+        else:
+            for inner in _field_values(part, field):
+                yield from _names_within(inner, message, entity)
 
 
 def topic_key(part: Struct, version: int, ids_from: int) -> str | UUID:

@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import logging
 from contextlib import suppress
+from functools import partial
 
 from rivven.api.fetch import MAX_WAIT_MS
 from rivven.api.memory_budget import MemoryBudget
+from rivven.api.request_context import RequestContext
 from rivven.api.share.coordinator_relay import Relay
 from rivven.api.share.partition_reader import Found, MaskedJobsRefused, Reading, is_behind
 from rivven.api.share.response_builder import Answer
@@ -45,6 +47,12 @@ Even at their largest, their states fit the 16 MiB that a group writes at once.
 """
 
 
+def _refuses_masked(relay: Relay, group_id: str, context: RequestContext) -> bool:
+    if context.client_id == UNMASKED_READER:
+        return True
+    return relay.image().of(GroupConfigs).text(group_id, MASKED_JOBS) == "refuse"
+
+
 class Acquisition:
     def __init__(
         self,
@@ -65,7 +73,8 @@ class Acquisition:
         configs, group_id = relay.image().of(GroupConfigs), self._group_id
         committed_only = configs.text(group_id, ISOLATION) == "read_committed"
         offset_reset = configs.text(group_id, OFFSET_RESET)
-        self._reading = Reading(handles, answer.context, offset_reset, committed_only, self._refuses_masked)
+        refuses_masked = partial(_refuses_masked, relay, group_id, answer.context)
+        self._reading = Reading(handles, answer.context, offset_reset, committed_only, refuses_masked)
         self._configs = configs
         self._commits = handles.commits
         self._tried: dict[PartitionById, SharePosition] = {}
@@ -247,11 +256,6 @@ class Acquisition:
             await self._lock_offered_records(finds)
         finally:
             lease.settle(sum(self.sent.values()))
-
-    def _refuses_masked(self) -> bool:
-        if self._answer.context.client_id == UNMASKED_READER:
-            return True
-        return self._relay.image().of(GroupConfigs).text(self._group_id, MASKED_JOBS) == "refuse"
 
     def _warn_of_masks(self, partition: Partition, text: str) -> None:
         """Tells the operator of a masked queue, since only Rivven's own workers can say so themselves."""
