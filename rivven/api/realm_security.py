@@ -51,11 +51,34 @@ of None leaves the token to the root's issuers.
 """
 
 
+@dataclass(slots=True)
+class Changes:
+    """Counts the changes of a tenant or namespace and its partitions. Each empties the decision cache."""
+
+    count: int = 0
+
+
+def current_translation(metadata: RealmMetadata, prefix: str) -> Translation:
+    """The name translation of a tenant or namespace. It changes with the imports, so do not cache it."""
+    if "/" not in metadata.realm:
+        return Translation(prefix)
+    return metadata.root.image.translation_for(prefix)
+
+
+def readable_alias(metadata: RealmMetadata, prefix: str, stored: str) -> str | None:
+    """The name by which a namespace imports a topic, as long as the owner exports it."""
+    alias = current_translation(metadata, prefix).aliases.get(stored)
+    return alias if alias and export_granting_read(metadata.root.image, metadata.realm, stored) else None
+
+
 @dataclass(eq=False, kw_only=True)
 class Realm:
     """The live state of one tenant or namespace.
 
     `number` distinguishes it from an earlier one of the same name.
+
+    A dropped realm must be freed without the garbage collector, which never sees frozen objects. So what it
+    holds must not refer back to it, unless `on_drop` ends that reference.
     """
 
     name: str
@@ -79,8 +102,8 @@ class Realm:
     validators: list[Validator]
     """The session validators, which are asked only about this tenant's sessions."""
 
-    tenant: Realm = field(init=False)
-    """The live state of the tenant that owns this namespace. For a tenant, it is this object itself."""
+    owner: Realm | None = None
+    """The live state of the tenant that owns this namespace. None for a tenant."""
     chain: AuthorizerChain = field(init=False)
     """The authorizers of this tenant or namespace, without the tenant isolation check.
 
@@ -94,23 +117,20 @@ class Realm:
     """The Kafka APIs that this tenant or namespace serves with handlers of its own."""
     active: bool = False
     """Whether the tenant or namespace exists, and is neither suspended nor being erased."""
-    changes: int = 0
-    """Counts the changes of this tenant or namespace and its partitions. Each empties the decision cache."""
+    changes: Changes = field(default_factory=Changes)
     on_drop: list[Callable[[], object]] = field(default_factory=list)
     parts: dict[Any, Any] = field(default_factory=dict)
     """The objects that features have built for this tenant or namespace, such as their own services."""
 
     @property
+    def tenant(self) -> Realm:
+        """The live state of the tenant that owns this namespace. For a tenant, it is this object itself."""
+        return self.owner or self
+
+    @property
     def translation(self) -> Translation:
         """The current name translation. It changes with the namespace's imports, so do not cache it."""
-        if self.tenant is self:
-            return Translation(self.prefix)
-        return self.metadata.root.image.translation_for(self.prefix)
-
-    def readable_alias(self, stored: str) -> str | None:
-        """The name by which this namespace imports a topic, as long as the owner exports it."""
-        alias = self.translation.aliases.get(stored)
-        return alias if alias and export_granting_read(self.metadata.root.image, self.name, stored) else None
+        return current_translation(self.metadata, self.prefix)
 
     def gate_for(self, reach: Reach, principal: Principal, credential: Credential) -> Gate:
         """Returns the gate that authorises a request in this tenant or namespace.
@@ -118,9 +138,10 @@ class Realm:
         Requests about users and tokens get the tenant's gate. The operator's APIs, and a credential that
         is bound to another namespace, get the gate that refuses everything.
         """
-        owner = self.tenant if reach is _TENANT else self
-        bound = credential.kind in BOUND_KINDS and principal.realm not in (owner.name, self.tenant.name)
-        return self.closed_gate if bound or reach is _OPERATOR else owner.gate
+        tenant = self.owner or self  # This is `tenant`, without a call for each request.
+        acting = tenant if reach is _TENANT else self
+        bound = credential.kind in BOUND_KINDS and principal.realm not in (acting.name, tenant.name)
+        return self.closed_gate if bound or reach is _OPERATOR else acting.gate
 
 
 class RealmSource(Protocol):

@@ -63,8 +63,8 @@ class ApiTokens:
         """
         self._changed = asyncio.Event()
         self._storing: asyncio.Task[None] | None = None
-        self._owners = TokenOwners(metadata, users, clock, tasks)
-        self.authentication = TokenAuthentication(lambda: self._owners, users, keys, self._uses.used)
+        owners = self._owners = TokenOwners(metadata, users, clock, tasks)
+        self.authentication = TokenAuthentication(lambda: owners, users, keys, self._uses.used)
         self.service = TokenService(metadata, keys, self._uses, clock, os.urandom, self._owners)
         self.service.why_refused = self.authentication.why_refused
 
@@ -74,9 +74,10 @@ class ApiTokens:
 
     def start(self) -> None:
         """Watch tokens, users and the clock from now on."""
-        self._sessions.validators.append(self._session_problem)
-        self._sessions.on_login.append(self._owners.logged_in)
-        self._owners.start(lambda: self._sessions.recheck_soon(""))
+        sessions = self._sessions
+        sessions.validators.append(self._session_problem)
+        sessions.on_login.append(self._owners.logged_in)
+        self._owners.start(lambda: sessions.recheck_soon(""))
         self._metadata.on_commit(self._on_metadata_commit)
         self._tasks.spawn(self._watch_expiries(), "API tokens")
 

@@ -26,6 +26,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable
+from contextvars import Context
 from typing import Any, Generic, TypeVar
 
 from msgspec import Struct
@@ -401,7 +402,10 @@ class Runner(Generic[M]):
         self._cancel_timer()
         delay_ms = max(1, wake_at - steady_ms(self._clock))
         self._timer_at = wake_at
-        self._timer = asyncio.get_running_loop().call_later(delay_ms / 1000, self._timer_fired)
+        # Each timer sets the next, so a request's context would be handed on for ever, with its namespace.
+        self._timer = asyncio.get_running_loop().call_later(
+            delay_ms / 1000, self._timer_fired, context=Context()
+        )
 
     def _timer_fired(self) -> None:
         if self._turns is None:

@@ -169,7 +169,7 @@ class AuthorizerChain:
         self.wall: Barrier | None = None
         """The tenant isolation check. It may be set while requests run, and applies to those too."""
         self.suspended_roles_of: Callable[[str, tuple[str, ...]], Sequence[str]] = lambda _user, _groups: ()
-        self.remembering: Callable[[], None] | None = None
+        self.remembering: Callable[[AuthorizerChain], None] | None = None
         """A hook that is called before each new cache entry, so that several chains can share one size limit.
         """
         self._stamp: Callable[[], Hashable] = stamp or tuple
@@ -319,7 +319,7 @@ class AuthorizerChain:
     def _count_cache_entry(self) -> None:
         """Count a new cache entry. A full cache is emptied first."""
         if self.remembering is not None:
-            self.remembering()
+            self.remembering(self)
         if self._known_count >= KNOWN_MAX:
             self._forget()
         self._known_count += 1

@@ -42,7 +42,7 @@ class RbacAuthorizer:
 
     def __init__(self, roles: RoleDirectory) -> None:
         self._roles = roles
-        self.book = RuleIndex(ENGINE, roles.rules, self._reason_and_rule_id)
+        self.book = RuleIndex(ENGINE, roles.rules, lambda rule: role_words(rule, roles.location(rule)))
         """The index of all roles' permissions, which also holds each caller's cached decisions (its
         `View`).
         """
@@ -72,9 +72,6 @@ class RbacAuthorizer:
             roles = tuple(f"Role:{role}" for role in roles_of_subject(self._roles, subject))
             view = book.view(subject.key, roles, subject.host)
         return view
-
-    def _reason_and_rule_id(self, rule: AclBinding) -> tuple[str, str]:
-        return role_words(rule, self._roles.location(rule))
 
 
 def role_words(rule: AclBinding, location: str) -> tuple[str, str]:

@@ -9,6 +9,7 @@ principals and an address, not a `Subject`.
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Callable, Collection, Mapping, Sequence
 
 from rivven.rights.acl_index import AclIndex
@@ -37,7 +38,8 @@ class View:
     __slots__ = ("_answers", "_index", "host", "principals")
 
     def __init__(self, index: RuleIndex, principals: tuple[str, ...], host: str) -> None:
-        self._index = index
+        self._index: RuleIndex = weakref.proxy(index)
+        """Weak, because the index holds its views. Only a decision that is not cached uses it."""
         self.principals = principals
         self.host = host
         self._answers: dict[tuple[str, int], Decision] = {}

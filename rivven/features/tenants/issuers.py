@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 
 from msgspec import structs
 
@@ -48,6 +49,11 @@ def check_issuer(issuer: IdpIssuer, networks: Sequence[str], insecure: bool) -> 
             raise InvalidRequest(f"{url}: the address must be public, or in tenants.issuer_networks")
 
 
+def _revocation_reason(metadata: MetadataService, issuers: Issuers, credential: Credential) -> str | None:
+    revocations = metadata.image.of(Revocations)
+    return next(filter(None, map(revocations.reason, issuers.credential_aliases(credential))), None)
+
+
 class TenantIssuers:
     """One tenant's identity providers, on the event loop. `metadata` is the tenant's view of the metadata."""
 
@@ -59,6 +65,8 @@ class TenantIssuers:
         self._sources: list[KeySource] = []
         self._fetching = False
         self.issuers = Issuers()
+        self.revoked = partial(_revocation_reason, metadata, self.issuers)
+        """Returns why a credential is revoked, or None. A method would form a cycle with `verifier`."""
         self.verifier = JwtVerifier(self.issuers, jwks, names, self.revoked)
         self.bindings: tuple[RoleBinding, ...] = ()
         """The roles that the issuers give to groups, in the tenant and in each of its namespaces."""
@@ -89,10 +97,6 @@ class TenantIssuers:
             self._fetching = True
             self._jwks.follow(self._sources)
         return self.verifier.verify(text, host, now_ms, finish)
-
-    def revoked(self, credential: Credential) -> str | None:
-        revocations = self._metadata.image.of(Revocations)
-        return next(filter(None, map(revocations.reason, self.issuers.credential_aliases(credential))), None)
 
     def session_problem(self, subject: Subject, credential: Credential) -> str | None:
         """Returns why a session that logged in with a provider's JWT must end, or None."""

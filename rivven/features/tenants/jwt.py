@@ -108,7 +108,7 @@ class TenantJwts:
             for realm in self.live.built.values():
                 if realm.tenant is tenant:
                     realm.roles.replace_issuer_bindings(issuers.bindings)
-                    realm.changes += 1
+                    realm.changes.count += 1
 
     # -- logging in ------------------------------------------------------------------------------------------
 

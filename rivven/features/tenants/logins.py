@@ -129,19 +129,14 @@ class RealmCredentials:
         return tokens
 
 
-class RealmLogins(AuthenticationServices):
-    """Authenticates one login, to a tenant, to a namespace or outside of tenants. For a Kafka client, a
-    tenant means its `default` namespace.
-    """
+class _RealmChoice:
+    """The realms of one login. `RealmLogins` shares it with its verifiers, which so need no way back."""
 
     def __init__(self, known: RealmCredentials, selected: str, *, kafka: bool) -> None:
-        root = known.root.services
-        super().__init__(root.users, known.root.decoys, _Passwords(self))
         self.known, self.selected, self._kafka = known, selected, kafka
         self.claimed = selected
-        self.tokens = self.passwords.tokens = _Tokens(self)
-        self.bearer = _Bearer(self)
-        self.certificates = root.certificates and _Certificates(self, root.certificates)
+        self.users = known.root.services.users
+        """The users outside of tenants."""
 
     def set_audit_realm(self, realm: str) -> None:
         """Records the tenant or namespace whose audit trail gets the event if this login fails.
@@ -165,32 +160,9 @@ class RealmLogins(AuthenticationServices):
         self.set_audit_realm(realm)
         return self.known.users(realm), user, realm
 
-    def scram_verifier(self, user: str, mechanism: ScramMechanism) -> ScramVerifier | None:
-        users, name, _ = self.claim(user)
-        return users.scram_verifier(name, mechanism)
-
-    def decoy_verifier(self, user: str, mechanism: ScramMechanism) -> ScramVerifier:
-        """Returns a decoy SCRAM verifier for an unknown user. Like a real user's, it has the same salt in all
-        of a tenant's namespaces.
-        """
-        users, name, realm = self.claim(user)
-        if not realm:
-            return super().decoy_verifier(user, mechanism)
-        whole = f"{name}@{tenant_of(realm)}"
-        like = users.scram_shape(name) or self.users.scram_shape(whole)
-        decoy = self._decoys.verifier(whole, mechanism, VerifierShape(*like) if like else None)
-        # Two salts for `bob@home` and `bob@home/x` would show that the root has a user `bob@home`.
-        twin = self.users.scram_verifier(whole, mechanism)
-        return decoy if twin is None else replace(decoy, salt=twin.salt, iterations=twin.iterations)
-
-    def identity(self, user: str) -> Authenticated | None:
-        users, name, realm = self.claim(user)
-        identity = users.identity(name)
-        return identity and assign_to_realm(identity, realm)
-
     def shown(self, user: str) -> str:
         users, name, realm = self.claim(user)
-        digest = self.name_digest(f"{name}@{tenant_of(realm)}" if realm else name)
+        digest = self.known.root.decoys.name_digest(f"{name}@{tenant_of(realm)}" if realm else name)
         return shown_name(name, digest, exists=users.find(name) is not None)
 
     def problem(self, realm: str, host: str) -> str | None:
@@ -212,10 +184,53 @@ class RealmLogins(AuthenticationServices):
         problem = self.problem(realm, host)
         return identity if problem is None else Rejected(f"{problem} ({identity.principal})")
 
+
+class RealmLogins(AuthenticationServices):
+    """Authenticates one login, to a tenant, to a namespace or outside of tenants. For a Kafka client, a
+    tenant means its `default` namespace.
+    """
+
+    def __init__(self, known: RealmCredentials, selected: str, *, kafka: bool) -> None:
+        root = known.root.services
+        choice = self._choice = _RealmChoice(known, selected, kafka=kafka)
+        super().__init__(root.users, known.root.decoys, _Passwords(choice))
+        self.tokens = self.passwords.tokens = _Tokens(choice)
+        self.bearer = _Bearer(choice, self.tokens)
+        self.certificates = root.certificates and _Certificates(choice, root.certificates)
+
+    def scram_verifier(self, user: str, mechanism: ScramMechanism) -> ScramVerifier | None:
+        users, name, _ = self._choice.claim(user)
+        return users.scram_verifier(name, mechanism)
+
+    def decoy_verifier(self, user: str, mechanism: ScramMechanism) -> ScramVerifier:
+        """Returns a decoy SCRAM verifier for an unknown user. Like a real user's, it has the same salt in all
+        of a tenant's namespaces.
+        """
+        users, name, realm = self._choice.claim(user)
+        if not realm:
+            return super().decoy_verifier(user, mechanism)
+        whole = f"{name}@{tenant_of(realm)}"
+        like = users.scram_shape(name) or self.users.scram_shape(whole)
+        decoy = self._decoys.verifier(whole, mechanism, VerifierShape(*like) if like else None)
+        # Two salts for `bob@home` and `bob@home/x` would show that the root has a user `bob@home`.
+        twin = self.users.scram_verifier(whole, mechanism)
+        return decoy if twin is None else replace(decoy, salt=twin.salt, iterations=twin.iterations)
+
+    def identity(self, user: str) -> Authenticated | None:
+        users, name, realm = self._choice.claim(user)
+        identity = users.identity(name)
+        return identity and assign_to_realm(identity, realm)
+
+    def shown(self, user: str) -> str:
+        return self._choice.shown(user)
+
+    def admit(self, identity: Authenticated, host: str) -> Authenticated | Rejected:
+        return self._choice.admit(identity, host)
+
     @property
     def realm(self) -> str:
-        realms = self.known.realms
-        return next((name for name in (self.claimed, tenant_of(self.claimed)) if realms.find(name)), "")
+        realms, claimed = self._choice.known.realms, self._choice.claimed
+        return next((name for name in (claimed, tenant_of(claimed)) if realms.find(name)), "")
 
 
 class _Passwords:
@@ -223,12 +238,12 @@ class _Passwords:
     `identity.authenticator_services.Passwords`.
     """
 
-    def __init__(self, logins: RealmLogins) -> None:
-        self._logins = logins
+    def __init__(self, choice: _RealmChoice) -> None:
+        self._choice = choice
         self.tokens: TokenAuthentication | None = None
 
     async def verify(self, user: str, password: str, host: str) -> Authenticated | Rejected:
-        logins, root = self._logins, self._logins.known.root
+        choice, root = self._choice, self._choice.known.root
         if password.startswith(OWN_PREFIX):
             assert self.tokens is not None
             step = self.tokens.verify(password, host=host, now_ms=root.clock.now_ms())
@@ -238,23 +253,23 @@ class _Passwords:
             # The root ignores the user name sent with a token, and `svc@prod` is a likely name there.
             if (own or "/" in named) and narrower_realm(named, own) != own:
                 return Rejected("the user's name selects another namespace than the token")
-            return logins.admit(step, host)
-        users, name, realm = logins.claim(user)
+            return choice.admit(step, host)
+        users, name, realm = choice.claim(user)
         if not realm:
             return await root.passwords.verify(user, password, host)
         # A correct password is cached and answered faster, so it is never checked if the login must fail.
-        problem = logins.problem(realm, host)
-        among = users if problem is None else logins.known.users("")
-        owner = tenant_of(realm), logins.known.number(realm)
+        problem = choice.problem(realm, host)
+        among = users if problem is None else choice.known.users("")
+        owner = tenant_of(realm), choice.known.number(realm)
         step = await root.passwords.verify_user_password(among, name, password, host, owner)
         if isinstance(step, Authenticated):
             return assign_to_realm(step, realm)
         if problem is not None and not owner[1]:  # What looks like a tenant may be the end of a password.
-            problem = f"there is no such tenant (unknown user {logins.shown(user)})"
+            problem = f"there is no such tenant (unknown user {choice.shown(user)})"
         return step if problem is None or step.code is ErrorCode.REQUEST_TIMED_OUT else Rejected(problem)
 
     def work(self, derivation: Callable[[], Result]) -> Awaitable[Result]:
-        return self._logins.known.root.passwords.work(derivation)
+        return self._choice.known.root.passwords.work(derivation)
 
 
 class _Tokens(TokenAuthentication):
@@ -262,12 +277,12 @@ class _Tokens(TokenAuthentication):
     one outside of tenants.
     """
 
-    def __init__(self, logins: RealmLogins) -> None:
-        self._logins = logins
+    def __init__(self, choice: _RealmChoice) -> None:
+        self._choice = choice
 
     def _token_service(self, token_id: str) -> TokenAuthentication:
-        tokens = self._logins.known.tokens(token_id)
-        self._logins.set_audit_realm(tokens.tenant)
+        tokens = self._choice.known.tokens(token_id)
+        self._choice.set_audit_realm(tokens.tenant)
         return tokens
 
     def verify(self, text: str, *, host: str, now_ms: int) -> Authenticated | Rejected:
@@ -281,7 +296,7 @@ class _Tokens(TokenAuthentication):
         return self._token_service(token_id).scram_verifiers(token_id, mechanism, now_ms)
 
     def decoy_verifier(self, token_id: str, mechanism: ScramMechanism) -> ScramVerifier:
-        return self._logins.known.tokens("").decoy_verifier(token_id, mechanism)
+        return self._choice.known.tokens("").decoy_verifier(token_id, mechanism)
 
     def finish_scram_login(
         self, token_id: str, verifier: ScramVerifier, *, host: str, now_ms: int
@@ -294,25 +309,25 @@ class _Bearer(BearerAuthentication):
     exchange ends, so that a suspended tenant's refusal looks like that of a wrong token.
     """
 
-    def __init__(self, logins: RealmLogins) -> None:
-        super().__init__(logins.tokens, logins.known.root.services.bearer.jwts)
-        self._logins = logins
+    def __init__(self, choice: _RealmChoice, tokens: TokenAuthentication) -> None:
+        super().__init__(tokens, choice.known.root.services.bearer.jwts)
+        self._choice = choice
 
     def verify(
         self, text: str, host: str, now_ms: int, finish: Finish | None = None, realm: str = ""
     ) -> Step | Deferred:
-        logins = self._logins
+        choice = self._choice
 
         def finish_login(verdict: Verdict) -> Step:
             if isinstance(verdict, Authenticated):
-                verdict = logins.admit(verdict, host)
+                verdict = choice.admit(verdict, host)
             return verdict if finish is None else finish(verdict)
 
-        selected = narrower_realm(realm, logins.selected) if not realm or REALM.fullmatch(realm) else None
+        selected = narrower_realm(realm, choice.selected) if not realm or REALM.fullmatch(realm) else None
         if selected is None:
             return finish_login(Rejected("the login names no namespace, or another one than its connection"))
-        logins.selected, logins.claimed = selected, selected or tenant_claimed_by(text)
-        check = logins.known.live.verify_jwt
+        choice.selected, choice.claimed = selected, selected or tenant_claimed_by(text)
+        check = choice.known.live.verify_jwt
         step = (
             None
             if check is None or text.startswith(OWN_PREFIX)
@@ -326,12 +341,12 @@ class _Certificates(CertificateAuthentication):
     `svc@prod` may be a user outside of tenants.
     """
 
-    def __init__(self, logins: RealmLogins, root: CertificateAuthentication) -> None:
-        self._logins = logins
+    def __init__(self, choice: _RealmChoice, root: CertificateAuthentication) -> None:
+        self._choice = choice
         self._root = root
 
     def verify(self, der: bytes, now_ms: int) -> Authenticated | Rejected:
-        logins = self._logins
+        choice = self._choice
         certificate = self._root.check(der, now_ms)
         if isinstance(certificate, Rejected):
             return certificate
@@ -339,12 +354,12 @@ class _Certificates(CertificateAuthentication):
         if isinstance(mapped, Unmapped):
             return Rejected(mapped.reason)
         user, name = split_login(mapped.name)
-        if "/" not in name or logins.users.find(mapped.name) is not None:
-            user, name = mapped.name, logins.selected
+        if "/" not in name or choice.users.find(mapped.name) is not None:
+            user, name = mapped.name, choice.selected
         if not name:
             return self._root.verify(der, now_ms)
-        logins.set_audit_realm(name)
-        realm = logins.known.live.of(name)
+        choice.set_audit_realm(name)
+        realm = choice.known.live.of(name)
         if realm is None:
             return Rejected(f"there is no {name!r}")
         credential = certificate.credential

@@ -28,7 +28,7 @@ from rivven.api.acls import AclHandlers
 from rivven.api.authorization_gate import Gate
 from rivven.api.handler_catalogue import realm_rows
 from rivven.api.quotas import QuotaHandlers
-from rivven.api.realm_security import Realm
+from rivven.api.realm_security import Realm, current_translation, readable_alias
 from rivven.api.scram_credentials import CredentialHandlers
 from rivven.app.authorization import log_authorizer_failure
 from rivven.app.services import Services, Stage
@@ -201,8 +201,11 @@ class RealmBuilder:
             lookup=lookup,
             validators=sessions.validators,
         )
-        realm.tenant = realm
         realm.on_drop.append(partial(self._tokens.pop, name))
+        # These callbacks refer back to their holders. A token whose origin has no entry is refused.
+        for callbacks in sessions.validators, sessions.on_login, users.on_change:
+            realm.on_drop.append(callbacks.clear)
+        realm.on_drop.append(tokens.authentication.origins.clear)
         tokens.authentication.origins["certificate"] = partial(self._revoked_certificate, realm)
         realm.validators += [
             lambda subject, credential: users.no_longer_valid(credential, subject.groups),
@@ -213,7 +216,7 @@ class RealmBuilder:
     def _build_namespace(self, metadata: RealmMetadata) -> Realm:
         tenant = self._live.of(tenant_of(metadata.realm))
         assert tenant is not None
-        realm = Realm(
+        return Realm(
             name=metadata.realm,
             number=metadata.number,
             metadata=metadata,
@@ -231,26 +234,27 @@ class RealmBuilder:
             external_names=tenant.external_names,
             lookup=tenant.lookup,
             validators=tenant.validators,
+            owner=tenant,
         )
-        realm.tenant = tenant
-        return realm
 
     def _build_authorizers(self, realm: Realm) -> None:
         """Builds the authorizer chain of a tenant or namespace, and its gate: the same authorizers behind the
         tenant isolation check.
         """
         s, tenant, policies = self._s, realm.tenant, self._policies
+        # The functions below must not refer to `realm`, which holds them.
+        metadata, changes, tenant_changes = realm.metadata, realm.changes, tenant.changes
         engines: dict[str, Authorizer] = {"rbac": RbacAuthorizer(realm.roles)}
         if realm is not tenant:
             of_tenant = tenant.chain.engines["rbac"]
-            engines["acl"] = NamespaceAcls(lambda: realm.metadata.image.acls, realm.roles, of_tenant)
+            engines["acl"] = NamespaceAcls(lambda: metadata.image.acls, realm.roles, of_tenant)
         if policies is not None:
             engines["cedar"] = CedarAuthorizer(
                 lambda: policies.rules, realm.roles, s.clock.now_ms, tenant.name
             )
 
         def rights_version() -> Hashable:
-            return realm.changes, tenant.changes, policies and policies.stamp
+            return changes.count, tenant_changes.count, policies and policies.stamp
 
         ceiling = ScopeCeiling(realm.roles)
         make = partial(
@@ -258,19 +262,19 @@ class RealmBuilder:
         )
         realm.chain, isolated = make(stamp=rights_version), make(stamp=rights_version)
         remembered = tenant.parts.setdefault(_Remembered, _Remembered())
-        for chain in realm.chain, isolated:
-            chain.remembering = partial(remembered.add, chain)
+        realm.chain.remembering = isolated.remembering = remembered.add
         realm.parts[TenantIsolation] = isolated.wall = TenantIsolation(
             realm.name,
             Translation(realm.prefix),
             tenant.chain,
-            realm.readable_alias,
+            partial(readable_alias, metadata, realm.prefix),
             internal=AUDIT_TOPIC.__eq__,
         )
         if realm is tenant:
             realm.chain.observer = isolated.observer = IsolationObserver(_TenantObserver(s.trail), s.trail)
         else:
-            isolated.observer = IsolationObserver(s.trail, s.trail, lambda: realm.translation)
+            translation = partial(current_translation, metadata, realm.prefix)
+            isolated.observer = IsolationObserver(s.trail, s.trail, translation)
         realm.gate = Gate(isolated, s.trail, lambda: s.metadata.image)
         realm.closed_gate = self._closed_gate
 
@@ -335,7 +339,7 @@ class RealmBuilder:
             if name == "":
                 live.root_changes += 1
             elif name is not None and (realm := live.built.get(name)):
-                realm.changes += 1
+                realm.changes.count += 1
 
     def _realm_of(self, event: Any) -> str | None:
         """Returns the tenant or namespace whose cached authorization decisions an event invalidates. "" means
@@ -361,7 +365,7 @@ class RealmBuilder:
         gone = {name: realm for name, realm in built.items() if not realm.metadata.exists}
         for name, realm in gone.items():
             del built[name]
-            realm.changes += 1
+            realm.changes.count += 1
             _set_active(realm, False)
             for dropped in realm.on_drop:
                 dropped()

@@ -132,3 +132,5 @@ def _notify_listeners(
         for view in listening:
             for listener in view._listeners:
                 listener(tuple(told) if view.exists else (ImageReplaced(),))
+            if not view.exists:
+                view._listeners.clear()  # They refer to the view, and would keep it in a cycle.
