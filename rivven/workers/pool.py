@@ -14,6 +14,7 @@ import logging
 import os
 import sys
 from collections.abc import Callable, Hashable, Iterable
+from contextvars import Context
 from typing import Any, NamedTuple, TypeVar
 
 from rivven.core.fair_queue import FairQueue
@@ -162,7 +163,8 @@ class WorkerPool:
             self._idle.pop().set()
         elif self._serving < min(self._jobs.demand, self._max_workers):
             self._serving += 1
-            self._tasks.spawn(self._serve(), f"worker {self._serving}")
+            # A worker serves everybody. It must not keep this request's context, and so its namespace.
+            Context().run(self._tasks.spawn, self._serve(), f"worker {self._serving}")
         return await future
 
     async def run_on_thread(self, function: Callable[[], T]) -> T:
