@@ -76,7 +76,7 @@ GUARDS = {
     "the check of producer ids": (Guard("transactions/service.py", "if not shared and ", "if "), "tenants"),
     "the operator's reach": (Guard("api/realm_security.py", " or reach is _OPERATOR", ""), "tenants"),
     "the tenant's reach": (
-        Guard("api/realm_security.py", "self.tenant if reach is _TENANT else self", "self"),
+        Guard("api/realm_security.py", "tenant if reach is _TENANT else self", "self"),
         "namespaces",
     ),
     "the operator's routes": (Guard(_ROUTING, "if not row.in_realms:", "if False:"), "tenants"),
