@@ -64,4 +64,4 @@ def test_connections_to_a_node_that_stops_dies_or_hangs_are_freed(tmp_path, setu
             assert take_census(node).alive["Wire"]
             leave()
             visitor.get("/topics")  # It asks the node that has gone.
-            wait_until_freed(node, OF_A_CONNECTION, ("AdminRequest", "HttpConnection", "Session"))
+            wait_until_freed(node, OF_A_CONNECTION, ["HttpConnection"])

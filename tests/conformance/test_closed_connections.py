@@ -12,8 +12,10 @@ from confluent_kafka import Consumer, Producer
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, ResourceType
+from tests.conformance import bearer
 from tests.conformance.client import Client, batch, fetch_request, fresh, produce_request
 from tests.conformance.member import classic_join
+from tests.conformance.sharing import Sharer, in_session
 from tests.conformance.web import web_of
 from tests.conformance.wire import Closed, Refused, frame
 from tests.console.visitor import Visitor
@@ -33,26 +35,32 @@ from tests.shipped.tls_engines import handshakes
 pytestmark = pytest.mark.slow
 
 OF_A_CONNECTION = ("ClientConnection", "HttpConnection", "PlainTransport", "ProtocolCore", *TLS_STATE)
+MECHANISMS = ["SCRAM-SHA-256", "PLAIN", "OAUTHBEARER"]
+
 MAY_OUTLIVE_IT = ("AdminRequest", "HttpPeer", "RequestContext", "Session")
 """A console login or a task that began in a request keeps these. None may become garbage."""
 
 
 @pytest.fixture(scope="module", params=ENGINES_AND_LOOPS)
-def broker(request, tmp_path_factory, authority):
+def broker(request, tmp_path_factory, authority, issuer):
     engine, loop = request.param
     directory = tmp_path_factory.mktemp("broker")
     made = ShippedBroker(directory, protocols=("sasl_ssl", "sasl_plaintext"))
     listeners = [
-        {"name": "sasl_ssl", "bind": "127.0.0.1:0", "protocol": "sasl_ssl"},
+        {"name": "sasl_ssl", "bind": "127.0.0.1:0", "protocol": "sasl_ssl", "sasl": MECHANISMS},
         {"name": "sasl_plaintext", "bind": "127.0.0.1:0", "protocol": "sasl_plaintext"},
         {"name": "ssl", "bind": "127.0.0.1:0", "protocol": "ssl", "tls": authority.required_by(directory)},
     ]
-    made.change(listeners=listeners, auth=QUICK_DECOYS["auth"] | {"mtls_mapping": {"type": "common_name"}})
+    logins = {
+        "mtls_mapping": {"type": "common_name", "prefix": "x509:"},
+        "oidc": {"issuers": [issuer.settings(prefix="idp-")]},
+    }
+    made.change(listeners=listeners, auth=QUICK_DECOYS["auth"] | logins)
     made.choose_tls_engine(engine)
     with without_collector(made, loop).unharmed():
-        take_census(made)
-        Client(made.connection()).close()
+        bearer.login(made, issuer.token()).close()  # httpx leaves cycles when it fetches the issuer's keys.
         assert handshakes(made, "sasl_ssl") == {engine: 1}
+        take_census(made)
         yield made
 
 
@@ -152,6 +160,25 @@ def test_connections_that_are_refused_are_freed(broker, connection):
     assert_all_freed(broker)
 
 
+def test_connections_with_a_password_or_a_token_are_freed(broker, issuer):
+    plain = broker.connection().with_mechanism("PLAIN")
+    Client(plain).close()
+    with pytest.raises(Refused):
+        Client(plain.as_user(Account(fresh(), "wrong")))
+    bearer.login(broker, issuer.token()).close()
+    for token in ("no token", issuer.token()[:-8]):
+        with pytest.raises(Refused):
+            bearer.login(broker, token)
+    assert_all_freed(broker)
+
+
+def parked_share_fetch(client, topic):
+    sharer = Sharer(client, topic)
+    assert sharer.fetch() == []
+    request = in_session(m.ShareFetchRequest, sharer.names, sharer.epoch, max_records=1, max_wait_ms=600_000)
+    client.send(ApiKey.SHARE_FETCH, 2, request)
+
+
 def parked_fetch(client, topic):
     client.send(ApiKey.FETCH, 12, fetch_request(topic, 0, max_wait_ms=600_000))
 
@@ -204,6 +231,7 @@ def test_connections_that_end_during_a_request_are_freed(broker, connection, end
         for begin in (
             parked_fetch,
             parked_repeated_fetch,
+            parked_share_fetch,
             pending_produces,
             long_produce,
             half_a_large_request,

@@ -32,7 +32,7 @@ class Census(NamedTuple):
 
 
 def without_collector(broker, loop):
-    """Prepare a broker that has not started. Take its first census before it serves anybody."""
+    """Prepare a broker that has not started. Its first census sets aside what exists then."""
     if loop == "uvloop":
         pytest.importorskip("uvloop", reason="uvloop is not installed")
     return broker.patch(f"import os\nos.environ['RIVVEN_EVENT_LOOP'] = {loop!r}\n{AGENT.read_text()}")
