@@ -11,8 +11,6 @@ import signal
 from collections import Counter
 from pathlib import Path
 
-from rivven.workers.pool import WorkerPool
-
 collect, freeze = gc.collect, gc.freeze
 
 
@@ -31,8 +29,6 @@ def count(*_):
     os.replace("census.part", "census.json")
 
 
-# The pipes of an ended subprocess are a cycle of asyncio's own, which holds the request that started it.
-WorkerPool.__init__.__kwdefaults__["idle_seconds"] = 86_400
 gc.disable()
 gc.enable = gc.freeze = gc.collect = lambda *_: 0
 signal.signal(signal.SIGUSR2, count)
