@@ -17,7 +17,7 @@ from rivven.app.dynamic_settings import hidden_values
 from rivven.app.services import Services
 from rivven.config.ignored_variables import ignored_variable_warnings
 from rivven.config.load import ConfigError
-from rivven.config.node_consistency import shared_values
+from rivven.config.node_consistency import provider_values, shared_values
 from rivven.core.watched_files import FILE_BYTES_MAX, Signature, check_all, refused_changes, signature_of
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.config_problems import DIGEST
@@ -91,7 +91,8 @@ class ConfigReporter:
 
     def _settings(self) -> dict[str, str]:
         """Blocks."""
-        return {key: _value_or_digest(value) for key, value in self._values.items()}
+        values = self._values | provider_values(self._s.provider_settings)
+        return {key: _value_or_digest(value) for key, value in values.items()}
 
 
 def _value_or_digest(value: object) -> str:

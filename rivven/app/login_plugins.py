@@ -41,6 +41,7 @@ def start_password_provider(s: Services, section: PasswordProviderConfig) -> Non
         provider = load_password_provider(section)
     except UnknownExtension as error:
         raise error.as_start_failure("auth.password_provider.name", "name an installed provider") from None
+    s.provider_settings = dict(getattr(provider, "shared_settings", {}))
     calls = ProviderCalls(provider, threads=section.threads, timeout_secs=section.timeout_secs)
     s.on_stop(Stage.REQUESTS, calls.close)
     own = s.authentication

@@ -124,6 +124,8 @@ class Services:
         """How many broker processes this machine runs."""
         self.machine_binds: list[str] = []
         """The addresses that the broker processes of this machine have bound, if there are several."""
+        self.provider_settings: dict[str, object] = {}
+        """The `shared_settings` of the password provider."""
         hold_ms = config.broker["clock.leap.hold.ms"]
         assert isinstance(hold_ms, int)
         self.clock = clock = AgreedClock(clustered=config.cluster is not None, hold_seconds=hold_ms / 1000)

@@ -4,11 +4,14 @@ A key is `EQUAL` if a client's outcome would otherwise depend on the node that i
 partition, or that is the controller. It is `OWN` if it describes one machine: its addresses, paths,
 credentials and capacity. An entry that names a section covers the keys in it, and `listeners.*` stands for
 each listener. A test fails for a key without an entry, and the reference's table is made from these.
+
+Only a password provider knows its `settings`, so it names those that must be equal: see `provider_values`.
+`rivven_shared.identity_keys` says in which keys a difference means different users or groups.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from enum import Enum, auto
 from typing import Final
 
@@ -147,6 +150,19 @@ def shared_values(config: Config) -> dict[str, object]:
     for name, setting in BROKER_SETTINGS.items():
         if setting.file_key is None and consistency_rule_of(f"broker.{name}") is Sameness.EQUAL:
             found[f"broker.{name}"] = config.broker[name]
+    return found
+
+
+def provider_values(shared_settings: Mapping[str, object]) -> dict[str, object]:
+    """Returns a password provider's `shared_settings` by key, like `shared_values`.
+
+    A text becomes a list, which is compared but never shown: we do not know what a plug-in keeps in it.
+    """
+    found: dict[str, object] = {}
+    for name, value in shared_settings.items():
+        key = f"auth.password_provider.settings.{name}"
+        is_shown = value is None or isinstance(value, int | float)
+        found[key] = value if is_shown else [_comparable_value(value, key)]
     return found
 
 

@@ -73,6 +73,9 @@ class PasswordProvider(Protocol):
 
     Set an attribute `ignores_case` to True if names that differ only in letter case or in spaces are one
     account. A password that was refused for one spelling is then not tried for the others.
+
+    Set an attribute `shared_settings` to a dictionary of the settings that decide names and groups, without
+    secrets. A cluster whose nodes differ in one of them is not healthy.
     """
 
     def check_password(self, name: str, password: str, /) -> ProviderAnswer | Awaitable[ProviderAnswer]:

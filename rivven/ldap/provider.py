@@ -53,6 +53,7 @@ class LdapProvider:
         self._first_server = 0
         """The index of the server that answered last, so that a dead one delays only few calls."""
         self.lookup_problem = "" if settings.bind_dn else "it has no bind_dn with which to read the directory"
+        self.shared_settings = settings.shared()
         if settings.ca_path is not None:
             try:
                 x509.load_pem_x509_certificates(settings.ca_path.read_bytes())

@@ -9,6 +9,7 @@ from typing import Literal, Self
 import ldap.dn
 from pydantic import Field, field_validator, model_validator
 
+from rivven.ldap.entries import comparable
 from rivven.plugins import PluginSettings, Secret
 
 _URL = re.compile(r"ldaps?://([\w.-]+|\[[0-9A-Fa-f:.]+\])(:[1-9]\d{0,4})?/?", re.ASCII)
@@ -44,6 +45,28 @@ class LdapSettings(PluginSettings):
     def user_folder(self) -> str:
         """The DN below which the users are."""
         return self.user_base or (self.user_dn or "").partition(",")[2].lstrip()
+
+    def shared(self) -> dict[str, object]:
+        """The settings that decide names and groups, in one spelling, and without those that have no effect.
+
+        Each node may have its own servers, authorities and account. But without any account, a node never
+        notices that a user has left.
+        """
+        found: dict[str, object] = {
+            "bind_dn": "set" if self.bind_dn else None,
+            "user_base": _one_spelling(self.user_base),
+            "user_dn": _one_spelling(self.user_dn),
+            "user_filter": self.user_filter,
+            "group_base": _one_spelling(self.group_base),
+        }
+        if self.user_base:
+            found["name_attribute"] = self.name_attribute.lower()
+        if self.group_base:
+            found["groups_by"] = self.groups_by
+            found["nested_groups"] = self.nested_groups and self.member_attribute != "memberUid"
+        if self.group_base and self.groups_by == "search":
+            found["member_attribute"] = self.member_attribute
+        return found
 
     @field_validator("urls")
     @classmethod
@@ -95,6 +118,10 @@ class LdapSettings(PluginSettings):
         if self.member_attribute == "memberUid" and self.nested_groups and "nested_groups" in given:
             raise ValueError("groups that list their members by memberUid cannot be nested")
         return self
+
+
+def _one_spelling(dn: str | None) -> str | None:
+    return None if dn is None else repr([sorted(part) for part in comparable(dn)])
 
 
 def _is_filter(text: str) -> bool:

@@ -23,6 +23,7 @@ PURE = (
     "rivven_shared.errors",
     "rivven_shared.token_text",
     "rivven_shared.realms",
+    "rivven_shared.identity_keys",
     "rivven_shared.lag",
     "rivven_shared.lag_causes",
     "rivven_shared.transform_positions",

@@ -9,6 +9,7 @@ from rivven.app.config_report import ConfigReporter
 from rivven.config.load import validate
 from rivven.core.tasks import Tasks
 from rivven.http.admin.config_problems import NodeReport, differing_listeners, differing_settings
+from rivven_shared.identity_keys import decides_users_or_groups
 
 LISTENER = {"name": "clients", "protocol": "sasl_ssl", "bind": "127.0.0.1:9093"}
 TLS = {"cert_path": "/a.crt", "key_path": "/a.key"}
@@ -23,9 +24,10 @@ BASE = {
 ISSUER = {"issuer": "https://id.example", "audiences": ["rivven"]}
 
 
-async def report_of(settings):
+async def report_of(settings, provider_settings=None):
     services = SimpleNamespace(
         config=validate(BASE | settings, "the test"),
+        provider_settings=provider_settings or {},
         config_source=None,
         accepting=True,
         cluster=SimpleNamespace(links=SimpleNamespace(secret_ids=())),
@@ -109,6 +111,29 @@ async def test_files_are_compared_by_content_which_is_never_shown(tmp_path, key)
     ]
     assert await differences(usual, {}) == [f"{key} is set on nodes 1, 2 and unset on node 3"]
     assert "hunter" not in str(await report_of(usual))
+
+
+async def test_shared_settings_of_a_provider_are_compared_but_no_text_is_shown():
+    usual = {"realm": "hunter2", "depth": 2, "domains": ["a", "b"], "base": "here"}
+    odd = {"realm": "hunter3", "depth": 3, "domains": ["b", "a"], "base": None}
+    reports = {1: await report_of({}, usual), 2: await report_of({}, odd), 3: await report_of({})}
+    found = list(differing_settings(reports, ()))
+    assert [each.problem.removeprefix("auth.password_provider.settings.") for each in found] == [
+        "base is set on node 1 and unset on node 2",
+        "depth is 2 on node 1 and 3 on node 2",
+        "realm differs between node 1 and node 2",
+    ]
+    assert all(decides_users_or_groups(each.key) for each in found)
+    assert "hunter" not in str(reports)
+
+
+async def test_only_some_keys_decide_users_or_groups():
+    provider = {"name": "ldap", "prefix": "dir:"}
+    report = await report_of({"auth": {"password_provider": provider}})
+    deciding = set(filter(decides_users_or_groups, report.settings))
+    assert deciding >= {"auth.users_file", "auth.password_provider.prefix", "auth.oidc.issuers"}
+    others = {"auth.password_provider.recheck_secs", "auth.mechanism", "cluster.voters"}
+    assert others <= report.settings.keys() - deciding
 
 
 def test_key_that_a_node_of_another_version_lacks_is_no_difference():

@@ -115,3 +115,28 @@ def test_ldap_provider_imports_only_the_public_interface():
     imported |= {each.name for node in nodes if isinstance(node, ast.Import) for each in node.names}
     ours = {name for name in imported if name.startswith("rivven") and not name.startswith("rivven.ldap.")}
     assert ours == {"rivven.plugins"}
+
+
+@pytest.mark.parametrize(
+    ("change", "differing"),
+    [
+        ({"urls": ["ldaps://other.example.com"], "bind_dn": "cn=other", "bind_password": "env:Q"}, []),
+        ({"group_base": "OU=Groups, O=X", "name_attribute": "UID", "nested_groups": True}, []),
+        ({"group_base": None}, ["group_base"]),
+        ({"user_base": "o=y", "name_attribute": "mail"}, ["name_attribute", "user_base"]),
+        ({"user_filter": "(objectClass=person)", "nested_groups": False}, ["nested_groups", "user_filter"]),
+        ({"groups_by": "memberOf"}, ["groups_by"]),
+        ({"member_attribute": "uniqueMember"}, ["member_attribute"]),
+    ],
+)
+def test_nodes_share_what_decides_names_and_groups_in_any_spelling(change, differing):
+    usual = SEARCH | {"group_base": "ou=groups,o=x"}
+    one, other = (LdapSettings.model_validate(each).shared() for each in (usual, usual | change))
+    assert sorted(key for key in one.keys() & other.keys() if one[key] != other[key]) == differing
+
+
+def test_every_setting_is_shared_or_a_nodes_own():
+    own = {"urls", "ca_path", "server_timeout_secs", "bind_password"}
+    shared = LdapSettings.model_validate(SEARCH | {"group_base": "o=x"}).shared()
+    assert shared.keys() | own == LdapSettings.model_fields.keys()
+    assert LdapSettings.model_validate(TEMPLATE).shared()["bind_dn"] != shared["bind_dn"]
