@@ -148,6 +148,7 @@ class Administration:
             check_topic_deletion=lambda *asked: s.handlers.topics.check_deletion(*asked),
             forget_copies=lambda topic_ids: s.replicas.directory.forget_copies(topic_ids),
             nodes=lambda: s.node_relay,
+            questions=s.questions,
             source_board=console.source_board,
             regions=lambda: s.regions,
             membership=s.membership,

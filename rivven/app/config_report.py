@@ -10,11 +10,12 @@ import asyncio
 import hashlib
 import os
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from rivven.app.config_changes import changed_static_keys
 from rivven.app.dynamic_settings import hidden_values
 from rivven.app.services import Services
+from rivven.cluster.node_reports import NodeReport
 from rivven.config.ignored_variables import ignored_variable_warnings
 from rivven.config.load import ConfigError
 from rivven.config.node_consistency import provider_values, shared_values
@@ -47,19 +48,19 @@ class ConfigReporter:
         self._s = s
         self._values = shared_values(s.config)
         self._ignored = ignored_variable_warnings(s.config, os.environ)
-        self._making: asyncio.Task[dict[str, Any]] | None = None
+        self._making: asyncio.Task[NodeReport] | None = None
         self._compared: tuple[Signature, list[str]] | None = None
         """The state of the configuration file when it was last parsed, and the keys that waited then."""
 
-    async def report(self) -> dict[str, Any]:
-        """Returns the fields of a `NodeReport`. Raises RivvenError."""
+    async def report(self) -> NodeReport:
+        """Raises RivvenError."""
         if not self._s.accepting:
             raise RivvenError("the node is starting or stopping", ErrorCode.BROKER_NOT_AVAILABLE)
         if self._making is None or self._making.done():
             self._making = self._s.tasks.spawn(self._build_report(), "report on the configuration")
         return await asyncio.shield(self._making)  # A caller that gives up must not interrupt a reload.
 
-    async def _build_report(self) -> dict[str, Any]:
+    async def _build_report(self) -> NodeReport:
         await check_all()  # From here on, each file is either in force or refused.
         refused, waiting = refused_changes(), []
         try:
@@ -67,15 +68,15 @@ class ConfigReporter:
         except ConfigError as error:
             refused += map(str, error.problems)
         config = self._s.config
-        return {
-            "refused": _redact_and_truncate(refused),
-            "stale": _redact_and_truncate(self._s.oidc.key_fetch_problems()),
-            "waiting": _redact_and_truncate(waiting),
-            "settings": await asyncio.to_thread(self._settings) if self._s.cluster else {},
-            "secret_ids": list(self._s.cluster.links.secret_ids) if self._s.cluster else [],
-            "hidden": _redact_and_truncate(hidden_values(config, self._s.metadata.image.broker_configs)),
-            "ignored": _redact_and_truncate(self._ignored),
-        }
+        return NodeReport(
+            refused=_redact_and_truncate(refused),
+            stale=_redact_and_truncate(self._s.oidc.key_fetch_problems()),
+            waiting=_redact_and_truncate(waiting),
+            settings=await asyncio.to_thread(self._settings) if self._s.cluster else {},
+            secret_ids=list(self._s.cluster.links.secret_ids) if self._s.cluster else [],
+            hidden=_redact_and_truncate(hidden_values(config, self._s.metadata.image.broker_configs)),
+            ignored=_redact_and_truncate(self._ignored),
+        )
 
     async def _keys_needing_restart(self) -> list[str]:
         """Raises ConfigError."""

@@ -43,6 +43,8 @@ class ConsoleParts:
         if self._s.cluster is not None and not self._s.cluster.serving:
             reason = f"node {self._s.config.node.id} is cut off from the cluster"
             raise RivvenError(reason, ErrorCode.BROKER_NOT_AVAILABLE)
+        if self._s.questions.knows(request):
+            return self._s.questions.serve(request)
         return self._s.node_relay.serve(request)
 
     async def verify_trail(self) -> dict[str, Any]:

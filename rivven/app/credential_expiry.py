@@ -8,14 +8,13 @@ from __future__ import annotations
 import heapq
 from collections.abc import Iterable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
-
-from msgspec import to_builtins
+from typing import TYPE_CHECKING, Final
 
 from rivven.app.services import Services
 from rivven.cluster.metadata.tenants.idp_issuers import IdpIssuers
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.cluster.metadata.transforms import Transforms
+from rivven.cluster.node_reports import ListExpiries
 from rivven.core.credential_expiries import DAY_MS, Expiries, Expiry
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.identity.token_expiry import token_expiry
@@ -23,7 +22,6 @@ from rivven.tls.expiry import outgoing_expiries
 from rivven.tls.expiry_entries import CERTIFICATE_NOTICE_MS, certificates_of, expiry_times
 
 if TYPE_CHECKING:
-    from rivven.http.relay.console_node_calls import ListExpiries
     from rivven.telemetry.source_status import SourceBoard
 
 LISTED_MAX: Final = 100
@@ -41,7 +39,7 @@ def follow_expiries(s: Services) -> None:
     s.expiries.follow("API tokens", partial(_token_expiries, s))
     s.expiries.follow("tenants' issuers", partial(_issuer_expiries, s))
     s.tasks.spawn(s.expiries.warn_periodically(), "warnings of ends")
-    s.relay_handlers["expiries"] = partial(_answer_peer, s)
+    s.questions.add(ListExpiries.answered_by(partial(_answer_peer, s)))
 
 
 def follow_sources(s: Services, board: SourceBoard) -> None:
@@ -49,11 +47,11 @@ def follow_sources(s: Services, board: SourceBoard) -> None:
     s.expiries.follow("source connectors", partial(_source_expiries, s, board))
 
 
-async def _answer_peer(s: Services, asked: ListExpiries) -> Any:
+async def _answer_peer(s: Services, asked: ListExpiries) -> Expiries | dict[str, int]:
     await s.expiries.refresh()
     found = s.expiries.all()
     if asked.whole:
-        return to_builtins(found)
+        return found
     files = (entry for entry in found.entries if entry.kind in ("certificate", "authority", "crl"))
     return {entry.name: entry.ends_at_ms for entry in reversed(list(files))}
 

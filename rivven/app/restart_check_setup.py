@@ -6,12 +6,19 @@ import asyncio
 import os
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from pydantic import BaseModel
 
 from rivven.app.restart_check import RestartProblem
 from rivven.app.services import Services
+from rivven.cluster.node_reports import (
+    CheckRestart,
+    NodeReport,
+    ReportConfig,
+    RestartObjection,
+    RestartReport,
+)
 from rivven.config.models import Config
 from rivven.config.secrets import SecretReference
 from rivven.core.watched_files import Signature, refused_changes, signature_of, watched_paths
@@ -20,7 +27,6 @@ if TYPE_CHECKING:
     from rivven.app.config_report import ConfigReporter
     from rivven.app.restart_key_check import KeyCheck
     from rivven.app.start_dry_run import NextStart
-    from rivven.http.relay.console_node_calls import CheckRestart, ReportConfig
 
 REUSE_SECONDS: Final = 60.0
 """For how long files that have passed, and are unchanged since, need not be read again."""
@@ -55,9 +61,9 @@ class Restarts:
         self._reporter: ConfigReporter | None = None
         self._checking = asyncio.Lock()
         s.restart_check.add(self._key_problems)
-        s.relay_handlers["restart"] = self._answer_peer
+        s.questions.add(CheckRestart.answered_by(self._answer_peer))
         s.metrics.watch_restart(lambda: s.restart_check.verdict.state)
-        s.relay_handlers["config"] = self._report
+        s.questions.add(ReportConfig.answered_by(self._report))
         s.metrics.watch_refused_changes(lambda: len(refused_changes()))
 
     async def run(self) -> None:
@@ -115,25 +121,24 @@ class Restarts:
         same_settings = self._passed.config.model_dump(mode="json") == now.config.model_dump(mode="json")
         return same_settings and self._passed.files == now.files
 
-    async def _report(self, _asked: ReportConfig) -> dict[str, Any]:
+    async def _report(self, _asked: ReportConfig) -> NodeReport:
         from rivven.app.config_report import ConfigReporter  # Only a status needs it.
 
         self._reporter = self._reporter or ConfigReporter(self._s)
         return await self._reporter.report()
 
-    async def _answer_peer(self, asked: CheckRestart) -> dict[str, Any]:
-        """Returns this node's verdict, in the fields of the Admin API's `NodeRestart`."""
+    async def _answer_peer(self, asked: CheckRestart) -> RestartReport:
         check = self._s.restart_check
         if asked.check != "latest":
             anew = asked.check == "fresh"
             if not await check.ask(anew=anew, max_age=asked.max_age_seconds, seconds=asked.wait_seconds):
-                return {"verdict": "checking"}
+                return RestartReport("checking")
         verdict = check.verdict
         problems = [
-            {"reason": _truncate_text(reason), "hint": _truncate_text(hint), "unreachable": unreachable}
+            RestartObjection(_truncate_text(reason), _truncate_text(hint), unreachable)
             for reason, hint, unreachable in verdict.reasons[:REASONS_SENT]
         ]
-        return {"verdict": verdict.state, "age_secs": int(check.age_seconds), "problems": problems}
+        return RestartReport(verdict.state, int(check.age_seconds), problems)
 
 
 def _truncate_text(text: str) -> str:

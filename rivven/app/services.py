@@ -25,6 +25,7 @@ from rivven.app.secrets import optional_secret
 from rivven.app.storage import Storage
 from rivven.app.tracing import Tracing
 from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.questions import Questions
 from rivven.cluster.replicas import Replicas
 from rivven.config.models import Config
 from rivven.core.agreed_clock import AgreedClock
@@ -153,6 +154,7 @@ class Services:
         self.tls = TlsMaterial(config, clock, metrics, self.trail, self.expiries)
         self.cluster: Cluster | None = None
         self.keys: KeyService | None = None
+        self.questions = Questions(config.node.id, lambda: self.links, lambda: self.metadata.image.nodes)
         self.relay_handlers: dict[str, Callable[[Any], Any]] = {}
         """The features' handlers for requests of `http.relay.console_node_calls`, by tag.
 

@@ -20,6 +20,9 @@ T = TypeVar("T")
 
 Buffers = Sequence[bytes | bytearray | memoryview]
 
+UNREADABLE = "a message of another node cannot be read"
+"""Begins a node's refusal of a message that it does not know. Other versions send and expect this text."""
+
 
 class Call(IntEnum):
     """The RPC types between nodes. The numbers are on the wire, so they never change."""
@@ -74,7 +77,7 @@ def decoded(body: memoryview, kind: type[T]) -> T:
     try:
         return msgpack.decode(body, type=kind)
     except MsgspecError as error:
-        raise InvalidRequest(f"a message of another node cannot be read: {error}") from None
+        raise InvalidRequest(f"{UNREADABLE}: {error}") from None
 
 
 class Peer(Struct, frozen=True):

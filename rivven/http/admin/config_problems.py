@@ -6,34 +6,17 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Final, Literal, NamedTuple
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from typing import Final, Literal
 
 from pydantic import BaseModel, Field
+
+from rivven.cluster.node_reports import NodeReport
 
 DIGEST: Final = "\0"
 """Begins a value that is only compared, and never shown."""
 
 _ROLL_OUT: Final = "give all nodes the same value, and restart those that change, one by one"
-
-
-class NodeReport(NamedTuple):
-    """What one node says of its configuration. See `app.config_report`."""
-
-    refused: list[str]
-    """A line for each changed file or secret that is not in force."""
-    stale: list[str]
-    """A line for each identity provider whose keys it cannot fetch."""
-    waiting: list[str]
-    """The keys that have changed in its configuration file, and need a restart."""
-    settings: dict[str, str]
-    """The running values of the keys that must be equal on all nodes."""
-    secret_ids: Sequence[str] = ()
-    """The ids of the cluster secrets that it accepts, the one in use first."""
-    hidden: Sequence[str] = ()
-    """A line for each value of its configuration that a dynamic setting overrides."""
-    ignored: Sequence[str] = ()
-    """A line for each variable that nearly names a setting."""
 
 
 class ConfigFinding(BaseModel):

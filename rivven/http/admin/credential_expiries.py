@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Collection, Mapping
-from typing import Any, Literal
+from typing import Literal
 
-from msgspec import convert
 from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
+from rivven.cluster.node_reports import ListExpiries
+from rivven.cluster.questions import Questions
 from rivven.core.credential_expiries import DAY_MS, Expiries, Expiry, ExpiryKind
-from rivven.errors import RivvenError
 from rivven.http.admin.audit import sees_only_root
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import AdminServices
@@ -50,36 +49,42 @@ class ExpiryReport(BaseModel):
     unknown: list[UnknownExpiry]
 
 
+async def expiries_of_nodes(questions: Questions) -> dict[int, Expiries]:
+    """Returns each node's list, with nothing hidden. That of a node without an answer says why."""
+    replies = await questions.ask_all(ListExpiries(whole=True))
+    found = {
+        node_id: answer if isinstance(answer, Expiries) else _expiries_of_older_node(answer)
+        for node_id, answer in replies.answers.items()
+    }
+    for node_id, absence in replies.missing.items():
+        found[node_id] = Expiries(unknown=[f"it does not answer: {absence.reason}"])
+    return dict(sorted(found.items()))
+
+
+async def report_expiries(services: AdminServices, call: AdminRequest) -> ExpiryReport:
+    """Joins the lists of all nodes, without the names that the caller may not see."""
+    listed_by: dict[Expiry, list[int]] = {}
+    unknown: list[UnknownExpiry] = []
+    for node_id, found in (await expiries_of_nodes(services.questions)).items():
+        unknown += [UnknownExpiry(node_id=node_id, reason=reason) for reason in found.unknown]
+        for entry in dict.fromkeys(found.entries):
+            listed_by.setdefault(entry, []).append(node_id)
+    tokens = (services.tokens.find(entry.token_id) for entry in listed_by if entry.token_id)
+    seen = {token.token_id for token in await visible_tokens(call.access, filter(None, tokens))}
+    has_tenants = services.metadata.image.realms.tenants or any(entry.tenant for entry in listed_by)
+    sees_tenants = not (has_tenants and sees_only_root(call))
+    now_ms = services.clock.now_ms()
+    items = [
+        _expiry_info(entry, node_ids, now_ms, seen, sees_tenants) for entry, node_ids in listed_by.items()
+    ]
+    items.sort(key=lambda item: item.ends_at_ms)
+    return ExpiryReport(now_ms=now_ms, items=items, unknown=unknown)
+
+
 def routes(services: AdminServices) -> list[AnyRoute]:
 
-    async def ask(node_id: int) -> Expiries:
-        from rivven.http.relay.console_node_calls import ListExpiries
-
-        try:
-            answer = await services.nodes().ask(node_id, ListExpiries(whole=True))
-        except RivvenError as error:
-            return Expiries(unknown=[f"it does not answer: {error}"])
-        return convert(answer, Expiries) if "entries" in answer else _expiries_of_older_node(answer)
-
     async def report(call: AdminRequest) -> ExpiryReport:
-        known = services.metadata.image.nodes.by_id if services.membership else {}
-        nodes = sorted({services.broker.node_id, *(key for key, node in known.items() if node.software)})
-        listed_by: dict[Expiry, list[int]] = {}
-        unknown: list[UnknownExpiry] = []
-        for node_id, found in zip(nodes, await asyncio.gather(*map(ask, nodes)), strict=True):
-            unknown += [UnknownExpiry(node_id=node_id, reason=reason) for reason in found.unknown]
-            for entry in dict.fromkeys(found.entries):
-                listed_by.setdefault(entry, []).append(node_id)
-        tokens = (services.tokens.find(entry.token_id) for entry in listed_by if entry.token_id)
-        seen = {token.token_id for token in await visible_tokens(call.access, filter(None, tokens))}
-        has_tenants = services.metadata.image.realms.tenants or any(entry.tenant for entry in listed_by)
-        sees_tenants = not (has_tenants and sees_only_root(call))
-        now_ms = services.clock.now_ms()
-        items = [
-            _expiry_info(entry, node_ids, now_ms, seen, sees_tenants) for entry, node_ids in listed_by.items()
-        ]
-        items.sort(key=lambda item: item.ends_at_ms)
-        return ExpiryReport(now_ms=now_ms, items=items, unknown=unknown)
+        return await report_expiries(services, call)
 
     return [
         Route(
@@ -117,7 +122,7 @@ def _expiry_info(
     )
 
 
-def _expiries_of_older_node(ends_ms: Mapping[str, Any]) -> Expiries:
+def _expiries_of_older_node(ends_ms: Mapping[str, int]) -> Expiries:
     """A node of 0.6.0 answers with the ends of some of its files, by their settings."""
     entries = []
     for name, end_ms in ends_ms.items():

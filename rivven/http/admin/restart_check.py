@@ -2,22 +2,17 @@
 
 from __future__ import annotations
 
-import asyncio
-from typing import Final, Literal
+from typing import Literal
 
+from msgspec import to_builtins
 from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
-from rivven.errors import RivvenError
+from rivven.cluster.node_reports import CheckRestart, RestartReport
+from rivven.cluster.questions import Absence, Questions
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.http.admin.services import AdminServices
 from rivven.types import Operation
-
-ANSWER_SECONDS: Final = 2.0
-"""How much longer than `wait_secs` another node may take to answer."""
-
-KNOWN_FROM: Final = 11
-"""Nodes that know this cluster level give a verdict, whatever the cluster's own level is."""
 
 
 class RestartQuery(Input):
@@ -60,32 +55,31 @@ class RestartVerdicts(BaseModel):
     nodes: list[NodeRestart]
 
 
+async def restart_verdicts(questions: Questions, query: RestartQuery) -> RestartVerdicts:
+    """Asks all nodes whether they would start again."""
+    wait_seconds = 0 if query.check == "latest" else query.wait_secs
+    replies = await questions.ask_all(CheckRestart(query.check, query.max_age_secs, wait_seconds))
+    outcomes: dict[int, RestartReport | Absence] = {**replies.answers, **replies.missing}
+    nodes = [_verdict_of(node_id, outcomes[node_id]) for node_id in sorted(outcomes)]
+    no_objection = all(node.verdict in ("would_start", "unsupported", "down") for node in nodes)
+    return RestartVerdicts(no_objection=no_objection, nodes=nodes)
+
+
+def _verdict_of(node_id: int, outcome: RestartReport | Absence) -> NodeRestart:
+    if isinstance(outcome, RestartReport):
+        return NodeRestart(id=node_id, **to_builtins(outcome))
+    if outcome.cause == "down":
+        return NodeRestart(id=node_id, verdict="down")
+    if outcome.cause == "too_old":
+        return NodeRestart(id=node_id, verdict="unsupported")
+    silent = RestartReason(reason="the node does not answer", hint="see `rivven cluster status`")
+    return NodeRestart(id=node_id, verdict="unknown", problems=[silent])
+
+
 def routes(services: AdminServices) -> list[AnyRoute]:
 
-    async def ask(node_id: int, query: RestartQuery) -> NodeRestart:
-        from rivven.http.relay.console_node_calls import CheckRestart
-
-        if node_id != services.broker.node_id:
-            node = services.metadata.image.nodes.by_id.get(node_id)
-            if node is None or not node.alive:
-                return NodeRestart(id=node_id, verdict="down")
-            if node.levels[1] < KNOWN_FROM:
-                return NodeRestart(id=node_id, verdict="unsupported")
-        wait_seconds = 0 if query.check == "latest" else query.wait_secs
-        question = CheckRestart(query.check, query.max_age_secs, wait_seconds)
-        try:
-            async with asyncio.timeout(wait_seconds + ANSWER_SECONDS):
-                return NodeRestart(id=node_id, **await services.nodes().ask(node_id, question))
-        except (RivvenError, TimeoutError):
-            silent = RestartReason(reason="the node does not answer", hint="see `rivven cluster status`")
-            return NodeRestart(id=node_id, verdict="unknown", problems=[silent])
-
     async def verdicts(call: AdminRequest[object, RestartQuery]) -> RestartVerdicts:
-        known = services.metadata.image.nodes.by_id if services.membership else {}
-        ids = sorted({services.broker.node_id, *(key for key, node in known.items() if node.software)})
-        nodes = await asyncio.gather(*(ask(node_id, call.query) for node_id in ids))
-        no_objection = all(node.verdict in ("would_start", "unsupported", "down") for node in nodes)
-        return RestartVerdicts(no_objection=no_objection, nodes=nodes)
+        return await restart_verdicts(services.questions, call.query)
 
     return [
         Route(

@@ -12,6 +12,7 @@ from rivven.api.realm_security import LiveRealms
 from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
 from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.questions import Questions
 from rivven.core.agreed_clock import ClockState
 from rivven.groups.service import GroupCoordinator
 from rivven.identity.authenticator import Entropy
@@ -132,6 +133,7 @@ class AdminServices(Struct, frozen=True):
     forget_copies: Callable[[Container[UUID]], Awaitable[None]]
     """Waits until this node's write-ahead log has no records of these topics."""
     nodes: Callable[[], NodeRelay]
+    questions: Questions
     source_board: Callable[[], SourceBoard]
     regions: Callable[[], RegionGuard]
     membership: Membership | None

@@ -9,6 +9,8 @@ from pydantic import Field
 
 from rivven.api.permissions import Permission, Reach
 from rivven.audit.event_reader import EventFilter, is_notable
+from rivven.cluster.node_reports import ListExpiries
+from rivven.cluster.questions import Questions
 from rivven.http.admin.audit import PATTERN_LENGTH_MAX, managed_tenant, sees_only_root
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.problem_details import not_found
@@ -17,7 +19,6 @@ from rivven.http.admin.services import TenantTrailAccess
 from rivven.http.console.responses import ROWS_MAX, ListQuery, answer
 from rivven.http.relay.console_node_calls import (
     EndSession,
-    ListExpiries,
     ListSessions,
     NodeRelay,
     SearchAudit,
@@ -90,11 +91,11 @@ async def _end_session(nodes: NodeRelay, call: AdminRequest[NodeQuery]) -> None:
 
 
 def routes(
-    nodes: NodeRelay, key_rotation_days: int, trails: Callable[[], TenantTrailAccess]
+    nodes: NodeRelay, questions: Questions, key_rotation_days: int, trails: Callable[[], TenantTrailAccess]
 ) -> list[AnyRoute]:
 
     async def expiries(call: AdminRequest[object, NodeQuery]) -> Raw:
-        ends = await nodes.ask(call.query.node, ListExpiries())
+        ends = await questions.ask(call.query.node, ListExpiries())
         return answer(ends=ends, key_rotation_days=key_rotation_days)
 
     describe = Permission(Operation.DESCRIBE)

@@ -136,7 +136,7 @@ def console_routes(
         *(replace(row, in_realms=True) for row in everywhere),
         *overview.routes(kafka, nodes),
         *broker_settings.routes(kafka),
-        *node_routes.routes(nodes, key_rotation_days, trails),
+        *node_routes.routes(nodes, services.questions, key_rotation_days, trails),
         *(row for row in admin_rows if row.path.startswith(_FOLDERS)),
         *(row for row in admin_rows if row.path in readings and row.method == "GET"),
         *(row for row in admin_rows if (row.method, row.path) in _ABOUT_TENANTS),

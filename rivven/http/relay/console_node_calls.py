@@ -120,13 +120,6 @@ class CatchUpTrail(Struct, tag="catch-up"):
     tenant: str
 
 
-class ListExpiries(Struct, tag="expiries"):
-    """Asks when the node's files end, by their settings."""
-
-    whole: bool = False
-    """Asks for its `Expiries` instead. A node of 0.6.0 ignores this."""
-
-
 class ListSessions(Struct, tag="sessions"):
     query: dict[str, Any]
     root_only: bool = False
@@ -202,18 +195,6 @@ class ClearRefusals(Struct, tag="clear-refusals"):
     name: str
 
 
-class CheckRestart(Struct, tag="restart"):
-    """Asks whether the node would start again. The fields are those of `RestartQuery`."""
-
-    check: str
-    max_age_seconds: float
-    wait_seconds: float
-
-
-class ReportConfig(Struct, tag="config"):
-    """Asks whether the node runs what the operator gave it. The answer has the fields of `NodeReport`."""
-
-
 class ListSecrets(Struct, tag="secrets"):
     """Asks for the node's `SecretReport`, which has only ids and digests."""
 
@@ -287,8 +268,6 @@ Question = (
     | HoldLetters
     | TrustClock
     | ClearRefusals
-    | CheckRestart
-    | ReportConfig
     | ListSecrets
     | Diagnose
     | ReadHistory
@@ -303,7 +282,6 @@ Question = (
     | ReadAudit
     | CatchUpTrail
     | FindTokens
-    | ListExpiries
     | ListSessions
     | EndSession
 )
@@ -357,8 +335,6 @@ class NodeRelay:
                 "no node that could answer this request is reachable now", ErrorCode.BROKER_NOT_AVAILABLE
             )
         seconds: float = AUDIT_SECONDS if isinstance(question, SearchAudit | VerifyAudit) else CALL_SECONDS
-        if isinstance(question, CheckRestart):
-            seconds += question.wait_seconds
         request = msgpack.encode([question])
         return msgpack.decode(await self._links.call(node_id, Call.CONSOLE, [request], seconds))
 

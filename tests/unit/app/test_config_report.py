@@ -6,9 +6,10 @@ from types import SimpleNamespace
 import pytest
 
 from rivven.app.config_report import ConfigReporter
+from rivven.cluster.node_reports import NodeReport
 from rivven.config.load import validate
 from rivven.core.tasks import Tasks
-from rivven.http.admin.config_problems import NodeReport, differing_listeners, differing_settings
+from rivven.http.admin.config_problems import differing_listeners, differing_settings
 from rivven_shared.identity_keys import decides_users_or_groups
 
 LISTENER = {"name": "clients", "protocol": "sasl_ssl", "bind": "127.0.0.1:9093"}
@@ -35,7 +36,7 @@ async def report_of(settings, provider_settings=None):
         tasks=Tasks(),
         oidc=SimpleNamespace(key_fetch_problems=list),
     )
-    return NodeReport(**await ConfigReporter(services).report())
+    return await ConfigReporter(services).report()
 
 
 async def differences(usual, third, overridden=()):

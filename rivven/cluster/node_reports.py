@@ -1,0 +1,80 @@
+"""The questions by which an operator learns of a node's own state, and their answers. Declarations only."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Literal
+
+from msgspec import Struct
+
+from rivven.cluster.peer_interfaces import decoded
+from rivven.cluster.questions import Question
+from rivven.core.credential_expiries import Expiries
+
+
+class RestartObjection(Struct, frozen=True):
+    """One thing that speaks against a restart."""
+
+    reason: str
+    hint: str
+    unreachable: bool = False
+
+
+class RestartReport(Struct, frozen=True):
+    """Whether one node would start again. See `app.restart_check`."""
+
+    verdict: Literal["would_start", "would_fail", "unreachable", "unknown", "checking"]
+    age_secs: int | None = None
+    problems: Sequence[RestartObjection] = ()
+
+
+class CheckRestart(Question[RestartReport], tag="restart"):
+    """Asks whether the node would start again. The fields are those of `RestartQuery`."""
+
+    known_from = "0.7.0"
+    seconds = 2.0
+
+    check: str
+    max_age_seconds: float
+    wait_seconds: float
+
+    def seconds_allowed(self) -> float:
+        return self.wait_seconds + self.seconds
+
+
+class NodeReport(Struct, frozen=True):
+    """What one node says of its configuration. See `app.config_report`."""
+
+    refused: list[str]
+    """A line for each changed file or secret that is not in force."""
+    stale: list[str]
+    """A line for each identity provider whose keys it cannot fetch."""
+    waiting: list[str]
+    """The keys that have changed in its configuration file, and need a restart."""
+    settings: dict[str, str]
+    """The running values of the keys that must be equal on all nodes."""
+    secret_ids: Sequence[str] = ()
+    """The ids of the cluster secrets that it accepts, the one in use first."""
+    hidden: Sequence[str] = ()
+    """A line for each value of its configuration that a dynamic setting overrides."""
+    ignored: Sequence[str] = ()
+    """A line for each variable that nearly names a setting."""
+
+
+class ReportConfig(Question[NodeReport], tag="config"):
+    """Asks whether the node runs what the operator gave it."""
+
+    known_from = "0.7.0"
+    seconds = 4.0  # It first loads files that have just changed, and tries a bad one for a second.
+
+
+class ListExpiries(Question[Expiries | dict[str, int]], tag="expiries"):
+    """Asks when the node's files end, by their settings."""
+
+    whole: bool = False
+    """Asks for its `Expiries` instead. A node of 0.6.0 ignores this."""
+
+    def read_answer(self, body: memoryview) -> Expiries | dict[str, int]:
+        if "entries" in decoded(body, dict[str, Any]):
+            return decoded(body, Expiries)
+        return decoded(body, dict[str, int])
