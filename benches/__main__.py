@@ -146,7 +146,7 @@ def _run(name: str, report: Report, directory: Path, given: argparse.Namespace) 
     elif name == "aged":
         aged.measure(report, directory / "broker", beside)
     elif name == "memory":
-        memory.measure(report, directory / "broker", candidates)
+        memory.measure(report, directory, candidates)
     elif name == "start_and_idle":
         start.measure(report, directory, candidates, not given.alone, given.rounds)
     else:

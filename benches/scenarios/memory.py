@@ -31,8 +31,8 @@ FETCHED_RECORDS, RECORD_BYTES = 10, 1000
 
 def measure(report: Report, directory: Path, candidates: Sequence[Candidate]) -> None:
     """The first candidate is ours, and only it has the target."""
-    for candidate in candidates:
-        broker = ShippedBroker(directory)
+    for place, candidate in enumerate(candidates):
+        broker = ShippedBroker(directory / f"broker-{place}")  # Clients keep an authority by its path.
         candidate.install([broker])
         # The clients fork before any thread runs.
         with multiprocessing.get_context("fork").Pool(CLIENTS) as clients, broker:
@@ -41,7 +41,7 @@ def measure(report: Report, directory: Path, candidates: Sequence[Candidate]) ->
             sizes, pause_seconds = _churn(broker, clients)
             for cause in measures.metric_lines(broker.metrics_address(), "rivven_loop_stall_cause"):
                 print(cause)
-        shutil.rmtree(directory)
+        shutil.rmtree(broker.directory)
         name, last = candidate.name, max(sizes)
         if last < CONNECTIONS:
             report.note(f"memory: {name} passed {MEGABYTES_MAX:,} MB, and ended after {last:,} connections")
