@@ -39,6 +39,8 @@ def measure(report: Report, directory: Path, candidates: Sequence[Candidate]) ->
             if broker.ready["tls_engines"]["sasl_ssl"] != "rustls":
                 raise RuntimeError("the broker has only one TLS engine; build the wheel first")
             sizes, pause_seconds = _churn(broker, clients)
+            clients.close()  # The end of the block would interrupt them, with a traceback each.
+            clients.join()
             for cause in measures.metric_lines(broker.metrics_address(), "rivven_loop_stall_cause"):
                 print(cause)
         shutil.rmtree(broker.directory)
