@@ -21,6 +21,10 @@ page faults."""
 OBJECTS_TO_SETTLE = 10_000
 """How many new long-lived objects cause a `gc.freeze`. The garbage collector scans as many in about 5 ms."""
 
+THAW_SECONDS = 24 * 3600.0
+"""Frozen objects are searched for cycles this often, if the long-lived ones have changed. That holds the loop
+for a tenth of a second, and about half a second more for a million objects."""
+
 _M_TRIM_THRESHOLD = -1
 _M_MMAP_THRESHOLD = -3
 
@@ -89,20 +93,37 @@ async def freeze_after_growth(lasting_objects: Callable[[], int]) -> None:
 
     Partitions, metadata and groups can be a million objects. Scanning those would stall clients for several
     tenths of a second. `lasting_objects` estimates their number, and any thread may call it.
+
+    A frozen object is still freed with its last reference. So connections, topics, groups and namespaces
+    leave no cycle when they end. Any other cycle that a freeze has caught is freed within `THAW_SECONDS`.
     """
-    settled = lasting_objects()
+    settled = at_last_thaw = lasting_objects()
+    has_frozen = False
 
     def on_collection(phase: str, facts: dict[str, int]) -> None:
-        nonlocal settled
+        nonlocal settled, has_frozen
         if facts["generation"] == 2 and phase == "start":
             objects = lasting_objects()
             if objects > settled + OBJECTS_TO_SETTLE:
                 gc.freeze()
-                settled = objects
+                settled, has_frozen = objects, True
             settled = min(settled, objects)
 
     gc.callbacks.append(on_collection)
     try:
-        await asyncio.Event().wait()
+        while True:
+            await asyncio.sleep(THAW_SECONDS)
+            objects = lasting_objects()
+            if has_frozen or abs(objects - at_last_thaw) > OBJECTS_TO_SETTLE:
+                # First, so that `on_collection` does not freeze again what is about to be searched.
+                settled = at_last_thaw = objects
+                has_frozen = False
+                _collect_frozen_objects()
     finally:
         gc.callbacks.remove(on_collection)
+
+
+def _collect_frozen_objects() -> None:
+    gc.unfreeze()
+    gc.collect()
+    gc.freeze()

@@ -29,6 +29,9 @@ Refusal: the request goes on in its next slice. Share: round robin. Kept in: cor
 QUIET_SECONDS: Final = 1.0
 """Full garbage collections resume after this time without long work."""
 
+POSTPONED_SECONDS: Final = 60.0
+"""While long work never rests, as beside monitors of many partitions, a full collection runs this often."""
+
 SLICES_PER_COLLECTION: Final = 16
 """Young objects are collected at least this often. Python counts allocations minus deallocations, so work
 that frees one object for each new one would pile them up for one long collection."""
@@ -104,13 +107,14 @@ class _PatientCollector:
 
     A request for 190,000 items makes half a million objects, which are all freed with its answer. Searching
     them for cycles blocks the loop for a quarter of a second and finds none. The young generations are
-    collected as usual, and the old one after a second without long work.
+    collected as usual, and the old one after a second without long work, or else once a minute.
     """
 
     def __init__(self) -> None:
         self._threshold: tuple[int, int, int] | None = None
         self._asked = False
         self._slices = 0
+        self._collect_at = 0.0
 
     def wait(self, loop: asyncio.AbstractEventLoop) -> None:
         """Postpone full collections, because long work is running."""
@@ -122,11 +126,15 @@ class _PatientCollector:
         if self._threshold is None and gc.get_threshold()[2] != NEVER:
             self._threshold = gc.get_threshold()
             gc.set_threshold(*self._threshold[:2], NEVER)
+            self._collect_at = loop.time() + POSTPONED_SECONDS
             loop.call_later(QUIET_SECONDS, self._resume_if_quiet, loop)
 
     def _resume_if_quiet(self, loop: asyncio.AbstractEventLoop) -> None:
         if self._asked:
             self._asked = False
+            if loop.time() >= self._collect_at:
+                self._collect_at = loop.time() + POSTPONED_SECONDS
+                gc.collect()
             loop.call_later(QUIET_SECONDS, self._resume_if_quiet, loop)
         elif self._threshold is not None:
             gc.set_threshold(*self._threshold)

@@ -7,6 +7,7 @@ import gc
 import json
 import resource
 import sys
+import weakref
 from pathlib import Path
 
 import pytest
@@ -22,6 +23,7 @@ from rivven.app.process_tuning import (
 from rivven.app.serve import announce_ready, print_failure
 from rivven.app.storage import open_files
 from rivven.core.start_failures import ExitCode, StartFailed, address_failure
+from tests.unit.waiting import until
 
 
 @pytest.mark.parametrize(
@@ -85,6 +87,44 @@ async def test_gc_freeze_runs_at_a_full_collection_only_after_enough_new_objects
         gc.collect()
     settling.cancel()
     assert frozen_at == [OBJECTS_TO_SETTLE + 1]
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("change", ["waves", "deletion"])
+async def test_cycle_that_a_freeze_has_caught_is_freed_at_the_next_thaw(monkeypatch, change) -> None:
+    class Cycle:
+        def __init__(self):
+            self.itself = self
+
+    monkeypatch.setattr("rivven.app.process_tuning.THAW_SECONDS", 0.001)
+    objects, cycle = [2 * OBJECTS_TO_SETTLE], Cycle()
+    alive = weakref.ref(cycle)
+    settling = asyncio.ensure_future(freeze_after_growth(lambda: objects[-1]))
+    await asyncio.sleep(0)
+    if change == "waves":
+        objects.append(4 * OBJECTS_TO_SETTLE)
+        gc.collect()
+        objects.append(objects[0])
+    else:
+        gc.freeze()
+        objects.append(0)
+    del cycle
+    gc.collect()
+    assert alive() is not None
+    try:
+        await until(lambda: alive() is None)
+    finally:
+        settling.cancel()
+
+
+async def test_frozen_objects_are_not_searched_while_nothing_grows_or_is_deleted(monkeypatch) -> None:
+    looks, thaws = [], []
+    monkeypatch.setattr("rivven.app.process_tuning.THAW_SECONDS", 0.001)
+    monkeypatch.setattr(gc, "unfreeze", lambda: thaws.append(None))
+    settling = asyncio.ensure_future(freeze_after_growth(lambda: looks.append(None) or 1_000_000))
+    await until(lambda: len(looks) > 3)
+    settling.cancel()
+    assert not thaws
 
 
 def test_allocator_tuning_is_skipped_when_libc_has_no_mallopt(monkeypatch: pytest.MonkeyPatch) -> None:

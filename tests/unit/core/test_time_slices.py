@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import itertools
+import weakref
 from types import SimpleNamespace
 
 from rivven.core import time_slices
@@ -88,4 +89,31 @@ async def test_full_garbage_collections_resume_after_two_schedulers_have_suspend
         await until(lambda: not (first._collector._threshold or second._collector._threshold))
         assert gc.get_threshold() == usual
     finally:
+        gc.set_threshold(*before)
+
+
+async def test_garbage_is_collected_although_long_work_never_rests(monkeypatch) -> None:
+    class Cycle:
+        def __init__(self):
+            self.itself = self
+
+    monkeypatch.setattr("rivven.core.time_slices.QUIET_SECONDS", 0.01)
+    monkeypatch.setattr("rivven.core.time_slices.POSTPONED_SECONDS", 0.02)
+    before, turns, cycle = gc.get_threshold(), Scheduler(), Cycle()
+    alive = weakref.ref(cycle)
+    gc.set_threshold(700, 10, 10)
+    gc.collect(1)  # From now on only a full collection finds it.
+
+    async def never_rest():
+        while True:
+            await turns.wait(None)
+
+    working = asyncio.ensure_future(never_rest())
+    try:
+        await until(lambda: gc.get_threshold()[2] == time_slices.NEVER)
+        del cycle
+        await until(lambda: alive() is None)
+        assert gc.get_threshold()[2] == time_slices.NEVER
+    finally:
+        working.cancel()
         gc.set_threshold(*before)
