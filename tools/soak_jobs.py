@@ -75,6 +75,7 @@ SERIES = [
     ("simulation/keys/test_shredding_power_loss.py", KEYS, 20, 200),
     ("simulation/log/test_damage.py", LOG, 1_000, 10_000),
     ("simulation/log/test_follower_power_loss.py", LOG, 1_000, 10_000),
+    ("simulation/log/test_paced_power_loss.py", LOG, 300, 10_000),
     ("simulation/log/test_power_loss.py", LOG, 500, 10_000),
     ("simulation/log/test_reencryption_power_loss.py", KEYS, 500, 1_000),
     ("simulation/log/test_transactions_power_loss.py", LOG, 260, 10_000),

@@ -171,7 +171,7 @@ class TopicHandles:
         if handle is not None and handle.version == version and handle.subject is subject:
             return handle
         assert subject is not None  # The gate lets nobody else in.
-        handle = TopicHandle(self, subject, name, version, context.names)
+        handle = TopicHandle(self, subject, name, version, context.names, context.session.id)
         if handle.config is not None:  # Clients may invent names of any length.
             if len(kept) >= HANDLES_MAX and name not in kept:
                 del kept[next(iter(kept))]
@@ -199,11 +199,18 @@ class TopicHandle:
     """
 
     def __init__(
-        self, shared: TopicHandles, subject: Subject, name: str, version: int, names: Names | None
+        self,
+        shared: TopicHandles,
+        subject: Subject,
+        name: str,
+        version: int,
+        names: Names | None,
+        session_id: str = "",
     ) -> None:
         """`names` is None when the broker reads for itself, and sends no record to the subject."""
         hosted = shared.replicas.partitions_of(name)
         self._shared = shared
+        self._session_id = session_id
         self.subject = subject
         self.version = version
         self.name = name
@@ -533,7 +540,13 @@ class TopicHandle:
         wait.settle(position, without_traceback(error))
 
     def _count_appended(self, partition: Partition, records: int, size: int) -> None:
-        """Count appended records for the broker, the tenant, and the topic of `partition`."""
+        """Count appended records for the broker, the tenant, and the topic of `partition`.
+
+        The committer counts the producers that will wait for its next round.
+        """
+        log = partition.log
+        if log.config.flush_messages == 1:
+            log.context.committer.note_producer(self._session_id)
         self._shared.produced(records, size)
         partition.traffic.produced_records += records
         partition.traffic.produced_bytes += size

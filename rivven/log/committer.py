@@ -5,6 +5,9 @@ dirty. Each adds its files to the round's plan. The thread syncs those, and one 
 all. A failed sync fails the whole directory permanently: the kernel may have dropped the pages, so a retry
 would report a durability that does not exist. The committer never retries and never truncates; it only waits
 when no file descriptor is free (`descriptor_shortage`), as no sync has begun then.
+
+With unsynced writes, the next round is in one of three states: behind the running round, scheduled for the
+end of this iteration of the loop, or paused for other producers (`round_pacing`). A timer ends every pause.
 """
 
 from __future__ import annotations
@@ -20,8 +23,9 @@ from typing import Protocol
 
 from rivven.log.descriptor_shortage import with_retries
 from rivven.log.files import Files, start_write_back
+from rivven.log.round_pacing import RoundPacing
 from rivven.log.sync_times import SyncTimes
-from rivven.workers.threads import Job, Threads
+from rivven.workers.threads import Cancellable, Job, Threads
 
 _log = logging.getLogger("rivven.log")
 
@@ -125,6 +129,9 @@ class Committer:
         self._dirty: dict[Syncable, None] = {}
         self._held: dict[Job, None] = {}
         self._scheduled = False
+        """Whether the next round will begin without a further call: soon, or after a pause."""
+        self._pacing = RoundPacing()
+        self._pause: Cancellable | None = None
         self.running = False
         self.covers_all = False
         """True while a commit round uses syncfs, which can stall writes to any file of the directory."""
@@ -154,6 +161,13 @@ class Committer:
         self._dirty[member] = None
         if not self.running and not self._scheduled:
             self._scheduled = True
+            self._threads.soon(self._start_or_pause)
+
+    def note_producer(self, producer: str) -> None:
+        """Notes that a producer, named by its session's id, has written for the next commit round."""
+        all_arrived = self._pacing.arrive(producer)
+        if all_arrived and self._pause is not None:
+            self._cancel_pause()
             self._threads.soon(self._start_round)
 
     def after_round(self, callback: Job) -> None:
@@ -178,6 +192,7 @@ class Committer:
 
     def close(self) -> None:
         """Stops the commit thread. A running commit round ends without callbacks."""
+        self._cancel_pause()
         self.worker.close()
 
     def fail(self, error: OSError) -> None:
@@ -206,8 +221,24 @@ class Committer:
         with lock:
             file.sync()
 
+    def _start_or_pause(self) -> None:
+        if self._pause is not None:
+            return
+        seconds = 0 if self.running else self._pacing.pause(self._monotonic())
+        if seconds:
+            self._scheduled = True
+            self._pause = self._threads.later(seconds, self._start_round)
+        else:
+            self._start_round()
+
+    def _cancel_pause(self) -> None:
+        if self._pause is not None:
+            self._pause.cancel()
+            self._pause = None
+
     def _start_round(self) -> None:
         self._scheduled = False
+        self._cancel_pause()
         if self.running:
             return
         if not self._dirty:
@@ -218,6 +249,7 @@ class Committer:
             member.begin_sync(plan)
         self.running = True
         self.times.begin("round")
+        self._pacing.round_began(self._monotonic())
         count = len(plan.files) + len(plan.directories)
         self.covers_all = count >= SYNCFS_FROM and count * LEFT_DIRTY_FACTOR >= self.left_dirty
         if plan.ends and self._notes is not None:
@@ -261,6 +293,7 @@ class Committer:
         self.running = False
         self.covers_all = False
         self.times.end("round")
+        self._pacing.round_ended()
         if files:
             self._file_seconds.append(seconds / files)
         if self._on_round is not None:
@@ -272,7 +305,7 @@ class Committer:
         self._notify_members(members, error)
         self._run_deferred_callbacks()
         if self._dirty:
-            self._start_round()
+            self._start_or_pause()
 
     @staticmethod
     def _notify_members(members: Sequence[Syncable], error: OSError | None) -> None:
