@@ -14,10 +14,11 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from rivven.audit.events import Asked, Asking, Decided, action_word, principal_text, resource_text
 from rivven.clock import Clock
+from rivven.cluster.questions import Question
 from rivven.core.fair_share import Ledger
 from rivven.protocol.namespaces import strip_namespace_prefix
 from rivven.rights.authorizer import SentAction, Subject
@@ -75,6 +76,19 @@ class Denial(Struct):
     reason: str
     count: int = 0
     last_at_ms: int = 0
+
+
+class ListDenials(Question[list[Denial]], tag="denials"):
+    """Asks for the node's newest denials. The fields are the arguments of `RecentDenials.newest`."""
+
+    known_from = "0.5.0"
+    seconds = 5.0
+
+    realms: list[str]
+    principal: str
+    age_seconds: int = field(name="seconds")
+    limit: int
+    names: list[str] | None = None
 
 
 class _KeptDenial(Struct):

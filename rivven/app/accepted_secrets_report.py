@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any
 
 from rivven.app.services import Services
+from rivven.cluster.node_reports import ListSecrets, SecretReport
 from rivven.config.load import ConfigError
 
 CHARACTERS_SENT = 1000
@@ -21,8 +21,7 @@ class SecretReporter:
         self._stored = stored
         self._reading = asyncio.Lock()  # No number of callers may take more than one thread.
 
-    async def answer(self, _asked: object) -> dict[str, Any]:
-        """Returns the fields of the Admin API's `SecretReport`."""
+    async def answer(self, _asked: ListSecrets) -> SecretReport:
         assert self._s.cluster is not None
         links, nodes = self._s.cluster.links, self._s.metadata.image.nodes.by_id
         next_start: list[str] = []
@@ -31,17 +30,17 @@ class SecretReporter:
             next_start = await self._secret_ids_after_restart()
         except (ValueError, ConfigError) as error:
             unreadable = str(error)[:CHARACTERS_SENT].encode(errors="replace").decode()
-        return {
-            "running": list(links.secret_ids),
-            "dropped": list(links.dropped_secret_ids),
-            "connections": sorted(links.secrets_of_connections()),
-            "next_start": next_start,
-            "unreadable": unreadable,
-            "stored": self._stored,
+        return SecretReport(
+            running=list(links.secret_ids),
+            dropped=list(links.dropped_secret_ids),
+            connections=sorted(links.secrets_of_connections()),
+            next_start=next_start,
+            unreadable=unreadable,
+            stored=self._stored,
             # After a recovery, a survivor has no member id until it has returned.
-            "members": [node.node_id for node in nodes.values() if node.member or node.pinned],
-            "shared": self._s.secret_rotation.held(),
-        }
+            members=[node.node_id for node in nodes.values() if node.member or node.pinned],
+            shared=self._s.secret_rotation.held(),
+        )
 
     async def _secret_ids_after_restart(self) -> list[str]:
         from rivven.peers.secret import read_secrets  # A single node does not import `peers`.

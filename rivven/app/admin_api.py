@@ -20,6 +20,7 @@ from rivven.app.unknown_name_warnings import BrokerNames
 from rivven.audit.events import AUTHENTICATION, FAILURE, AuditEvent
 from rivven.audit.trail import AuditTrail
 from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.node_reports import Diagnose
 from rivven.config.models import Config
 from rivven.core.private_files import PrivateFileError
 from rivven.core.schema_registry_install_check import has_registry_extra
@@ -106,7 +107,7 @@ class Administration:
     def open(self) -> None:
         """Connect the HTTP servers to their routes and TLS. Raises StartFailed for bad certificates."""
         s = self._services
-        s.relay_handlers["diagnose"] = lambda asked: _diagnose(s, asked.levels_only)
+        s.questions.add(Diagnose.answered_by(lambda asked: _diagnose(s, asked.levels_only)))
         console = self._console = ConsoleParts(s)
         if self._config.dev:
             self._update_client_profile()
@@ -134,10 +135,9 @@ class Administration:
             audit=AuditServices(
                 s.trail,
                 s.auditing.search,
-                console.verify_trail,
                 s.authentication.services,
                 s.metadata,
-                lambda: s.node_relay,
+                s.questions,
                 s.auditing.space,
             ),
             clock=self._clock,
@@ -147,8 +147,8 @@ class Administration:
             kafka=lambda: s.kafka_relay,
             check_topic_deletion=lambda *asked: s.handlers.topics.check_deletion(*asked),
             forget_copies=lambda topic_ids: s.replicas.directory.forget_copies(topic_ids),
-            nodes=lambda: s.node_relay,
             questions=s.questions,
+            console_workers=s.console_workers,
             source_board=console.source_board,
             regions=lambda: s.regions,
             membership=s.membership,
@@ -216,7 +216,7 @@ class Administration:
         await self._features.registry.close()
         if self._console is not None:
             self._console.close()
-        await self._services.close_relay()
+        await self._services.console_workers.close()
 
     def _change_feed_getter(self, metadata: MetadataService) -> Callable[[], ChangeFeed]:
         """Returns a getter for the metadata change feed.
@@ -333,7 +333,7 @@ def _bind_server(section: str, bind: str) -> tuple[AdminServer, str]:
         raise address_failure(section, bind, error) from None
 
 
-async def _diagnose(s: Services, levels_only: bool) -> object:
+async def _diagnose(s: Services, levels_only: bool) -> dict[str, object]:
     from rivven.app.diagnostics import diagnose
 
     return await diagnose(s, levels_only)

@@ -8,9 +8,7 @@ from collections.abc import Collection
 from functools import partial
 from typing import Any
 
-import msgspec
-
-from rivven.api.access_denials import RecentDenials
+from rivven.api.access_denials import Denial, ListDenials, RecentDenials
 from rivven.app.services import Services
 from rivven.app.unknown_name_warnings import BrokerNames
 from rivven.cluster.metadata.acls import AclsAdded, AclsRemoved
@@ -79,7 +77,11 @@ def follow_denials(s: Services) -> None:
     s.trail.denied = denials.denied
     s.tasks.spawn(denials.run(), "sum up denials")
     s.realms.on_built.append(lambda realm: realm.on_drop.append(partial(denials.forget, realm.name)))
-    s.relay_handlers["denials"] = lambda asked: denials.newest(*msgspec.structs.astuple(asked))
+
+    def answer(asked: ListDenials) -> list[Denial]:
+        return denials.newest(asked.realms, asked.principal, asked.age_seconds, asked.limit, asked.names)
+
+    s.questions.add(ListDenials.answered_by(answer))
 
 
 def build_chain(s: Services) -> AuthorizerChain:

@@ -39,6 +39,7 @@ from rivven.app.services import Services, Stage
 from rivven.app.unknown_name_warnings import NameLog
 from rivven.cluster.metadata.bucket_folders import RemoteFolders
 from rivven.cluster.metadata.topics import Topics
+from rivven.cluster.node_reports import ListSecrets
 from rivven.cluster.replicas import Replicas
 from rivven.config.models import Config
 from rivven.core.start_failures import StartFailed, address_failure
@@ -99,7 +100,7 @@ class Broker:
         follow_connection_limits(s.config, s.metadata, s.admission)
         rotated = f.data_rules.secret, f.transforms.secret, f.bridges.secret, f.erasure.secret
         start_tokens(s, rotated, f.tiered_storage.secret)
-        s.relay_handlers["secrets"] = SecretReporter(s, stored=not self.role.alone).answer
+        s.questions.add(ListSecrets.answered_by(SecretReporter(s, stored=not self.role.alone).answer))
         f.tiered_storage.start_backup()
         users = s.authentication.users  # The token of a transform can depend on a role.
         s.roles = open_roles(

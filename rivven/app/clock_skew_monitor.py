@@ -14,6 +14,7 @@ from struct import Struct, error
 
 from rivven.app.services import Services
 from rivven.audit.events import timestamp
+from rivven.cluster.node_reports import ClockReading, TrustClock
 from rivven.core.agreed_clock import LEAP_MS, ClockState, Doubt
 from rivven.errors import RivvenError
 from rivven.log import framed_file
@@ -61,13 +62,13 @@ class ClockWatch:
         s.metrics.watch_clock(
             skew=lambda: clock.skew_ms / 1000, leaps=lambda: clock.leaps, held=lambda: bool(clock.doubt)
         )
-        s.relay_handlers["clock"] = lambda asked: self._trust_clock(asked.now_ms)
+        s.questions.add(TrustClock.answered_by(lambda asked: self._trust_clock(asked.now_ms)))
         s.tasks.spawn(self._run(), "the clock")
 
-    def _trust_clock(self, now_ms: int | None) -> dict[str, object]:
+    def _trust_clock(self, now_ms: int | None) -> ClockReading:
         clock = self._clock
         clock.update()
-        answer: dict[str, object] = {"clock_ms": clock.own.now_ms(), "doubt": clock.doubt}
+        answer = ClockReading(clock.own.now_ms(), clock.doubt)
         if now_ms is not None:
             _log.info("an operator says that it is %s", timestamp(now_ms))
             clock.release(now_ms)

@@ -1,25 +1,30 @@
-"""Builds the console when a browser first asks for it, and answers the consoles of other nodes."""
+"""Builds the console when a browser first asks for it, and answers the questions of other nodes."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Sequence
 from functools import cache, partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from rivven.app.credential_expiry import follow_sources
 from rivven.app.process_tuning import freeze_late_imports
 from rivven.app.services import Services
 from rivven.app.usage_history import Recorder
+from rivven.cluster.node_reports import ReadHistory
 from rivven.cluster.peer_interfaces import Buffers, Call
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.services import AdminServices
+from rivven.http.relay.audit_questions import AuditFiles, FindTokens, ReadAudit, SearchAudit, VerifyAudit
+from rivven.http.relay.relayed_requests import KafkaCall, RelayedRequests
+from rivven.http.relay.session_questions import EndSession, ListSessions, end_session, list_sessions
+from rivven.http.relay.source_reports import KeepSource
+from rivven.telemetry.source_status import SourceBoard
 
 if TYPE_CHECKING:
     from rivven.http.admin.authentication import RequestAuthentication
     from rivven.http.admin.dispatch import AdminDispatch
     from rivven.http.admin.routes import AnyRoute
     from rivven.http.console.application import Console
-    from rivven.telemetry.source_status import SourceBoard
 
 
 class ConsoleParts:
@@ -30,29 +35,35 @@ class ConsoleParts:
         recorder = Recorder(s)
         if s.links is not None or (s.config.admin and s.config.admin.serves_console):
             s.tasks.spawn(recorder.run(), "history for the console")
-        s.relay_handlers["history"] = lambda asked: recorder.charts(asked.key, asked.from_ms)
-        s.relay_handlers["source"] = lambda told: self.source_board().keep(told.key, told.facts)
+        self._add_handlers(recorder)
         if s.links is not None:
             s.links.serve(Call.CONSOLE, lambda _peer, request: self._serve(request))
 
+    def _add_handlers(self, recorder: Recorder) -> None:
+        s = self._s
+        audit_files = AuditFiles(s.trail, s.auditing.paths, s.console_workers)
+        for handling in (
+            KafkaCall.answered_by(RelayedRequests(s.config.node.id, s.kafka).answer),
+            ReadHistory.answered_by(lambda asked: recorder.charts(asked.key, asked.from_ms)),
+            KeepSource.answered_by(lambda told: self.source_board().keep(told.key, told.facts)),
+            ListSessions.answered_by(lambda asked: list_sessions(s.sessions, asked)),
+            EndSession.answered_by(lambda asked: end_session(s.sessions, s.trail, asked)),
+            SearchAudit.answered_by(audit_files.search),
+            FindTokens.answered_by(audit_files.find_tokens),
+            ReadAudit.answered_by(audit_files.read),
+            VerifyAudit.answered_by(audit_files.verify),
+        ):
+            s.questions.add(handling)
+
     def _serve(self, request: memoryview) -> Awaitable[Buffers]:
-        """Answers a request from another node's console.
+        """Answers another node's question.
 
         A node that is cut off from the metadata quorum refuses, because its ACLs may be stale.
         """
         if self._s.cluster is not None and not self._s.cluster.serving:
             reason = f"node {self._s.config.node.id} is cut off from the cluster"
             raise RivvenError(reason, ErrorCode.BROKER_NOT_AVAILABLE)
-        if self._s.questions.knows(request):
-            return self._s.questions.serve(request)
-        return self._s.node_relay.serve(request)
-
-    async def verify_trail(self) -> dict[str, Any]:
-        """Verifies this node's audit trail in one of the relay's worker processes. Raises RivvenError."""
-        from rivven.http.relay.console_node_calls import VerifyAudit
-
-        report: dict[str, Any] = await self._s.node_relay.ask(self._s.config.node.id, VerifyAudit())
-        return report
+        return self._s.questions.serve(request)
 
     def build(
         self,
@@ -78,8 +89,6 @@ class ConsoleParts:
 
 
 def _source_board(s: Services) -> SourceBoard:
-    from rivven.telemetry.source_status import SourceBoard
-
     def exists(realm: str, number: int) -> bool:
         return (found := s.metadata.image.realms.find(realm)) is not None and found.number == number
 

@@ -15,10 +15,13 @@ from rivven.cluster.partition import Partition
 from rivven.cluster.peer_interfaces import Call
 from rivven.cluster.replicas import Replicas
 from rivven.core.tasks import Tasks
+from rivven.groups.lag_evidence import GroupEvidence, Throttle, WaitingRecord
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.settings import group_settings
+from rivven.http.relay.lag_questions import FindWaitingRecords, InspectGroup, ListThrottles
 from rivven.transactions.markers import Markers
-from rivven.transactions.service import Transactions
+from rivven.transactions.service import AbortOngoing, Transactions
+from rivven.transactions.state import AbortTransaction
 
 if TYPE_CHECKING:
     from rivven.app.consumer_lag import ConsumerLag
@@ -47,17 +50,36 @@ async def start_groups(s: Services) -> None:
 
 
 def _answer_lag_questions(s: Services) -> None:
-    async def answer(asked: Any) -> object:
-        from rivven.app.lag_evidence import answer_question  # Only an explanation needs this.
+    """The handlers are imported with the first question, because only an explanation needs them."""
 
-        return await answer_question(s, asked)
+    async def group(asked: InspectGroup) -> GroupEvidence:
+        from rivven.app.lag_evidence import inspect_group
 
-    s.relay_handlers |= dict.fromkeys(("group-evidence", "waiting-records", "throttles"), answer)
+        return await inspect_group(s, asked.group_id)
+
+    async def records(asked: FindWaitingRecords) -> list[WaitingRecord | None]:
+        from rivven.app.lag_evidence import find_waiting_records
+
+        return await find_waiting_records(s, asked.positions)
+
+    async def throttles(asked: ListThrottles) -> list[Throttle]:
+        from rivven.app.lag_evidence import list_throttles
+
+        return await list_throttles(s, asked.prefix, asked.principals, asked.topics)
+
+    s.questions.add(InspectGroup.answered_by(group))
+    s.questions.add(FindWaitingRecords.answered_by(records))
+    s.questions.add(ListThrottles.answered_by(throttles))
 
 
 def start_transactions(s: Services) -> None:
     markers = Markers(s.metadata, s.replicas, s.groups.submit_to, s.links, s.membership, s.clock, s.metrics)
     s.transactions = Transactions(s.metadata, s.replicas, markers, s.links, s.clock, s.tasks, s.metrics)
+
+    async def abort(asked: AbortOngoing) -> None:
+        await s.transactions.submit(AbortTransaction(asked.id))
+
+    s.questions.add(AbortOngoing.answered_by(abort))
     s.on_stop(Stage.WORK, s.transactions.close)
     s.transactions.start()
     if s.cluster is not None and s.cluster.membership is not None:

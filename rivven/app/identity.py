@@ -13,6 +13,7 @@ from rivven.app.secrets import decoy_key, optional_secret, token_key
 from rivven.app.services import Services, Stage
 from rivven.cluster.metadata.token_records import Token
 from rivven.cluster.metadata.tokens import Tokens
+from rivven.http.relay.refusal_question import ClearRefusals
 from rivven.identity.authentication_setup import Authentication, load_mechanisms
 from rivven.identity.authenticator import OWN_MECHANISMS, TRANSFORM, AuthenticatorSource, Credential
 from rivven.identity.oidc_service import start_oidc
@@ -98,7 +99,7 @@ def start_logins(s: Services) -> None:
     )
     s.oidc.verifier.on_login.append(s.tokens.owners.logged_in)
     SessionsFollowMetadata(s.sessions, s.metadata, s.clock)
-    s.relay_handlers["clear-refusals"] = lambda _asked: 0  # A password provider replaces this.
+    s.questions.add(ClearRefusals.answered_by(lambda _asked: 0))  # A password provider replaces this.
     if s.config.auth.password_provider is not None:
         from rivven.app.login_plugins import start_password_provider
 

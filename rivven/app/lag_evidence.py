@@ -15,7 +15,6 @@ from rivven.groups.group import Group
 from rivven.groups.lag import assigned_topics
 from rivven.groups.lag_evidence import Commit, GroupEvidence, Position, Throttle, WaitingRecord
 from rivven.groups.offsets import subscribed_topics
-from rivven.http.relay.console_node_calls import FindWaitingRecords, InspectGroup, ListThrottles
 from rivven.protocol.namespaces import realm_of
 from rivven.rights.quotas import WAIT_MAX_S
 
@@ -26,15 +25,7 @@ THROTTLED_SECONDS: Final = WAIT_MAX_S + 5
 """A client counts as throttled for this long after a throttled fetch. By then it has sent the next one."""
 
 
-async def answer_question(s: Services, asked: InspectGroup | FindWaitingRecords | ListThrottles) -> object:
-    if isinstance(asked, InspectGroup):
-        return await _inspect_group(s, asked.group_id)
-    if isinstance(asked, FindWaitingRecords):
-        return await _find_waiting_records(s, asked.positions)
-    return await _list_throttles(s, asked.prefix, asked.principals, asked.topics)
-
-
-async def _inspect_group(s: Services, group_id: str) -> GroupEvidence:
+async def inspect_group(s: Services, group_id: str) -> GroupEvidence:
     """Returns what this coordinator knows of a group, which need not exist. Raises coordinator errors."""
     groups, image = s.groups, s.metadata.image
     machine = await groups.current(groups.shard_of(group_id), s.clock.monotonic())
@@ -62,7 +53,7 @@ async def _inspect_group(s: Services, group_id: str) -> GroupEvidence:
     )
 
 
-async def _find_waiting_records(s: Services, positions: list[Position]) -> list[WaitingRecord | None]:
+async def find_waiting_records(s: Services, positions: list[Position]) -> list[WaitingRecord | None]:
     """Returns the first waiting record at each position, or None where this node cannot tell."""
     found: list[WaitingRecord | None] = [None] * len(positions)
     with suppress(TimeoutError):
@@ -83,7 +74,7 @@ async def _find_waiting_record(s: Services, position: Position) -> WaitingRecord
     return WaitingRecord(offset, at_ms, partition.last_stable_offset, producer_id)
 
 
-async def _list_throttles(
+async def list_throttles(
     s: Services, prefix: str, principals: list[str], topics: list[str]
 ) -> list[Throttle]:
     """Returns the clients of a namespace's principals whose fetches of these topics are throttled here."""

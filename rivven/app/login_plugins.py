@@ -15,6 +15,7 @@ from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.config.password_provider import PasswordProviderConfig
 from rivven.core.plugin_lookup import UnknownExtension
+from rivven.http.relay.refusal_question import ClearRefusals
 from rivven.identity.authenticator import OWN_MECHANISMS, PROVIDER, AuthenticatorSource, Credential
 from rivven.identity.external_principal_names import ExternalNames
 from rivven.identity.installed_mechanisms import (
@@ -51,7 +52,7 @@ def start_password_provider(s: Services, section: PasswordProviderConfig) -> Non
     )
     own.provider = own.passwords.provider = own.lookup.provider = logins
     logins.on_groups.append(s.tokens.owners.logged_in)
-    s.relay_handlers["clear-refusals"] = lambda asked: logins.clear_refusals(asked.name)
+    s.questions.add(ClearRefusals.answered_by(lambda asked: logins.clear_refusals(asked.name)))
     logins.on_change.append(lambda why: s.sessions.recheck_soon(why))
     s.sessions.validators.append(logins.session_problem)
     assert own.services.tokens is not None

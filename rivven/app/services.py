@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from enum import Enum, auto
 from functools import cached_property, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from rivven.api.dispatch import Dispatch
 from rivven.api.handler_catalogue import HandlerSet
@@ -18,6 +18,7 @@ from rivven.app.audit_signing import AuditSigning
 from rivven.app.auditing import Auditing
 from rivven.app.client_metrics import build_sink
 from rivven.app.config_source import ConfigOrigin, config_of_process
+from rivven.app.console_workers import build_console_workers
 from rivven.app.network import Network
 from rivven.app.outgoing_work import OutgoingWork
 from rivven.app.restart_check import RestartCheck
@@ -53,7 +54,6 @@ if TYPE_CHECKING:
     from rivven.app.cluster import Cluster
     from rivven.cluster.peer_interfaces import Links, Membership
     from rivven.cluster.replication.unclean_elections import UncleanElections
-    from rivven.http.relay.console_node_calls import NodeRelay
     from rivven.http.relay.in_process_client import Kafka
     from rivven.identity.certificate_service import ClientCertificates
     from rivven.identity.oidc_service import Oidc
@@ -139,6 +139,7 @@ class Services:
         self.sessions = Sessions()
         pool = partial(WorkerPool, start_failed=metrics.worker_start_failed)
         self.client_workers = pool(CLIENT_PROCESSES_MAX)
+        self.console_workers = build_console_workers(metrics.worker_start_failed)
         self.storage = Storage(config, clock, metrics, self.client_workers)
         self.cleaners, self.quick_cleaners = (
             pool(job_seconds_max=JOB_SECONDS_MAX, niceness=NICENESS, sync_failed=self.storage.sync_failed)
@@ -155,12 +156,6 @@ class Services:
         self.cluster: Cluster | None = None
         self.keys: KeyService | None = None
         self.questions = Questions(config.node.id, lambda: self.links, lambda: self.metadata.image.nodes)
-        self.relay_handlers: dict[str, Callable[[Any], Any]] = {}
-        """The features' handlers for requests of `http.relay.console_node_calls`, by tag.
-
-        A handler may be asynchronous.
-        """
-        self._node_relays: list[NodeRelay] = []
         self.admin_url = ""
         """The Admin API for clients on this machine, once it is bound; empty without one."""
         self.meters: Mapping[int, Meter] = {}
@@ -192,26 +187,11 @@ class Services:
 
         return RegionGuard(self.config.region_settings, lambda: self.metadata.image, self.trail, self.clock)
 
-    @property
-    def node_relay(self) -> NodeRelay:
-        """The relay to other nodes, built lazily. If two threads race here, both get the first instance."""
-        from rivven.http.relay.console_node_calls import NodeRelay
-
-        if not self._node_relays:
-            node = self.config.node.id, self.links, self.kafka, self.sessions, self.transactions
-            trail, failed = (self.trail, self.auditing.paths), self.metrics.worker_start_failed
-            self._node_relays.append(NodeRelay(*node, *trail, failed, self.relay_handlers))
-        return self._node_relays[0]
-
     @cached_property
     def kafka_relay(self) -> Kafka:
         from rivven.http.relay.in_process_client import Kafka
 
-        return Kafka(self.node_relay, self.metadata)
-
-    async def close_relay(self) -> None:
-        for relay in self._node_relays:
-            await relay.workers.close()
+        return Kafka(self.questions, self.metadata)
 
     @property
     def links(self) -> Links | None:

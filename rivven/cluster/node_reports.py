@@ -9,7 +9,9 @@ from msgspec import Struct
 
 from rivven.cluster.peer_interfaces import decoded
 from rivven.cluster.questions import Question
+from rivven.core.agreed_clock import Doubt
 from rivven.core.credential_expiries import Expiries
+from rivven.telemetry.usage_history import Charts
 
 
 class RestartObjection(Struct, frozen=True):
@@ -78,3 +80,55 @@ class ListExpiries(Question[Expiries | dict[str, int]], tag="expiries"):
         if "entries" in decoded(body, dict[str, Any]):
             return decoded(body, Expiries)
         return decoded(body, dict[str, int])
+
+
+class SecretReport(Struct, frozen=True, kw_only=True):
+    """What one node says about its secrets. Lists of ids begin with the secret in use."""
+
+    running: list[str]
+    dropped: list[str] = []
+    """Those that it has accepted since its start, and no longer does."""
+    connections: list[str]
+    next_start: list[str]
+    unreadable: str
+    """Why `next_start` is empty."""
+    stored: bool
+    members: list[int]
+    shared: dict[str, str]
+    """The digest of each shared secret that the node both uses and has saved."""
+
+
+class ListSecrets(Question[SecretReport], tag="secrets"):
+    """Asks for the node's `SecretReport`, which has only ids and digests."""
+
+    known_from = "0.7.0"
+    seconds = 3.0
+
+
+class ClockReading(Struct, frozen=True):
+    """A node's own clock, and why it holds deletion by age back, if it does."""
+
+    clock_ms: int
+    doubt: Doubt
+
+
+class TrustClock(Question[ClockReading], tag="clock"):
+    """Reads the node's own clock. With `now_ms` it also gives the time that an operator vouches for."""
+
+    now_ms: int | None
+
+
+class Diagnose(Question[dict[str, object]], tag="diagnose"):
+    """Asks for the node's part of a support bundle, or only for its log levels.
+
+    The answer is the route's document, which is passed on.
+    """
+
+    levels_only: bool
+
+
+class ReadHistory(Question[Charts], tag="history"):
+    """Asks for the last hour's charts of the node, or of the namespace with this number."""
+
+    key: int
+    from_ms: int

@@ -190,9 +190,6 @@ class Questions:
             raise ValueError(f"{handling.question.__name__} needs a tag of its own")
         self._by_tag[tag] = handling
 
-    def knows(self, request: memoryview) -> bool:
-        return decoded(request, tuple[_Tagged])[0].type in self._by_tag
-
     async def serve(self, request: memoryview) -> Buffers:
         """Answers another node. Raises RivvenError."""
         (tagged,) = decoded(request, tuple[_Tagged])

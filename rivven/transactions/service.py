@@ -26,6 +26,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC, TRANSACTION_TOPIC
 from rivven.cluster.partition import Partition
 from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, decoded
+from rivven.cluster.questions import Question
 from rivven.cluster.replicas import Replicas
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError
@@ -65,6 +66,12 @@ _Question = tuple[str, ProducerEpoch, bool]
 """The key by which checks of partitions share one call to the transaction coordinator: the transactional id,
 the producer, and whether partitions are only verified instead of added.
 """
+
+
+class AbortOngoing(Question[None], tag="abort"):
+    """Aborts the open transaction of this stored transactional id. It is sent to the id's coordinator."""
+
+    id: str
 
 
 class Transactions:

@@ -14,9 +14,9 @@ from rivven.cluster.metadata.topic_settings import running_config
 from rivven.cluster.metadata.topics import Topics
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError, UnknownTopicOrPartition
 from rivven.features.caches.index import max_ttl_ms
+from rivven.features.caches.questions import FindCacheKey
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.console_node_calls import FindCacheKey, NodeRelay
 from rivven.http.relay.in_process_client import Kafka, raise_on_error
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -24,6 +24,7 @@ from rivven.protocol.namespaces import realm_of
 from rivven.records.batch import parse_header, read_records
 from rivven.records.cache_entries import cache_value, entry_batch, is_small, partition_of
 from rivven.rules.rule import MaskField, Validate
+from rivven.workers.pool import WorkerPool
 from rivven_shared.names import CACHE_PREFIX
 
 if TYPE_CHECKING:
@@ -54,12 +55,12 @@ class CacheEntry:
     def __init__(
         self,
         kafka: Kafka,
-        nodes: NodeRelay,
+        workers: WorkerPool,
         call: AdminRequest,
         key: bytes,
         rules_of: Callable[[str], TopicRules | None],
     ) -> None:
-        self._kafka, self._nodes, self._call, self._key = kafka, nodes, call, key
+        self._kafka, self._workers, self._call, self._key = kafka, workers, call, key
         self._name = CACHE_PREFIX + call.path["cache"]
         self._stored = self._name if call.translation is None else call.translation.stored_topic(self._name)
         if (topic := kafka.metadata.image.topics.get(self._stored)) is None:
@@ -153,7 +154,7 @@ class CacheEntry:
         question = FindCacheKey(self._call.subject, self._stored, self._partition, self._key)
         missed = -1
         # Between lookup and fetch, compaction may remove the record in favour of a newer one.
-        while (offset := await self._nodes.ask(leader, question)) not in (-1, missed):
+        while (offset := await self._kafka.questions.ask(leader, question)) not in (-1, missed):
             if (value := await self._fetch_value_at_offset(leader, offset)) is not None:
                 return value
             missed = offset
@@ -180,4 +181,4 @@ class CacheEntry:
                 "the leader of the cache's partition is catching up; try again",
                 ErrorCode.LEADER_NOT_AVAILABLE,
             )
-        return cache_value(*job) if is_small(job[0]) else await self._nodes.workers.run("cache_value", *job)
+        return cache_value(*job) if is_small(job[0]) else await self._workers.run("cache_value", *job)

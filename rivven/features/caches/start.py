@@ -5,9 +5,8 @@ from __future__ import annotations
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from msgspec import structs
-
 from rivven.app.services import Services
+from rivven.features.caches.questions import FindCacheKey
 from rivven.features.data_rules.start import DataRulesFeature
 
 if TYPE_CHECKING:
@@ -19,12 +18,15 @@ if TYPE_CHECKING:
 class CachesFeature:
     def __init__(self, s: Services, data_rules: DataRulesFeature) -> None:
         self._s, self._data_rules = s, data_rules
-        s.relay_handlers["cache"] = lambda asked: self._indexes.offset(*structs.astuple(asked))
+        s.questions.add(FindCacheKey.answered_by(self._find_key))
 
     def entry(self, call: AdminRequest, key: bytes) -> CacheEntry:
         from rivven.features.caches.service import CacheEntry
 
-        return CacheEntry(self._s.kafka_relay, self._s.node_relay, call, key, self._data_rules.of)
+        return CacheEntry(self._s.kafka_relay, self._s.console_workers, call, key, self._data_rules.of)
+
+    async def _find_key(self, asked: FindCacheKey) -> int:
+        return await self._indexes.offset(asked.subject, asked.topic, asked.partition, asked.key)
 
     @cached_property
     def _indexes(self) -> CacheIndexes:

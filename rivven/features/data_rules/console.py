@@ -78,7 +78,7 @@ class RulePages:
         found, imported = self._rules(call)
         rules = (*found.on_write, *found.masks) if found else ()
         own = found.masks_for(call.access, audited=False) if found else ()
-        review = MaskReview(self._services.kafka(), self._services.nodes().workers, call)
+        review = MaskReview(self._services.kafka(), self._services.console_workers, call)
         try:
             fields, problem = await review.masked_fields(call.path["topic"], rules), None
         except RivvenError as error:

@@ -10,6 +10,7 @@ from typing import Final
 from rivven.audit.events import principal_text
 from rivven.clock import Clock
 from rivven.core.fair_share import Ledger
+from rivven.features.data_rules.questions import RecentPii
 from rivven.protocol.namespaces import realm_of
 from rivven.rules.outcomes import Finding
 from rivven.types import Principal
@@ -48,15 +49,13 @@ class RecentFindings:
         if own:
             self._by_writer[writer] = own
 
-    def of(self, prefix: str) -> list[dict[str, object]]:
+    def of(self, prefix: str) -> list[RecentPii]:
         """Returns the recent detections of personal data in the namespace with this prefix, or outside of
         tenants. Topics have their stored names.
         """
         self._drop_expired(self._clock.monotonic())
         return [
-            dict(
-                finding._asdict(), topic=topic, principal=principal_text(writer), count=count, last_ms=last_ms
-            )
+            RecentPii(*finding, topic, principal_text(writer), count, last_ms)
             for writer, own in self._by_writer.items()
             for (topic, finding), (count, last_ms, _) in own.items()
             if topic.startswith(prefix) and (prefix or not realm_of(topic))

@@ -11,16 +11,17 @@ import heapq
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache
-from typing import Any
+
+from msgspec import structs
 
 from rivven.api.offsets import EARLIEST, LATEST
 from rivven.config.data_governance import PiiDetectionConfig
 from rivven.errors import ErrorCode, RivvenError
+from rivven.features.data_rules.questions import ListRecentPii, RecentPii
 from rivven.features.data_rules.routes.pii import PiiFindings, ScanQuery, ScanStep, StoredPii, WrittenPii
 from rivven.features.data_rules.topic_rules import TopicRules
 from rivven.http.admin.pagination import LIMIT_MAX
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.console_node_calls import ListFindings, NodeRelay
 from rivven.http.relay.in_process_client import Kafka, raise_on_error, stored_topic
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -128,11 +129,10 @@ class PiiSearch:
     def __init__(
         self,
         kafka: Kafka,
-        nodes: NodeRelay,
         rules_of: Callable[[str], TopicRules | None],
         given: Callable[[str, Sequence[DataRule]], TopicRules],
     ) -> None:
-        self._kafka, self._nodes = kafka, nodes
+        self._kafka = kafka
         self._rules_of, self._given = rules_of, given
 
     async def scan(self, call: AdminRequest[object, ScanQuery]) -> ScanStep:
@@ -155,25 +155,15 @@ class PiiSearch:
         )
 
     async def findings(self, call: AdminRequest) -> PiiFindings:
-        question = ListFindings(call.prefix)
-        merged: dict[tuple[str, ...], dict[str, Any]] = {}
-        unavailable = []
-
-        async def fetch_from_node(node: int) -> None:
-            try:
-                rows = await self._nodes.ask(node, question)
-            except RivvenError:
-                unavailable.append(node)
-                return
+        replies = await self._kafka.questions.ask_all(ListRecentPii(call.prefix))
+        merged: dict[RecentPii, RecentPii] = {}
+        for rows in replies.answers.values():
             for row in rows:
-                key = tuple(value for value in row.values() if isinstance(value, str))
-                if (known := merged.setdefault(key, row)) is not row:
-                    known["count"] += row["count"]
-                    known["last_ms"] = max(known["last_ms"], row["last_ms"])
-
-        await asyncio.gather(
-            *map(fetch_from_node, self._kafka.metadata.image.nodes.alive | {self._nodes.node_id})
-        )
-        newest = heapq.nlargest(LIMIT_MAX, merged.values(), key=lambda row: row["last_ms"])
-        shown = [WrittenPii(**row | {"topic": call.local(row["topic"])}) for row in newest]
-        return PiiFindings(findings=shown, unavailable=sorted(unavailable))
+                same = structs.replace(row, count=0, last_ms=0)
+                known = merged.get(same, same)
+                merged[same] = structs.replace(
+                    row, count=known.count + row.count, last_ms=max(known.last_ms, row.last_ms)
+                )
+        newest = heapq.nlargest(LIMIT_MAX, merged.values(), key=lambda row: row.last_ms)
+        shown = [WrittenPii(**structs.asdict(row) | {"topic": call.local(row.topic)}) for row in newest]
+        return PiiFindings(findings=shown, unavailable=list(replies.missing))

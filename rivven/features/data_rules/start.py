@@ -11,6 +11,7 @@ from rivven.app.services import Services, Stage
 from rivven.cluster.metadata.commands import AlterBrokerConfigs, AlterTopicConfigs
 from rivven.cluster.metadata.data_rules import DataRules
 from rivven.config.data_governance import PiiDetectionConfig
+from rivven.features.data_rules.questions import ListRecentPii, RecentPii
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.secrets import MASK_TOKEN
 from rivven.protocol.namespaces import realm_of
@@ -55,7 +56,7 @@ class DataRulesFeature:
         self._local_rules = (
             (_detecting_rule(settings.pii_detection),) if settings.pii_detection.enabled else ()
         )
-        s.relay_handlers["findings"] = lambda asked: self._findings(asked.prefix)
+        s.questions.add(ListRecentPii.answered_by(lambda asked: self._findings(asked.prefix)))
 
     @cached_property
     def secret(self) -> AgreedSecret:
@@ -87,7 +88,7 @@ class DataRulesFeature:
     def review(self) -> RuleReview:
         from rivven.features.data_rules.rule_validation import RuleReview
 
-        return RuleReview(self._s.kafka_relay, self._s.node_relay.workers, self.candidate_rules)
+        return RuleReview(self._s.kafka_relay, self._s.console_workers, self.candidate_rules)
 
     def change_review(self, call: AdminRequest | RequestContext) -> ChangeReview:
         from rivven.features.data_rules.change_review import ChangeReview
@@ -100,7 +101,7 @@ class DataRulesFeature:
     def standing_review(self, call: AdminRequest) -> StandingReview:
         from rivven.features.data_rules.standing_warnings import StandingReview
 
-        kafka, workers = self._s.kafka_relay, self._s.node_relay.workers
+        kafka, workers = self._s.kafka_relay, self._s.console_workers
         return StandingReview(kafka, workers, call, self.change_review(call), self.candidate_rules)
 
     async def review_schemas(
@@ -152,15 +153,15 @@ class DataRulesFeature:
     def dry_run(self, call: AdminRequest[TrialRequest], explainer: Explainer) -> RuleDryRun:
         from rivven.features.data_rules.dry_run import RuleDryRun
 
-        workers, lookup = self._s.node_relay.workers, self._s.authentication.lookup
+        workers, lookup = self._s.console_workers, self._s.authentication.lookup
         return RuleDryRun(self._s.kafka_relay, workers, self.candidate_rules, call, explainer, lookup)
 
     def pii_search(self) -> PiiSearch:
         from rivven.features.data_rules.pii_search import PiiSearch
 
-        return PiiSearch(self._s.kafka_relay, self._s.node_relay, self.of, self.topic_rules_from)
+        return PiiSearch(self._s.kafka_relay, self.of, self.topic_rules_from)
 
-    def _findings(self, prefix: str) -> list[dict[str, Any]]:
+    def _findings(self, prefix: str) -> list[RecentPii]:
         """Returns a namespace's recent PII findings, without loading the enforcer if no rule has run."""
         return self.enforcer.reports.recent.of(prefix) if "enforcer" in vars(self) else []
 

@@ -10,7 +10,7 @@ from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.share.group import Describe, terms_of
 from rivven.groups.share.job_counts import count_jobs
-from rivven.http.relay.console_node_calls import CountJobs
+from rivven.http.relay.job_questions import CountJobs
 from rivven.types import PartitionById
 
 

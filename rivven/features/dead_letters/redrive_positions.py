@@ -16,7 +16,7 @@ from rivven.core.time_slices import iterate_with_pauses
 from rivven.groups.share.commands import SetWindows
 from rivven.groups.share.delivery import Run, Window
 from rivven.groups.share.group import Describe
-from rivven.http.relay.console_node_calls import HoldLetters, ListHeldLetters
+from rivven.http.relay.job_questions import HoldLetters, ListHeldLetters
 from rivven_client.jobs.dead_letters import HELD_MAX
 
 

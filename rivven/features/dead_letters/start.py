@@ -8,19 +8,19 @@ from rivven.api.request_context import RequestContext
 from rivven.app.services import Services, Stage
 from rivven.cluster.metadata.group_configs import AlterGroupConfigs, GroupConfigs
 from rivven.core.tasks import Tasks
+from rivven.http.relay.job_questions import CountJobs, HoldLetters, ListHeldLetters
 
 if TYPE_CHECKING:
     from rivven.features.dead_letters.service import DeadLetterService
-    from rivven.http.relay.console_node_calls import CountJobs, HoldLetters, ListHeldLetters
 
 
 class DeadLettersFeature:
     def __init__(self, s: Services) -> None:
         self._s, self._tasks, self._due = s, Tasks(), True
         self._service: DeadLetterService | None = None
-        s.relay_handlers["jobs"] = self._count_jobs
-        s.relay_handlers["held-letters"] = self._held_letters
-        s.relay_handlers["hold-letters"] = self._hold_letters
+        s.questions.add(CountJobs.answered_by(self._count_jobs))
+        s.questions.add(ListHeldLetters.answered_by(self._held_letters))
+        s.questions.add(HoldLetters.answered_by(self._hold_letters))
 
     def start(self) -> None:
         s = self._s

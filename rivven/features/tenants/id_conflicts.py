@@ -6,20 +6,27 @@ import asyncio
 from contextlib import suppress
 
 from rivven.app.services import Services
-from rivven.errors import RivvenError
+from rivven.cluster.questions import Question
+from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.services import AdminServices
-from rivven.http.relay.console_node_calls import ListIdsLikeStoredNames
 from rivven.protocol.namespaces import resembles_prefixed_name
 
 LOADING_TRIES = 50
 
 
+class ListIdsLikeStoredNames(Question[list[str]], tag="stored-names"):
+    """Lists existing ids that look like a tenant's stored names. It is sent before the first tenant is
+    created, and so only to nodes that support tenants.
+    """
+
+
 async def find_on_all_nodes(services: AdminServices) -> list[str]:
     """Returns the conflicting ids that the nodes report. Raises RivvenError if a live node cannot answer."""
-    relay = services.nodes()
-    nodes = services.metadata.image.nodes.alive | {relay.node_id}
-    answers = await asyncio.gather(*(relay.ask(node, ListIdsLikeStoredNames()) for node in nodes))
-    return [name for answer in answers for name in answer]
+    replies = await services.questions.ask_all(ListIdsLikeStoredNames())
+    for absence in replies.missing.values():
+        if absence.cause != "down":
+            raise RivvenError(absence.reason, ErrorCode.BROKER_NOT_AVAILABLE)
+    return [name for answer in replies.answers.values() for name in answer]
 
 
 async def find_on_this_node(s: Services) -> list[str]:

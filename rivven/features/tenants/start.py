@@ -7,6 +7,8 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 from rivven.app.services import Services
+from rivven.features.tenants.id_conflicts import ListIdsLikeStoredNames, find_on_this_node
+from rivven.http.relay.audit_questions import CatchUpTrail
 from rivven.rights.policy_loader import open_tenant_policies
 
 if TYPE_CHECKING:
@@ -23,8 +25,8 @@ class TenantsFeature:
     def __init__(self, s: Services) -> None:
         self._s = s
         self._usage: NodeUsage | None = None
-        s.relay_handlers["stored-names"] = lambda _asked: self._own_id_conflicts()
-        s.relay_handlers["catch-up"] = lambda asked: self.runtime.catch_up(asked.tenant)
+        s.questions.add(ListIdsLikeStoredNames.answered_by(lambda _asked: find_on_this_node(s)))
+        s.questions.add(CatchUpTrail.answered_by(lambda asked: self.runtime.catch_up(asked.tenant)))
 
     def open_policies(self) -> None:
         """Raises StartFailed for Cedar policies that cannot be used, even while there is no tenant."""
@@ -86,8 +88,3 @@ class TenantsFeature:
         from rivven.features.tenants.routes.invitations import InvitationLogin
 
         return InvitationLogin(self._s.metadata)
-
-    async def _own_id_conflicts(self) -> list[str]:
-        from rivven.features.tenants.id_conflicts import find_on_this_node
-
-        return await find_on_this_node(self._s)

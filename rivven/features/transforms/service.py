@@ -42,6 +42,7 @@ from rivven.core.permission_actions import pattern_text
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.transforms.progress import Progress, measure_progress
+from rivven.features.transforms.questions import PrintedLine, ReadPrinted
 from rivven.features.transforms.rights import TransformRights
 from rivven.features.transforms.routes.models import (
     LOG_LINES_MAX,
@@ -63,7 +64,6 @@ from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, forbidden_problem
 from rivven.http.admin.services import AdminServices
 from rivven.http.console.consumers import Consumers
-from rivven.http.relay.console_node_calls import ReadPrinted
 from rivven.http.relay.in_process_client import partitions_of
 from rivven.identity.authenticator import TRANSFORM
 from rivven.identity.token_service import TokenTerms
@@ -115,7 +115,7 @@ _UNMEASURED = Progress()
 class TransformService:
     def __init__(self, services: AdminServices, feature: TransformsFeature) -> None:
         self._services, self._feature = services, feature
-        self._kafka, self._nodes = services.kafka(), services.nodes()
+        self._kafka = services.kafka()
         self._consumers = Consumers(self._kafka)
 
     def _rights(self, call: AdminRequest) -> TransformRights:
@@ -263,16 +263,10 @@ class TransformService:
         rights, name = self._rights(call), call.path["name"]
         call.require_with_shortcut(cluster_right_shortcuts.LIST_GROUPS, call.stored(group_of(name)))
         transform = rights.transforms.get(name)
-        question = ReadPrinted(_log_key(call, transform))
-        nodes = sorted(self._services.metadata.image.nodes.alive | {self._nodes.node_id})
-        lines, missing = list[Any](), []
-        for node in nodes:
-            try:
-                lines += await self._nodes.ask(node, question)
-            except RivvenError:
-                missing.append(node)
+        replies = await self._services.questions.ask_all(ReadPrinted(_log_key(call, transform)))
+        lines = [line for answer in replies.answers.values() for line in answer]
         current = (transform.current.deployment.input, transform.current.masked)
-        views = {current, *((topic, tuple(masked)) for *_, topic, masked in lines)}
+        views = {current, *((line.topic, line.masked) for line in lines)}
         readable = {view for view in views if _may_read_input(call, rights, *view)}
         if current not in readable:
             raise Problem(
@@ -281,11 +275,13 @@ class TransformService:
                 " so you must be able to read its input topic as its deployer can",
             )
         items = [
-            TransformLogLine(at_ms=at_ms, serial=serial, runner=runner, text=text)
-            for at_ms, serial, runner, text, topic, masked in sorted(lines, key=lambda line: line[0])
-            if (topic, tuple(masked)) in readable
+            TransformLogLine(at_ms=line.at_ms, serial=line.serial, runner=line.runner, text=line.text)
+            for line in sorted(lines, key=lambda line: line.at_ms)
+            if (line.topic, line.masked) in readable
         ]
-        return TransformLogs(items=items, withheld=len(lines) - len(items), missing_nodes=missing)
+        return TransformLogs(
+            items=items, withheld=len(lines) - len(items), missing_nodes=list(replies.missing)
+        )
 
     # -- for runners -----------------------------------------------------------------------------------------
 
@@ -426,7 +422,7 @@ class TransformService:
         view = (transform.current.deployment.input, await _applied_masks(call, rights, transform))
         key = _log_key(call, transform)
         lines = kept[key] = kept.pop(key, deque(maxlen=LOG_LINES_MAX))
-        lines.extend((call.now_ms, body.serial, body.runner, text, *view) for text in body.lines)
+        lines.extend(PrintedLine(call.now_ms, body.serial, body.runner, text, *view) for text in body.lines)
         if len(kept) > LOGS_MAX:
             del kept[next(iter(kept))]
 

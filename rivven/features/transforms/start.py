@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections import deque
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from rivven.api.realm_security import Realm
 from rivven.app.services import Services
 from rivven.cluster.metadata.transforms import Transforms
 from rivven.cluster.metadata.wasm import ChangeWasm, WasmSuccession
+from rivven.features.transforms.questions import PrintedLine, ReadPrinted
 from rivven.identity.authenticator import Credential
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.secrets import WASM_SIGNING
@@ -22,9 +23,9 @@ if TYPE_CHECKING:
 class TransformsFeature:
     def __init__(self, s: Services) -> None:
         self._s = s
-        self.logs: dict[str, deque[tuple[Any, ...]]] = {}
+        self.logs: dict[str, deque[PrintedLine]] = {}
         """Log lines that runners have sent to this node. `service.TransformService` fills and bounds them."""
-        s.relay_handlers["printed"] = lambda asked: list(self.logs.get(asked.key, ()))
+        s.questions.add(ReadPrinted.answered_by(lambda asked: list(self.logs.get(asked.key, ()))))
         s.metrics.refreshers.append(self._refresh_metrics)
 
     async def _refresh_metrics(self) -> None:

@@ -12,15 +12,13 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Literal
 
-import msgspec
 from pydantic import BaseModel, ConfigDict, Field
 
-from rivven.api.access_denials import KEPT_SECONDS, Denial
+from rivven.api.access_denials import KEPT_SECONDS, Denial, ListDenials
 from rivven.api.permissions import Filter, Reach
 from rivven.api.realm_security import BOUND_KINDS, Realm
 from rivven.audit.events import action_word, principal_text, resource_text
 from rivven.core.permission_actions import RBAC_ACTIONS, WordError, parse_member
-from rivven.errors import RivvenError
 from rivven.http.admin.authz import (
     NAME_LENGTH_MAX,
     OperationInfo,
@@ -40,8 +38,6 @@ from rivven.types import CLUSTER_NAME, WILDCARD, Operation, ResourceType
 
 DENIALS_MAX = 500
 """Limit (Users, ACLs and quotas): recent denials in an answer. Refusal: older ones are left out."""
-
-ASK_SECONDS = 5
 
 _UNADVISED = {
     Operation.UNMASK: "This right lifts a mask, so no command is advised.",
@@ -159,23 +155,11 @@ class DenialRoutes:
         self, realms: list[str], principal: str, seconds: int, names: list[str] | None
     ) -> tuple[list[Denial], list[int]]:
         """Returns the recent denials of all nodes, and the nodes that did not answer."""
-        from rivven.http.relay.console_node_calls import ListDenials
-
-        async def ask(node: int) -> list[Denial] | None:
-            try:
-                async with asyncio.timeout(ASK_SECONDS):
-                    question = ListDenials(realms, principal, seconds, DENIALS_MAX + 1, names)
-                    return msgspec.convert(await services.nodes().ask(node, question), list[Denial])
-            except (RivvenError, TimeoutError):
-                return None
-
         if not realms:
             return [], []
-        services = self._services
-        nodes = started_nodes(services)
-        answers = dict(zip(nodes, await asyncio.gather(*map(ask, nodes)), strict=True))
-        found = [denial for answer in answers.values() for denial in answer or ()]
-        return found, [node for node, answer in answers.items() if answer is None]
+        question = ListDenials(realms, principal, seconds, DENIALS_MAX + 1, names)
+        replies = await self._services.questions.ask_all(question)
+        return [denial for answer in replies.answers.values() for denial in answer], list(replies.missing)
 
     def _denial_info(self, there: AdminRequest, denial: Denial, *, by_address: bool) -> DenialInfo:
         subject, explainer = denial.subject, explainer_for_realm(there, self._root)
@@ -198,12 +182,6 @@ class DenialRoutes:
             state="allowed" if allowed else "forbidden" if account.denials else "missing",
             advice=explanation_for_caller(there, explainer, account),
         )
-
-
-def started_nodes(services: AdminServices) -> list[int]:
-    """Returns this node, and the other nodes of its cluster that have ever started."""
-    known = services.metadata.image.nodes.by_id if services.membership else {}
-    return sorted({services.broker.node_id, *(key for key, node in known.items() if node.software)})
 
 
 def _explain_denial(explainer: Explainer, denial: Denial, *, anywhere: bool) -> Account:

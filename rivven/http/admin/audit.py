@@ -25,6 +25,7 @@ from rivven.http.admin.exposed_tokens import (
 from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Query, Route
 from rivven.http.admin.services import AuditServices, TenantTrailAccess
+from rivven.http.relay.audit_questions import VerifyAudit
 from rivven.identity.decoy_credentials import without_namespace
 from rivven.types import Operation, ResourceType
 
@@ -391,7 +392,9 @@ def routes(services: AuditServices, trails: Callable[[], TenantTrailAccess]) -> 
     async def verify(call: AdminRequest) -> Verification:
         if call.realm is not None:
             return Verification(**await trails().verify(managed_tenant(call)))
-        return Verification(**await services.verify())
+        return Verification.model_validate(
+            await services.questions.ask(services.metadata.node_id, VerifyAudit())
+        )
 
     return [
         _trail_route(

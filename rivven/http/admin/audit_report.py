@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
@@ -18,11 +17,11 @@ from rivven.cluster.metadata.roles import Roles
 from rivven.cluster.metadata.transforms import Transforms
 from rivven.core.permission_actions import Grant, Pattern, Permit
 from rivven.core.time_slices import current_time_slice
-from rivven.errors import RivvenError
 from rivven.http.admin.audit import managed_tenant, sees_only_root
 from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import AdminServices
+from rivven.http.relay.audit_questions import CatchUpTrail, ReadAudit
 from rivven.identity.session_audit import oldest_connection_times
 from rivven.identity.token_service import visible_tokens
 from rivven.rights.acl import describe_rule
@@ -121,8 +120,6 @@ class _Given(NamedTuple):
 
 
 async def _get_trail_coverage(services: AdminServices, call: AdminRequest) -> TrailCoverage:
-    from rivven.http.relay.console_node_calls import CatchUpTrail
-
     sees = call.access.sees
     all_tokens = sees(Operation.DESCRIBE_TOKENS, ResourceType.USER, WILDCARD) or sees(
         Operation.DESCRIBE, ResourceType.DELEGATION_TOKEN, WILDCARD
@@ -141,32 +138,22 @@ async def _get_trail_coverage(services: AdminServices, call: AdminRequest) -> Tr
             connected=list(present.items()),
             all_tokens=all_tokens,
         )
-    tenant, relay, nodes = managed_tenant(call), services.nodes(), services.metadata.image.nodes
-
-    async def caught_up(node: int) -> tuple[int, dict[str, int]]:
-        try:
-            up = node == relay.node_id or node in nodes.alive
-            return await relay.ask(node, CatchUpTrail(tenant)) if up else (0, {})
-        except RivvenError:
-            return 0, {}
-
-    ids = sorted({relay.node_id, *(key for key, node in nodes.by_id.items() if node.software)})
-    times, of_nodes = zip(*await asyncio.gather(*map(caught_up, ids)), strict=True)
+    tenant = managed_tenant(call)
+    replies = await services.questions.ask_all(CatchUpTrail(tenant))
+    times = {node: complete_ms for node, (complete_ms, _) in replies.answers.items() if complete_ms}
     return TrailCoverage(
         tenant=tenant,
-        complete_until=timestamp(min(filter(None, times), default=call.now_ms)),
-        nodes=dict(zip(ids, map(bool, times), strict=True)),
-        connected=[pair for each in of_nodes for pair in each.items()],
+        complete_until=timestamp(min(times.values(), default=call.now_ms)),
+        nodes={node: node in times for node in sorted([*replies.answers, *replies.missing])},
+        connected=[pair for _, connected in replies.answers.values() for pair in connected.items()],
         all_tokens=all_tokens,
     )
 
 
 async def _read_audit_file(services: AdminServices, call: AdminRequest[object, FileQuery]) -> FileLines:
-    from rivven.http.relay.console_node_calls import ReadAudit
-
-    relay = services.nodes()
     asked = ReadAudit(call.query.since, call.query.after, sees_only_root(call))
-    return FileLines(**await relay.ask(relay.node_id, asked))
+    found = await services.questions.ask(services.broker.node_id, asked)
+    return FileLines(lines=found.lines, next=found.next)
 
 
 async def _list_grants(services: AdminServices, call: AdminRequest[object, PageQuery]) -> Listing[GrantInfo]:

@@ -7,40 +7,21 @@ all three when it is asked. Nothing is concluded from heartbeats, which may be o
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterator, Sequence
 from typing import Final, Literal
 
 from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
-from rivven.errors import InvalidRequest, RivvenError
+from rivven.cluster.node_reports import ListSecrets, SecretReport
+from rivven.errors import InvalidRequest
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.http.admin.services import AdminServices
 from rivven.types import Operation
 
-ANSWER_SECONDS: Final = 3.0
-
-KNOWN_FROM: Final = 11
-"""Nodes that know this cluster level report their secrets, whatever the cluster's own level is."""
-
 SECRET_ID: Final = "^[0-9a-f]{16}$"  # noqa: S105 - a pattern
 
-
-class SecretReport(BaseModel):
-    """What one node says about its secrets. Lists of ids begin with the secret in use."""
-
-    running: list[str]
-    dropped: list[str] = []
-    """Those that it has accepted since its start, and no longer does."""
-    connections: list[str]
-    next_start: list[str]
-    unreadable: str
-    """Why `next_start` is empty."""
-    stored: bool
-    members: list[int]
-    shared: dict[str, str]
-    """The digest of each shared secret that the node both uses and has saved."""
+_SILENT: Final = "it is down or does not answer; start it, or replace or remove it if it is lost"
 
 
 Reports = dict[int, SecretReport | str]
@@ -75,26 +56,16 @@ class SecretVerdicts(BaseModel):
 async def reports_of_members(services: AdminServices) -> Reports:
     """Asks this node, and every member that any of those who answer knows: this one's list may be old."""
     reports: Reports = {}
-    unasked = [services.broker.node_id]
+    unasked = {services.broker.node_id}
     while unasked:
-        answers = await asyncio.gather(*(_fetch_secret_report(services, node_id) for node_id in unasked))
-        reports.update(zip(unasked, answers, strict=True))
-        named = {key for each in answers if isinstance(each, SecretReport) for key in each.members}
-        unasked = list(named - reports.keys())
+        replies = await services.questions.ask_all(ListSecrets(), unasked, try_down=True)
+        reports.update(replies.answers)
+        reports.update(dict.fromkeys(replies.missing, _SILENT))
+        for node_id in replies.absent("too_old"):
+            version = services.metadata.image.nodes.require_node(node_id).software
+            reports[node_id] = f"its version {version} cannot tell; upgrade it"
+        unasked = {key for each in replies.answers.values() for key in each.members} - reports.keys()
     return dict(sorted(reports.items()))
-
-
-async def _fetch_secret_report(services: AdminServices, node_id: int) -> SecretReport | str:
-    from rivven.http.relay.console_node_calls import ListSecrets
-
-    node = services.metadata.image.nodes.by_id.get(node_id)
-    if node is not None and node.software and node.levels[1] < KNOWN_FROM:
-        return f"its version {node.software} cannot tell; upgrade it"
-    try:
-        async with asyncio.timeout(ANSWER_SECONDS):
-            return SecretReport(**await services.nodes().ask(node_id, ListSecrets()))
-    except (RivvenError, TimeoutError):
-        return "it is down or does not answer; start it, or replace or remove it if it is lost"
 
 
 def judge_member_secrets(reports: Reports, expected: Sequence[str]) -> list[NodeSecrets]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pydantic import BaseModel
+from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
 from rivven.cluster.metadata.effective_broker_configs import CLUSTER_SCOPE
@@ -29,6 +29,7 @@ class ConfigCheck(BaseModel):
 
     problems: list[ConfigFinding]
     warnings: list[ConfigWarning]
+    down_nodes: list[int] = Field(description="The nodes that were not checked, because they are down.")
 
 
 async def check_configuration(services: AdminServices) -> ConfigCheck:
@@ -46,7 +47,9 @@ async def check_configuration(services: AdminServices) -> ConfigCheck:
         *unanswered_nodes_problem(replies.absent("timed_out", "failed")),
         *outdated_nodes_problem(replies.absent("too_old")),
     ]
-    return ConfigCheck(problems=problems, warnings=list(warnings_of_nodes(reports)))
+    return ConfigCheck(
+        problems=problems, warnings=list(warnings_of_nodes(reports)), down_nodes=replies.absent("down")
+    )
 
 
 def routes(services: AdminServices) -> list[AnyRoute]:

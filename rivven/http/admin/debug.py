@@ -14,7 +14,8 @@ from rivven.api.configs import ConfigResource
 from rivven.api.permissions import Permission, Reach
 from rivven.audit.events import LIFECYCLE, SUCCESS
 from rivven.cluster.metadata.commands import ConfigOperation
-from rivven.errors import ErrorCode, RivvenError
+from rivven.cluster.node_reports import Diagnose
+from rivven.errors import RivvenError
 from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.http.admin.services import AdminServices
@@ -69,7 +70,9 @@ class _DebugHandlers:
         self._services = services
 
     async def levels(self, call: AdminRequest) -> NodeLoggers:
-        return NodeLoggers(**await self._request_diagnostics(self._node_id_in_path(call), levels_only=True))
+        return NodeLoggers.model_validate(
+            await self._request_diagnostics(self._node_id_in_path(call), levels_only=True)
+        )
 
     async def alter(self, call: AdminRequest[LevelChange]) -> NodeLoggers:
         """Change a node's log levels by a Kafka request, so that the node itself authorises and audits it."""
@@ -88,7 +91,7 @@ class _DebugHandlers:
 
     async def diagnostics(self, call: AdminRequest) -> Diagnostics:
         node = self._node_id_in_path(call)
-        found = Diagnostics(**await self._request_diagnostics(node, levels_only=False))
+        found = Diagnostics.model_validate(await self._request_diagnostics(node, levels_only=False))
         what = LIFECYCLE, "diagnose", f"broker:{node}", SUCCESS, ""
         self._services.audit.trail.event(change_event(call.subject, call.request_id, *what, {}))
         return found
@@ -101,15 +104,11 @@ class _DebugHandlers:
             raise not_found(f"there is no node {node}")
         return node
 
-    async def _request_diagnostics(self, node: int, *, levels_only: bool) -> Any:
-        from rivven.http.relay.console_node_calls import Diagnose
-
+    async def _request_diagnostics(self, node: int, *, levels_only: bool) -> dict[str, object]:
         try:
-            return await self._services.nodes().ask(node, Diagnose(levels_only))
+            return await self._services.questions.ask(node, Diagnose(levels_only))
         except RivvenError as error:
-            older = error.code == ErrorCode.INVALID_REQUEST  # It cannot decode the question.
-            reason = f"node {node} runs an older version, which cannot do this" if older else error.message
-            raise Problem(503, reason) from None
+            raise Problem(503, error.message) from None
 
 
 def _log_level_configs(change: LevelChange, present: NodeLoggers) -> list[_Alter.AlterableConfig]:

@@ -17,6 +17,7 @@ from rivven.cluster.metadata.tokens import Tokens
 from rivven.core.time_slices import current_time_slice
 from rivven.http.admin.routes import AdminRequest, Input
 from rivven.http.admin.services import AuditServices, TenantTrailAccess
+from rivven.http.relay.audit_questions import FindTokens
 from rivven.identity.token_format import extract_secret
 from rivven.text import token_id_in
 from rivven_shared.token_text import PREFIX
@@ -109,11 +110,9 @@ async def exposed_in_own_trail(
     services: AuditServices, call: AdminRequest[object, ExposedQuery]
 ) -> ExposedTokens:
     """Returns the still valid tokens that appear in one part of this node's audit files."""
-    from rivven.http.relay.console_node_calls import FindTokens
-
-    page = await services.nodes().ask(services.metadata.node_id, FindTokens(call.query.after))
-    items = await _Judge(services, "", call.now_ms).exposed(page["items"]) if page["items"] else []
-    return ExposedTokens(items=items, next=page["next"])
+    page = await services.questions.ask(services.metadata.node_id, FindTokens(call.query.after))
+    items = await _Judge(services, "", call.now_ms).exposed(page.items) if page.items else []
+    return ExposedTokens(items=items, next=page.next)
 
 
 async def exposed_in_tenant_trail(

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
-
 from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
-from rivven.errors import RivvenError
-from rivven.http.admin.access_denials import ASK_SECONDS, started_nodes
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import AdminServices
+from rivven.http.relay.refusal_question import ClearRefusals
 from rivven.types import Operation
 
 
@@ -25,26 +22,15 @@ class ClearedRefusals(BaseModel):
 
 def routes(services: AdminServices) -> list[AnyRoute]:
 
-    async def ask(node_id: int, name: str) -> int | None:
-        from rivven.http.relay.console_node_calls import ClearRefusals
-
-        try:
-            async with asyncio.timeout(ASK_SECONDS):
-                return int(await services.nodes().ask(node_id, ClearRefusals(name)))
-        except (RivvenError, TimeoutError):
-            return None
-
     async def clear(call: AdminRequest) -> ClearedRefusals:
         """The name is the login or the principal's name, in any letter case. This works without a quorum."""
         if services.lookup.provider is None:
             raise Problem(422, "this node has no password provider, and local passwords are always checked")
-        nodes = started_nodes(services)
-        answers = await asyncio.gather(*(ask(node, call.path["name"]) for node in nodes))
-        counts = {node: count for node, count in zip(nodes, answers, strict=True) if count is not None}
+        replies = await services.questions.ask_all(ClearRefusals(call.path["name"]), try_down=True)
         result = ClearedRefusals(
-            cleared=sum(counts.values()),
-            nodes=list(counts),
-            silent_nodes=[node for node in nodes if node not in counts],
+            cleared=sum(replies.answers.values()),
+            nodes=list(replies.answers),
+            silent_nodes=list(replies.missing),
         )
         call.outcome = {"cleared": result.cleared, "silent_nodes": list(map(str, result.silent_nodes))}
         return result

@@ -26,6 +26,7 @@ from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.roles import RoleDirectory
 from rivven.telemetry import Metrics
 from rivven.transactions.service import Transactions
+from rivven.workers.pool import WorkerPool
 
 if TYPE_CHECKING:
     from rivven.api.name_authorization import Names
@@ -36,7 +37,6 @@ if TYPE_CHECKING:
     from rivven.cluster.peer_interfaces import Membership
     from rivven.cluster.replication.unclean_elections import UncleanElections
     from rivven.http.admin.resource_name_listing import NameSource
-    from rivven.http.relay.console_node_calls import NodeRelay
     from rivven.http.relay.in_process_client import Kafka
     from rivven.identity.certificate_service import ClientCertificates
     from rivven.keys.operations import KeyService, Signing
@@ -83,11 +83,9 @@ class AuditServices(Struct, frozen=True):
 
     trail: AuditTrail
     search: Callable[[EventFilter, int, str], Awaitable[SearchPage]] | None
-    verify: Callable[[], Awaitable[dict[str, Any]]]
-    """Verifies this node's audit files in a worker process. Raises RivvenError."""
     authentication: AuthenticationServices
     metadata: MetadataService
-    nodes: Callable[[], NodeRelay]
+    questions: Questions
     space: Callable[[], TrailSpace | None]
 
 
@@ -132,8 +130,8 @@ class AdminServices(Struct, frozen=True):
     check_topic_deletion: Callable[[Names, str, int], Awaitable[None]]
     forget_copies: Callable[[Container[UUID]], Awaitable[None]]
     """Waits until this node's write-ahead log has no records of these topics."""
-    nodes: Callable[[], NodeRelay]
     questions: Questions
+    console_workers: WorkerPool
     source_board: Callable[[], SourceBoard]
     regions: Callable[[], RegionGuard]
     membership: Membership | None

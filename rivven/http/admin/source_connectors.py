@@ -6,9 +6,7 @@ bounded, and reaches neither the metadata nor the audit trail.
 
 from __future__ import annotations
 
-import asyncio
 import re
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Final, Literal
 
@@ -16,11 +14,11 @@ from msgspec import structs
 from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Filter, Reach
-from rivven.errors import RivvenError
 from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.http.admin.services import AdminServices
+from rivven.http.relay.source_reports import KeepSource
 from rivven.rights import cluster_right_shortcuts
 from rivven.types import Operation, ResourceType
 
@@ -34,7 +32,6 @@ REPORT_CHARACTERS_MAX: Final = 1_000
 """Limit (Source connectors): a text in a source connector's status report, in characters. Refusal: the runner
 truncates it."""
 
-_PASS_ON_S: Final = 1.5
 
 _Text = Annotated[str, Field(max_length=REPORT_CHARACTERS_MAX)]
 _Count = Annotated[int, Field(ge=0, lt=2**63)]
@@ -131,19 +128,11 @@ class SourceRoutes:
 
     async def _broadcast_report(self, call: AdminRequest, facts: SourceFacts | None) -> None:
         """Pass a report on to every live node. Failures are ignored, because the next report follows."""
-        from rivven.http.relay.console_node_calls import KeepSource
         from rivven.telemetry.source_status import SourceKey
 
         self._require_level()
-        nodes = self._services.nodes()
         message = KeepSource(SourceKey(*_realm_name_and_number(call), call.path["name"]), facts)
-
-        async def tell(node: int) -> None:
-            with suppress(RivvenError, TimeoutError):
-                async with asyncio.timeout(_PASS_ON_S):
-                    await nodes.ask(node, message)
-
-        await asyncio.gather(*map(tell, self._services.metadata.image.nodes.alive | {nodes.node_id}))
+        await self._services.questions.ask_all(message)
 
 
 def _realm_name_and_number(call: AdminRequest) -> tuple[str, int]:

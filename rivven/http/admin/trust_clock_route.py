@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
-
 from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
+from rivven.cluster.node_reports import TrustClock
 from rivven.core.agreed_clock import Doubt
 from rivven.errors import RivvenError
 from rivven.http.admin.cluster import Trial
@@ -40,26 +39,22 @@ class TrustedClock(BaseModel):
 
 def routes(services: AdminServices) -> list[AnyRoute]:
 
-    async def ask(node_id: int, now_ms: int | None) -> NodeClock:
-        from rivven.http.relay.console_node_calls import TrustClock
-
-        try:
-            return NodeClock(id=node_id, **await services.nodes().ask(node_id, TrustClock(now_ms)))
-        except RivvenError:
-            return NodeClock(id=node_id)
-
     async def trust(call: AdminRequest[ClockTrust]) -> TrustedClock:
         """Tell every node the chosen node's time. This changes no metadata, so it works without a quorum."""
-        own = services.broker.node_id
-        known = services.metadata.image.nodes.by_id if services.membership else {}
-        nodes = sorted({own, *(key for key, node in known.items() if node.software)})
-        chosen = own if call.body.node_id is None else call.body.node_id
-        if chosen not in nodes:
+        questions = services.questions
+        chosen = questions.node_id if call.body.node_id is None else call.body.node_id
+        if chosen not in questions.all_nodes():
             raise not_found(f"there is no node {chosen}")
-        if (now_ms := (await ask(chosen, None)).clock_ms) is None:
-            raise Problem(503, f"node {chosen} does not answer, or runs an older version")
-        told = await asyncio.gather(*(ask(node, None if call.body.dry_run else now_ms) for node in nodes))
-        return TrustedClock(node_id=chosen, now_ms=now_ms, nodes=told)
+        try:
+            now_ms = (await questions.ask(chosen, TrustClock(None))).clock_ms
+        except RivvenError:
+            raise Problem(503, f"node {chosen} does not answer, or runs an older version") from None
+        told = await questions.ask_all(TrustClock(None if call.body.dry_run else now_ms), try_down=True)
+        nodes = [
+            NodeClock(id=key, clock_ms=own.clock_ms, doubt=own.doubt) for key, own in told.answers.items()
+        ]
+        nodes += [NodeClock(id=key) for key in told.missing]
+        return TrustedClock(node_id=chosen, now_ms=now_ms, nodes=sorted(nodes, key=lambda node: node.id))
 
     return [
         Route(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -111,16 +110,11 @@ class Consumers:
 
     async def list_on_all_nodes(self, call: AdminRequest) -> tuple[dict[str, Any], bool]:
         """The groups of all nodes, and whether a node has not answered."""
-        groups: dict[str, Any] = {}
-        silent = set(self._coordinators())
-
-        async def ask(node: int) -> None:
-            with suppress(RivvenError):
-                groups.update(await self.listed(call, node))
-                silent.remove(node)
-
-        await asyncio.gather(*map(ask, silent))
-        return groups, bool(silent)
+        replies = await self._kafka.questions.gather(
+            lambda node: self.listed(call, node), self._coordinators()
+        )
+        groups = {name: group for listed in replies.answers.values() for name, group in listed.items()}
+        return groups, bool(replies.missing)
 
     async def positions(self, call: AdminRequest, groups: Mapping[str, Any]) -> dict[str, Offsets]:
         """Returns each group's committed offsets, or its start offsets if it is a share group."""

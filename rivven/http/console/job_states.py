@@ -16,8 +16,8 @@ from rivven.groups.share.job_counts import PartitionJobs
 from rivven.http.admin.job_counts import JobCounts
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.console.consumers import Consumers
-from rivven.http.relay.console_node_calls import CountJobs
 from rivven.http.relay.in_process_client import Kafka, partitions_of
+from rivven.http.relay.job_questions import CountJobs
 from rivven.types import Operation, PartitionByName, ResourceType
 from rivven_client.jobs.dead_letters import position_group_of
 
@@ -114,9 +114,9 @@ class JobStates:
         }
         node = Consumers(kafka).coordinator(call, group)
         log_starts = None if starts is None else [starts.get(at, 0) for at in named.values()]
-        answer = await kafka.nodes.ask(node, CountJobs(call.stored(group), list(named), log_starts))
+        answer = await kafka.questions.ask(node, CountJobs(call.stored(group), list(named), log_starts))
         return {
-            at: convert(part, PartitionJobs)
+            at: convert(part[: len(PartitionJobs._fields)], PartitionJobs)  # A newer node may say more.
             async for at, part in iterate_with_pauses(zip(named.values(), answer, strict=True))
             if part is not None
         }

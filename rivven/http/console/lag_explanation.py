@@ -21,27 +21,24 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final, get_args
 
-from msgspec import convert
-
 from rivven.api.access_denials import KEPT_SECONDS, Denial
 from rivven.api.name_filters import visible_names
 from rivven.audit.events import principal_text
+from rivven.cluster.questions import Answer, Question
 from rivven.core.time_slices import current_time_slice, iterate_with_pauses
 from rivven.errors import RivvenError
-from rivven.groups.lag_evidence import GroupEvidence, Position, Throttle, WaitingRecord
+from rivven.groups.lag_evidence import GroupEvidence, Position
 from rivven.groups.rebalance_history import REBALANCES_KEPT
 from rivven.http.admin.access_denials import (
-    ASK_SECONDS,
     DenialInfo,
     DenialRoutes,
     DenialsQuery,
-    started_nodes,
 )
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.admin.services import AdminServices
 from rivven.http.console.consumers import Consumers, SeenMember
-from rivven.http.relay.console_node_calls import FindWaitingRecords, InspectGroup, ListThrottles, Question
 from rivven.http.relay.in_process_client import Kafka
+from rivven.http.relay.lag_questions import ASK_SECONDS, FindWaitingRecords, InspectGroup, ListThrottles
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.namespaces import strip_namespace_prefix
@@ -97,8 +94,8 @@ class LagExplanation:
 
     async def explain(self) -> LagReport:
         call, name, consumers = self._call, self._name, self._consumers
-        answer = await self._ask(consumers.coordinator(call, name), InspectGroup(call.stored(name)))
-        evidence = None if answer is None else convert(answer, GroupEvidence)
+        coordinator = consumers.coordinator(call, name)
+        evidence = (await self._ask(InspectGroup(call.stored(name)), [coordinator])).get(coordinator)
         members = (await consumers.members(call, {name: self._group})).get(name) if self._group else None
         partitions = await self._list_partitions(members, evidence) if self._group else []
         lagging = [each for each in partitions if each.lag]
@@ -166,8 +163,8 @@ class LagExplanation:
                 Position(topics[call.stored_topic(topic)].topic_id, index, rows[topic, index].position)
                 for topic, index in led
             ]
-            answer = await self._ask(node, FindWaitingRecords(positions)) or ()
-            for at, found in zip(led, convert(answer, list[WaitingRecord | None]), strict=False):
+            answers = await self._ask(FindWaitingRecords(positions), [node])
+            for at, found in zip(led, answers.get(node, ()), strict=False):
                 if found is None:
                     continue
                 row = rows[at]
@@ -260,12 +257,12 @@ class LagExplanation:
         topics = {call.stored_topic(each.topic) for each in lagging}
         question = ListThrottles(call.prefix, sorted(users), sorted(topics))
         # A consumer may fetch from a follower, so not only the leaders are asked.
-        answers = await asyncio.gather(*(self._ask(node, question) for node in self._answering_nodes()))
+        answers = await self._ask(question, self._answering_nodes())
         members = set(evidence.members)
         found = {
             (throttle.principal.removeprefix(call.prefix), throttle.quota)
-            for answer in answers
-            for throttle in convert(answer or (), list[Throttle])
+            for answer in answers.values()
+            for throttle in answer
             if not members or (throttle.principal, throttle.client_id) in members
         }
         return [_describe_throttle(Principal.parse(user), quota) for user, quota in sorted(found)][
@@ -275,16 +272,13 @@ class LagExplanation:
     # -- other nodes -----------------------------------------------------------------------------------------
 
     def _answering_nodes(self) -> list[int]:
-        return [node for node in started_nodes(self._services) if node not in self._silent]
+        return [node for node in self._services.questions.all_nodes() if node not in self._silent]
 
-    async def _ask(self, node: int, question: Question) -> Any:
-        """Returns a node's answer, or None after noting that it has given none."""
-        try:
-            async with asyncio.timeout(ASK_SECONDS):
-                return await self._kafka.nodes.ask(node, question)
-        except (RivvenError, TimeoutError):
-            self._silent.add(node)
-            return None
+    async def _ask(self, question: Question[Answer], nodes: list[int]) -> dict[int, Answer]:
+        """Returns the nodes' answers, and notes which have given none."""
+        replies = await self._services.questions.ask_all(question, nodes)
+        self._silent.update(replies.missing)
+        return replies.answers
 
 
 def _find_users(evidence: GroupEvidence) -> set[str]:

@@ -17,13 +17,8 @@ from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.admin.services import TenantTrailAccess
 from rivven.http.console.responses import ROWS_MAX, ListQuery, answer
-from rivven.http.relay.console_node_calls import (
-    EndSession,
-    ListSessions,
-    NodeRelay,
-    SearchAudit,
-    VerifyAudit,
-)
+from rivven.http.relay.audit_questions import SearchAudit, VerifyAudit
+from rivven.http.relay.session_questions import EndSession, ListSessions
 from rivven.types import Operation
 
 
@@ -49,7 +44,7 @@ class AuditQuery(NodeQuery):
 
 
 async def _search_audit_trail(
-    nodes: NodeRelay, trails: Callable[[], TenantTrailAccess], call: AdminRequest[object, AuditQuery]
+    questions: Questions, trails: Callable[[], TenantTrailAccess], call: AdminRequest[object, AuditQuery]
 ) -> Raw:
     """Search a node's audit trail, or a tenant's. Any node has all of a tenant's, so `node` is ignored."""
     query, hidden = call.query, call.realm is None and sees_only_root(call)
@@ -65,33 +60,34 @@ async def _search_audit_trail(
         tenant, before = managed_tenant(call), int(query.after.partition("-")[2]) if query.after else None
         page = await trails().search(tenant, wanted, query.limit, query.text, before)
         return answer(items=page["items"], next=page["next"])
-    found = await nodes.ask(query.node, SearchAudit(wanted, query.text, query.limit, query.after))
+    found = await questions.ask(query.node, SearchAudit(wanted, query.text, query.limit, query.after))
     if query.notable:  # A node of an older version ignores this condition.
-        found["items"] = list(filter(is_notable, found["items"]))
-    return answer(**found)
+        found.items = list(filter(is_notable, found.items))
+    return answer(items=found.items, next=found.next)
 
 
 async def _verify_audit_trail(
-    nodes: NodeRelay, trails: Callable[[], TenantTrailAccess], call: AdminRequest[object, NodeQuery]
+    questions: Questions, trails: Callable[[], TenantTrailAccess], call: AdminRequest[object, NodeQuery]
 ) -> Raw:
     if call.realm is not None:
         return answer(**await trails().verify(managed_tenant(call)))
-    return answer(**await nodes.ask(call.query.node, VerifyAudit()))
+    return answer(**await questions.ask(call.query.node, VerifyAudit()))
 
 
-async def _list_login_sessions(nodes: NodeRelay, call: AdminRequest[object, SessionsQuery]) -> Raw:
+async def _list_login_sessions(questions: Questions, call: AdminRequest[object, SessionsQuery]) -> Raw:
     question = ListSessions(call.query.model_dump(exclude={"node"}), sees_only_root(call))
-    return answer(**await nodes.ask(call.query.node, question))
+    page = await questions.ask(call.query.node, question)
+    return answer(items=page.items, total=page.total, next=page.next)
 
 
-async def _end_session(nodes: NodeRelay, call: AdminRequest[NodeQuery]) -> None:
+async def _end_session(questions: Questions, call: AdminRequest[NodeQuery]) -> None:
     question = EndSession(call.path["id"], f"ended by {call.subject.principal}")
-    if not await nodes.ask(call.body.node, question):
+    if not await questions.ask(call.body.node, question):
         raise not_found("there is no such session; it may have ended by itself")
 
 
 def routes(
-    nodes: NodeRelay, questions: Questions, key_rotation_days: int, trails: Callable[[], TenantTrailAccess]
+    questions: Questions, key_rotation_days: int, trails: Callable[[], TenantTrailAccess]
 ) -> list[AnyRoute]:
 
     async def expiries(call: AdminRequest[object, NodeQuery]) -> Raw:
@@ -105,7 +101,7 @@ def routes(
             "/sessions",
             Reach.OPERATOR,
             describe,
-            partial(_list_login_sessions, nodes),
+            partial(_list_login_sessions, questions),
             "Who is connected",
             JSON,
             query=SessionsQuery,
@@ -115,7 +111,7 @@ def routes(
             "/sessions/{id}",
             Reach.OPERATOR,
             Permission(Operation.ALTER),
-            partial(_end_session, nodes),
+            partial(_end_session, questions),
             "End a session",
             request=NodeQuery,
             status=204,
@@ -128,7 +124,7 @@ def routes(
             "/audit",
             Reach.TENANT,
             describe,
-            partial(_search_audit_trail, nodes, trails),
+            partial(_search_audit_trail, questions, trails),
             "Audit events, the newest first",
             JSON,
             query=AuditQuery,
@@ -139,7 +135,7 @@ def routes(
             "/audit/verification",
             Reach.TENANT,
             describe,
-            partial(_verify_audit_trail, nodes, trails),
+            partial(_verify_audit_trail, questions, trails),
             "Verify the trail",
             JSON,
             query=NodeQuery,

@@ -2,17 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
-from contextlib import suppress
-from typing import Any
-
 from rivven.api.permissions import Permission, Reach
+from rivven.cluster.node_reports import ReadHistory
 from rivven.core.time_slices import current_time_slice
-from rivven.errors import RivvenError
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, Route
 from rivven.http.console.responses import answer
-from rivven.http.relay.console_node_calls import NodeRelay, ReadHistory
 from rivven.http.relay.in_process_client import Kafka, raise_on_error
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -20,49 +15,28 @@ from rivven.telemetry.usage_history import FIGURES, NODE, STEP_MS, STEPS, Charts
 from rivven.types import Operation
 
 
-def routes(kafka: Kafka, nodes: NodeRelay) -> list[AnyRoute]:
-
-    def alive() -> list[int]:
-        return sorted(kafka.metadata.image.nodes.alive | {nodes.node_id})
-
-    def members() -> set[int]:
-        known = kafka.metadata.image.nodes.by_id.values()
-        return {nodes.node_id, *(node.node_id for node in known if node.member)}
+def routes(kafka: Kafka) -> list[AnyRoute]:
 
     async def history(call: AdminRequest) -> Raw:
         """Returns the last hour's charts, summed over all nodes. A namespace gets only its own."""
         question = ReadHistory(NODE if call.realm is None else call.realm.number, chart_start_ms(call.now_ms))
         sums: Charts = {name: [None] * STEPS for name in FIGURES}
-        silent = members()
-
-        async def ask(node: int) -> Charts:
-            with suppress(RivvenError):  # A node of an older version does not know the question.
-                charts: Charts = await nodes.ask(node, question)
-                silent.discard(node)
-                return charts
-            return {}
-
-        async for (charts,) in current_time_slice().slices(await asyncio.gather(*map(ask, alive())), 1):
+        replies = await kafka.questions.ask_all(question)
+        async for (charts,) in current_time_slice().slices(replies.answers.values(), 1):
             for name in charts.keys() & sums.keys():
                 pairs = zip(sums[name], charts[name], strict=True)
                 sums[name] = [total if own is None else (total or 0) + own for total, own in pairs]
-        return answer(from_ms=question.from_ms, step_ms=STEP_MS, charts=sums, silent=sorted(silent))
+        return answer(from_ms=question.from_ms, step_ms=STEP_MS, charts=sums, silent=list(replies.missing))
 
     async def disks(call: AdminRequest) -> Raw:
-        async def ask(node: int) -> dict[str, Any]:
-            with suppress(RivvenError):
-                request = m.DescribeLogDirsRequest(topics=[])
-                (disk,) = raise_on_error(
-                    await kafka.send(call, ApiKey.DESCRIBE_LOG_DIRS, request, node)
-                ).results
-                found = {"node": node, "directory": disk.log_dir, "online": not disk.error_code}
-                return found | (
-                    {} if disk.error_code else {"total": disk.total_bytes, "free": disk.usable_bytes}
-                )
-            return {}
+        async def ask(node: int) -> dict[str, object]:
+            request = m.DescribeLogDirsRequest(topics=[])
+            (disk,) = raise_on_error(await kafka.send(call, ApiKey.DESCRIBE_LOG_DIRS, request, node)).results
+            found = {"node": node, "directory": disk.log_dir, "online": not disk.error_code}
+            return found | ({} if disk.error_code else {"total": disk.total_bytes, "free": disk.usable_bytes})
 
-        items = [item for item in await asyncio.gather(*map(ask, alive())) if item]
-        return answer(items=items, silent=sorted(members() - {item["node"] for item in items}))
+        replies = await kafka.questions.gather(ask)
+        return answer(items=list(replies.answers.values()), silent=list(replies.missing))
 
     describe = Permission(Operation.DESCRIBE)
     return [

@@ -15,8 +15,8 @@ from rivven.errors import UnknownTopicOrPartition
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, missing_right_problem
 from rivven.http.console.consumers import Consumers
-from rivven.http.relay.console_node_calls import HoldLetters, ListHeldLetters
 from rivven.http.relay.in_process_client import Kafka
+from rivven.http.relay.job_questions import HoldLetters, ListHeldLetters
 from rivven.types import Operation, ResourceType
 from rivven_client.jobs.dead_letters import RedrivePosition
 
@@ -46,7 +46,7 @@ class RedriveFacts:
         if nodes.by_id and nodes.level < HELD_LETTERS_LEVEL:
             return {}
         node = Consumers(kafka).coordinator(call, group)
-        found = await kafka.nodes.ask(node, ListHeldLetters(call.stored(group), topic_id))
+        found = await kafka.questions.ask(node, ListHeldLetters(call.stored(group), topic_id))
         return {index: RedrivePosition(position, frozenset(held)) for index, position, held in found}
 
     async def hold(
@@ -65,7 +65,7 @@ class RedriveFacts:
             sorted(position.held),
             payer=f"{call.prefix}{call.subject.principal}",
         )
-        await kafka.nodes.ask(Consumers(kafka).coordinator(call, group), asked)
+        await kafka.questions.ask(Consumers(kafka).coordinator(call, group), asked)
 
     def _require_readable_topic(self, call: AdminRequest, topic: str) -> Topic:
         stored = call.stored_topic(topic)

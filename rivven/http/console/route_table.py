@@ -83,7 +83,7 @@ def console_routes(
     trails: Callable[[], TenantTrailAccess],
     key_rotation_days: int,
 ) -> list[AnyRoute]:
-    nodes = services.nodes()
+    questions, workers = services.questions, services.console_workers
 
     async def me(call: AdminRequest) -> Raw:
         may = rights(call, ResourceType.CLUSTER, CLUSTER_NAME)
@@ -100,12 +100,12 @@ def console_routes(
             grace_ms=services.metadata.static_broker_values["delete.topic.grace.ms"],
             manages_tokens=may_manage_tokens(call.subject, call.identity.credential),
             kinds=[],  # A browser tab that was opened before an upgrade still reads this key.
-            node=nodes.node_id,
-            nodes=sorted(services.metadata.image.nodes.alive | {nodes.node_id}),
+            node=questions.node_id,
+            nodes=sorted(services.metadata.image.nodes.alive | {questions.node_id}),
         )
 
     readings = {*_READINGS, *_RULES}
-    kafka = Kafka(nodes, services.metadata)
+    kafka = Kafka(questions, services.metadata)
     everywhere: list[AnyRoute] = [
         Route(
             "GET", "/me", Reach.DATA, Self_("about the caller only"), me, "Who is logged in, and where", JSON
@@ -122,21 +122,21 @@ def console_routes(
         ),
         *topics.routes(kafka),
         *topic_effects.routes(kafka, services),
-        *messages.routes(kafka, nodes.workers, schemas, rules),
-        *records.routes(kafka, nodes.workers, schemas),
+        *messages.routes(kafka, workers, schemas, rules),
+        *records.routes(kafka, workers, schemas),
         *schemas.routes(),
         *rules.routes(),
         *groups.routes(kafka, services, explainer),
-        *dead_letters.routes(kafka, nodes.workers, rules),
+        *dead_letters.routes(kafka, workers, rules),
         *acls.routes(kafka, services.names),
         *quotas.routes(kafka, services.names),
-        *transactions.routes(kafka, nodes),
+        *transactions.routes(kafka),
     ]
     return [
         *(replace(row, in_realms=True) for row in everywhere),
-        *overview.routes(kafka, nodes),
+        *overview.routes(kafka),
         *broker_settings.routes(kafka),
-        *node_routes.routes(nodes, services.questions, key_rotation_days, trails),
+        *node_routes.routes(questions, key_rotation_days, trails),
         *(row for row in admin_rows if row.path.startswith(_FOLDERS)),
         *(row for row in admin_rows if row.path in readings and row.method == "GET"),
         *(row for row in admin_rows if (row.method, row.path) in _ABOUT_TENANTS),

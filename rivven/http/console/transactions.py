@@ -2,23 +2,20 @@
 
 from __future__ import annotations
 
-import asyncio
-from contextlib import suppress
 from operator import itemgetter
 from typing import Any
 
 from rivven.api.permissions import Filter, Reach
 from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC
-from rivven.errors import RivvenError
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.console.responses import ListQuery, Name, answer, paginate
-from rivven.http.relay.console_node_calls import AbortOngoing, NodeRelay
 from rivven.http.relay.in_process_client import Kafka, raise_on_error
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.shards.sharding import shard_of
+from rivven.transactions.service import AbortOngoing
 from rivven.types import Operation, ResourceType
 
 _KIND = ResourceType.TRANSACTIONAL_ID
@@ -34,14 +31,13 @@ class OneTransaction(Input):
 
 
 class TransactionRoutes:
-    def __init__(self, kafka: Kafka, nodes: NodeRelay) -> None:
+    def __init__(self, kafka: Kafka) -> None:
         self._kafka = kafka
-        self._nodes = nodes
+        self._questions = kafka.questions
 
     async def listing(self, call: AdminRequest[object, TransactionsQuery]) -> Raw:
         coordinator_of: dict[str, int] = {}
         described: dict[str, Any] = {}
-        silent: set[int] = set()
 
         async def list_ids(node: int) -> None:
             request = m.ListTransactionsRequest(state_filters=[] if call.query.all else _OPEN)
@@ -55,34 +51,28 @@ class TransactionRoutes:
             response = await self._kafka.send(call, ApiKey.DESCRIBE_TRANSACTIONS, request, node)
             described.update((each.transactional_id, each) for each in response.transaction_states)
 
-        async def ask(step: Any, node: int) -> None:
-            silent.add(node)
-            with suppress(RivvenError):
-                await step(node)
-                silent.remove(node)
-
-        await asyncio.gather(*(ask(list_ids, node) for node in set(self._coordinators())))
+        listed = await self._questions.gather(list_ids, self._coordinators())
         ids, position = await paginate(coordinator_of.items(), itemgetter(0), call.query)
-        await asyncio.gather(*(ask(describe, node) for node in {node for _, node in ids}))
+        detailed = await self._questions.gather(describe, {node for _, node in ids})
         writable = call.access.filter(Operation.WRITE, _KIND, [call.stored(name) for name, _ in ids])
         items = [
             _transaction_info(call, found) | {"coordinator": node, "may_abort": call.stored(name) in writable}
             for name, node in ids
             if (found := described.get(name)) and not found.error_code
         ]
-        return answer(items=items, incomplete=bool(silent), **position)
+        return answer(items=items, incomplete=bool(listed.missing or detailed.missing), **position)
 
     async def abort(self, call: AdminRequest[OneTransaction]) -> None:
         stored = call.stored(call.body.id)
         call.require(Operation.WRITE, _KIND, stored)
         if not (nodes := self._coordinators()):
             raise not_found("there is no such transactional id")
-        await self._nodes.ask(nodes[shard_of(stored, len(nodes))], AbortOngoing(stored))
+        await self._questions.ask(nodes[shard_of(stored, len(nodes))], AbortOngoing(stored))
 
     def _coordinators(self) -> list[int]:
         """Returns the leader of each partition of the transaction topic; empty until that topic exists."""
         topic = self._kafka.metadata.image.topics.get(TRANSACTION_TOPIC)
-        return [] if topic is None else [row.leader for row in topic.rows] or [self._nodes.node_id]
+        return [] if topic is None else [row.leader for row in topic.rows] or [self._questions.node_id]
 
 
 def _transaction_info(call: AdminRequest, found: Any) -> dict[str, Any]:
@@ -98,8 +88,8 @@ def _transaction_info(call: AdminRequest, found: Any) -> dict[str, Any]:
     }
 
 
-def routes(kafka: Kafka, nodes: NodeRelay) -> list[AnyRoute]:
-    on = TransactionRoutes(kafka, nodes)
+def routes(kafka: Kafka) -> list[AnyRoute]:
+    on = TransactionRoutes(kafka)
     return [
         Route(
             "GET",

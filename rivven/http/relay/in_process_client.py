@@ -18,11 +18,12 @@ from rivven.api.permissions import Self_
 from rivven.cluster.metadata.partition_state import NO_LEADER
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
+from rivven.cluster.questions import Questions
 from rivven.core.time_slices import current_time_slice, iterate_with_pauses
 from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.console.logins import CLIENT_ID, logged_out
-from rivven.http.relay.console_node_calls import NOT_RELAYED, VERSIONS, KafkaCall, NodeRelay
+from rivven.http.relay.relayed_requests import NOT_RELAYED, VERSIONS, KafkaCall
 from rivven.protocol import codec
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -50,8 +51,8 @@ class Kafka:
     uses it.
     """
 
-    def __init__(self, nodes: NodeRelay, metadata: MetadataService) -> None:
-        self.nodes = nodes
+    def __init__(self, questions: Questions, metadata: MetadataService) -> None:
+        self.questions = questions
         self.metadata = metadata
         self._muted_until: dict[Principal, float] = {}
 
@@ -73,9 +74,10 @@ class Kafka:
         version = VERSIONS[key]
         client_id = client_id or (call.subject.client_id if call.session is None else CLIENT_ID)
         header = codec.request_header_bytes(codec.RequestHeader(key, version, 0, client_id))
+        asked_node = self.questions.node_id if node is None else node
         asked = KafkaCall(call.subject, call.request_id, header + codec.write_request(key, version, request))
         try:
-            frame, throttle_ms = await self.nodes.ask(self.nodes.node_id if node is None else node, asked)
+            frame, throttle_ms = await self.questions.ask(asked_node, asked)
         except RivvenError as error:
             if error.message != NOT_RELAYED:
                 raise

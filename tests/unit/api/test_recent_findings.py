@@ -19,7 +19,7 @@ def test_flood_of_data_rule_findings_evicts_only_that_producers_own_and_all_find
         recent.add(Principal("User", "loud"), "orders", found(f"/{number}"))
     for field in ("/late", "/early"):
         recent.add(Principal("User", "quiet"), "orders", found(field))
-    counts = {row["field"]: row["count"] for row in recent.of("")}
+    counts = {row.field: row.count for row in recent.of("")}
     assert len(counts) < FINDINGS_KEPT_MAX and "/0" not in counts
     assert (counts["/early"], counts["/late"], counts[f"/{number}"]) == (2, 1, 1)
     clock.monotonic = lambda: KEPT_MS / 1000

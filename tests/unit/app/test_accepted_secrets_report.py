@@ -22,4 +22,4 @@ async def test_secret_that_was_typed_in_place_of_its_reference_is_not_sent():
         read_config=read_config,
     )
     report = await SecretReporter(services, stored=True).answer(None)
-    assert "no such variable" in report["unreadable"] and secret not in str(report)
+    assert "no such variable" in report.unreadable and secret not in str(report)

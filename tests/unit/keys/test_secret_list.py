@@ -1,6 +1,7 @@
 """The list of shared secrets is complete, and other lists agree with it."""
 
-from rivven.http.admin.cluster_secret import SecretReport, judge_member_secrets
+from rivven.cluster.node_reports import SecretReport
+from rivven.http.admin.cluster_secret import judge_member_secrets
 from rivven.http.admin.shared_secrets import rotation_obstacles
 from rivven.keys.secret_list import OF_ONE_NODE, SHARED
 from rivven.keys.secrets import PLAIN_FILES

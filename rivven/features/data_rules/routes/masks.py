@@ -61,7 +61,7 @@ async def _masked_columns(
     masks = [rule.config for rule in rules if isinstance(rule.config, MaskField)]
     if any(mask.except_ == () for mask in masks):  # It masks everything, and names nothing to look for.
         return None
-    review = MaskReview(services.kafka(), services.nodes().workers, call)
+    review = MaskReview(services.kafka(), services.console_workers, call)
     try:
         found = await review.masked_fields(call.path["topic"], rules)
     except RivvenError:
