@@ -26,6 +26,7 @@ PURE = (
     "rivven_shared.identity_keys",
     "rivven_shared.lag",
     "rivven_shared.lag_causes",
+    "rivven_shared.listing",
     "rivven_shared.transform_positions",
     "rivven_keys.keyring",
     "rivven_keys.provider",
