@@ -239,6 +239,10 @@ class Decisions:
                 return self._count_repeated_decision(found, request_id)
         return self._count_first_decision(subject, action, decision, request_id)
 
+    def release(self, subject: Asking) -> None:
+        """Lets go of a subject whose connection has closed. Its decisions stay counted."""
+        self._by_subject.pop(id(subject), None)
+
     def counts(self) -> Iterator[AuditEvent]:
         """End the counting period, and return audit events with the numbers of the decisions that were not
         recorded individually. The result may be consumed later.

@@ -350,6 +350,10 @@ class AuditTrail:
             if self._decisions.full:
                 self._end_period()
 
+    def release(self, subject: Asking) -> None:
+        """Frees what speeds up the counting of a subject's decisions, because its connection has closed."""
+        self._decisions.release(subject)
+
     @property
     def backlog(self) -> int:
         """The number of audit events that a required sink has not accepted yet."""

@@ -11,8 +11,14 @@ from rivven.protocol.namespaces import tenant_of
 
 def audit_sessions(sessions: Sessions, trail: AuditTrail) -> None:
     """Record logins, refused logins and session ends in the audit trail from now on."""
+
+    def ended(session: LiveSession) -> None:
+        trail.event(_session_event(session, SESSION, "end", session.closing))
+        if session.subject is not None:
+            trail.release(session.subject)
+
     sessions.began = lambda session: trail.event(_session_event(session, AUTHENTICATION, "login"))
-    sessions.ended = lambda session: trail.event(_session_event(session, SESSION, "end", session.closing))
+    sessions.ended = ended
     sessions.refused = lambda refusal: trail.event(_refusal_event(refusal))
 
 

@@ -19,7 +19,7 @@ from typing import Literal
 from rivven.telemetry.instruments import Histogram
 
 BEAT_SECONDS = 0.02  # 50 wake-ups a second cost half a percent of a core and see every stall that matters
-NOTICE_SECONDS = 0.02  # the p99.9 target; shorter stalls are counted, but their cause is not sampled
+NOTICE_SECONDS = 0.02  # shorter stalls are counted, but their cause is not sampled
 CAUSES_MAX = 20  # distinct causes that are named; further ones count as "other"
 RECENT_STALLS = 200
 

@@ -32,6 +32,16 @@ def test_audit_logs_the_first_allowed_access_as_an_event_and_only_counts_repeats
     assert list(decisions.counts()) == []
 
 
+def test_audit_keeps_the_counts_of_closed_connections_but_no_entry_for_each() -> None:
+    decisions = Decisions(each=False)
+    subjects = [replace(ALICE) for _ in range(3)]
+    for subject in subjects:
+        decisions.decided(subject, WRITE, ALLOW)
+        decisions.release(subject)
+    assert not decisions._by_subject
+    assert total(decisions.counts()) == 2  # The first use has had its own event.
+
+
 def test_audit_does_not_repeat_the_first_use_event_in_the_next_period() -> None:
     decisions = Decisions(each=False)
     decisions.decided(ALICE, WRITE, ALLOW)
