@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Literal
 
 from rivven_shared.lag import NO_COMMIT, lag_of
+from rivven_shared.listing import first_few
 
 CauseKind = Literal[
     "denial", "no_member", "rebalances", "quota", "open_transaction", "no_commits", "records_deleted"
@@ -223,6 +224,5 @@ def _sum_lags(partitions: Sequence[PartitionLag]) -> int:
 
 
 def _name_partitions(partitions: Sequence[PartitionLag]) -> str:
-    names = ", ".join(f"{each.topic}-{each.partition}" for each in partitions[:PARTITIONS_NAMED])
-    more = len(partitions) - PARTITIONS_NAMED
-    return f"{names} and {more:,} more" if more > 0 else names
+    names = [f"{each.topic}-{each.partition}" for each in partitions[:PARTITIONS_NAMED]]
+    return first_few(names, PARTITIONS_NAMED, total=len(partitions))

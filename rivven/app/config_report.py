@@ -24,6 +24,7 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.config_problems import DIGEST
 from rivven.telemetry.redaction import redact_text
 from rivven.text import truncate_text
+from rivven_shared.listing import first_lines
 
 LINES_SENT: Final = 20
 CHARACTERS_SENT: Final = 1000
@@ -139,6 +140,5 @@ def _file_digest(path: Path) -> str:
 def _redact_and_truncate(lines: list[str]) -> list[str]:
     unique = list(dict.fromkeys(lines))
     kept = [truncate_text(redact_text(line), CHARACTERS_SENT) for line in unique[:LINES_SENT]]
-    if len(unique) > LINES_SENT:
-        kept.append(f"and {len(unique) - LINES_SENT} more")
+    kept = first_lines(kept, LINES_SENT, total=len(unique))
     return [line.encode(errors="replace").decode() for line in kept]  # A file's name need not be UTF-8.

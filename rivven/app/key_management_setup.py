@@ -23,6 +23,7 @@ from rivven.log.directory import PARTITIONS_NAME
 from rivven.log.encryption.reencryption import Reencryptor
 from rivven.log.encryption.sealed_only_topics import SealedSurvey
 from rivven.log.partition_log import PartitionLog
+from rivven_shared.listing import first_few
 
 if TYPE_CHECKING:
     from rivven.app.cluster_key_setup import NodeKeys
@@ -154,9 +155,7 @@ def _warn_of_plain_writes(s: Services, encryption: Encryption) -> None:
     if not names:
         return
     names.sort(key=lambda name: (name.startswith("__"), name))  # Internal topics come last.
-    shown = ", ".join(names[:_NAMES_SHOWN])
-    if len(names) > _NAMES_SHOWN:
-        shown += f" and {len(names) - _NAMES_SHOWN} more"
+    shown = first_few(names, _NAMES_SHOWN)
     _log.warning(
         "storage.encryption.enabled is false, so new records of these formerly encrypted topics are written"
         " unencrypted: %s; to go on encrypting, set it to true (RIVVEN_STORAGE__ENCRYPTION__ENABLED=true)"

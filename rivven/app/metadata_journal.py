@@ -26,6 +26,7 @@ from rivven.log.directory import LogDirectory
 from rivven.machine.journal_sealing import JournalKey
 from rivven.machine.local_journal import LocalJournal
 from rivven.machine.state_machine import JournalRecord
+from rivven_shared.listing import first_few
 
 _log = logging.getLogger("rivven.app")
 
@@ -119,10 +120,9 @@ class MetadataJournal(LocalJournal):
             return
         for name in unknown[1:]:  # The operator needs every name to move the folders.
             _log.error("%s does not know the partition %s", self._path, name)
-        more = f" and {len(unknown) - 1} more" if unknown[1:] else ""
         raise StartFailed(
             f"the metadata journal {self._path} is older than the partitions: it does not know"
-            f" {unknown[0]}{more}",
+            f" {first_few(unknown, 1)}",
             "nothing was removed. Put back a newer journal, or restore the whole data directory. To go on"
             f" without a partition, move its folder out of {self._logs.context.partitions_path};"
             f" {OLD_JOURNAL_WARNING}",

@@ -44,6 +44,7 @@ from rivven.log.files import Lock, OsFiles, WrappedFiles
 from rivven.log.offline.overlay_files import DryRun
 from rivven_keys.files import check_directory_of
 from rivven_keys.provider import KeyContext, KeyProviderError, KeyRefused, ProviderUnavailable
+from rivven_shared.listing import first_few
 
 if TYPE_CHECKING:
     from rivven.app.services import Services
@@ -150,9 +151,7 @@ class KeyCheck:
             found.append(RestartProblem(reason, "wait until it answers; no key is known to be lost", True))
         topics = s.metadata.image.topics_by_id
         if failed := sorted((topics[key].name, why) for key, why in result.failed.items() if key in topics):
-            names = ", ".join(name for name, _ in failed[:_NAMES_SHOWN])
-            if len(failed) > _NAMES_SHOWN:
-                names += f" and {len(failed) - _NAMES_SHOWN} more"
+            names = first_few([name for name, _ in failed], _NAMES_SHOWN)
             reason = f"after a restart the records of {names} would be unreadable: {failed[0][1]}"
             found.append(RestartProblem(reason, _RESCUE))
         if result.claim and s.cluster is not None:

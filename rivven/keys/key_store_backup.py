@@ -32,6 +32,7 @@ from rivven.log.encryption.reencryption import ReencryptionProgress
 from rivven.log.files import Files
 from rivven_keys import framed_file
 from rivven_keys.provider import KeyContext, KeyProvider
+from rivven_shared.listing import first_few
 
 UPLOAD_SECONDS = 20.0
 """How long a rewrap or a move to another provider waits for the key store's backup."""
@@ -80,21 +81,18 @@ class FormerKeyStore:
         found = f"the former key store {self.key} is still in the bucket"
         reasons = []
         if self.folders:
+            folders = first_few(self.folders, NAMED_MAX)
             reasons.append(
-                f"has the only keys of {_abbreviate(self.folders)}, which belongs to no topic: delete that"
+                f"has the only keys of {folders}, which belongs to no topic: delete that"
                 " from the bucket, since no command can restore it from there any more"
             )
         if self.topic_ids:
+            topic_ids = first_few(self.topic_ids, NAMED_MAX)
             reasons.append(
-                f"has the only copy of a remote key of the topic with the id {_abbreviate(self.topic_ids)}:"
+                f"has the only copy of a remote key of the topic with the id {topic_ids}:"
                 " delete and purge that topic, or keep it by restoring the cluster with that store's keyring"
             )
         return f"{found}, and {'; it also '.join(reasons) or 'is deleted once the backup is up to date'}"
-
-
-def _abbreviate(names: Sequence[str]) -> str:
-    more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
-    return ", ".join(names[:NAMED_MAX]) + more
 
 
 class StoreCopies:

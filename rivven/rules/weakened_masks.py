@@ -16,6 +16,7 @@ from msgspec import Struct, structs
 
 from rivven.rules.rule import DataRule, DetectPii, MaskField, TextPattern, Validate
 from rivven.types import WILDCARD
+from rivven_shared.listing import first_few
 
 NAMES_SHOWN_MAX: Final = 8
 """The most names that a message lists; further names are only counted."""
@@ -243,5 +244,4 @@ def format_list(what: str, names: Sequence[str]) -> str:
 
 
 def _join_names(names: Sequence[str]) -> str:
-    more = f" and {len(names) - NAMES_SHOWN_MAX} more" if len(names) > NAMES_SHOWN_MAX else ""
-    return ", ".join(name[:100] for name in names[:NAMES_SHOWN_MAX]) + more
+    return first_few([name[:100] for name in names[:NAMES_SHOWN_MAX]], NAMES_SHOWN_MAX, total=len(names))

@@ -38,6 +38,7 @@ from rivven_cli.exits import CommandFailed, Exit, from_client_failure
 from rivven_cli.output import did_you_mean, warn
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
+from rivven_shared.listing import first_lines
 
 _RIGHTS = frozenset({"user", "role", "member", "acl"})
 """Whoever takes one of these out of a file expects access to end, and must be told if it does not."""
@@ -168,8 +169,7 @@ class ApplyPlan:
                 f"{self.wanted[each.change.key].where}: {self.shown(each.change.key)}: {each.reason}"
                 for each in refused[:_CONFLICTS_SHOWN]
             ]
-            if refused[_CONFLICTS_SHOWN:]:
-                reasons.append(f"and {len(refused) - _CONFLICTS_SHOWN} more")
+            reasons = first_lines(reasons, _CONFLICTS_SHOWN, total=len(refused))
             names = sorted({other.name for each in refused for other in each.sets})
             options = " ".join(f"--take-over {name}" for name in names)
             hint = f"nothing was changed; choose another name or the same values, or add {options}"

@@ -23,6 +23,7 @@ from rivven_cli.exits import CommandFailed, Exit, from_client_failure
 from rivven_cli.output import advice_text, show_one, show_rows, warn
 from rivven_cli.session import CliSession
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused
+from rivven_shared.listing import first_few
 
 _Item = TypeVar("_Item")
 _SIGNS = {"create": ("+", "green"), "change": ("~", "yellow"), "delete": ("-", "red")}
@@ -76,8 +77,8 @@ def apply_entries(
         # Check every guarded deletion before the first change, so that a refusal changes nothing.
         if missing := [each for each in plan.changes if each.needs and each.needs not in allowed]:
             flags = " ".join(f"--allow-delete {kind}" for kind in sorted({each.needs for each in missing}))
-            more = f" and {len(missing) - 1} more" if missing[1:] else ""
-            reason = f"to {missing[0].action} {plan.shown(missing[0].key)}{more}, add {flags}"
+            first = f"{missing[0].action} {plan.shown(missing[0].key)}"
+            reason = f"to {first_few([first], 1, total=len(missing))}, add {flags}"
             raise CommandFailed(reason, "nothing was changed", Exit.REFUSED)
         if not dry_run:
             runner.run()

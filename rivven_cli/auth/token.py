@@ -26,6 +26,7 @@ from rivven_cli.output import (
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.unit_options import DURATION_MS
 from rivven_client.admin import rest
+from rivven_shared.listing import first_lines
 from rivven_shared.token_scopes import has_all_rights_of_owner
 from rivven_shared.token_text import TOKEN_USER
 
@@ -158,10 +159,8 @@ def revoke(session: CliSession, token_: str, yes: bool, dry_run: bool, output: s
 def _other_tokens(owner: str, active: list[dict[str, Any]]) -> Iterator[str]:
     """Yields a sentence about the tokens that still act as the owner, if there are any."""
     names = [_name_and_id(each) for each in active if each["owner"] == owner]
-    if len(names) > _NAMED:
-        names[_NAMED:] = [f"and {len(names) - _NAMED} more"]
     if names:
-        yield f"{owner} has other active tokens: {', '.join(names)}"
+        yield f"{owner} has other active tokens: {', '.join(first_lines(names, _NAMED))}"
 
 
 def _name_and_id(info: dict[str, Any]) -> str:

@@ -22,6 +22,7 @@ from rivven_cli.output import (
 )
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
+from rivven_shared.listing import format_nodes
 
 CLOCKS_APART_MS = 2_000
 """The clock skew above which the status warns. The measured skew includes a heartbeat's travel time."""
@@ -100,7 +101,7 @@ def clock_advice(nodes: list[dict[str, Any]], leader: int | None) -> Iterator[tu
         key for key, node in machines.items() if (node.get("clock") or {}).get("doubt") == "dispute"
     ]:
         yield (
-            f"deletion by age waits on node{'s' * (len(waiting) > 1)} {', '.join(map(str, waiting))},"
+            f"deletion by age waits on {format_nodes(waiting)},"
             " because no majority of the machines agrees on the time",
             "start missing nodes and set the clocks, or name a right one: rivven cluster trust-clock NODE",
         )

@@ -13,6 +13,7 @@ from rivven_cli.output import advice_text, output_option, show_one, show_rows
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
+from rivven_shared.listing import format_nodes
 
 if TYPE_CHECKING:
     from rivven_client.admin.http import AdminApi
@@ -137,6 +138,6 @@ def check_restart(session: CliSession, output: str) -> None:
             click.echo(f"\n{advice_text(problem)}\n  next: {advice_text(step)}")
     else:
         show_one(output, {"nodes": nodes})
-    if objecting := [str(node["id"]) for node in nodes if blocks_restart(node)]:
-        reason = f"do not restart node{'s' if objecting[1:] else ''} {', '.join(objecting)}"
+    if objecting := [node["id"] for node in nodes if blocks_restart(node)]:
+        reason = f"do not restart {format_nodes(objecting)}"
         raise CommandFailed(reason, "fix what is named above while the broker runs", Exit.CLUSTER)

@@ -11,6 +11,7 @@ from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import confirm, report_done, show_rows
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest
+from rivven_shared.listing import first_few
 
 PARTITIONS_PER_REQUEST = 100
 
@@ -34,7 +35,7 @@ def elect_uncleanly(session: CliSession, topic: str | None, yes: bool, dry_run: 
     by_reason: defaultdict[str, list[str]] = defaultdict(list)
     for item in refused:
         by_reason[item["refusal"]].append(_partition_name(item))
-    lines += [f"{_abbreviate_names(names)}: {why}" for why, names in by_reason.items()]
+    lines += [f"{first_few(names, 3)}: {why}" for why, names in by_reason.items()]
     report_done(output, lines, {"elected": len(won), "impossible": len(refused), "items": items})
     return Exit.REFUSED if refused else Exit.OK
 
@@ -66,10 +67,6 @@ def _run_elections(session: CliSession, planned: list[dict[str, Any]]) -> list[d
 
 def _partition_name(item: dict[str, Any]) -> str:
     return f"{item['topic']}-{item['partition']}"
-
-
-def _abbreviate_names(names: list[str]) -> str:
-    return ", ".join(names[:3]) + (f" and {len(names) - 3} more" if len(names) > 3 else "")
 
 
 def _rows(item: dict[str, Any]) -> list[dict[str, Any]]:
@@ -113,7 +110,7 @@ def _winners(items: list[dict[str, Any]]) -> str:
     parts = []
     for node in sorted({item["leader"] for item in items}):
         names = [_partition_name(item) for item in items if item["leader"] == node]
-        parts.append(f"node {node} for {_abbreviate_names(names)}")
+        parts.append(f"node {node} for {first_few(names, 3)}")
     return "; ".join(parts)
 
 

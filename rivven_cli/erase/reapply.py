@@ -25,6 +25,7 @@ from rivven_cli.session import CliSession, pass_session
 from rivven_client.erasure.offset_verdicts import OffsetVerdict
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed
+from rivven_shared.listing import first_few
 
 if TYPE_CHECKING:
     from rivven_client.erasure.reapply_plan import Reapplication, RepeatedErasure
@@ -171,9 +172,7 @@ def _show_plan(plan: Reapplication, output: str) -> dict[str, Any]:
             for topic, count in each.letters.items():
                 lines.append(f"dead letters: {count:,} in {topic} are about the records of {each.file}")
             for left in each.unproved:
-                offsets = ",".join(map(str, left.offsets[:OFFSETS_SHOWN]))
-                if len(left.offsets) > OFFSETS_SHOWN:
-                    offsets += f" and {len(left.offsets) - OFFSETS_SHOWN:,} more"
+                offsets = first_few(left.offsets, OFFSETS_SHOWN, separator=",")
                 lines.append(f"unproved: {left.topic}-{left.partition}@{offsets}: {left.reason}")
             for back in each.unsearched:
                 lines.append(

@@ -13,6 +13,7 @@ from rivven_cli.output import lift_option, output_option, report_done, warn
 from rivven_cli.passwords import read_password
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.failures import ClientFailed
+from rivven_shared.listing import first_lines
 
 if TYPE_CHECKING:
     from rivven_client.profile import Profile
@@ -123,7 +124,5 @@ def _source_profile(
 
 
 def _list(problems: list[str]) -> None:
-    for problem in problems[:_SHOWN]:
-        warn(problem)
-    if len(problems) > _SHOWN:
-        warn(f"and {len(problems) - _SHOWN} more")
+    for line in first_lines(problems, _SHOWN):
+        warn(line)

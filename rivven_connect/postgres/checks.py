@@ -11,6 +11,7 @@ from rivven_connect.postgres.envelope import topic_of
 from rivven_connect.postgres.names import is_pattern, matches, name_of, parts_of, quoted
 from rivven_connect.postgres.settings import PostgresSettings, SourceStopped
 from rivven_connect.postgres.standbys import sync_standby_warnings
+from rivven_shared.listing import first_few
 
 _PARTITIONS_NAMED = 20
 
@@ -61,10 +62,9 @@ def _partition_warnings(table: SourceTable) -> list[str]:
             "PostgreSQL refuses UPDATE and DELETE on it"
         )
     if lacking := table.lacking_identity:
-        more = f" and {len(lacking) - _PARTITIONS_NAMED} more" if lacking[_PARTITIONS_NAMED:] else ""
         warnings.append(
             f"the replica identity of {table.name} does not reach its partitions "
-            f"{', '.join(lacking[:_PARTITIONS_NAMED])}{more}, so their changes lack old values; set it "
+            f"{first_few(lacking, _PARTITIONS_NAMED)}, so their changes lack old values; set it "
             f"on each, or run for each: ALTER TABLE {lacking[0]} REPLICA IDENTITY FULL"
         )
     return warnings

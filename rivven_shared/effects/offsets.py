@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from rivven_shared.effects.effect import Effect, format_count
+from rivven_shared.listing import first_few
 
 HAS_MEMBERS = "the group has members; stop its consumers first"
 """Why a reset or a deletion is refused."""
@@ -89,9 +90,8 @@ def _describe_topic(group: str, topic: str, moves: Sequence[OffsetMove]) -> Iter
 
 
 def _name_partitions(moves: Sequence[OffsetMove]) -> str:
-    names = ", ".join(f"{move.topic}-{move.partition}" for move in moves[:_NAMED_PARTITIONS])
-    more = len(moves) - _NAMED_PARTITIONS
-    return f"{names} and {more:,} more" if more > 0 else names
+    names = [f"{move.topic}-{move.partition}" for move in moves[:_NAMED_PARTITIONS]]
+    return first_few(names, _NAMED_PARTITIONS, total=len(moves))
 
 
 def describe_group_deletion(group: str, offsets: int, lag: int | None, *, is_share: bool) -> list[Effect]:

@@ -6,6 +6,7 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from rivven_shared.effects.effect import Effect, format_count
+from rivven_shared.listing import first_few
 
 NAMES_SHOWN: Final = 10
 """Further groups, namespaces or topics are only counted."""
@@ -23,9 +24,7 @@ def describe_deletion(
         text = f"the topic {topic} is read by {format_count(len(readers) - NAMES_SHOWN, 'more group')}"
         found.append(Effect(topic, "interrupts", None, text))
     if exported_to:
-        named = ", ".join(sorted(exported_to)[:NAMES_SHOWN])
-        if len(exported_to) > NAMES_SHOWN:
-            named += f" and {len(exported_to) - NAMES_SHOWN} more"
+        named = first_few(sorted(exported_to), NAMES_SHOWN)
         text = f"the topic {topic} is exported to {named}; that ends, and a restore does not bring it back"
         found.append(Effect(topic, "unexports", None, text))
     if records:

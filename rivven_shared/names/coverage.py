@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Literal
 
+from rivven_shared.listing import first_few
+
 Restriction = Literal["denial", "mask", "revocation"]
 
 _NAMED = 20
@@ -40,5 +42,4 @@ def describe_namespaces_left_out(what: Restriction, namespace: str, others: Coll
 def _name_all(noun: str, names: Collection[str]) -> str:
     if len(names) == 1:
         return f"the {noun} {min(names)}"
-    more = f" and {len(names) - _NAMED} more" if len(names) > _NAMED else ""
-    return f"the {noun}s {', '.join(sorted(names)[:_NAMED])}{more}"
+    return f"the {noun}s {first_few(sorted(names), _NAMED)}"

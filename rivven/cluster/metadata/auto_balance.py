@@ -6,7 +6,7 @@ tracks how long the others have been down, so a new controller continues where t
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Mapping
+from collections.abc import Generator, Mapping
 from copy import copy
 from typing import NamedTuple
 
@@ -15,6 +15,7 @@ from rivven.cluster.metadata.disks import BalanceState, Disks
 from rivven.cluster.metadata.nodes import Node, Nodes
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import Placed
+from rivven_shared.listing import format_nodes
 
 STEADY_SECONDS = 60.0
 """How long all nodes must have been up before the balancer moves replicas merely to even out the load."""
@@ -86,11 +87,11 @@ class AutoBalance:
             reason = f"the manual move of {stuck} cannot end: cancel it, or give it another target"
             return Round([], BalanceState("blocked", reason))
         if left := [node for node in lost if copies.get(node)]:
-            reason = f"replicas of {_format_nodes(left)} lack a leader, or another machine with room"
+            reason = f"replicas of {format_nodes(left)} lack a leader, or another machine with room"
             return Round([], BalanceState("blocked", reason))
         if full := disks.full:
             return Round(
-                [], BalanceState("blocked", f"no move relieves the full disk of {_format_nodes(full)}")
+                [], BalanceState("blocked", f"no move relieves the full disk of {format_nodes(full)}")
             )
         return Round([], BalanceState("waiting", wait) if wait else BalanceState("resting"))
 
@@ -100,11 +101,11 @@ class AutoBalance:
         """
         steady = min(STEADY_SECONDS, self._down_seconds)
         if down := [node.node_id for node in members if not node.alive and node.node_id not in lost]:
-            return f"{_format_nodes(down)} may come back within {self._down_seconds:g} s"
+            return f"{format_nodes(down)} may come back within {self._down_seconds:g} s"
         if new := [
             node.node_id for node in members if node.alive and self._seconds_in_state(node, now) < steady
         ]:
-            return f"{_format_nodes(new)} started less than {steady:g} s ago"
+            return f"{format_nodes(new)} started less than {steady:g} s ago"
         return ""
 
     def _count_running_moves(
@@ -127,11 +128,6 @@ def _liveness_key(node: Node) -> tuple[int, int, bool]:
     return node.node_id, node.epoch, node.alive
 
 
-def _format_nodes(nodes: Iterable[int]) -> str:
-    ids = sorted(nodes)
-    return f"node{'s' if len(ids) > 1 else ''} {', '.join(map(str, ids))}"
-
-
 def _outage_pause_reason(nodes: Nodes) -> str:
     """Returns the reason to pause if half the machines are down, or an empty string. So many seldom fail for
     good at once, and the rest could not hold their replicas."""
@@ -148,9 +144,9 @@ def _upgrade_pause_reason(members: list[Node], level: int, disks: Disks) -> str:
     if all(node.levels[1] > level for node in members):
         return "the upgrade ends with `rivven cluster upgrade`"
     unknown = [node.node_id for node in alive if node.node_id not in disks.reports]
-    return f"no report on the disk comes from {_format_nodes(unknown)}" if unknown else ""
+    return f"no report on the disk comes from {format_nodes(unknown)}" if unknown else ""
 
 
 def _drain_pause_reason(members: list[Node], copies: Mapping[int, int]) -> str:
     draining = [node.node_id for node in members if node.draining and copies.get(node.node_id)]
-    return f"the drain of {_format_nodes(draining)} comes first" if draining else ""
+    return f"the drain of {format_nodes(draining)} comes first" if draining else ""

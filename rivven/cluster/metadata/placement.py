@@ -60,6 +60,7 @@ from rivven.config.topic_settings import TOPIC_DEFAULTS
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError, UnknownTopicOrPartition
 from rivven.machine.command import Command
 from rivven.types import PartitionById
+from rivven_shared.listing import first_few
 
 RECOVERY_LEAP = 1_000_000
 """How many epochs and blocks of producer ids a cluster recovery skips, because lost metadata entries may have
@@ -384,7 +385,7 @@ class _Draft:
             for index, row in enumerate(topic.rows)
             if condition(row)
         ]
-        return ", ".join(names[:3]) + (f" and {len(names) - 3} more" if len(names) > 3 else "")
+        return first_few(names, 3)
 
     def events(self) -> tuple[Any, ...]:
         placed = tuple(Placed(topic_id, tuple(changed.items())) for topic_id, changed in self._rows.items())

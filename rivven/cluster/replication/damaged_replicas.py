@@ -13,12 +13,13 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.peer_interfaces import Membership
 from rivven.cluster.replicas import Replicas
 from rivven.cluster.replication import follower_state
-from rivven.cluster.replication.partition_work_queue import Backlog, abbreviate_list
+from rivven.cluster.replication.partition_work_queue import Backlog
 from rivven.cluster.replication.replica import Replica
 from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
 from rivven.log.epochs import LeaderEpochs
 from rivven.telemetry import Metrics
+from rivven_shared.listing import first_few
 
 RETRY_SECONDS = 2.0
 """The backoff before retrying a replica directory that could not be created or replaced."""
@@ -111,7 +112,7 @@ class Damage:
                 " start those nodes and run `rivven cluster elect --unclean`. A `rivven log repair` here"
                 " gives up what this replica lacks, and may make them cut it off too"
             )
-        _log.error("%s: the only in-sync replica is offline. %s", abbreviate_list(list(last)), advice)
+        _log.error("%s: the only in-sync replica is offline. %s", first_few(list(last), 3), advice)
 
     async def _repair(self, replicas: list[Replica]) -> None:
         for replica in replicas:

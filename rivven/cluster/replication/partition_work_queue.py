@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from itertools import islice
 from typing import Generic, TypeVar
 
@@ -53,8 +53,3 @@ class Backlog(Generic[T]):
             await asyncio.sleep(RETRY_SECONDS)
         else:
             await asyncio.sleep(0)
-
-
-def abbreviate_list(items: Sequence[object]) -> str:
-    """Returns the first three items and the count of the rest, for a log message."""
-    return ", ".join(map(str, items[:3])) + (f" and {len(items) - 3} more" if len(items) > 3 else "")

@@ -25,11 +25,12 @@ from rivven.cluster.metadata.placement import ComparedLogs, ElectLongestLogs
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.peer_interfaces import Membership
 from rivven.cluster.replication.log_end_queries import EndAsked, LogEnds
-from rivven.cluster.replication.partition_work_queue import ITEMS_PER_STEP, abbreviate_list
+from rivven.cluster.replication.partition_work_queue import ITEMS_PER_STEP
 from rivven.cluster.replication.replica import Replica
 from rivven.core.tasks import Tasks
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import RivvenError
+from rivven_shared.listing import first_few
 
 ABSENT_SECONDS = 10.0
 """How long a partition stays without a leader for the sake of a replica that may never return."""
@@ -152,5 +153,5 @@ class Doubts:
             _log.warning(
                 "%s: after its crash this node leads without a comparison, because no other replica answers."
                 " If its disk has damaged the records of the last second, they are lost",
-                abbreviate_list(without_all),
+                first_few(without_all, 3),
             )

@@ -52,7 +52,7 @@ from rivven.cluster.replication.fetcher import Fetcher, FollowerContext
 from rivven.cluster.replication.leader import Leader
 from rivven.cluster.replication.leader_state import Leadership
 from rivven.cluster.replication.log_end_queries import LogEnds
-from rivven.cluster.replication.partition_work_queue import Backlog, abbreviate_list
+from rivven.cluster.replication.partition_work_queue import Backlog
 from rivven.cluster.replication.post_crash_elections import Doubts
 from rivven.cluster.replication.replica import Replica
 from rivven.cluster.replication.throttle import ReplicationRates
@@ -61,6 +61,7 @@ from rivven.core.tasks import Tasks
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import NotLeaderOrFollower, RivvenError
 from rivven.telemetry import Metrics
+from rivven_shared.listing import first_few
 
 TRUNCATIONS_MAX = 8
 """The most follower logs that are truncated or reset at the same time. Their checkpoints share disk syncs."""
@@ -421,7 +422,7 @@ class Replication:
     async def _flush_log_lines(self) -> None:
         await asyncio.sleep(LINES_SECONDS)
         for (level, text), replicas in self._lines.items():
-            _log.log(level, "%s: %s", abbreviate_list(replicas), text)
+            _log.log(level, "%s: %s", first_few(replicas, 3), text)
         self._lines.clear()
 
     def _isr_sizes(self) -> Iterator[tuple[Leadership, int]]:

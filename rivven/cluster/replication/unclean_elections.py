@@ -48,11 +48,11 @@ from rivven.cluster.metadata.topics import Placed, rules_of
 from rivven.cluster.peer_interfaces import Membership
 from rivven.cluster.replication import post_crash_elections
 from rivven.cluster.replication.log_end_queries import EndAsked, LogEnds
-from rivven.cluster.replication.partition_work_queue import abbreviate_list
 from rivven.core.tasks import Tasks
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
 from rivven.types import PartitionById
+from rivven_shared.listing import first_few
 
 PARTITIONS_AT_ONCE = 100
 """The most partitions in one call or command, which the controller decides without pausing its event loop."""
@@ -324,9 +324,7 @@ class AutomaticElections:
     def _report(self, plans: list[UncleanPlan]) -> None:
         for node in sorted({plan.leader for plan in plans} - {NO_LEADER}):
             won = [plan for plan in plans if plan.leader == node]
-            _log.warning(
-                "%s: node %d has the best log that is left, and is elected", abbreviate_list(won), node
-            )
+            _log.warning("%s: node %d has the best log that is left, and is elected", first_few(won, 3), node)
         now = self._clock.monotonic()
         blocked = [
             plan
@@ -337,4 +335,4 @@ class AutomaticElections:
         ]
         if blocked and now - self._blocked_at > 60:
             self._blocked_at = now
-            _log.warning("%s: the unclean election waits: %s", abbreviate_list(blocked), blocked[0].refusal)
+            _log.warning("%s: the unclean election waits: %s", first_few(blocked, 3), blocked[0].refusal)

@@ -17,6 +17,7 @@ from rivven.cluster.metadata.group_configs import DEAD_LETTER_TOPIC, OFFSET_RESE
 from rivven.cluster.metadata.mirrors.bridges import StoredLosses
 from rivven.features.bridges.promotion import abbreviate_list
 from rivven.features.bridges.serving.share_groups import COPIED_WAITING_MAX
+from rivven_shared.listing import first_few
 
 _NAMES_LISTED: Final = 100
 _NAME_CHARACTERS: Final = 500
@@ -150,8 +151,8 @@ def summarize_losses(losses: Iterable[Loss]) -> list[str]:
     """Returns one sentence for each cause, with the names that it concerns."""
     sentences = []
     for cause, (named, more) in _limit_by_cause(losses).items():
-        names = ", ".join(each.label[:_NAME_CHARACTERS] for each in named)
-        names += f" and {more} more" if more else ""
+        labels = [each.label[:_NAME_CHARACTERS] for each in named]
+        names = first_few(labels, len(labels), total=len(labels) + more)
         sentence = _WORDING[cause][1]
         sentences.append(f"{sentence}: {names}" if names else sentence)
     return sentences

@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Final, Literal, NamedTuple
 
 from rivven.types import PartitionByName
+from rivven_shared.listing import first_few
 
 QUIET_SECONDS: Final = 3.0
 """How long the source's end offsets must stay unchanged before a promotion closes the mirrors."""
@@ -73,8 +74,7 @@ def group_by_problem(problems: Mapping[str, str]) -> set[str]:
 
 
 def abbreviate_list(names: Iterable[str], most: int = _NAMED) -> str:
-    every = sorted(names)
-    return ", ".join(every[:most]) + (f" and {len(every) - most} more" if every[most:] else "")
+    return first_few(sorted(names), most)
 
 
 def _format_partitions(partitions: Iterable[PartitionByName]) -> str:

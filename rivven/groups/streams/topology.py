@@ -19,6 +19,7 @@ from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.consumer.assignors import Steps
 from rivven.protocol.namespaces import strip_namespace_prefix
+from rivven_shared.listing import first_few
 
 TASKS_MAX = 10_000
 """Limit (Streams groups): tasks of a topology. Refusal: the status `INCORRECTLY_PARTITIONED_TOPICS`."""
@@ -212,5 +213,5 @@ def _partition_mismatch(text: str) -> TaskLayout:
 
 
 def _abbreviate_names(names: list[str]) -> str:
-    more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
-    return ", ".join(map(strip_namespace_prefix, names[:NAMES_SHOWN])) + more
+    shown = [strip_namespace_prefix(name) for name in names[:NAMES_SHOWN]]
+    return first_few(shown, NAMES_SHOWN, total=len(names))

@@ -12,6 +12,7 @@ from typing import Final, Literal
 from pydantic import BaseModel, Field
 
 from rivven.cluster.node_reports import NodeReport
+from rivven_shared.listing import format_nodes
 
 DIGEST: Final = "\0"
 """Begins a value that is only compared, and never shown."""
@@ -48,7 +49,7 @@ def warnings_of_nodes(reports: Mapping[int, NodeReport]) -> Iterator[ConfigWarni
         yield ConfigWarning(
             kind="hidden",
             nodes=nodes,
-            problem=f"on {_format_nodes(nodes)}, {line}",
+            problem=f"on {format_nodes(nodes)}, {line}",
             next="correct the file, or remove the dynamic setting: `rivven cluster alter --unset NAME`, or"
             " for one broker kafka-configs.sh --delete-config",
         )
@@ -56,7 +57,7 @@ def warnings_of_nodes(reports: Mapping[int, NodeReport]) -> Iterator[ConfigWarni
         yield ConfigWarning(
             kind="ignored",
             nodes=nodes,
-            problem=f"on {_format_nodes(nodes)}, {line}",
+            problem=f"on {format_nodes(nodes)}, {line}",
             next="rename the variable and restart, or remove it",
         )
 
@@ -67,7 +68,7 @@ def problems_of_nodes(reports: Mapping[int, NodeReport]) -> Iterator[ConfigFindi
         yield ConfigFinding(
             kind="refused",
             nodes=nodes,
-            problem=f"a change was refused on {_format_nodes(nodes)}, and what was in force before stays:"
+            problem=f"a change was refused on {format_nodes(nodes)}, and what was in force before stays:"
             f" {line}",
             next="mend the file or put it back; it is read again without a restart",
         )
@@ -75,7 +76,7 @@ def problems_of_nodes(reports: Mapping[int, NodeReport]) -> Iterator[ConfigFindi
         yield ConfigFinding(
             kind="stale",
             nodes=nodes,
-            problem=f"on {_format_nodes(nodes)}, {line}",
+            problem=f"on {format_nodes(nodes)}, {line}",
             next="see the provider and the node's log; until then the keys of the last fetch count",
         )
     waiting = {key: [", ".join(each.waiting)] for key, each in reports.items() if each.waiting}
@@ -83,7 +84,7 @@ def problems_of_nodes(reports: Mapping[int, NodeReport]) -> Iterator[ConfigFindi
         yield ConfigFinding(
             kind="restart",
             nodes=nodes,
-            problem=f"changes to the configuration of {_format_nodes(nodes)} wait for a restart: {keys}",
+            problem=f"changes to the configuration of {format_nodes(nodes)} wait for a restart: {keys}",
             next="restart one node at a time, each after: rivven cluster status --wait",
         )
 
@@ -93,7 +94,7 @@ def unanswered_nodes_problem(nodes: list[int]) -> Iterator[ConfigFinding]:
         yield ConfigFinding(
             kind="unknown",
             nodes=nodes,
-            problem=f"no report on the configuration has come from {_format_nodes(nodes)}",
+            problem=f"no report on the configuration has come from {format_nodes(nodes)}",
             next="ask again; if this stays, see the log for a file system that does not answer",
         )
 
@@ -103,7 +104,7 @@ def outdated_nodes_problem(nodes: list[int]) -> Iterator[ConfigFinding]:
         yield ConfigFinding(
             kind="unknown",
             nodes=nodes,
-            problem=f"the version of {_format_nodes(nodes)} is too old to report on the configuration",
+            problem=f"the version of {format_nodes(nodes)} is too old to report on the configuration",
             next="finish the upgrade",
         )
 
@@ -116,8 +117,8 @@ def differing_listeners(names: Mapping[int, Collection[str]]) -> Iterator[Config
                 kind="differs",
                 nodes=lacking if len(lacking) <= len(having) else having,
                 key="listeners",
-                problem=f"the listener {name} of {_format_nodes(having)} is missing on"
-                f" {_format_nodes(lacking)}, so its clients cannot reach the partitions and groups there",
+                problem=f"the listener {name} of {format_nodes(having)} is missing on"
+                f" {format_nodes(lacking)}, so its clients cannot reach the partitions and groups there",
                 next="give the listeners the same names on all nodes, and restart those that change",
             )
 
@@ -134,10 +135,10 @@ def unaccepted_secrets(reports: Mapping[int, NodeReport]) -> Iterator[ConfigFind
                 kind="differs",
                 nodes=refusing,
                 key="cluster.secret",
-                problem=f"{_format_nodes(refusing)} would refuse the cluster secret that"
-                f" {_format_nodes(users)} {'use' if users[1:] else 'uses'},"
+                problem=f"{format_nodes(refusing)} would refuse the cluster secret that"
+                f" {format_nodes(users)} {'use' if users[1:] else 'uses'},"
                 " at the next restart or lost connection",
-                next=f"set the secret {used} as cluster.accepted_secret on {_format_nodes(refusing)}",
+                next=f"set the secret {used} as cluster.accepted_secret on {format_nodes(refusing)}",
             )
 
 
@@ -163,10 +164,10 @@ def _describe_difference(key: str, groups: list[tuple[str, list[int]]]) -> tuple
     if sum(value.startswith(DIGEST) for value, _ in groups) < 2:
         shown = (("set" if value.startswith(DIGEST) else value, nodes) for value, nodes in groups)
         return (
-            f"{name} is {' and '.join(f'{value} on {_format_nodes(nodes)}' for value, nodes in shown)}",
+            f"{name} is {' and '.join(f'{value} on {format_nodes(nodes)}' for value, nodes in shown)}",
             _ROLL_OUT,
         )
-    between = " and ".join(_format_nodes(nodes) for _, nodes in groups)
+    between = " and ".join(format_nodes(nodes) for _, nodes in groups)
     if key.endswith(("file", "_path", "_dir")):
         return f"the content of {name} differs between {between}", "copy the right one to all nodes"
     return f"{name} differs between {between}", _ROLL_OUT
@@ -178,7 +179,3 @@ def _nodes_by_text(texts: Mapping[int, Iterable[str]]) -> dict[str, list[int]]:
         for text in texts[node_id]:
             nodes[text].append(node_id)
     return nodes
-
-
-def _format_nodes(nodes: list[int]) -> str:
-    return f"node{'s' if nodes[1:] else ''} {', '.join(map(str, nodes))}"

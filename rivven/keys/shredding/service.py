@@ -61,6 +61,7 @@ from rivven.keys.shredding.topic_files import TopicErasure
 from rivven.keys.topic_keys import TopicKeys
 from rivven.protocol.namespaces import strip_namespace_prefix
 from rivven_keys.provider import KeyProviderError, KeyRefused
+from rivven_shared.listing import first_few
 
 SHRED_SECONDS_MAX = 100.0
 """How long a request waits for the certificate. The Admin API ends every request after 120 s."""
@@ -351,7 +352,7 @@ class TopicShredding:
         plain = [partition.partition for partition in partitions if partition.plaintext_history]
         if plain and not accept_plaintext:
             raise PlaintextHistory(
-                f"partitions {_abbreviated(plain)} of {topic.name} were once stored unencrypted"
+                f"partitions {first_few(plain, 10)} of {topic.name} were once stored unencrypted"
                 f"{_plain_segments_text(partitions)}, and destroying keys does not reach copies of that;"
                 " --accept-plaintext-history goes on and states it in the certificate"
             )
@@ -447,8 +448,7 @@ def _plain_segments_text(partitions: Sequence[ErasedPartition]) -> str:
     count = len(found) + sum(part.formerly_plain_more for part in partitions)
     if not found:
         return ""
-    more = f" and {count - SEGMENTS_SHOWN_MAX} more" if count > SEGMENTS_SHOWN_MAX else ""
-    return f" (segments by partition and offsets {', '.join(found[:SEGMENTS_SHOWN_MAX])}{more})"
+    return f" (segments by partition and offsets {first_few(found, SEGMENTS_SHOWN_MAX, total=count)})"
 
 
 def no_keys_error(topic: Topic) -> KeyOperationRefused:
@@ -457,8 +457,3 @@ def no_keys_error(topic: Topic) -> KeyOperationRefused:
     return KeyOperationRefused(
         f"{topic.name} has no keys, so nothing can be destroyed: delete it with rivven topic {command}"
     )
-
-
-def _abbreviated(numbers: Sequence[int]) -> str:
-    shown = ", ".join(map(str, numbers[:10]))
-    return shown if len(numbers) <= 10 else f"{shown} and {len(numbers) - 10} more"

@@ -34,6 +34,7 @@ from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route, tenant_only_list
 from rivven.rules.rule import DataRule, MaskField
 from rivven.types import Operation, ResourceType
+from rivven_shared.listing import first_few
 
 NAMES_AUDITED = 50
 COPIES_WARNED = 20
@@ -328,10 +329,9 @@ class _Handlers:
                 covers = TopicCover([rule]).of
                 names = [name for name in topics.of(covers) if not (config.when == "read" and covers(name))]
                 if names and len(found) < COPIES_WARNED:
-                    more = f" and {len(names) - COPIES_WARNED} more" if names[COPIES_WARNED:] else ""
                     found.append(
                         f"rule {rule.name}: these dead-letter topics may hold earlier copies, which it does"
-                        f" not mask: {', '.join(names[:COPIES_WARNED])}{more}"
+                        f" not mask: {first_few(names, COPIES_WARNED)}"
                     )
         return found
 

@@ -41,6 +41,7 @@ from rivven.remote.s3 import S3Bucket
 from rivven.remote.store import OwnerMark, RemoteStore, read_owner
 from rivven_keys.keyring_file import keyring_at
 from rivven_keys.provider import BuiltInProvider, KeyProvider, KeyProviderError
+from rivven_shared.listing import first_lines
 
 NAMED_MAX = 10
 """The most objects or topics that an error message lists."""
@@ -212,8 +213,7 @@ def _keks_missing(reason: str, otherwise: str) -> StartFailed:
 
 
 def _abbreviate(lines: Sequence[str]) -> str:
-    more = [f"and {len(lines) - NAMED_MAX} more"] if len(lines) > NAMED_MAX else []
-    return "; ".join([*lines[:NAMED_MAX], *more])
+    return "; ".join(first_lines(lines, NAMED_MAX))
 
 
 async def _check_backup(

@@ -32,6 +32,7 @@ from rivven_shared.effects.retention import (
     settings_hastening_compaction,
     settings_reducing_retention,
 )
+from rivven_shared.listing import first_few
 
 _TOPICS_NAMED: Final = 5
 _DELETING: Final = (*DELETING_SETTINGS, OFFSETS_RETENTION)
@@ -54,9 +55,7 @@ class ChangedDefault(NamedTuple):
         text = f"{self.name} {was} and would be {self.now}"
         if not self.topics:
             return text
-        named, others = self.topics[:_TOPICS_NAMED], self.topics[_TOPICS_NAMED:]
-        more = f" and {len(others)} more" if others else ""
-        return f"{text}, for topic {', '.join(named)}{more}"
+        return f"{text}, for topic {first_few(self.topics, _TOPICS_NAMED)}"
 
 
 async def compare_defaults(
