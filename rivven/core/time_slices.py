@@ -30,7 +30,11 @@ QUIET_SECONDS: Final = 1.0
 """Full garbage collections resume after this time without long work."""
 
 POSTPONED_SECONDS: Final = 60.0
-"""While long work never rests, as beside monitors of many partitions, a full collection runs this often."""
+"""While long work never rests, as beside monitors of many partitions, a full collection is due this
+often. It runs when the next long work begins, because that has made few objects yet."""
+
+OVERDUE_SECONDS: Final = 240.0
+"""A due collection waits no longer than this for new long work."""
 
 SLICES_PER_COLLECTION: Final = 16
 """Young objects are collected at least this often. Python counts allocations minus deallocations, so work
@@ -69,9 +73,9 @@ class Scheduler:
         _CURRENT.set(turn)
         return turn
 
-    async def wait(self, whose: Hashable) -> None:
-        """Wait until this work gets its next slice."""
-        self._collector.wait(asyncio.get_running_loop())
+    async def wait(self, whose: Hashable, *, is_new: bool = False) -> None:
+        """Wait until this work gets its next slice. It `is_new` if it has had only one."""
+        self._collector.wait(asyncio.get_running_loop(), is_new=is_new)
         await self.line_up(whose)
 
     def line_up(self, whose: Hashable) -> asyncio.Future[None]:
@@ -107,7 +111,7 @@ class _PatientCollector:
 
     A request for 190,000 items makes half a million objects, which are all freed with its answer. Searching
     them for cycles blocks the loop for a quarter of a second and finds none. The young generations are
-    collected as usual, and the old one after a second without long work, or else once a minute.
+    collected as usual, and the old one after a second without long work, or else about once a minute.
     """
 
     def __init__(self) -> None:
@@ -116,7 +120,7 @@ class _PatientCollector:
         self._slices = 0
         self._collect_at = 0.0
 
-    def wait(self, loop: asyncio.AbstractEventLoop) -> None:
+    def wait(self, loop: asyncio.AbstractEventLoop, *, is_new: bool) -> None:
         """Postpone full collections, because long work is running."""
         self._asked = True
         self._slices += 1
@@ -128,13 +132,17 @@ class _PatientCollector:
             gc.set_threshold(*self._threshold[:2], NEVER)
             self._collect_at = loop.time() + POSTPONED_SECONDS
             loop.call_later(QUIET_SECONDS, self._resume_if_quiet, loop)
+        elif self._threshold is not None:
+            self._collect_if_due(loop.time(), 0 if is_new else OVERDUE_SECONDS)
+
+    def _collect_if_due(self, now: float, patience: float) -> None:
+        if now >= self._collect_at + patience:
+            self._collect_at = now + POSTPONED_SECONDS
+            gc.collect()
 
     def _resume_if_quiet(self, loop: asyncio.AbstractEventLoop) -> None:
         if self._asked:
             self._asked = False
-            if loop.time() >= self._collect_at:
-                self._collect_at = loop.time() + POSTPONED_SECONDS
-                gc.collect()
             loop.call_later(QUIET_SECONDS, self._resume_if_quiet, loop)
         elif self._threshold is not None:
             gc.set_threshold(*self._threshold)
@@ -193,7 +201,7 @@ class TimeSlice:
         """Yield the loop to others, and continue in this work's next slice."""
         self._busy_s += time.perf_counter() - self._began
         try:
-            await self._turns.wait(self.whose)
+            await self._turns.wait(self.whose, is_new=self.pieces == 1)
         finally:
             self.again()
         self.pieces += 1

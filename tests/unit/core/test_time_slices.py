@@ -6,6 +6,8 @@ import itertools
 import weakref
 from types import SimpleNamespace
 
+import pytest
+
 from rivven.core import time_slices
 from rivven.core.time_slices import Scheduler, current_time_slice
 from tests.unit.waiting import until
@@ -92,21 +94,25 @@ async def test_full_garbage_collections_resume_after_two_schedulers_have_suspend
         gc.set_threshold(*before)
 
 
-async def test_garbage_is_collected_although_long_work_never_rests(monkeypatch) -> None:
+@pytest.mark.parametrize("work", ["one request after another", "one endless task"])
+async def test_garbage_is_collected_although_long_work_never_rests(monkeypatch, work) -> None:
     class Cycle:
         def __init__(self):
             self.itself = self
 
     monkeypatch.setattr("rivven.core.time_slices.QUIET_SECONDS", 0.01)
     monkeypatch.setattr("rivven.core.time_slices.POSTPONED_SECONDS", 0.02)
+    is_endless = work == "one endless task"
+    monkeypatch.setattr("rivven.core.time_slices.OVERDUE_SECONDS", 0.02 if is_endless else 3600)
     before, turns, cycle = gc.get_threshold(), Scheduler(), Cycle()
     alive = weakref.ref(cycle)
     gc.set_threshold(700, 10, 10)
     gc.collect(1)  # From now on only a full collection finds it.
 
     async def never_rest():
+        turn = turns.begin()
         while True:
-            await turns.wait(None)
+            await (turn if is_endless else turns.begin()).next()
 
     working = asyncio.ensure_future(never_rest())
     try:
