@@ -24,6 +24,7 @@ from rivven.app.encryption import encrypt_plain_secrets, key_provider_failure, n
 from rivven.app.restart_check import RestartProblem
 from rivven.app.subprocess_call import run_in_fresh_process
 from rivven.cluster.metadata.key_operations import KeyOrders, kek_claim_id
+from rivven.cluster.node_reports import unreadable_topics_reason
 from rivven.config.models import Config
 from rivven.core.plugin_lookup import UnknownExtension
 from rivven.errors import RivvenError
@@ -44,7 +45,6 @@ from rivven.log.files import Lock, OsFiles, WrappedFiles
 from rivven.log.offline.overlay_files import DryRun
 from rivven_keys.files import check_directory_of
 from rivven_keys.provider import KeyContext, KeyProviderError, KeyRefused, ProviderUnavailable
-from rivven_shared.listing import first_few
 
 if TYPE_CHECKING:
     from rivven.app.services import Services
@@ -55,7 +55,6 @@ SAMPLE_TOPICS: Final = 32
 CHECK_SECONDS: Final = 90.0
 """Enough for some ten thousand topics, and less than a request of the Admin API may take."""
 
-_NAMES_SHOWN: Final = 3
 _RESCUE: Final = (
     "the running broker may hold the only copy of the keys: put back what is missing, or make a new KEK and"
     " run `rivven keys rewrap`"
@@ -151,8 +150,7 @@ class KeyCheck:
             found.append(RestartProblem(reason, "wait until it answers; no key is known to be lost", True))
         topics = s.metadata.image.topics_by_id
         if failed := sorted((topics[key].name, why) for key, why in result.failed.items() if key in topics):
-            names = first_few([name for name, _ in failed], _NAMES_SHOWN)
-            reason = f"after a restart the records of {names} would be unreadable: {failed[0][1]}"
+            reason = unreadable_topics_reason([name for name, _ in failed], failed[0][1])
             found.append(RestartProblem(reason, _RESCUE))
         if result.claim and s.cluster is not None:
             nodes = s.metadata.image.nodes

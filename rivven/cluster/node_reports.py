@@ -1,7 +1,8 @@
-"""The questions by which an operator learns of a node's own state, and their answers. Declarations only."""
+"""The questions by which an operator learns of a node's own state, and their answers."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import Any, Literal
 
@@ -12,6 +13,7 @@ from rivven.cluster.questions import Question
 from rivven.core.agreed_clock import Doubt
 from rivven.core.credential_expiries import Expiries
 from rivven.telemetry.usage_history import Charts
+from rivven_shared.listing import first_few
 
 
 class RestartObjection(Struct, frozen=True):
@@ -20,6 +22,19 @@ class RestartObjection(Struct, frozen=True):
     reason: str
     hint: str
     unreachable: bool = False
+    may_lose: bool | None = None
+    """See `RestartProblem`. A node of 0.7.0 does not tell."""
+
+
+def unreadable_topics_reason(names: Sequence[str], why: str) -> str:
+    """The reason that names the first few of these topics. `why` is the failure of the first."""
+    return f"after a restart the records of {first_few(names, 3)} would be unreadable: {why}"
+
+
+def unreadable_topics_in(reason: str) -> list[str]:
+    """The topics that an `unreadable_topics_reason` names. For any other reason there are none."""
+    found = re.match(r"after a restart the records of (\S+)", reason.replace(", ", ","))
+    return found[1].split(",") if found else []
 
 
 class RestartReport(Struct, frozen=True):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Literal
 
 from msgspec import to_builtins
@@ -10,8 +11,10 @@ from pydantic import BaseModel, Field
 from rivven.api.permissions import Permission, Reach
 from rivven.cluster.node_reports import CheckRestart, RestartReport
 from rivven.cluster.questions import Absence, Questions
+from rivven.http.admin.restart_reasons import visible_reason
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.http.admin.services import AdminServices
+from rivven.rights.request_access import Access
 from rivven.types import Operation
 
 
@@ -35,6 +38,11 @@ class RestartReason(BaseModel):
     reason: str
     hint: str
     unreachable: bool = Field(default=False, description="A provider merely does not answer.")
+    may_lose: bool | None = Field(
+        default=None,
+        description="Whether a restart may lose what only the running broker has. If false, a corrected"
+        " configuration mends it. Null if the node does not tell.",
+    )
 
 
 class NodeRestart(BaseModel):
@@ -55,12 +63,16 @@ class RestartVerdicts(BaseModel):
     nodes: list[NodeRestart]
 
 
-async def restart_verdicts(questions: Questions, query: RestartQuery) -> RestartVerdicts:
-    """Asks all nodes whether they would start again."""
+async def restart_verdicts(
+    questions: Questions, query: RestartQuery, reader: Access, tenants: Collection[str]
+) -> RestartVerdicts:
+    """Asks all nodes whether they would start again, for a reader. `tenants` has all tenants' names."""
     wait_seconds = 0 if query.check == "latest" else query.wait_secs
     replies = await questions.ask_all(CheckRestart(query.check, query.max_age_secs, wait_seconds))
     outcomes: dict[int, RestartReport | Absence] = {**replies.answers, **replies.missing}
     nodes = [_verdict_of(node_id, outcomes[node_id]) for node_id in sorted(outcomes)]
+    for problem in (problem for node in nodes for problem in node.problems):
+        problem.reason = visible_reason(problem.reason, reader, tenants)
     no_objection = all(node.verdict in ("would_start", "unsupported", "down") for node in nodes)
     return RestartVerdicts(no_objection=no_objection, nodes=nodes)
 
@@ -79,7 +91,8 @@ def _verdict_of(node_id: int, outcome: RestartReport | Absence) -> NodeRestart:
 def routes(services: AdminServices) -> list[AnyRoute]:
 
     async def verdicts(call: AdminRequest[object, RestartQuery]) -> RestartVerdicts:
-        return await restart_verdicts(services.questions, call.query)
+        tenants = services.metadata.image.realms.tenants
+        return await restart_verdicts(services.questions, call.query, call.access, tenants)
 
     return [
         Route(
