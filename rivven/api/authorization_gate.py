@@ -143,6 +143,10 @@ class Gate:
             raise NotAuthenticated(f"{what} was requested without an identity: the client must log in first")
         return Access(subject, self._chain)
 
+    def unaudited_access(self, subject: Subject) -> Access:
+        """Returns what a caller may do, for a health check. None of its decisions is audited."""
+        return Access(subject, self._chain).unaudited()
+
     def authorize(self, request: GatedRequest[_Answer]) -> Generator[None, None, None]:
         """Apply the request's `Permission` and `Split` rules in order, and pass what is denied to
         `request.deny`.

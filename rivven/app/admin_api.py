@@ -13,6 +13,7 @@ from rivven.api.admin_api_discovery import mark_as_configured
 from rivven.api.authorization_gate import Gate
 from rivven.app.console import ConsoleParts
 from rivven.app.groups import shards_loading
+from rivven.app.health.start import Health
 from rivven.app.network import Network
 from rivven.app.process_tuning import freeze_late_imports
 from rivven.app.services import Services, Stage
@@ -61,6 +62,7 @@ class Administration:
         self._stops = config.cluster is not None and config.cluster.isolated == "stop"
         self._server: AdminServer | None = None
         self._console: ConsoleParts | None = None
+        self._health = Health(s, lambda: self._admin_services, features)
         self._registry_server: AdminServer | None = None
         self.registry_address = ""
         """The bound address of ``schema_registry.bind``; empty if unset or without the extra `registry`."""
@@ -108,7 +110,8 @@ class Administration:
         """Connect the HTTP servers to their routes and TLS. Raises StartFailed for bad certificates."""
         s = self._services
         s.questions.add(Diagnose.answered_by(lambda asked: _diagnose(s, asked.levels_only)))
-        console = self._console = ConsoleParts(s)
+        self._console = ConsoleParts(s)
+        self._health.start()
         if self._config.dev:
             self._update_client_profile()
         if self._registry_server is not None:
@@ -117,9 +120,17 @@ class Administration:
             self._open_server(self._registry_server, partial(self._build_registry, names), networks)
         if self._server is None:
             return
-        view = self._broker_view()
-        services = AdminServices(
-            broker=view,
+        services = self._admin_services
+        build, early = partial(self._build_api, services), partial(_responses_during_startup, services.broker)
+        self._open_server(self._server, build, _allowed_networks(self._config), early)
+
+    @cached_property
+    def _admin_services(self) -> AdminServices:
+        """What the routes use. The health checks use it too, also on a node without an Admin API."""
+        s, console = self._services, self._console
+        assert console is not None
+        return AdminServices(
+            broker=self._broker_view(),
             names=BrokerNames(s),
             lookup=s.authentication.lookup,
             metadata=s.metadata,
@@ -149,6 +160,7 @@ class Administration:
             forget_copies=lambda topic_ids: s.replicas.directory.forget_copies(topic_ids),
             questions=s.questions,
             console_workers=s.console_workers,
+            findings=self._health.findings,
             source_board=console.source_board,
             regions=lambda: s.regions,
             membership=s.membership,
@@ -159,8 +171,6 @@ class Administration:
             issuer_networks=self._config.tenants.issuer_networks,
             insecure=self._config.insecure,
         )
-        build, early = partial(self._build_api, services), partial(_responses_during_startup, view)
-        self._open_server(self._server, build, _allowed_networks(self._config), early)
 
     def _broker_view(self) -> BrokerView:
         s = self._services
@@ -231,7 +241,7 @@ class Administration:
 
             return ChangeFeed(metadata, self._clock.now_ms())
 
-        if self._config.cluster is not None:
+        if self._config.cluster is not None and self._server is not None:
             feed()
         return feed
 

@@ -19,14 +19,27 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import replace
+from typing import Any, cast
 
 from rivven.rights import cluster_right_shortcuts
 from rivven.rights.authorizer import Action, Decision, Subject
-from rivven.rights.authorizer_chain import SUPER_USERS, AuthorizerChain, wildcard_action
+from rivven.rights.authorizer_chain import SUPER_USERS, AuthorizerChain, Unobserved, wildcard_action
 from rivven.rights.operations import VALID_OPERATIONS
 from rivven.types import CLUSTER_NAME, Operation, Principal, ResourceType
 
 _NOBODY = Decision.deny("not authenticated")
+
+
+class _UnobservedChain:
+    """Stands for a chain in all but its observer."""
+
+    observer = Unobserved()
+
+    def __init__(self, chain: AuthorizerChain) -> None:
+        self._chain = chain
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._chain, name)
 
 
 class Access:
@@ -76,6 +89,10 @@ class Access:
     def of_owner(self) -> Access:
         """Returns the permissions of the caller's user, without the ceiling of a token's scope."""
         return Access(self.subject and replace(self.subject, scope=None), self._chain)
+
+    def unaudited(self) -> Access:
+        """Returns the same permissions for a health check, which only probes them: nothing is audited."""
+        return Access(self.subject, cast(AuthorizerChain, _UnobservedChain(self._chain)))
 
     def grants(self, actions: Iterable[Action]) -> bool:
         """Whether the subject may perform all the actions. Only then are the decisions audited; otherwise the

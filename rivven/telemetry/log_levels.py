@@ -22,6 +22,7 @@ LOGGERS = {
     "rivven.erasure": "orders to erase records",
     "rivven.expiry": "certificates, tokens and keys that end",
     "rivven.files": "watched files",
+    "rivven.health": "health checks that fail",
     "rivven.http": "the Admin API and the console",
     "rivven.keys": "encryption at rest",
     "rivven.keys.kms": "AWS KMS",

@@ -14,6 +14,7 @@ from typing import Final, Literal
 from rivven.telemetry.bridge_metrics import BridgeMetrics
 from rivven.telemetry.clock_metrics import ClockMetrics
 from rivven.telemetry.control_metrics import ControlMetrics
+from rivven.telemetry.health_metrics import HealthMetrics
 from rivven.telemetry.instruments import LABEL_VALUES_MAX, Counter, Histogram
 from rivven.telemetry.lag_metrics import LagMetrics
 from rivven.telemetry.loop_stalls import STALL_BUCKETS, LoopStalls
@@ -40,6 +41,7 @@ RequestPath = Literal["fast", "general"]
 
 class Metrics(
     ClockMetrics,
+    HealthMetrics,
     RestartMetrics,
     ControlMetrics,
     MembershipMetrics,
@@ -78,6 +80,7 @@ class Metrics(
         self._define_control()
         self._define_clock()
         self._define_restart()
+        self._define_health()
         for part in (self.topics, self.lag, self.bridges, self.sources, self.transforms):
             self._families.update((family.name, family) for family in part.families())
 

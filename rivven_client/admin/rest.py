@@ -126,6 +126,7 @@ class Delete(RestCall[*Given]):
 metrics = GetBytes[()]("/metrics")
 metadata = Get[()]("/v1/metadata")
 expiries = Get[()]("/v1/expiries")
+findings = Get[()]("/v1/findings")
 node_urls = Get[()]("/v1/node-urls")
 cluster_status = Get[()]("/v1/cluster")
 config_check = Get[()]("/v1/cluster/config-check")

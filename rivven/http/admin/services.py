@@ -29,6 +29,7 @@ from rivven.transactions.service import Transactions
 from rivven.workers.pool import WorkerPool
 
 if TYPE_CHECKING:
+    from rivven.api.health_question import RunChecks
     from rivven.api.name_authorization import Names
     from rivven.audit.disk_space import TrailSpace
     from rivven.audit.event_reader import EventFilter, SearchPage
@@ -42,6 +43,7 @@ if TYPE_CHECKING:
     from rivven.keys.operations import KeyService, Signing
     from rivven.rights.data_residency import RegionGuard
     from rivven.telemetry.source_status import SourceBoard
+    from rivven_shared.findings import Finding
 
 
 class ListenerView(Struct, frozen=True):
@@ -132,6 +134,8 @@ class AdminServices(Struct, frozen=True):
     """Waits until this node's write-ahead log has no records of these topics."""
     questions: Questions
     console_workers: WorkerPool
+    findings: Callable[[RunChecks], Awaitable[list[Finding]]]
+    """Runs the health checks of all nodes for a reader."""
     source_board: Callable[[], SourceBoard]
     regions: Callable[[], RegionGuard]
     membership: Membership | None

@@ -1,0 +1,31 @@
+"""The findings of the registry itself, which say what it could not check."""
+
+from __future__ import annotations
+
+from rivven_shared.findings import FindingCode, Severity
+
+CHECK_FAILED = FindingCode(
+    "CHECK_FAILED",
+    Severity.UNKNOWN,
+    "health",
+    "A check has failed, or did not end in time. The cluster counts as unhealthy if that check could have"
+    " found it so.",
+    "ask again; if it stays, see that node's log",
+)
+NODE_NOT_CHECKED = FindingCode(
+    "NODE_NOT_CHECKED",
+    Severity.UNKNOWN,
+    "health",
+    "A node is down or does not answer, so its own checks did not run.",
+    "start the node, or repair the network to it",
+    unhealthy=True,
+)
+NODE_TOO_OLD = FindingCode(
+    "NODE_TOO_OLD",
+    Severity.NOTE,
+    "health",
+    "A node runs 0.7.0 or older, which lacks the checks that run on each node.",
+    "upgrade the node",
+)
+
+OWN_CODES = (CHECK_FAILED, NODE_NOT_CHECKED, NODE_TOO_OLD)

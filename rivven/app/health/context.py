@@ -1,0 +1,117 @@
+"""What a health check gets: the node's parts, and the rights of its reader."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TypeVar
+
+from rivven.api.health_question import Reader
+from rivven.api.permissions import Reach
+from rivven.app.services import Services
+from rivven.core.health_check import HealthCheck
+from rivven.http.admin.routes import AdminRequest
+from rivven.http.admin.services import AdminServices
+from rivven.identity.authenticator import Authenticated, Credential
+from rivven.protocol.namespaces import ROOT_TRANSLATION
+from rivven.rights.authorizer import Subject
+from rivven.rights.authorizer_chain import AuthorizerChain
+from rivven.rights.request_access import Access
+from rivven.types import CLUSTER_NAME, Operation, Principal, ResourceType
+
+_Feature = TypeVar("_Feature")
+
+_NODE = Principal("Node", "health-checks")
+"""Stands for the reader in a regular run. It has rights only in that run's own `Access`."""
+
+
+@dataclass(frozen=True, slots=True)
+class NodeParts:
+    """The parts of a node that are the same for all checks."""
+
+    services: Services
+    admin: AdminServices
+    features: object
+
+
+class CheckContext:
+    """The argument of a check, for one run."""
+
+    def __init__(self, parts: NodeParts, call: AdminRequest, ends_at: float, *, is_regular: bool) -> None:
+        self.services = parts.services
+        self.admin = parts.admin
+        self.call = call
+        """The reader's request, as a route's handler gets it. No decision of its `access` is audited."""
+        self.is_regular = is_regular
+        """Whether this is a regular run, which only counts. Its `call` sees everything on this node, but has
+        no login for Kafka requests.
+        """
+        self._features = parts.features
+        self._ends_at = ends_at
+
+    def feature(self, kind: type[_Feature]) -> _Feature:
+        """Returns a feature's object, such as the `DataRulesFeature`."""
+        return next(each for each in vars(self._features).values() if isinstance(each, kind))
+
+    def reader_may(self, operation: Operation) -> bool:
+        """Whether the reader has this right on the cluster."""
+        return self.call.access.sees(operation, ResourceType.CLUSTER, CLUSTER_NAME)
+
+    def seconds_left(self) -> float:
+        """The time until this run is cancelled. A search can stop before, and say what it has left out."""
+        return self._ends_at - self.services.clock.monotonic()
+
+
+def context_for(
+    parts: NodeParts, check: HealthCheck, reader: Reader | None, ends_at: float
+) -> CheckContext | None:
+    """Returns the context in which a check runs, or None if it is not for this reader.
+
+    This node decides by its own rules, whichever node the reader has asked.
+    """
+    call = _request_of_node(parts) if reader is None else _request_of_reader(parts, check, reader)
+    if call is None:
+        return None
+    context = CheckContext(parts, call, ends_at, is_regular=reader is None)
+    return context if context.reader_may(check.right) else None
+
+
+def speaks_for_operator(parts: NodeParts, reader: Reader | None) -> bool:
+    """Whether the reader's findings may be counted in the gauge: no other reader sees more of them."""
+    if reader is None:
+        return True
+    subject = reader.subject
+    if subject.principal.realm or subject.scope is not None:
+        return False
+    return Access(subject, parts.services.chain).sees(Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME)
+
+
+def _request_of_node(parts: NodeParts) -> AdminRequest:
+    subject = Subject(_NODE, "")
+    access = Access(subject, AuthorizerChain({}, [str(_NODE)]))
+    return _request(parts, subject, Authenticated(_NODE), access)
+
+
+def _request_of_reader(parts: NodeParts, check: HealthCheck, reader: Reader) -> AdminRequest | None:
+    subject = reader.subject
+    credential = Credential(reader.credential_kind)
+    identity = Authenticated(reader.login, groups=subject.groups, scope=subject.scope, credential=credential)
+    chosen = subject.principal.realm
+    if not chosen:
+        return _request(parts, subject, identity, Access(subject, parts.services.chain).unaudited())
+    realm = parts.services.realms.of(chosen)
+    if check.tenants is None or realm is None or not realm.active:
+        return None
+    reach = Reach.TENANT if check.tenants == "tenant" else Reach.NAMESPACE
+    gate = realm.gate_for(reach, reader.login, credential)
+    call = _request(parts, subject, identity, gate.unaudited_access(subject))
+    call.realm = realm.tenant if reach is Reach.TENANT else realm
+    call.chosen = chosen
+    call.translation = call.realm.translation
+    return call
+
+
+def _request(parts: NodeParts, subject: Subject, identity: Authenticated, access: Access) -> AdminRequest:
+    s = parts.services
+    call: AdminRequest = AdminRequest(subject, identity, access, {}, s.clock.now_ms(), "health-check")
+    call.translation = ROOT_TRANSLATION if s.realms.exist else None
+    return call

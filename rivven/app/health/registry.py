@@ -1,0 +1,128 @@
+"""Decides which checks run where and for whom, and joins their findings.
+
+A reader's request runs the once-checks on the node that it has reached, and asks every node to run the
+checks of each node. A regular run has no reader, and only counts for this node's gauge. So that a problem is
+counted once in the cluster, each node counts its own checks, and only the controller counts the once-checks.
+A node that has no controller counts them too, because nobody else may be left to do it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from functools import partial
+from itertools import chain
+
+from msgspec.structs import replace
+
+from rivven.api.health_question import Reader, RunChecks
+from rivven.app.health.codes import NODE_NOT_CHECKED, NODE_TOO_OLD
+from rivven.app.health.context import CheckContext, NodeParts, context_for, speaks_for_operator
+from rivven.app.health.counts import LatestCounts
+from rivven.app.health.single_run import CheckResult, run_check
+from rivven.app.health.turns import Turns
+from rivven.core.health_check import HealthCheck
+from rivven.core.tasks import Tasks
+from rivven.protocol.namespaces import tenant_of
+from rivven_shared.findings import Finding, gravest_first, joined
+
+REGULAR_SECONDS = 8.0
+"""How long a regular check may take."""
+
+_ABSENT_NODES = "absent nodes"
+"""The name under which the nodes that gave no findings are counted."""
+
+_ABSENCES = {
+    "down": (NODE_NOT_CHECKED, "the node is down, so its own checks did not run"),
+    "timed_out": (NODE_NOT_CHECKED, "the node does not answer, so its own checks did not run"),
+    "failed": (NODE_NOT_CHECKED, "the node cannot be asked, so its own checks did not run"),
+    "too_old": (NODE_TOO_OLD, "the node's version lacks the checks that run on each node"),
+}
+
+
+class HealthRegistry:
+    """The health checks of one node. Its methods belong to the event loop."""
+
+    def __init__(self, checks: Sequence[HealthCheck], parts: NodeParts, tasks: Tasks) -> None:
+        self._parts = parts
+        self._services = parts.services
+        self._clock = clock = parts.services.clock
+        self._once = [check for check in checks if not check.each_node]
+        self._of_each_node = [check for check in checks if check.each_node]
+        self._turns = {check.name: Turns[CheckResult](clock, tasks) for check in checks if check.on_request}
+        self.counts = LatestCounts(clock)
+
+    async def of_cluster(self, question: RunChecks) -> list[Finding]:
+        """Returns all that a reader gets to see, the gravest first."""
+        if not question.thorough:
+            question = replace(question, wait_seconds=min(question.wait_seconds, REGULAR_SECONDS))
+        found = await asyncio.gather(self._run(self._once, question), self._ask_nodes(question))
+        return gravest_first(chain(*found))
+
+    async def of_this_node(self, question: RunChecks) -> list[Finding]:
+        """Answers the node that a reader has asked, which may be this one."""
+        if question.reader is None:
+            return []  # The controller's regular run only wants to know who answers.
+        is_asked_elsewhere = question.asked_node != self._services.config.node.id
+        if is_asked_elsewhere and question.thorough and speaks_for_operator(self._parts, question.reader):
+            # The asked node runs these now, and counts what is left.
+            self.counts.forget(check.name for check in self._once if check.on_request)
+        return await self._run(self._of_each_node, question)
+
+    async def run_regular_checks(self) -> None:
+        node_id = self._services.config.node.id
+        question = RunChecks(node_id, None, thorough=False, wait_seconds=REGULAR_SECONDS)
+        runs = [self._run(self._of_each_node, question)]
+        if self._counts_for_cluster():
+            runs.append(self.of_cluster(question))
+        else:
+            self.counts.forget([_ABSENT_NODES, *(each.name for each in self._once if not each.on_request)])
+        await asyncio.gather(*runs)
+
+    def _counts_for_cluster(self) -> bool:
+        membership = self._services.membership
+        return membership is None or membership.cut_off or membership.controller in (-1, membership.node_id)
+
+    async def _run(self, checks: Iterable[HealthCheck], question: RunChecks) -> list[Finding]:
+        wanted = [check for check in checks if question.thorough or not check.on_request]
+        return list(chain(*await asyncio.gather(*(self._run_one(check, question) for check in wanted))))
+
+    async def _run_one(self, check: HealthCheck, question: RunChecks) -> list[Finding]:
+        reader = question.reader
+        seconds = question.wait_seconds if check.on_request else min(question.wait_seconds, REGULAR_SECONDS)
+        began = self._clock.monotonic()
+        context = context_for(self._parts, check, reader, began + seconds)
+        if context is None:
+            return []
+        if reader is not None and check.on_request:
+            result = await self._run_in_turn(check, context, reader)
+        else:
+            result = await run_check(check, context)
+        is_counted_here = check.each_node or check.on_request or self._counts_for_cluster()
+        if is_counted_here and speaks_for_operator(self._parts, reader):
+            self.counts.keep(check.name, began, result.counts)
+        return result.findings()
+
+    async def _run_in_turn(self, check: HealthCheck, context: CheckContext, reader: Reader) -> CheckResult:
+        subject = reader.subject
+        tenant = tenant_of(subject.principal.realm)
+        same_rights = (subject.principal, subject.session_key, reader.login, reader.credential_kind)
+        run = partial(run_check, check, context)
+        result = await self._turns[check.name].take(tenant, same_rights, context.seconds_left(), run)
+        if result is None:
+            result = CheckResult(check, self._services.config.node.id)
+            result.fail("it was busy with other requests")
+        return result
+
+    async def _ask_nodes(self, question: RunChecks) -> list[Finding]:
+        began = self._clock.monotonic()
+        replies = await self._services.questions.ask_all(question)
+        found = list(chain(*replies.answers.values()))
+        counts = {NODE_NOT_CHECKED: 0, NODE_TOO_OLD: 0}
+        for node_id, absence in replies.missing.items():
+            code, text = _ABSENCES[absence.cause]
+            found.append(code.finding(text, nodes=[node_id]))
+            counts[code] += 1
+        if self._counts_for_cluster() and speaks_for_operator(self._parts, question.reader):
+            self.counts.keep(_ABSENT_NODES, began, counts)
+        return joined(found)
