@@ -27,7 +27,7 @@ LAG_VALID_S: Final = 60.0
 _REFUSED_S, _NOT_ALLOWED_S = 10.0, 120.0
 """The pauses after a refused report, and after a denial or failed login, which each cause an audit event."""
 _REREAD_S, _OLDER_BROKER_S = 10.0, 600.0
-"""The interval for reading a source's certificates, and the pause after a broker has refused their ends."""
+"""The interval for reading a source's certificates, and the pause after a broker has refused a field."""
 _ENDS_MAX: Final = 1_000
 _PEM_CHARACTERS: Final = 1 << 20
 
@@ -70,16 +70,21 @@ class SourceView:
         return self._status | (lag if now - measured < LAG_VALID_S else {})
 
 
-def certificate_expiries(tls: PostgresTls) -> dict[str, int]:
-    """When the first certificate of each file ends, by setting. The source reports an unreadable file."""
+def certificate_expiries(tls: PostgresTls) -> Message:
+    """The report's fields on the certificate that ends first in each file.
+
+    The source reports an unreadable file.
+    """
     paths = {"ca_path": tls.ca_path, "cert_path": tls.cert_path} if tls.mode != "disable" else {}
-    found = {}
+    ends_ms, lifetimes_ms = {}, {}
     for setting, path in paths.items():
         if path:
             with suppress(OSError, ValueError), open(path, encoding="ascii", errors="replace") as file:
-                certificates = certificates_in(file.read(_PEM_CHARACTERS), BUNDLE_MAX)
-                found[setting] = max(0, min(int(validity(der)[1].timestamp()) for der in certificates) * 1000)
-    return found
+                periods = map(validity, certificates_in(file.read(_PEM_CHARACTERS), BUNDLE_MAX))
+                begin, end = min(periods, key=lambda period: period[1])
+                ends_ms[setting] = max(0, int(end.timestamp()) * 1000)
+                lifetimes_ms[setting] = max(0, int((end - begin).total_seconds()) * 1000)
+    return {"tls_ends_at_ms": ends_ms, "tls_lifetimes_ms": lifetimes_ms} if ends_ms else {}
 
 
 class SourceReporter(threading.Thread):
@@ -95,6 +100,8 @@ class SourceReporter(threading.Thread):
         self._tls = tls
         self._tls_ends: tuple[float, Message] = (float("-inf"), {})
         """When the source's certificates are next read, and what the reports say of them until then."""
+        self._left_out_until: dict[str, float] = {}
+        """The fields about certificates that an older broker has refused, and when they are tried again."""
 
     def run(self) -> None:
         pause_s = REPORT_S / 2
@@ -105,17 +112,17 @@ class SourceReporter(threading.Thread):
 
     def _certificates(self) -> Message:
         if monotonic() >= self._tls_ends[0]:
-            ends_ms = certificate_expiries(self._tls)
-            self._tls_ends = monotonic() + _REREAD_S, {"tls_ends_at_ms": ends_ms} if ends_ms else {}
-        return self._tls_ends[1]
+            self._tls_ends = monotonic() + _REREAD_S, certificate_expiries(self._tls)
+        fields, now = self._tls_ends[1], monotonic()
+        return {name: value for name, value in fields.items() if now >= self._left_out_until.get(name, now)}
 
     def _send(self, report: Message) -> float:
         """Sends one report to the broker. Returns the pause before the next report, in seconds."""
         try:
             self._admin.report_source(self.name, report | {"runner": self._runner})
         except ClientFailed as failure:
-            if "tls_ends_at_ms" in report and "tls_ends_at_ms" in failure.reason:
-                self._tls_ends = monotonic() + _OLDER_BROKER_S, {}  # A broker of 0.6.0 knows no such field.
+            if refused := [name for name in self._tls_ends[1] if name in report and name in failure.reason]:
+                self._left_out_until |= dict.fromkeys(refused, monotonic() + _OLDER_BROKER_S)
                 return 0
             if failure.kind is not self._failure:
                 old = failure.kind is FailureKind.NOT_FOUND

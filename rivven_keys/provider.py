@@ -118,6 +118,8 @@ class LoginEnd(NamedTuple):
 
     at_ms: int
     why: str
+    lifetime_ms: int | None = None
+    """The span by which its end is announced. None gives the longest notice, as for a fault."""
 
 
 class KeyProvider(Protocol):

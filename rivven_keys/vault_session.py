@@ -37,6 +37,9 @@ The caller retries too, with longer pauses.
 LOGIN_PAUSE_SECONDS: Final = 10.0
 """Least interval between logins after refusals, because a login does not help against a policy that
 denies."""
+AGENTS_TOKEN_MS: Final = 86_400_000
+"""A token whose renewals end this soon needs a program, such as Vault's agent, that replaces it."""
+
 RENEW_AT: Final = 2 / 3
 """A token is renewed at this fraction of its lease. The last third allows for an outage of the server."""
 RENEW_SECONDS_MIN: Final = 1.0
@@ -396,9 +399,10 @@ class VaultSession:
         if token != self._token:
             self._log_in()  # A new token that waited in its file would not be renewed.
         if token == self._unrenewed and self._lease_ends_ms is not None:
-            return LoginEnd(self._lease_ends_ms, "it may not renew itself")
+            return _with_lifetime(LoginEnd(self._lease_ends_ms, "it may not renew itself"), data)
         if self._end[0] != token:
-            self._end = token, self._max_token_expiry(token, data)
+            end = self._max_token_expiry(token, data)
+            self._end = token, None if end is None else _with_lifetime(end, data)
         return self._end[1]
 
     def _max_token_expiry(self, token: str, data: Mapping[str, Any]) -> LoginEnd | None:
@@ -517,3 +521,17 @@ def _one_line(token: str) -> str:
     if not token.isascii() or not token.isprintable():
         raise ValueError("token: the file or variable that it refers to holds no token")
     return token
+
+
+def _with_lifetime(end: LoginEnd, token: Mapping[str, Any]) -> LoginEnd:
+    """Adds the lifetime from Vault's description of the token.
+
+    An agent replaces a token only during its last lease. So the lease counts as the lifetime of such a token.
+    """
+    if not token.get("creation_time"):
+        return end
+    lifetime_ms = end.at_ms - 1000 * int(token["creation_time"])
+    # Vault counts whole seconds, and its clock is not ours.
+    if lifetime_ms <= AGENTS_TOKEN_MS + 60_000 and token.get("creation_ttl"):
+        lifetime_ms = 1000 * int(token["creation_ttl"])
+    return end._replace(lifetime_ms=lifetime_ms)

@@ -179,11 +179,11 @@ spec:
             summary: More than 12 authentication attempts per minute fail.
           # What to do: The [audit trail](docs/secure/audit.md) has their addresses.
         - alert: RivvenCertificateExpiring
-          expr: rivven_tls_expiry_days < 14
+          expr: label_replace(rivven_expiry_due{kind=~"certificate|authority"} > 0, "file", "$1", "name", "(.*)")
           for: 10m
           labels: {severity: warning}
           annotations:
-            summary: A certificate expires within 14 days.
+            summary: A certificate or CA expires soon for its lifetime, or has expired.
           # What to do: [Rotate it](docs/secure/tls.md#runbook-rotate-a-server-certificate), or find out why cert-manager does
           # not.
         - alert: RivvenExpiring

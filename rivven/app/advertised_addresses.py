@@ -15,7 +15,6 @@ from rivven.cluster.metadata.nodes import NodeChanged, NodeRemoved, Nodes
 from rivven.cluster.metadata.service import MetadataService
 from rivven.config.value_types import Address
 from rivven.server.listener import Listener
-from rivven.tls.in_memory_handshake import lacks_name
 from rivven.tls.reloadable_section import TlsSection
 from rivven_shared.shared_addresses import SHARED_ADDRESS_CURE, SharedAddress, shared_addresses
 
@@ -28,7 +27,7 @@ def log_advertised_address(listener: Listener, tls: TlsSection | None) -> None:
     bound = Address(*listener.addresses[0])
     advertised = Address(facts.advertised_host, facts.advertised_port)
     _log.info("listener %s %s", facts.name, explain_addresses(bound, advertised))
-    if tls is not None and lacks_name(tls.in_force, advertised.host):
+    if tls is not None and any(advertised.host in hosts for hosts in tls.missing_hosts().values()):
         _log.warning(
             "listener %s advertises %s, but its certificate is not for %s, so clients that verify it will"
             " refuse it; issue a certificate with that name, or correct listeners[].advertised",

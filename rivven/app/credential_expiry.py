@@ -15,11 +15,11 @@ from rivven.cluster.metadata.tenants.idp_issuers import IdpIssuers
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.cluster.metadata.transforms import Transforms
 from rivven.cluster.node_reports import ListExpiries
-from rivven.core.credential_expiries import DAY_MS, Expiries, Expiry
+from rivven.core.credential_expiries import DAY_MS, Expiries, Expiry, notice_for
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.identity.token_expiry import token_expiry
 from rivven.tls.expiry import outgoing_expiries
-from rivven.tls.expiry_entries import CERTIFICATE_NOTICE_MS, certificates_of, expiry_times
+from rivven.tls.expiry_entries import certificates_of, dated_certificates
 
 if TYPE_CHECKING:
     from rivven.telemetry.source_status import SourceBoard
@@ -89,26 +89,27 @@ async def _issuer_expiries(s: Services) -> Expiries:
     ]
     found: list[Expiry] = []
     async for tenant, pem in iterate_with_pauses(bundles, 1):
-        ends_ms = (end_ms for end_ms, _ in expiry_times(certificates_of(pem)))
-        found += _tenant_expiry(tenant, "tenants.issuers.ca_pem", ends_ms, _ISSUER_EFFECT, s.clock.now_ms())
+        ends = [(each.end_ms, each.notice_ms) for each in dated_certificates(certificates_of(pem))]
+        found += _tenant_expiries(tenant, "tenants.issuers.ca_pem", ends, _ISSUER_EFFECT, s.clock.now_ms())
     return _most_urgent(found)
 
 
 async def _source_expiries(s: Services, board: SourceBoard) -> Expiries:
     found: list[Expiry] = []
-    for key, ends_ms in board.certificate_expiries():
+    for key, ends_ms, lifetimes_ms in board.certificate_expiries():
+        ends = {name: (end_ms, notice_for(lifetimes_ms.get(name))) for name, end_ms in ends_ms.items()}
         if tenant := key.realm.partition("/")[0]:
             name = "tenants.sources.tls"
-            found += _tenant_expiry(tenant, name, ends_ms.values(), _SOURCE_EFFECT, s.clock.now_ms())
+            found += _tenant_expiries(tenant, name, ends.values(), _SOURCE_EFFECT, s.clock.now_ms())
             continue
-        for setting, end_ms in ends_ms.items():
+        for setting, (end_ms, notice_ms) in ends.items():
             found.append(
                 Expiry(
                     "authority" if setting == "ca_path" else "certificate",
                     f"sources.tls.{setting}",
                     f"source {key.name}",
                     end_ms,
-                    CERTIFICATE_NOTICE_MS,
+                    notice_ms,
                     _SOURCE_EFFECT,
                 )
             )
@@ -119,12 +120,16 @@ def _active_tenants(s: Services) -> list[str]:
     return [name for name, tenant in s.metadata.image.realms.tenants.items() if tenant.state == "active"]
 
 
-def _tenant_expiry(
-    tenant: str, name: str, ends_ms: Iterable[int], effect: str, now_ms: int
+def _tenant_expiries(
+    tenant: str, name: str, ends: Iterable[tuple[int, int]], effect: str, now_ms: int
 ) -> Iterator[Expiry]:
-    """The entry of a tenant's certificates. The operator cannot replace them, so an ended one stays a day."""
-    if recent := [end_ms for end_ms in ends_ms if end_ms > now_ms - DAY_MS]:
-        yield Expiry("tenant_certificate", name, "", min(recent), CERTIFICATE_NOTICE_MS, effect, tenant)
+    """The entries of a tenant's certificates, from the end and the notice of each.
+
+    The operator cannot replace them, so an ended one stays only a day.
+    """
+    for end_ms, notice_ms in ends:
+        if end_ms > now_ms - DAY_MS:
+            yield Expiry("tenant_certificate", name, "", end_ms, notice_ms, effect, tenant)
 
 
 def _most_urgent(entries: Iterable[Expiry]) -> Expiries:

@@ -23,6 +23,12 @@ from rivven.telemetry import Metrics
 HOUR_MS: Final = 3_600_000
 DAY_MS: Final = 24 * HOUR_MS
 
+NOTICE_SHARE: Final = 1 / 8
+"""Programs renew a certificate, list or token with a half to a sixth of its lifetime left. So whatever is
+renewed in time is never due."""
+
+LONGEST_NOTICE_MS: Final = 30 * DAY_MS
+
 REMINDERS_MS: Final = (7 * DAY_MS, DAY_MS)
 """The times before an end at which the log repeats its warning."""
 
@@ -39,6 +45,8 @@ ExpiryKind = Literal[
     "certificate", "authority", "crl", "vault_token", "kek", "api_token", "tenant_certificate", "tenant_token"
 ]
 
+Unusable = Literal["expired", "not_valid_yet", "wrong_name"]
+
 _WHAT: Final[dict[ExpiryKind, str]] = {
     "certificate": "a certificate of the chain",
     "authority": "a certificate authority",
@@ -51,6 +59,13 @@ _WHAT: Final[dict[ExpiryKind, str]] = {
 }
 
 _log = logging.getLogger("rivven.expiry")
+
+
+def notice_for(lifetime_ms: int | None) -> int:
+    """How long before its end a certificate, CRL or token is due. An unknown lifetime counts as long."""
+    if lifetime_ms is None:
+        return LONGEST_NOTICE_MS
+    return min(max(0, int(lifetime_ms * NOTICE_SHARE)), LONGEST_NOTICE_MS)
 
 
 class Expiry(Struct, frozen=True):
@@ -67,6 +82,18 @@ class Expiry(Struct, frozen=True):
     """What happens at its end."""
     tenant: str = ""
     token_id: str = ""
+    usable_ms: tuple[int, int] | None = None
+    """From when until when its chain or bundle of certificates works as a whole, if that is known."""
+    missing_hosts: tuple[str, ...] = ()
+    """The advertised hosts whose clients get this certificate, although it is not for them."""
+
+    def why_unusable(self, now_ms: int) -> Unusable | None:
+        """Why its chain or bundle of certificates does not work now. None for everything else."""
+        if self.usable_ms is not None and now_ms >= self.usable_ms[1]:
+            return "expired"
+        if self.usable_ms is not None and now_ms < self.usable_ms[0]:
+            return "not_valid_yet"
+        return "wrong_name" if self.missing_hosts else None
 
     def is_due(self, now_ms: int) -> bool:
         return self.notice_ms is not None and now_ms >= self.ends_at_ms - self.notice_ms

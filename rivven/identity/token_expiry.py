@@ -6,13 +6,13 @@ from collections.abc import Container
 from typing import Final
 
 from rivven.cluster.metadata.token_records import Token
-from rivven.core.credential_expiries import DAY_MS, Expiry
+from rivven.core.credential_expiries import DAY_MS, Expiry, notice_for
 
 IN_USE_MS: Final = 32 * DAY_MS
 """A token is in use for this long after a login, so that the token of a monthly job counts."""
 
 SHORT_LIVED_MS: Final = DAY_MS
-"""A token that lasts no longer is replaced by a program, so it is never due."""
+"""A token that lasts no longer is meant to run out while its program has the next, so it is never due."""
 
 ENDED_MS: Final = DAY_MS
 """How long an ended token stays listed. Its program has failed or has another by then."""
@@ -32,17 +32,11 @@ def token_expiry(token: Token, connected: Container[str], now_ms: int, tenant: s
     used_lately = token.last_used_ms is not None and now_ms - token.last_used_ms <= IN_USE_MS
     if not used_lately and token.token_id not in connected:
         return None
-    notice_ms = token_notice_ms(end_ms - token.issued_at_ms)
+    lifetime_ms = end_ms - token.issued_at_ms
+    notice_ms = None if lifetime_ms <= SHORT_LIVED_MS else notice_for(lifetime_ms)
     if notice_ms is None and (tenant or end_ms <= now_ms):
         return None
     if tenant:
         return Expiry("tenant_token", "tenants.tokens", "", end_ms, notice_ms, _EFFECT, tenant)
     subject = f"{token.label or 'token'} ({token.token_id}) of {token.owner}"
     return Expiry("api_token", "tokens", subject, end_ms, notice_ms, _EFFECT, token_id=token.token_id)
-
-
-def token_notice_ms(lifetime_ms: int) -> int | None:
-    """How long before its end a token is due: a quarter of its lifetime, from a long weekend to 14 days."""
-    if lifetime_ms <= SHORT_LIVED_MS:
-        return None
-    return min(max(lifetime_ms // 4, 3 * DAY_MS), 14 * DAY_MS)

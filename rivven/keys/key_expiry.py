@@ -9,12 +9,9 @@ import asyncio
 from collections.abc import Callable, Collection
 from typing import Final
 
-from rivven.core.credential_expiries import DAY_MS, Expiries, Expiry, ExpiryList
+from rivven.core.credential_expiries import DAY_MS, Expiries, Expiry, ExpiryList, notice_for
 from rivven.keys.metered_provider import ObservedProvider
 from rivven_keys.provider import KeyGone, KeyProviderError, ProviderUnavailable
-
-LOGIN_NOTICE_MS: Final = 14 * DAY_MS
-"""Less than half of the 32 days that Vault gives a token by default."""
 
 DELETION_NOTICE_MS: Final = 366 * DAY_MS
 """Longer than any provider's waiting period, because a deletion is due from the moment it is scheduled."""
@@ -68,7 +65,8 @@ class KeyExpiries:
             return Expiries(self._login, [f"{name}: the end of the login is not known: {error}"])
         self._login = []
         if end is not None:
-            self._login = [Expiry("vault_token", name, end.why, end.at_ms, LOGIN_NOTICE_MS, _LOGIN_EFFECT)]
+            notice_ms = notice_for(end.lifetime_ms)
+            self._login = [Expiry("vault_token", name, end.why, end.at_ms, notice_ms, _LOGIN_EFFECT)]
         return Expiries(self._login)
 
     async def kek_expiries(self) -> Expiries:

@@ -31,7 +31,7 @@ from rivven.peers.certificates import Certificates, derived_certificates, other_
 from rivven.peers.secret import Secret, read_secrets
 from rivven.peers.tls_setup import Securing
 from rivven.tls.certificate_settings import NODE, NODES
-from rivven.tls.expiry_entries import earliest_expiry
+from rivven.tls.expiry_entries import certificate_expiries
 from rivven.tls.material import REREAD_S
 
 _log = logging.getLogger("rivven.peers")
@@ -172,8 +172,10 @@ class LiveCredentials:
     def _report_expiries(self) -> None:
         if self._expiries is None or self._given is None:
             return
-        own = earliest_expiry(NODE.kind, "cluster.tls.cert_path", self._given.pair.chain, NODE.effect)
-        trusted = earliest_expiry(NODES.kind, "cluster.tls.ca_path", self._given.authorities, NODES.effect)
+        own = certificate_expiries(NODE.kind, "cluster.tls.cert_path", self._given.pair.chain, NODE.effect)
+        trusted = certificate_expiries(
+            NODES.kind, "cluster.tls.ca_path", self._given.authorities, NODES.effect
+        )
         self._expiries.put("cluster.tls", Expiries(own + trusted))
 
     def _warn_if_shared(self) -> None:

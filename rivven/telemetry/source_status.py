@@ -58,6 +58,7 @@ class SourceFacts(Struct, frozen=True):
     tls_ends_at_ms: dict[str, int] | None = None
     principal: str = ""
     """The principal that sent the report. It is used only to choose a report to evict."""
+    tls_lifetimes_ms: dict[str, int] | None = None
 
 
 class SourceBoard:
@@ -91,10 +92,14 @@ class SourceBoard:
         """Returns a namespace's source connectors by name, each with the age of its report in seconds."""
         return {key.name: self._report_with_age(key) for key in self._reports if key[:2] == (realm, number)}
 
-    def certificate_expiries(self) -> list[tuple[SourceKey, dict[str, int]]]:
-        """When the certificates of each source connector that still reports end, by their settings."""
-        reported = ((key, self._report_with_age(key)[0].tls_ends_at_ms) for key in self._live_keys())
-        return [(key, ends_ms) for key, ends_ms in reported if ends_ms]
+    def certificate_expiries(self) -> list[tuple[SourceKey, dict[str, int], dict[str, int]]]:
+        """The ends and lifetimes of the certificates of each source that still reports, by their settings."""
+        reported = ((key, self._report_with_age(key)[0]) for key in self._live_keys())
+        return [
+            (key, facts.tls_ends_at_ms, facts.tls_lifetimes_ms or {})
+            for key, facts in reported
+            if facts.tls_ends_at_ms
+        ]
 
     async def show_in(self, metrics: Metrics) -> None:
         metrics.sources.clear()

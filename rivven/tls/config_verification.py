@@ -6,7 +6,6 @@ ones, wrong purposes and near expiry. It changes nothing and does not use the ne
 
 from __future__ import annotations
 
-import ipaddress
 import ssl
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
@@ -18,11 +17,11 @@ from cryptography import x509
 from rivven.config.errors import ConfigError
 from rivven.config.models import Config
 from rivven.config.tls import CertificatePair, TlsConfig
+from rivven.core.credential_expiries import notice_for
 from rivven.tls.certificate_settings import files_of_issuers, outgoing_files
 from rivven.tls.chains import chain_problem
 from rivven.tls.contexts import check_pair, context_of
 from rivven.tls.crls import UnusableCrl, check_signatures, parse_crls
-from rivven.tls.expiry_entries import crl_notice_ms
 from rivven.tls.files import (
     KeyPair,
     TlsConfigError,
@@ -34,6 +33,7 @@ from rivven.tls.files import (
     read_files,
     read_pair,
 )
+from rivven.tls.host_names import names_cover_host
 from rivven.tls.in_memory_handshake import finishes_handshake
 from rivven.tls.inspection import (
     CertificateFacts,
@@ -93,18 +93,12 @@ def verify_config(config: Config, now: datetime, within: timedelta, trust: Path 
 def crl_notice_period(facts: RevocationListFacts) -> timedelta:
     """How long before its end a revocation list is due, as for a running broker."""
     lifetime = (facts.next_update or facts.last_update) - facts.last_update
-    return timedelta(milliseconds=crl_notice_ms(lifetime // timedelta(milliseconds=1)))
+    return timedelta(milliseconds=notice_for(lifetime // timedelta(milliseconds=1)))
 
 
 def certificate_covers_host(facts: CertificateFacts, host: str) -> bool:
-    """Whether a certificate is for this host name or address (RFC 6125 6.4: a wildcard is one label)."""
-    try:
-        address = ipaddress.ip_address(host)
-    except ValueError:
-        name = host.lower().rstrip(".")
-        wild = "*." + name.partition(".")[2]
-        return any(dns_name.lower() in (name, wild) for dns_name in facts.dns_names)
-    return any(ipaddress.ip_address(listed) == address for listed in facts.addresses)
+    """Whether a certificate is for this host name or address. Strict clients ignore its common name."""
+    return names_cover_host(facts.dns_names, facts.addresses, host)
 
 
 def _sections(config: Config) -> list[_Section]:

@@ -12,11 +12,11 @@ from contextlib import suppress
 from rivven.clock import Clock
 from rivven.config.errors import ConfigError
 from rivven.config.models import Config
-from rivven.core.credential_expiries import Expiries, Expiry, ExpiryList
+from rivven.core.credential_expiries import Expiries, Expiry, ExpiryList, notice_for
 from rivven.core.tasks import wait_for_event
 from rivven.tls.certificate_settings import CLIENTS, REVOKED, SERVER, files_of_issuers, outgoing_files
 from rivven.tls.chains import chain_problem
-from rivven.tls.expiry_entries import crl_notice_ms, earliest_expiry
+from rivven.tls.expiry_entries import certificate_expiries
 from rivven.tls.files import TlsConfigError, read_authorities
 from rivven.tls.reloadable_section import TlsSection, chains_of
 
@@ -105,23 +105,24 @@ def _read_outgoing(config: Config) -> Expiries:
     unknown: list[str] = []
     for key, path, use in files:
         try:
-            entries += earliest_expiry(use.kind, key, read_authorities(path, key), use.effect)
+            entries += certificate_expiries(use.kind, key, read_authorities(path, key), use.effect)
         except TlsConfigError as error:
             unknown.append(str(error))
     return Expiries(entries, unknown)
 
 
 def _expiry_entries(section: TlsSection) -> Iterator[Expiry]:
+    missing = section.missing_hosts()
     for key, chain in chains_of(section).items():
         use = CLIENTS if key == f"{section.where}.ca_path" else SERVER
-        yield from earliest_expiry(use.kind, key, chain, use.effect)
+        yield from certificate_expiries(use.kind, key, chain, use.effect, missing.get(key, ()))
     if (trust := section.in_force.trust) is None:
         return
     effect = REVOKED.effect
     if section.settings.crl_expired != "reject":
         effect = "it is used all the same, and lacks later revocations"
     for crl in trust.crls:
-        notice_ms = crl_notice_ms(crl.next_update_ms - crl.this_update_ms)
+        notice_ms = notice_for(crl.next_update_ms - crl.this_update_ms)
         yield Expiry("crl", f"{section.where}.crl_path", crl.issuer, crl.next_update_ms, notice_ms, effect)
 
 

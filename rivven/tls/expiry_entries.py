@@ -1,50 +1,73 @@
-"""Turns certificates and revocation lists into entries of the list of expiries, and says when each is due."""
+"""Turns chains and bundles of certificates into entries of the list of expiries."""
 
 from __future__ import annotations
 
 import warnings
-from collections.abc import Iterable
-from typing import Final
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple
 
 from cryptography import x509
 from cryptography.utils import CryptographyDeprecationWarning
 
-from rivven.core.credential_expiries import DAY_MS, HOUR_MS, Expiry, ExpiryKind
+from rivven.core.credential_expiries import Expiry, ExpiryKind, notice_for
 from rivven.text import truncate_text
 from rivven.tls.certificate import BUNDLE_MAX, MalformedCertificate, certificates_in, validity
 from rivven.tls.x509_names import distinguished_name
 
-CERTIFICATE_NOTICE_MS: Final = 30 * DAY_MS
-
 _SUBJECT_CHARACTERS: Final = 256
 
 
-def crl_notice_ms(lifetime_ms: int) -> int:
-    """How long before its end a revocation list is due: an eighth of its lifetime, from an hour to 14 days.
+class DatedCertificate(NamedTuple):
+    """Sorts by its end."""
 
-    Authorities sign the next list with a third or a sixth of the lifetime left, so a list that is replaced
-    in time is never due. A list of less than two hours is due for its second half.
+    end_ms: int
+    begin_ms: int
+    der: bytes
+
+    @property
+    def notice_ms(self) -> int:
+        return notice_for(self.end_ms - self.begin_ms)
+
+
+def certificate_expiries(
+    kind: ExpiryKind, name: str, certificates: Iterable[bytes], effect: str, missing_hosts: Iterable[str] = ()
+) -> list[Expiry]:
+    """The entry of a chain's or bundle's (DER) earliest certificate; empty if none has a date.
+
+    A certificate that ends later but is due sooner gets a second entry. Otherwise a short-lived certificate
+    would hide the end of its issuer.
     """
-    least_ms = min(HOUR_MS, lifetime_ms // 2)
-    return min(max(lifetime_ms // 8, least_ms), 14 * DAY_MS)
-
-
-def earliest_expiry(kind: ExpiryKind, name: str, certificates: Iterable[bytes], effect: str) -> list[Expiry]:
-    """The entry of a chain or bundle (DER), by its earliest certificate; empty if none has a date."""
-    dated = list(expiry_times(certificates))
+    dated = sorted(dated_certificates(certificates))
     if not dated:
         return []
-    end_ms, first = min(dated)
-    return [Expiry(kind, name, _subject(first), end_ms, CERTIFICATE_NOTICE_MS, effect)]
+    first = dated[0]
+    begins_ms = [each.begin_ms for each in dated]
+    # A chain needs all of its certificates, and a bundle any one of them.
+    usable_ms = (min(begins_ms), dated[-1].end_ms) if kind == "authority" else (max(begins_ms), first.end_ms)
+    entry = Expiry(
+        kind,
+        name,
+        _subject(first.der),
+        first.end_ms,
+        first.notice_ms,
+        effect,
+        usable_ms=usable_ms,
+        missing_hosts=tuple(missing_hosts),
+    )
+    soonest = min(dated, key=lambda each: each.end_ms - each.notice_ms)
+    if soonest is first:
+        return [entry]
+    return [entry, Expiry(kind, name, _subject(soonest.der), soonest.end_ms, soonest.notice_ms, effect)]
 
 
-def expiry_times(certificates: Iterable[bytes]) -> Iterable[tuple[int, bytes]]:
-    """Yields each certificate (DER) behind its end."""
+def dated_certificates(certificates: Iterable[bytes]) -> Iterator[DatedCertificate]:
+    """Yields each certificate (DER) with its dates."""
     for der in certificates:
         try:
-            yield int(validity(der)[1].timestamp() * 1000), der
+            begin, end = validity(der)
         except MalformedCertificate:
             continue  # OpenSSL read it; it is not encoded as RFC 5280 requires
+        yield DatedCertificate(int(end.timestamp() * 1000), int(begin.timestamp() * 1000), der)
 
 
 def certificates_of(pem: str) -> list[bytes]:

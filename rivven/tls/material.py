@@ -72,9 +72,9 @@ class TlsMaterial:
     def engines(self) -> dict[str, str]:
         """The engine of each listener with TLS, by the listener's name."""
         return {
-            name: section.in_force.engine
+            listener.name: section.in_force.engine
             for where, section in self._sections.items()
-            for name in self._listeners_of(where)
+            for listener in self._listeners_of(where)
         }
 
     def of_admin(self) -> TlsSection | None:
@@ -128,8 +128,10 @@ class TlsMaterial:
     def _section(self, settings: TlsConfig | None, where: str) -> TlsSection | None:
         if settings is None or where in self._sections:
             return self._sections.get(where) if settings is not None else None
-        with_rustls = self._config.server.tls_engine != "ssl" and bool(self._listeners_of(where))
-        section = TlsSection(settings, where, with_rustls=with_rustls)
+        listeners = self._listeners_of(where)
+        with_rustls = self._config.server.tls_engine != "ssl" and bool(listeners)
+        hosts = (listener.advertised_address.host for listener in listeners)
+        section = TlsSection(settings, where, hosts=hosts, with_rustls=with_rustls)
         watched = WatchedFiles(
             f"TLS files of {where}",
             lambda: paths_of(settings),
@@ -155,11 +157,9 @@ class TlsMaterial:
             _log.error("%s; only the lists in the file count", error)
             return None
 
-    def _listeners_of(self, where: str) -> list[str]:
+    def _listeners_of(self, where: str) -> list[ListenerConfig]:
         return [
-            each.name
-            for each in self._config.listeners
-            if each.uses_tls and _listener_config_key(each) == where
+            each for each in self._config.listeners if each.uses_tls and _listener_config_key(each) == where
         ]
 
     def _log_engine(self, listener: str, section: TlsSection) -> None:
@@ -195,7 +195,7 @@ class TlsMaterial:
         section.take(reload)
         if reload.now.why_ssl != before.why_ssl:
             for listener in self._listeners_of(section.where):
-                self._log_engine(listener, section)
+                self._log_engine(listener.name, section)
         for key in reload.changed:
             _log.info("%s has changed; it counts for every connection from now on", key)
             self._metrics.tls_reloaded(section.where, True)

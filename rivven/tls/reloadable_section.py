@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import logging
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, TypeVar
 
@@ -22,6 +22,7 @@ from rivven.tls.client_trust import ClientTrust
 from rivven.tls.contexts import check_pair, context_of
 from rivven.tls.crl_reload_rules import ISSUERS_MAX, KnownCrls, merge_crls
 from rivven.tls.crls import UnusableCrl, check_signatures, issuers_in, parse_crls
+from rivven.tls.expiry_entries import dated_certificates
 from rivven.tls.files import (
     KeyPair,
     TlsConfigError,
@@ -34,6 +35,7 @@ from rivven.tls.files import (
     read_files,
     read_pair,
 )
+from rivven.tls.host_names import hosts_by_pair, missing_hosts
 
 if TYPE_CHECKING:
     from rivven_raft import TlsSettings
@@ -78,12 +80,15 @@ class Reload:
 
 class TlsSection:
     """The certificates, keys and revocation lists now in use for the TLS settings at configuration key
-    `where`. Only reading files blocks.
+    `where`. Only reading files blocks. `hosts` are those that its listeners advertise.
     """
 
-    def __init__(self, settings: TlsConfig, where: str, *, with_rustls: bool = False) -> None:
+    def __init__(
+        self, settings: TlsConfig, where: str, *, hosts: Iterable[str] = (), with_rustls: bool = False
+    ) -> None:
         self.settings = settings
         self.where = where
+        self._hosts = sorted(set(hosts))
         self._with_rustls = with_rustls
         self._in_force: InForce | None = None
         self.issuer_shown: Callable[[], object] = lambda: None
@@ -117,6 +122,15 @@ class TlsSection:
         """Why revocation lists count that the file no longer has, one line for each."""
         return self._crl_messages(self.in_force.lists)
 
+    def missing_hosts(self) -> dict[str, list[str]]:
+        """By the configuration key of each certificate in use, the advertised hosts that it is not for."""
+        files = self.in_force.files
+        served = hosts_by_pair(files, self._hosts)
+        return {
+            f"{pair.where}.cert_path": missing_hosts(pair, served.get(pair.where, ()))
+            for pair in (*files.pairs, *files.sni.values())
+        }
+
     def load(self, now_ms: int, stored: KnownCrls | None = None) -> None:
         """Read the section's TLS files when the broker starts. `stored` has the revocation lists of its last
         run. Raises TlsConfigError."""
@@ -129,7 +143,7 @@ class TlsSection:
     def read_again(self, now_ms: int) -> Reload:
         """Reread the files without applying the result."""
         before = self.in_force
-        reading = _SectionReading(self.settings, self.where, before.files, now_ms)
+        reading = _SectionReading(self.settings, self.where, self._hosts, before.files, now_ms)
         trust, lists = self._trust_after_reload(reading, before, now_ms)
         problems = (*reading.problems, *self._crl_messages(lists))
         if not reading.changed:
@@ -230,12 +244,15 @@ class TlsSection:
 class _SectionReading:
     """One pass over a section's files. Each part takes its new content if valid, or keeps the old."""
 
-    def __init__(self, settings: TlsConfig, where: str, before: TlsFiles, now_ms: int) -> None:
+    def __init__(
+        self, settings: TlsConfig, where: str, hosts: list[str], before: TlsFiles, now_ms: int
+    ) -> None:
         self.changed: list[str] = []
         self.problems: list[str] = []
         self._settings = settings
         self._where = where
         self._before = before
+        self._hosts_by_pair = hosts_by_pair(before, hosts)
         self._now_ms = now_ms
         self.files = self._read()
 
@@ -291,12 +308,22 @@ class _SectionReading:
             pair = read_pair(settings, key)
             if pair != old:
                 check_pair(pair)
-                problem = chain_problem(pair.chain, self._now_ms)
+                problem = chain_problem(pair.chain, self._now_ms) or self._lost_hosts_problem(old, pair)
                 if problem is not None:
                     raise TlsConfigError(f"{key}.cert_path: {settings.cert_path}: {problem}")
             return pair
 
         return self._read_or_keep_previous(f"{key}.cert_path", old, read)
+
+    def _lost_hosts_problem(self, old: KeyPair, new: KeyPair) -> str | None:
+        """Objects to a certificate that would lock out clients that the old one serves."""
+        if any(each.end_ms <= self._now_ms for each in dated_certificates(old.chain)):
+            return None
+        hosts = self._hosts_by_pair.get(old.where, [])
+        lost = sorted(set(missing_hosts(new, hosts)) - set(missing_hosts(old, hosts)))
+        if not lost:
+            return None
+        return f"the new certificate is not for {', '.join(lost)}, which this node advertises"
 
     def _read_or_keep_previous(self, key: str, old: Part, read: Callable[[], Part]) -> Part:
         try:

@@ -19,7 +19,7 @@ def test_renewed_node_waits_for_peers_whose_certificates_have_expired(tmp_path):
     (tmp_path / "ca.crt").write_bytes(authority.pem)
 
     def issue(node, seconds):
-        return authority.issue(f"{node}", dns=[node_name(node)], seconds=seconds).write(
+        return authority.issue(f"{node}", dns=[node_name(node)], begin=-90 * DAY_S, seconds=seconds).write(
             tmp_path, f"peer-{node}"
         )
 

@@ -1,5 +1,7 @@
 """`doctor` names what ends on every node, also on one of an earlier version or in a further process."""
 
+from datetime import UTC, datetime, timedelta
+
 import pytest
 
 from tests.cli.in_process import Terminal
@@ -8,6 +10,7 @@ from tests.conformance.web import web_of
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.earlier import SIXTH_RELEASE, program_of
+from tests.shipped.pki import make_pki
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly, pytest.mark.timeout(300)]
 
@@ -33,6 +36,7 @@ def test_node_of_0_6_0_tells_its_certificates_and_a_silent_node_is_named(tmp_pat
 
 def test_processes_of_one_machine_share_one_finding_and_each_has_its_metric(tmp_path):
     machine = Machine(ShippedBroker(tmp_path))
+    make_pki(machine.broker.pki.ca.parent, since=datetime.now(UTC) - timedelta(days=90))
     with machine.with_count(2).unharmed() as broker:
         machine.types("cluster status --wait")
         checks = expiry_checks(broker)

@@ -22,6 +22,9 @@ from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.slow
 
+DUE_AT_ONCE = "from rivven.core import credential_expiries\ncredential_expiries.NOTICE_SHARE = 1"
+"""Whatever lasts up to 30 days is then due for all of its life."""
+
 
 @pytest.fixture(scope="module")
 def kms():
@@ -33,7 +36,7 @@ def kms():
 def broker(kms, tmp_path_factory):
     directory = tmp_path_factory.mktemp("expiries")
     extra = {"storage": kms_section(kms.url, directory), "tenants": {"issuer_networks": ["127.0.0.1/32"]}}
-    with ShippedBroker(directory / "one", extra=extra).unharmed() as started:
+    with ShippedBroker(directory / "one", extra=extra).patch(DUE_AT_ONCE).unharmed() as started:
         yield started
 
 
@@ -68,6 +71,22 @@ def test_api_token_is_due_only_if_it_is_in_use_and_not_short_lived(broker):
     assert states == {"used": "due", "short": "ok", "long": "ok"}
     assert broker.metric('rivven_expiry_due{kind="api_token"') == 1
     assert "API token used (" in Terminal(broker)("doctor").out
+
+
+def test_certificate_of_a_source_connector_is_due_by_its_reported_lifetime(broker):
+    def states():
+        return [item["state"] for item in listed(broker, "certificate") if item["subject"] == "source brief"]
+
+    report = {
+        "runner": "r",
+        "state": "streaming",
+        "tls_ends_at_ms": {"cert_path": int(time.time() + DAY_S) * 1000},
+    }
+    with admin_of(broker) as admin:
+        admin.report_source("brief", report)
+        broker.until(lambda: states() == ["due"])
+        admin.report_source("brief", report | {"tls_lifetimes_ms": {"cert_path": 3_600_000}})
+        broker.until(lambda: states() == ["ok"])
 
 
 def test_key_in_use_is_due_while_it_awaits_deletion(broker, kms):
@@ -183,7 +202,7 @@ def test_runbook_replaces_a_vault_token_that_has_ended_and_a_restart_reads_old_r
         storage = encryption(
             key_source="vault", vault={"address": bao.url, "auth": {"token": f"file:{file}"}}
         )
-        with ShippedBroker(tmp_path / "one", extra={"storage": storage}) as broker:
+        with ShippedBroker(tmp_path / "one", extra={"storage": storage}).patch(DUE_AT_ONCE) as broker:
             site = Site(broker)
             site.create("orders")
             assert not site.produce("orders", ["old"])

@@ -225,6 +225,18 @@ def test_broken_certificate_and_key_pair_keeps_the_old_one_and_raises_an_alarm(
     assert world.broker.metric('rivven_tls_refused{section="server.tls"}') == 0
 
 
+def test_certificate_without_the_advertised_name_is_refused_and_clients_still_connect(world: World) -> None:
+    working = world.show(world.root.issue())
+    world.wait_shown(working)
+    refused = 'rivven_tls_refused{section="server.tls"}'
+    world.show(world.root.issue(dns=["other.test"], addresses=[]))
+    world.broker.until(lambda: world.broker.metric(refused) == 1)
+    assert world.broker.logs("the new certificate is not for")
+    world.wait_shown(working)
+    world.wait_shown(world.show(world.root.issue()))
+    world.broker.until(lambda: world.broker.metric(refused) == 0)
+
+
 def test_certificate_expiry_metric_follows_the_certificate_in_use(world: World) -> None:
     for days in (3, 2):
         leaf = world.show(world.root.issue(seconds=days * 86_400.0))

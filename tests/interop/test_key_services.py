@@ -273,6 +273,19 @@ def test_openbao_token_ends_where_no_renewal_takes_it_further(bao, connect, opti
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    ("options", "hours"),
+    [
+        ({"ttl": "2h", "renewable": False}, 2),
+        ({"ttl": "1h", "explicit_max_ttl": "24h"}, 1),
+        ({"ttl": "1h", "explicit_max_ttl": "72h"}, 72),
+    ],
+)
+def test_openbao_token_counts_with_its_life_and_an_agents_with_its_lease(bao, connect, options, hours):
+    assert round(connect(bao.url, bao.token(**options)).login_end().lifetime_ms / 1000 / HOUR_S) == hours
+
+
+@pytest.mark.slow
 def test_openbao_logins_that_can_go_on_have_no_end(bao, connect):
     bao.client().auth.token.create_or_update_role("periodic", allowed_policies=["rivven-broker"])
     bao.client().adapter.post("v1/auth/token/roles/periodic", json={"token_period": "1h"})

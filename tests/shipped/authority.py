@@ -79,6 +79,7 @@ class Authority:
         issuer: Authority | None = None,
         *,
         key: Key | None = None,
+        begin: float = -DAY_S,
         seconds: float = 10 * DAY_S,
         path_length: int | None = None,
         ca: bool = True,
@@ -88,7 +89,7 @@ class Authority:
         self.name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
         self.key = key or ec.generate_private_key(ec.SECP256R1())
         self._issuer = issuer
-        builder = _builder(self.name, issuer.name if issuer else self.name, self.key, -DAY_S, seconds)
+        builder = _builder(self.name, issuer.name if issuer else self.name, self.key, begin, seconds)
         builder = builder.add_extension(
             x509.BasicConstraints(ca, path_length if ca else None), critical=not plain
         )

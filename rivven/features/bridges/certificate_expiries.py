@@ -12,7 +12,7 @@ from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import RivvenError
 from rivven.features.bridges.credentials import unseal_properties
 from rivven.keys.agreed_secret import AgreedSecret
-from rivven.tls.expiry_entries import certificates_of, earliest_expiry
+from rivven.tls.expiry_entries import certificate_expiries, certificates_of
 
 CERTIFICATE_PROPERTIES: Final[dict[str, ExpiryKind]] = {
     "ssl.certificate.pem": "certificate",
@@ -30,13 +30,13 @@ async def bridge_expiries(metadata: MetadataService, secret: AgreedSecret) -> Ex
         if bridge.state in ("closing", "promoted"):
             continue
         try:
-            entries += _certificate_expiries(bridge.name, unseal_properties(bridge, secret.ready))
+            entries += _expiries_of_bridge(bridge.name, unseal_properties(bridge, secret.ready))
         except RivvenError:
             unknown.append(f"bridges.{bridge.name}: this node cannot decrypt its certificates, if it has any")
     return Expiries(entries, unknown)
 
 
-def _certificate_expiries(bridge: str, properties: Mapping[str, str]) -> Iterator[Expiry]:
+def _expiries_of_bridge(bridge: str, properties: Mapping[str, str]) -> Iterator[Expiry]:
     for name, kind in CERTIFICATE_PROPERTIES.items():
         certificates = certificates_of(properties.get(name, ""))
-        yield from earliest_expiry(kind, f"bridges.{bridge}.{name}", certificates, _EFFECT)
+        yield from certificate_expiries(kind, f"bridges.{bridge}.{name}", certificates, _EFFECT)

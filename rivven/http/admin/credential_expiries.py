@@ -10,12 +10,11 @@ from pydantic import BaseModel, Field
 from rivven.api.permissions import Permission, Reach
 from rivven.cluster.node_reports import ListExpiries
 from rivven.cluster.questions import Questions
-from rivven.core.credential_expiries import DAY_MS, Expiries, Expiry, ExpiryKind
+from rivven.core.credential_expiries import DAY_MS, Expiries, Expiry, ExpiryKind, Unusable, notice_for
 from rivven.http.admin.audit import sees_only_root
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import AdminServices
 from rivven.identity.token_service import visible_tokens
-from rivven.tls.expiry_entries import CERTIFICATE_NOTICE_MS
 from rivven.types import Operation
 
 
@@ -32,6 +31,8 @@ class ExpiryInfo(BaseModel):
     state: Literal["ok", "due", "ended"]
     effect: str = Field(description="What happens at its end.")
     node_ids: list[int] = Field(description="The nodes that list it.")
+    unusable: Unusable | None = Field(default=None, description="Why its chain or bundle does not work now.")
+    missing_hosts: list[str] = Field(default=[], description="Advertised hosts that it is not for.")
 
 
 class UnknownExpiry(BaseModel):
@@ -119,6 +120,8 @@ def _expiry_info(
         state=state,
         effect=entry.effect,
         node_ids=node_ids,
+        unusable=entry.why_unusable(now_ms),
+        missing_hosts=list(entry.missing_hosts),
     )
 
 
@@ -127,8 +130,8 @@ def _expiries_of_older_node(ends_ms: Mapping[str, int]) -> Expiries:
     entries = []
     for name, end_ms in ends_ms.items():
         kind: ExpiryKind = "authority" if name.endswith("ca_path") else "certificate"
-        notice_ms = CERTIFICATE_NOTICE_MS
+        notice_ms = notice_for(None)
         if name.endswith("crl_path"):
-            kind, notice_ms = "crl", DAY_MS // 8  # It does not tell the list's lifetime.
+            kind, notice_ms = "crl", notice_for(DAY_MS)  # It does not tell the list's lifetime.
         entries.append(Expiry(kind, name, "", end_ms, notice_ms, "new connections that need it fail"))
     return Expiries(entries, ["it runs an older version, which lists only some of its files"])

@@ -57,6 +57,9 @@ class SourceReport(Input):
     tls_ends_at_ms: dict[Literal["ca_path", "cert_path"], _Moment] | None = Field(
         default=None, description="When the first certificate in each of its files ends."
     )
+    tls_lifetimes_ms: dict[Literal["ca_path", "cert_path"], _Moment] | None = Field(
+        default=None, description="How long each of those certificates lasts in all."
+    )
 
 
 class SourceInfo(BaseModel):

@@ -7,6 +7,7 @@ import base64
 import hmac
 from pathlib import Path
 from string import ascii_letters
+from types import SimpleNamespace
 
 import pytest
 
@@ -169,8 +170,9 @@ async def test_configured_node_certificate_is_checked_at_start(
     tls = authority.issue(tmp_path, node_name(1), days=3)
     with pytest.raises(StartFailed, match="no authority of ca_path"):
         nodes.start(1, A, {**tls, "ca_path": Authority("other").issue(tmp_path, "other")["ca_path"]})
-    nodes.start(1, A, tls).links.report_expiries_to(ExpiryList(SystemClock(), Metrics(), Tasks()))
-    assert "cluster.tls.cert_path: a certificate of the chain ends in 3.0 days" in caplog.text
+    later = SimpleNamespace(now_ms=lambda: SystemClock().now_ms() + 70 * 3_600_000)
+    nodes.start(1, A, tls).links.report_expiries_to(ExpiryList(later, Metrics(), Tasks()))
+    assert "cluster.tls.cert_path: a certificate of the chain ends in 2.0 hours" in caplog.text
 
 
 @pytest.mark.medium

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 
 from rivven.tls.chains import chain_problem
-from rivven.tls.expiry_entries import earliest_expiry
+from rivven.tls.expiry_entries import certificate_expiries
 from tests.shipped.authority import DAY_S, Authority
 
 
@@ -17,11 +17,11 @@ def test_certificate_chain_expires_with_its_earliest_certificate() -> None:
     root = Authority()
     middle = Authority("middle", root, seconds=2 * DAY_S)
     chain = middle.issue(seconds=9 * DAY_S).ders
-    (entry,) = earliest_expiry("certificate", "a.cert_path", chain, "")
+    (entry,) = certificate_expiries("certificate", "a.cert_path", chain, "")
     assert entry.subject == "CN=middle" and abs(entry.ends_at_ms - now_ms(2 * DAY_S)) < 10_000
     assert chain_problem(chain, now_ms()) is None
     assert "certificate 2 ended at" in (chain_problem(chain, now_ms(3 * DAY_S)) or "")
-    assert earliest_expiry("certificate", "a.cert_path", [b"no certificate"], "") == []
+    assert certificate_expiries("certificate", "a.cert_path", [b"no certificate"], "") == []
     assert chain_problem([b"no certificate"], 0) is not None
 
 

@@ -6,6 +6,7 @@ import base64
 import json
 import os
 import re
+import time
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import get_args, get_origin
@@ -21,7 +22,9 @@ from rivven.peers.tls_config_check import verify_node
 from rivven.tls.certificate_settings import HELD, OUTGOING
 from rivven.tls.config_verification import verify_config
 from rivven.tls.expiry import outgoing_expiries
+from rivven.tls.expiry_entries import certificate_expiries
 from rivven.tls.material import TlsMaterial
+from rivven_connect import source_reports
 from rivven_connect.postgres.settings import PostgresTls
 from tests.architecture.source import ROOT
 from tests.shipped.authority import DAY_S, Authority, Issued
@@ -32,7 +35,7 @@ async def test_certificate_expiry_warnings_come_at_30_7_and_1_days_and_at_expiry
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     world = World(tmp_path)
-    world.write(Authority(seconds=99 * DAY_S).issue(seconds=40 * DAY_S))
+    world.write(Authority(seconds=99 * DAY_S).issue(begin=-300 * DAY_S, seconds=40 * DAY_S))
     world.section("one")
     watch = world.tls.expiry
     told = []
@@ -54,10 +57,11 @@ async def test_replacement_certificate_that_expires_soon_is_warned_of_again(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     world = World(tmp_path)
+    world.write(world.root.issue(begin=-85 * DAY_S))
     world.section("one")
     assert "ends in 5.0 days" in caplog.text
     caplog.clear()
-    world.write(world.root.issue(seconds=3 * DAY_S))
+    world.write(world.root.issue(begin=-87 * DAY_S, seconds=3 * DAY_S))
     await world.tls.poll_once()
     assert "server.tls.cert_path: a certificate of the chain ends in 3.0 days (CN=localhost)" in caplog.text
 
@@ -134,17 +138,66 @@ async def test_expiry_metrics_follow_cas_added_to_and_removed_from_the_issuers_f
         (3 * DAY_S, DAY_S / 2, False),
         (30 * DAY_S, 5 * DAY_S, False),
         (30 * DAY_S, 3 * DAY_S, True),
-        (365 * DAY_S, 15 * DAY_S, False),
-        (3600, 2000, False),
-        (3600, 1500, True),
+        (90 * DAY_S, 15 * DAY_S, False),
+        (90 * DAY_S, 11 * DAY_S, True),
+        (365 * DAY_S, 31 * DAY_S, False),
+        (365 * DAY_S, 29 * DAY_S, True),
+        (3600, 600, False),
+        (3600, 400, True),
     ],
 )
-async def test_crl_is_due_by_its_own_lifetime(tmp_path, caplog, lifetime_s, left_s, due):
-    world = World(tmp_path)
-    (tmp_path / "crl.pem").write_bytes(world.clients.crl(begin=left_s - lifetime_s, seconds=left_s))
+async def test_crl_and_certificate_are_due_by_their_own_lifetime(tmp_path, caplog, lifetime_s, left_s, due):
+    world, dates = World(tmp_path), {"begin": left_s - lifetime_s, "seconds": left_s}
+    (tmp_path / "crl.pem").write_bytes(world.clients.crl(**dates))
+    world.write(world.root.issue(**dates))
     world.section("mtls")
     assert world.metric("rivven_expiry_due")[("crl", "listeners.mtls.tls.crl_path")] == due
+    assert world.metric("rivven_expiry_due")[("certificate", "listeners.mtls.tls.cert_path")] == due
     assert ("listeners.mtls.tls.crl_path: a CRL ends in" in caplog.text) is due
+    assert ("listeners.mtls.tls.cert_path: a certificate of the chain ends in" in caplog.text) is due
+
+
+async def test_short_lived_certificate_hides_no_issuer_that_is_due(tmp_path):
+    world = World(tmp_path)
+    issuer = Authority("issuing", issuer=world.root, begin=-900 * DAY_S, seconds=20 * DAY_S)
+    world.write(issuer.issue(begin=-60, seconds=DAY_S))
+    world.section("one")
+    listed = [(each.subject, each.is_due(world.clock.now_ms())) for each in world.expiries.all().entries]
+    assert listed == [("CN=localhost", False), ("CN=issuing", True)]
+    assert world.metric("rivven_tls_expiry_days")[("server.tls.cert_path",)] == pytest.approx(1, abs=0.01)
+
+
+@pytest.mark.parametrize(
+    ("leaf", "why"),
+    [
+        ({}, None),
+        ({"seconds": -60}, "expired"),
+        ({"begin": 3600}, "not_valid_yet"),
+        ({"addresses": ["192.0.2.1"]}, "wrong_name"),
+    ],
+)
+async def test_list_says_why_a_certificate_is_unusable(tmp_path, leaf, why):
+    world = World(tmp_path)
+    world.write(world.root.issue(**leaf))
+    world.section("one")
+    assert [each.why_unusable(world.clock.now_ms()) for each in world.expiries.all().entries] == [why]
+
+
+def test_bundle_is_unusable_only_without_any_valid_authority():
+    ended, valid = Authority("ended", seconds=-60), Authority("valid")
+
+    def why(*authorities):
+        first, *_ = certificate_expiries("authority", "ca_path", [each.der for each in authorities], "")
+        return first.why_unusable(time.time_ns() // 10**6)
+
+    assert (why(ended, valid), why(ended)) == (None, "expired")
+
+
+def test_source_connector_reports_the_end_and_the_lifetime_of_a_certificate(tmp_path):
+    (tmp_path / "ca.crt").write_bytes(Authority(begin=-DAY_S, seconds=DAY_S).pem + Authority().pem)
+    report = source_reports.certificate_expiries(PostgresTls(ca_path=str(tmp_path / "ca.crt")))
+    assert report["tls_lifetimes_ms"] == {"ca_path": pytest.approx(2000 * DAY_S, abs=60_000)}
+    assert report["tls_ends_at_ms"] == {"ca_path": pytest.approx(1000 * (time.time() + DAY_S), abs=600_000)}
 
 
 def settings_of(model, where=""):

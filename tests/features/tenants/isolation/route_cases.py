@@ -32,7 +32,7 @@ VALUES = {
 """What a parameter or field of this name holds, unless its route's case says otherwise."""
 
 LEFT_OUT = {
-    "tls_ends_at_ms",  # Its keys are names of a runner's own settings.
+    *("tls_ends_at_ms", "tls_lifetimes_ms"),  # Their keys are names of a runner's own settings.
     "input_id",  # It is only compared with the id of the transform's own input.
     *("algorithms", "ca_pem", "claim_mappings", "discovery_url", "group_prefix", "group_roles"),
     *(
