@@ -104,11 +104,14 @@ spec:
             summary: The event loop is more than 50 ms late on average.
           # What to do: Give the broker a whole core, add nodes, or set [quotas](docs/secure/quotas.md).
         - alert: RivvenConsumerLagging
-          expr: rivven_consumer_lag_records > 10000 and rivven_consumer_lag_records >= rivven_consumer_lag_records offset 5m
+          # The lag of a work queue includes its delayed jobs, so its due ones count instead.
+          expr: >-
+            (rivven_consumer_lag_records > 10000 and rivven_consumer_lag_records >= rivven_consumer_lag_records offset 5m unless rivven_jobs_due)
+            or (rivven_jobs_due > 10000 and rivven_jobs_due >= rivven_jobs_due offset 5m)
           for: 10m
           labels: {severity: warning}
           annotations:
-            summary: A group is more than 10,000 records behind, and does not catch up.
+            summary: A group is more than 10,000 records or due jobs behind, and does not catch up.
           # What to do: Start or add consumers. Delete the group if nobody uses it.
         - alert: RivvenBridgeLagging
           expr: rivven_bridge_lag_records > 10000 and rivven_bridge_lag_records >= rivven_bridge_lag_records offset 5m
@@ -294,6 +297,14 @@ spec:
             summary: The backup lacks records or changes that are older than twice its interval.
           # What to do: [`rivven remote status`](docs/operate/backup.md#watch-the-backup) names the node, its faults and the
           # objects that the bucket has lost. Without any, look for a transaction that hangs.
+        - alert: RivvenJobsDead
+          expr: rivven_jobs_dead > 0
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: A work queue has dead letters that no redrive has passed.
+          # What to do: Find out why the jobs have failed, and [redrive them](docs/use/dead-letters.md#redrive). To give them up,
+          # trim the dead-letter topic.
         - alert: RivvenDeadLettersBlocked
           expr: rivven_dead_letters_blocked > 0
           for: 5m

@@ -12,6 +12,7 @@ from uuid import UUID
 
 from msgspec import msgpack
 
+from rivven.app.queue_backlogs import QueueBacklog, coordinated_queues, measure_backlogs, topic_ids_of
 from rivven.app.services import Services
 from rivven.cluster.metadata.partition_state import NO_LEADER
 from rivven.cluster.peer_interfaces import Buffers, Call, Peer, decoded
@@ -49,6 +50,12 @@ class ConsumerLag:
             self._measuring = self._s.tasks.spawn(self._measure(), "measure consumer lag")
         await asyncio.wait([self._measuring])
 
+    async def queue_backlogs(self) -> list[QueueBacklog]:
+        """Measures only the work queues."""
+        queues = coordinated_queues(self._s)
+        bounds = await self._offset_bounds(list(await topic_ids_of(self._s, queues)))
+        return await measure_backlogs(self._s, queues, bounds)
+
     async def answer_bounds_request(self, _peer: Peer, request: memoryview) -> Buffers:
         """Answer a peer's BOUNDS call with the start offsets and high watermarks of partitions led here."""
         return [msgpack.encode(await self._local_offset_bounds(decoded(request, list[UUID])))]
@@ -57,7 +64,8 @@ class ConsumerLag:
         s, turn = self._s, current_time_slice()
         names = {each.topic async for each in self._list_progress()}
         ids = {name: topic.topic_id for name in names if (topic := s.metadata.image.topics.get(name))}
-        bounds = await self._offset_bounds(list(ids.values()))
+        queues = coordinated_queues(s)
+        bounds = await self._offset_bounds(list({*ids.values(), *await topic_ids_of(s, queues)}))
         root, tenants = LargestLags(LAG_SERIES_MAX), LargestLags(LAG_SERIES_MAX)
         summed: dict[str, TopicBounds] = {}
         async for group, name, progress, subscribes in self._list_progress():
@@ -70,10 +78,13 @@ class ConsumerLag:
                 lag = sum_topic_lag(progress, summed[name], subscribes=subscribes)
                 (tenants if owner else root).add(owner, group, translation.local_topic(name), lag)
         of_root, of_tenants = await turn.through(root.kept()), await turn.through(tenants.kept())
+        backlogs = await measure_backlogs(s, queues, bounds)
         s.metrics.lag.show(map(_lag_series, of_root), root.omitted, root.unknown)
+        _show_backlogs(s.metrics.lag, backlogs, of_root)
         if s.metadata.image.realms.tenants:
             s.metrics.tenant_lag = LagMetrics(of_tenants=True)
             s.metrics.tenant_lag.show(map(_lag_series, of_tenants), tenants.omitted, tenants.unknown)
+            _show_backlogs(s.metrics.tenant_lag, backlogs, of_tenants)
         else:
             s.metrics.tenant_lag = None
 
@@ -136,13 +147,27 @@ class ConsumerLag:
         return found
 
 
+def _show_backlogs(metrics: LagMetrics, backlogs: list[QueueBacklog], shown_lags: list[TopicLag]) -> None:
+    """A queue has series only beside those of its lag, which bounds them and keeps tenants' names apart."""
+    shown = {(lag.group, lag.topic) for lag in shown_lags}
+    due, delayed, dead = [], [], []
+    for queue in backlogs:
+        topics = {name: jobs for name, jobs in queue.topics.items() if (queue.group, name) in shown}
+        labels = _labels_of_group(queue.group)
+        due += [((*labels, name), jobs.due) for name, jobs in topics.items()]
+        delayed += [((*labels, name), jobs.delayed) for name, jobs in topics.items()]
+        if topics and queue.dead is not None:
+            dead.append((labels, queue.dead))
+    metrics.show_jobs(due, delayed, dead)
+
+
 def _lag_series(lag: TopicLag) -> tuple[tuple[str, ...], int]:
-    realm = realm_of(lag.group)
-    return (
-        *(realm.split("/") if realm else ()),
-        _group_label(strip_namespace_prefix(lag.group)),
-        lag.topic,
-    ), lag.records
+    return (*_labels_of_group(lag.group), lag.topic), lag.records
+
+
+def _labels_of_group(stored: str) -> tuple[str, ...]:
+    realm = realm_of(stored)
+    return *(realm.split("/") if realm else ()), _group_label(strip_namespace_prefix(stored))
 
 
 def _group_label(name: str) -> str:

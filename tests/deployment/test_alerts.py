@@ -67,6 +67,7 @@ CAUSES = [
     ("RemoteFault", "rivven_remote_faults", "0+0", "1+0"),
     ("BackupIsOld", "rivven_remote_backup_age_seconds", "600+0", "1300+0"),
     ("BackupIsOld", "rivven_remote_backup_interval_seconds", "600+0", "200+0"),
+    ("JobsDead", "rivven_jobs_dead", "0+0", "1+0"),
     ("DeadLettersBlocked", "rivven_dead_letters_blocked", "0+0", "1+0"),
     ("WorkerCannotStart", "rivven_worker_start_failures_total", "1+0", "0+1"),
     ("RuleMatchesLess", "rivven_rule_matches_total", "0+100", "0+100x7 700+0"),
@@ -113,6 +114,10 @@ def test_each_prometheus_alert_fires_only_on_its_own_cause(tmp_path):
         case(healthy | {metric: values}) for _, metric, values, _ in CAUSES if values != healthy[metric]
     ]
     cases.append(case(healthy | {"rivven_log_bytes": "3e9+0"}, "DiskFilling", nodes=(1, 1001)))
+    queue = healthy | {"rivven_consumer_lag_records": "20000+0"}
+    cases.append(case(queue | {"rivven_jobs_due": "5+0"}))
+    cases.append(case(queue | {"rivven_jobs_due": "20000-100"}))
+    cases.append(case(queue | {"rivven_jobs_due": "15000+0"}, "ConsumerLagging"))
     tests = [together(*cases), together(case({}, "Down"))]
     (tmp_path / "rules.json").write_text(json.dumps(SPEC))
     (tmp_path / "cases.json").write_text(json.dumps({"rule_files": ["rules.json"], "tests": tests}))

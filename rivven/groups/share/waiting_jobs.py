@@ -40,6 +40,11 @@ def page_of(jobs: Iterable[WaitingJob]) -> bytes | None:
     return b"".join(starmap(_JOB.pack, jobs)) or None
 
 
+def count_due_jobs(page: bytes, log_start: int, expiry_ms: int) -> int:
+    """Counts a page's jobs whose time has come, and whose records the log still has."""
+    return sum(offset >= log_start and due_ms <= expiry_ms for offset, due_ms, _ in _JOB.iter_unpack(page))
+
+
 def _count_retrying_jobs(page: bytes) -> int:
     # The last byte of each packed job is its delivery count.
     counts = page[JOB_BYTES - 1 :: JOB_BYTES]
@@ -183,6 +188,9 @@ class WaitingJobs:
 
     def due_pages(self, expiry_ms: int) -> list[int]:
         return self._dues.below(expiry_ms + 1)[:PAGES_AT_ONCE]
+
+    def pages_with_due_jobs(self, expiry_ms: int) -> list[bytes]:
+        return [self.pages[number] for number in self._dues.below(expiry_ms + 1)]
 
     def pages_below(self, offset: int) -> list[int]:
         return self._offsets.below(offset)[:PAGES_AT_ONCE]

@@ -1,6 +1,7 @@
 """Delayed and retrying jobs on a real broker, with the SDK and over the raw wire."""
 
 import asyncio
+import re
 import time
 from datetime import timedelta
 
@@ -13,8 +14,9 @@ from rivven.records.job_delays import NOT_BEFORE_HEADER
 from rivven.records.record import Record
 from rivven_client import Producer, Refused, sync
 from rivven_client.failures import WrongArgument
+from tests.cli.in_process import Terminal
 from tests.conformance.client import Client
-from tests.conformance.sharing import ACCEPT, Sharer, ask, configure, reset
+from tests.conformance.sharing import ACCEPT, REJECT, Sharer, ask, configure, reset
 from tests.features.dead_letters.queues import letters, queue
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.waiting import until
@@ -72,6 +74,30 @@ def test_delayed_jobs_block_no_other_jobs_and_count_as_lag(wire, codec):
     assert (b"soon", 1, True) in got and {each[0] for each in got} == {b"past", b"plain", b"soon"}
     assert member.acknowledge((3001, 3003, ACCEPT)) == 0
     assert member.progress() == (1, 3000)
+
+
+def job_metrics(broker, name):
+    found = re.findall(rf'(?m)^rivven_jobs_(\w+){{group="{name}".*}} (.+)$', broker.metrics())
+    return {state: float(count) for state, count in found}
+
+
+def test_metrics_tell_delayed_jobs_from_due_ones_also_while_no_worker_fetches(broker, wire):
+    name, member = job_queue(wire)
+    put(wire, name, *[(b"later", now_ms() + HOUR_MS)] * 300, (b"soon", now_ms() + 3000), (b"plain", None))
+    assert member.wait(max_records=1, share_acquire_mode=1)
+    until(lambda: job_metrics(broker, name) == {"due": 2, "delayed": 300, "dead": 0})
+    assert broker.metric(f'rivven_consumer_lag_records{{group="{name}"') == 302
+    assert wire.delete_topic(name) == 0
+    assert not job_metrics(broker, name)
+
+
+def test_dead_jobs_count_until_a_redrive_has_passed_them(broker, wire):
+    name, member = job_queue(wire)
+    put(wire, name, (b"bad", None), (b"worse", None))
+    assert (len(member.wait()), member.acknowledge((1, 2, REJECT))) == (2, 0)
+    until(lambda: job_metrics(broker, name) == {"due": 0, "delayed": 0, "dead": 2})
+    Terminal(broker)(f"group redrive {name} --topic {name} --yes")
+    assert job_metrics(broker, name) == {"due": 2, "delayed": 0, "dead": 0}
 
 
 def test_share_group_that_has_not_opted_in_ignores_the_delay_header(wire):

@@ -97,7 +97,7 @@ def test_scrape_computes_no_lag_for_each_partition_of_each_group(monkeypatch):
         membership=None,
         groups=Fake(committed=lambda: [machine], share_groups=list),
         metadata=Fake(image=image),
-        metrics=Fake(lag=Fake(show=lambda *arguments: shown.extend(arguments))),
+        metrics=Fake(lag=Fake(show=lambda *arguments: shown.extend(arguments), show_jobs=lambda *_: None)),
     )
     bounds = {topic.topic_id: dict.fromkeys(range(PARTITIONS), (START, END))}
     monkeypatch.setattr(ConsumerLag, "_offset_bounds", answer_with(bounds))
