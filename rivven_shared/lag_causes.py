@@ -7,7 +7,7 @@ same rules without these times if the broker is Apache Kafka or an older Rivven.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Literal
 
@@ -15,7 +15,14 @@ from rivven_shared.lag import NO_COMMIT, lag_of
 from rivven_shared.listing import first_few
 
 CauseKind = Literal[
-    "denial", "no_member", "rebalances", "quota", "open_transaction", "no_commits", "records_deleted"
+    "denial",
+    "no_member",
+    "not_assigned",
+    "rebalances",
+    "quota",
+    "open_transaction",
+    "no_commits",
+    "records_deleted",
 ]
 
 GRACE_SECONDS: Final = 10
@@ -131,20 +138,36 @@ def total_lag(lags: Sequence[int | None]) -> int | None:
 
 
 def find_causes(
-    partitions: Sequence[PartitionLag], times: GroupTimes | None, *, has_members: bool
+    partitions: Sequence[PartitionLag],
+    times: GroupTimes | None,
+    *,
+    has_members: bool,
+    unread: Collection[str] = (),
 ) -> list[Cause]:
-    """Returns the causes that these partitions show. Without `times`, momentary conditions count too."""
+    """Returns the causes that these partitions show. Without `times`, momentary conditions count too.
+
+    `unread` are the topics of which it is known that no member of the group reads them.
+    """
 
     def has_stalled(partition: PartitionLag) -> bool:
         return times is None or times.has_stalled(partition, GRACE_SECONDS)
 
-    waiting = [each for each in partitions if each.has_waiting_records]
+    def is_left_behind(partition: PartitionLag) -> bool:
+        if not (has_members and partition.topic in unread and partition.has_waiting_records):
+            return False
+        # A member may still commit in a topic that it does not subscribe to.
+        return has_stalled(partition) or _was_abandoned([partition], times)
+
+    left_behind = [each for each in partitions if is_left_behind(each)]
+    waiting = [each for each in partitions if each.has_waiting_records and not is_left_behind(each)]
     blocked = [each for each in waiting if each.is_behind_open_transaction and has_stalled(each)]
     stalled = [each for each in waiting if not each.is_behind_open_transaction and has_stalled(each)]
     causes = []
     # Consumers that assign partitions to themselves are no members, and show only by their commits.
     if not has_members and (stalled or (waiting and _was_abandoned(partitions, times))):
         causes.append(_describe_missing_member(waiting))
+    if left_behind:
+        causes.append(_describe_unassigned_partitions(left_behind))
     if blocked:
         causes.append(_describe_open_transaction(blocked))
     if has_members:
@@ -164,6 +187,16 @@ def _describe_missing_member(waiting: Sequence[PartitionLag]) -> Cause:
         "no_member",
         f"The group has no member, and a lag of {_sum_lags(waiting):,} in {_name_partitions(waiting)}.",
         "Start a consumer with this group.id. If one is running, look for errors in its log.",
+    )
+
+
+def _describe_unassigned_partitions(waiting: Sequence[PartitionLag]) -> Cause:
+    return Cause(
+        "not_assigned",
+        f"No member is assigned to {_name_partitions(waiting)}, where the lag is {_sum_lags(waiting):,}.",
+        "If the group should read these, subscribe a consumer to them. Otherwise delete the offsets with"
+        f" kafka-consumer-groups.sh --delete-offsets --group GROUP --topic {shlex.quote(waiting[0].topic)},"
+        " or wait until they expire after offsets.retention.minutes.",
     )
 
 

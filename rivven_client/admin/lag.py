@@ -47,9 +47,16 @@ def explain_lag(connection: Connection, info: GroupInfo, find_api: Callable[[], 
         info = replace(info, offsets=offsets_with_ends(connection, info.group, subscribes=True))
     partitions = _list_partitions(info)
     _add_stable_ends(connection, [each for each in partitions if each.lag])
-    causes = find_causes(partitions, None, has_members=bool(info.members))
+    causes = find_causes(partitions, None, has_members=bool(info.members), unread=_unassigned_topics(info))
     rows = [each.to_row(None) for each in partitions]
     return LagReport(rows, causes, [f"{ONLY_WITH_ADMIN_API} ({reason})."])
+
+
+def _unassigned_topics(info: GroupInfo) -> set[str]:
+    if info.state != "stable" or info.kind == "streams":  # Then the members do not show all that is read.
+        return set()
+    assigned = {topic for member in info.members for topic, _ in member.partitions}
+    return {each.topic for each in info.offsets} - assigned
 
 
 def _list_partitions(info: GroupInfo) -> list[PartitionLag]:

@@ -12,6 +12,8 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
+from rivven.protocol import messages as m
+from rivven.protocol.api import ApiKey
 from rivven.types import Operation, ResourceType
 from rivven_cli.exits import Exit
 from tests.cli.in_process import Terminal, quick_broker, run_command
@@ -147,6 +149,26 @@ def test_group_without_a_member_is_explained_with_its_deleted_records(site, prot
     assert [(row["committed"], row["lag"]) for row in found["offsets"]] == [(2, 4), (-1, 1)]
     assert found["offsets"][0]["seconds_behind"] // 3600 == 4, "the age of the oldest record that is kept"
     assert site.broker.metric(f'rivven_consumer_lag_records{{group="{name}"') == found["lag"] == 5
+
+
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+def test_topic_that_the_group_no_longer_reads_is_named_until_its_offsets_are_deleted(site, protocol):
+    kafka = site.kafka
+    name, former = kafka.create_topic(), kafka.create_topic()
+    kafka.produced(name, b"a")
+    kafka.produced(former, b"a", b"b")
+    assert kafka.commit(name, former, 1) == 0
+    with closing(subscribe(site.broker.connection(), name, protocol)) as consumer:
+        commit(consumer, name, 1)
+        (cause,) = wait_for_cause(site.api, name, "not_assigned")["causes"]
+        assert f"{former}-0" in cause["text"] and "--delete-offsets" in cause["advice"]
+        assert "too slow" not in site.rivven(f"group describe {name}").out
+        kind = m.OffsetDeleteRequest
+        first = kind.OffsetDeleteRequestPartition(partition_index=0)
+        topic = kind.OffsetDeleteRequestTopic(name=former, partitions=[first])
+        kafka.call(ApiKey.OFFSET_DELETE, 0, m.OffsetDeleteRequest(group_id=name, topics=[topic]))
+        found = site.api.get(f"/v1/groups/{name}/lag")
+        assert (found["lag"], found["causes"]) == (0, [])
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)

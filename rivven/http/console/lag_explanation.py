@@ -105,7 +105,8 @@ class LagExplanation:
             causes += _explain_rebalances(evidence.rebalance_ages_ms) + throttles
         times = None if evidence is None else GroupTimes(call.now_ms, evidence.rebalanced_at_ms)
         has_members = self._group is not None and self._group.group_state != "Empty"
-        causes += find_causes(partitions, times, has_members=has_members)
+        unread = await self._find_unread_topics(partitions, evidence)
+        causes += find_causes(partitions, times, has_members=has_members, unread=unread)
         causes.sort(key=lambda cause: get_args(CauseKind).index(cause.kind))
         if self._silent:
             nodes = ", ".join(map(str, sorted(self._silent)))
@@ -141,6 +142,16 @@ class LagExplanation:
             )
             async for at in iterate_with_pauses(sorted(offsets))
         ]
+
+    async def _find_unread_topics(
+        self, partitions: list[PartitionLag], evidence: GroupEvidence | None
+    ) -> set[str]:
+        """Returns the topics that no member subscribes to or is assigned. A rebalance may change those."""
+        if evidence is None or self._group is None or self._group.group_state != "Stable":
+            return set()
+        read = {*evidence.subscribed, *evidence.assigned}
+        topics = {each.topic for each in partitions}
+        return {topic for topic in topics if self._call.stored_topic(topic) not in read}
 
     async def _find_visible_topics(self, stored: Iterable[str]) -> dict[str, str]:
         """Returns the caller's names of those topics that it may describe, by their stored names."""

@@ -51,6 +51,23 @@ def test_cause_is_named_only_once_it_has_lasted(changes, rebalanced_s, has_membe
     assert [cause.kind for cause in causes] == expected
 
 
+@pytest.mark.parametrize(
+    ("changes", "rebalanced_s", "has_members", "expected"),
+    [
+        pytest.param({}, 1, True, ["not_assigned"], id="has just moved on"),
+        pytest.param({}, 800, True, ["not_assigned"], id="moved on long ago"),
+        pytest.param({"stable_end": 5}, 800, True, ["not_assigned"], id="no transaction holds anybody back"),
+        pytest.param({"committed_at_ms": ago(2)}, 800, True, [], id="commits without subscribing"),
+        pytest.param({"topic": "read"}, 800, True, ["no_commits"], id="another topic"),
+        pytest.param({}, 800, False, ["no_member"], id="no member at all"),
+    ],
+)
+def test_consumers_are_not_blamed_for_a_topic_that_none_reads(changes, rebalanced_s, has_members, expected):
+    times = GroupTimes(NOW_MS, ago(rebalanced_s))
+    causes = find_causes([replace(WAITING, **changes)], times, has_members=has_members, unread={"t"})
+    assert [cause.kind for cause in causes] == expected
+
+
 def test_consumers_that_assign_partitions_themselves_lag_only_where_they_have_committed():
     assert group_partitions([1], 3, subscribes=False) == [1]
     assert group_partitions([1], 3, subscribes=True) == [0, 1, 2]
