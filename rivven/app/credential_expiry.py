@@ -48,7 +48,8 @@ def follow_sources(s: Services, board: SourceBoard) -> None:
 
 
 async def _answer_peer(s: Services, asked: ListExpiries) -> Expiries | dict[str, int]:
-    await s.expiries.refresh()
+    if asked.fresh:
+        await s.expiries.refresh()
     found = s.expiries.all()
     if asked.whole:
         return found

@@ -45,6 +45,7 @@ class QueueBacklog(NamedTuple):
 
     group: str
     topics: dict[str, TopicJobs]
+    letter_topic: str
     dead: int | None = None
     """The dead letters that no redrive has passed. None without a dead-letter topic, or if it is unknown."""
 
@@ -72,7 +73,9 @@ async def measure_backlogs(
 ) -> list[QueueBacklog]:
     """`bounds` has the start offsets and high watermarks. A partition without them is left out."""
     found = [
-        QueueBacklog(queue.group_id, await _count_unfinished(s, queue, bounds))
+        QueueBacklog(
+            queue.group_id, await _count_unfinished(s, queue, bounds), _letter_name(s, queue.group_id)
+        )
         async for (queue,) in current_time_slice().slices(list(queues), 1)
     ]
     deadline = asyncio.get_running_loop().time() + ASK_SECONDS
@@ -156,6 +159,10 @@ def _coordinator_of(s: Services, group: str) -> int:
     return topic.rows[shard_of(group, len(topic.rows))].leader
 
 
+def _letter_name(s: Services, group: str) -> str:
+    return s.metadata.image.of(GroupConfigs).text(group, DEAD_LETTER_TOPIC)
+
+
 def _letter_topic(s: Services, group: str) -> Topic | None:
-    name = s.metadata.image.of(GroupConfigs).text(group, DEAD_LETTER_TOPIC)
+    name = _letter_name(s, group)
     return s.metadata.image.topics.get(prefix_of(group) + name) if name else None

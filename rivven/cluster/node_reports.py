@@ -88,8 +88,12 @@ class ReportConfig(Question[NodeReport], tag="config"):
 class ListExpiries(Question[Expiries | dict[str, int]], tag="expiries"):
     """Asks when the node's files end, by their settings."""
 
+    seconds = 6.0  # It waits up to four for fresh entries, and a health check has eight in all.
+
     whole: bool = False
     """Asks for its `Expiries` instead. A node of 0.6.0 ignores this."""
+    fresh: bool = True
+    """Whether it reads its sources first. A node of 0.7.0 always does."""
 
     def read_answer(self, body: memoryview) -> Expiries | dict[str, int]:
         if "entries" in decoded(body, dict[str, Any]):

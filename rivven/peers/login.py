@@ -23,6 +23,7 @@ from rivven.peers.certificates import node_name, node_names
 from rivven.peers.credentials import PeerCredentials
 from rivven.peers.framed_socket import LOGIN, BadFrame, Wire
 from rivven.peers.secret import Secret
+from rivven_shared.expiry_findings import PEER_CERTIFICATE_EXPIRED
 
 VERSIONS = (1, 1)
 """The oldest and the newest version of the protocol that this node speaks."""
@@ -194,8 +195,9 @@ class PeerLogin:
             return Incompatible(f"the peer does not speak the protocol of nodes (TLS: {reason})")
         if self._own.given_authorities and "expired" in reason:
             # A renewal mends this while both run, so a node that starts waits for it instead of giving up.
-            whose = "this node's" if "alert" in reason else "the peer's"
-            return Unreachable(f"{whose} certificate, or its authority, has expired: renew it (cluster.tls)")
+            own_expired = "this node's certificate, or its authority, has expired"
+            problem = own_expired if "alert" in reason else PEER_CERTIFICATE_EXPIRED
+            return Unreachable(f"{problem}: renew it (cluster.tls)")
         if self._own.given_authorities:
             return Incompatible(f"one end does not trust the other's certificate: see cluster.tls ({reason})")
         return Incompatible(

@@ -21,6 +21,7 @@ PURE = (
     "rivven_shared.encryption_rules",
     "rivven_shared.erasure_caveats",
     "rivven_shared.errors",
+    "rivven_shared.expiry_findings",
     "rivven_shared.findings",
     "rivven_shared.token_text",
     "rivven_shared.realms",

@@ -10,6 +10,7 @@ from tests.conformance.encrypted import encryption
 from tests.conformance.web import web_of
 from tests.dev.runbook import blocks
 from tests.features.bridges.sites import Site
+from tests.health.stage import findings_of
 from tests.interop.key_services import kms_section
 from tests.shipped.authority import DAY_S, Authority
 from tests.shipped.broker import ShippedBroker
@@ -98,6 +99,18 @@ def test_key_in_use_is_due_while_it_awaits_deletion(broker, kms):
     key.state, key.deletion = "Enabled", None
     broker.until(lambda: not listed(broker, "kek"))
     assert 'kind="kek"' not in broker.metrics()
+
+
+def test_only_a_thorough_health_check_asks_the_key_provider(broker, kms):
+    def is_due(thorough):
+        return any(key.arn in each.subject for each in findings_of(broker, thorough=thorough))
+
+    key = kms.keys[kms.aliases[kms.ALIAS]]
+    key.state, key.deletion = "PendingDeletion", float(int(time.time() + 20 * DAY_S))
+    assert not any(is_due(thorough=False) for _ in range(5))
+    broker.until(lambda: is_due(thorough=True))
+    key.state, key.deletion = "Enabled", None
+    broker.until(lambda: not listed(broker, "kek"))
 
 
 def test_certificates_of_sources_and_tenants_are_listed_without_tenants_names_in_metrics(broker, kms):

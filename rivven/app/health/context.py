@@ -36,7 +36,9 @@ class NodeParts:
 class CheckContext:
     """The argument of a check, for one run."""
 
-    def __init__(self, parts: NodeParts, call: AdminRequest, ends_at: float, *, is_regular: bool) -> None:
+    def __init__(
+        self, parts: NodeParts, call: AdminRequest, ends_at: float, *, is_regular: bool, is_thorough: bool
+    ) -> None:
         self.services = parts.services
         self.admin = parts.admin
         self.call = call
@@ -45,6 +47,8 @@ class CheckContext:
         """Whether this is a regular run, which only counts. Its `call` sees everything on this node, but has
         no login for Kafka requests.
         """
+        self.is_thorough = is_thorough
+        """Whether the reader has asked for the costly checks too."""
         self._features = parts.features
         self._ends_at = ends_at
 
@@ -62,7 +66,7 @@ class CheckContext:
 
 
 def context_for(
-    parts: NodeParts, check: HealthCheck, reader: Reader | None, ends_at: float
+    parts: NodeParts, check: HealthCheck, reader: Reader | None, ends_at: float, *, is_thorough: bool
 ) -> CheckContext | None:
     """Returns the context in which a check runs, or None if it is not for this reader.
 
@@ -71,7 +75,7 @@ def context_for(
     call = _request_of_node(parts) if reader is None else _request_of_reader(parts, check, reader)
     if call is None:
         return None
-    context = CheckContext(parts, call, ends_at, is_regular=reader is None)
+    context = CheckContext(parts, call, ends_at, is_regular=reader is None, is_thorough=is_thorough)
     return context if context.reader_may(check.right) else None
 
 

@@ -91,7 +91,7 @@ class HealthRegistry:
         reader = question.reader
         seconds = question.wait_seconds if check.on_request else min(question.wait_seconds, REGULAR_SECONDS)
         began = self._clock.monotonic()
-        context = context_for(self._parts, check, reader, began + seconds)
+        context = context_for(self._parts, check, reader, began + seconds, is_thorough=question.thorough)
         if context is None:
             return []
         if reader is not None and check.on_request:

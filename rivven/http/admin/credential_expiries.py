@@ -50,9 +50,9 @@ class ExpiryReport(BaseModel):
     unknown: list[UnknownExpiry]
 
 
-async def expiries_of_nodes(questions: Questions) -> dict[int, Expiries]:
+async def _expiries_of_nodes(questions: Questions, *, fresh: bool, try_down: bool) -> dict[int, Expiries]:
     """Returns each node's list, with nothing hidden. That of a node without an answer says why."""
-    replies = await questions.ask_all(ListExpiries(whole=True))
+    replies = await questions.ask_all(ListExpiries(whole=True, fresh=fresh), try_down=try_down)
     found = {
         node_id: answer if isinstance(answer, Expiries) else _expiries_of_older_node(answer)
         for node_id, answer in replies.answers.items()
@@ -62,11 +62,17 @@ async def expiries_of_nodes(questions: Questions) -> dict[int, Expiries]:
     return dict(sorted(found.items()))
 
 
-async def report_expiries(services: AdminServices, call: AdminRequest) -> ExpiryReport:
-    """Joins the lists of all nodes, without the names that the caller may not see."""
+async def report_expiries(
+    services: AdminServices, call: AdminRequest, *, fresh: bool = True, try_down: bool = False
+) -> ExpiryReport:
+    """Joins the lists of all nodes, without the names that the caller may not see.
+
+    With `fresh` the nodes read their sources first. With `try_down` those that are down are asked too.
+    """
+    of_nodes = await _expiries_of_nodes(services.questions, fresh=fresh, try_down=try_down)
     listed_by: dict[Expiry, list[int]] = {}
     unknown: list[UnknownExpiry] = []
-    for node_id, found in (await expiries_of_nodes(services.questions)).items():
+    for node_id, found in of_nodes.items():
         unknown += [UnknownExpiry(node_id=node_id, reason=reason) for reason in found.unknown]
         for entry in dict.fromkeys(found.entries):
             listed_by.setdefault(entry, []).append(node_id)

@@ -16,9 +16,9 @@ const KINDS = {
   api_token: "Token", tenant_certificate: "Tenant's certificate", tenant_token: "Tenant's token",
 };
 
-function listed({ kind, name, subject, tenant, node_ids: nodes, ends_at_ms: end, state, effect }) {
+function listed({ kind, name, subject, tenant, node_ids: nodes, ends_at_ms: end, state, unusable, effect }) {
   const of = [subject || tenant, `node${nodes.length > 1 ? "s" : ""} ${nodes.join(", ")}`].filter(Boolean).join(", ");
-  return { kind: KINDS[kind], name, of, end, state, effect: `From then on, ${effect}.` };
+  return { kind: KINDS[kind], name, of, end, state, unusable, effect: `From then on, ${effect}.` };
 }
 
 async function keys(node) {
@@ -49,11 +49,13 @@ async function collect(me) {
   return { rows: rows.sort((a, b) => a.end - b.end), above: [figures(summary), notes] };
 }
 
-// The broker says what is due. A daily CRL always ends within a day, and is not.
-function urgency({ end, state }) {
-  const days = (end - Date.now()) / DAY;
+const TONES = { ok: "good", due: "warn", ended: "bad" };
+const UNUSABLE = { not_valid_yet: "not valid yet", wrong_name: "wrong name" };
+
+// Only the broker says what is due. What it does not list, such as an unused token, gets no colour.
+function urgency({ end, state, unusable }) {
   if (end === Infinity) return badge("never");
-  return badge(relative(end), state === "ok" || (!state && days > 30) ? "good" : days <= 7 ? "bad" : "warn");
+  return unusable in UNUSABLE ? badge(UNUSABLE[unusable], "bad") : badge(relative(end), TONES[state]);
 }
 
 export default function expiry({ me }) {
