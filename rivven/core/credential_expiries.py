@@ -23,12 +23,6 @@ from rivven.telemetry import Metrics
 HOUR_MS: Final = 3_600_000
 DAY_MS: Final = 24 * HOUR_MS
 
-NOTICE_SHARE: Final = 1 / 8
-"""Programs renew a certificate, list or token with a half to a sixth of its lifetime left. So whatever is
-renewed in time is never due."""
-
-LONGEST_NOTICE_MS: Final = 30 * DAY_MS
-
 REMINDERS_MS: Final = (7 * DAY_MS, DAY_MS)
 """The times before an end at which the log repeats its warning."""
 
@@ -59,13 +53,6 @@ _WHAT: Final[dict[ExpiryKind, str]] = {
 }
 
 _log = logging.getLogger("rivven.expiry")
-
-
-def notice_for(lifetime_ms: int | None) -> int:
-    """How long before its end a certificate, CRL or token is due. An unknown lifetime counts as long."""
-    if lifetime_ms is None:
-        return LONGEST_NOTICE_MS
-    return min(max(0, int(lifetime_ms * NOTICE_SHARE)), LONGEST_NOTICE_MS)
 
 
 class Expiry(Struct, frozen=True):

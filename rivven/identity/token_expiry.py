@@ -6,7 +6,8 @@ from collections.abc import Container
 from typing import Final
 
 from rivven.cluster.metadata.token_records import Token
-from rivven.core.credential_expiries import DAY_MS, Expiry, notice_for
+from rivven.core.credential_expiries import DAY_MS, Expiry
+from rivven_shared.expiry_notice import notice_for
 
 IN_USE_MS: Final = 32 * DAY_MS
 """A token is in use for this long after a login, so that the token of a monthly job counts."""

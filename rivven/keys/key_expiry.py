@@ -9,9 +9,10 @@ import asyncio
 from collections.abc import Callable, Collection
 from typing import Final
 
-from rivven.core.credential_expiries import DAY_MS, Expiries, Expiry, ExpiryList, notice_for
+from rivven.core.credential_expiries import DAY_MS, Expiries, Expiry, ExpiryList
 from rivven.keys.metered_provider import ObservedProvider
 from rivven_keys.provider import KeyGone, KeyProviderError, ProviderUnavailable
+from rivven_shared.expiry_notice import notice_for
 
 DELETION_NOTICE_MS: Final = 366 * DAY_MS
 """Longer than any provider's waiting period, because a deletion is due from the moment it is scheduled."""

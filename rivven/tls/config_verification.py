@@ -17,7 +17,6 @@ from cryptography import x509
 from rivven.config.errors import ConfigError
 from rivven.config.models import Config
 from rivven.config.tls import CertificatePair, TlsConfig
-from rivven.core.credential_expiries import notice_for
 from rivven.tls.certificate_settings import files_of_issuers, outgoing_files
 from rivven.tls.chains import chain_problem
 from rivven.tls.contexts import check_pair, context_of
@@ -44,6 +43,7 @@ from rivven.tls.inspection import (
 )
 from rivven.tls.reloadable_section import TlsSection
 from rivven.tls.stored_crls import StoredCrls
+from rivven_shared.expiry_notice import notice_for
 from rivven_shared.file_owners import why_failed
 
 OK, WARNING, PROBLEM = "ok", "warning", "problem"

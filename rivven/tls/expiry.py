@@ -12,13 +12,14 @@ from contextlib import suppress
 from rivven.clock import Clock
 from rivven.config.errors import ConfigError
 from rivven.config.models import Config
-from rivven.core.credential_expiries import Expiries, Expiry, ExpiryList, notice_for
+from rivven.core.credential_expiries import Expiries, Expiry, ExpiryList
 from rivven.core.tasks import wait_for_event
 from rivven.tls.certificate_settings import CLIENTS, REVOKED, SERVER, files_of_issuers, outgoing_files
 from rivven.tls.chains import chain_problem
 from rivven.tls.expiry_entries import certificate_expiries
 from rivven.tls.files import TlsConfigError, read_authorities
 from rivven.tls.reloadable_section import TlsSection, chains_of
+from rivven_shared.expiry_notice import notice_for
 
 CHECK_INTERVAL_S = 3600.0
 """The longest interval between checks for expired CRLs. A CRL's expiry triggers a check on time."""

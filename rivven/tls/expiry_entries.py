@@ -9,10 +9,11 @@ from typing import Final, NamedTuple
 from cryptography import x509
 from cryptography.utils import CryptographyDeprecationWarning
 
-from rivven.core.credential_expiries import Expiry, ExpiryKind, notice_for
+from rivven.core.credential_expiries import Expiry, ExpiryKind
 from rivven.text import truncate_text
 from rivven.tls.certificate import BUNDLE_MAX, MalformedCertificate, certificates_in, validity
 from rivven.tls.x509_names import distinguished_name
+from rivven_shared.expiry_notice import notice_for
 
 _SUBJECT_CHARACTERS: Final = 256
 

@@ -17,9 +17,9 @@ from cryptography import x509
 
 from rivven_cli.doctor.findings import FAILED, WARNING, CheckFinding
 from rivven_cli.exits import Exit
+from rivven_shared.expiry_notice import notice_for
 
 KAFKA_PORT = 9092
-ENDS_SOON = timedelta(days=14)
 _UNKNOWN_AUTHORITY = (2, 18, 19, 20, 21)
 _OTHER_NAME = (62, 64)
 """OpenSSL's X509_V_ERR codes for a certificate that does not match the host name or the IP address."""
@@ -122,9 +122,8 @@ def _check_tls(server: ServerAddress, settings: Mapping[str, str], timeout_s: fl
         reason, cure = _explain_handshake_failure(error)
         return CheckFinding("tls", str(server), FAILED, reason, cure, Exit.AUTHENTICATION)
     text = f"{shown.version}, certificates until {shown.ends:%Y-%m-%d}"
-    if shown.ends - datetime.now(UTC) < min(
-        ENDS_SOON, (shown.ends - shown.begins) / 4
-    ):  # Some certificates last only a day.
+    notice_ms = notice_for((shown.ends - shown.begins) // timedelta(milliseconds=1))
+    if shown.ends - datetime.now(UTC) <= timedelta(milliseconds=notice_ms):
         return CheckFinding(
             "tls", str(server), WARNING, text, "renew the server's certificate before it ends"
         )

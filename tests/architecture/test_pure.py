@@ -22,6 +22,7 @@ PURE = (
     "rivven_shared.erasure_caveats",
     "rivven_shared.errors",
     "rivven_shared.expiry_findings",
+    "rivven_shared.expiry_notice",
     "rivven_shared.findings",
     "rivven_shared.token_text",
     "rivven_shared.realms",

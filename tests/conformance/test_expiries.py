@@ -23,7 +23,7 @@ from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.slow
 
-DUE_AT_ONCE = "from rivven.core import credential_expiries\ncredential_expiries.NOTICE_SHARE = 1"
+DUE_AT_ONCE = "from rivven_shared import expiry_notice\nexpiry_notice.NOTICE_SHARE = 1"
 """Whatever lasts up to 30 days is then due for all of its life."""
 
 

@@ -10,12 +10,13 @@ from pydantic import BaseModel, Field
 from rivven.api.permissions import Permission, Reach
 from rivven.cluster.node_reports import ListExpiries
 from rivven.cluster.questions import Questions
-from rivven.core.credential_expiries import DAY_MS, Expiries, Expiry, ExpiryKind, Unusable, notice_for
+from rivven.core.credential_expiries import DAY_MS, Expiries, Expiry, ExpiryKind, Unusable
 from rivven.http.admin.audit import sees_only_root
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import AdminServices
 from rivven.identity.token_service import visible_tokens
 from rivven.types import Operation
+from rivven_shared.expiry_notice import notice_for
 
 
 class ExpiryInfo(BaseModel):

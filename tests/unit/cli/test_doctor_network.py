@@ -112,6 +112,7 @@ def test_doctor_command_distinguishes_a_closed_port_from_one_that_answers(listen
     ("made", "result", "words"),
     [
         ({}, OK, "until"),
+        ({"issued": -77}, OK, "until"),
         ({"issued": -85}, WARNING, "before it ends"),
         ({"issued": -100}, FAILED, "ended on"),
         ({"issued": 10}, FAILED, "valid from"),
