@@ -25,6 +25,7 @@ from rivven.identity.installed_mechanisms import (
     identity_problem,
 )
 from rivven.identity.plugin_threads import PluginThreads
+from rivven.identity.provider_account_sharing import AccountSharing
 from rivven.identity.provider_calls import ProviderCalls
 from rivven.identity.provider_loader import load_password_provider, no_lookup_warning
 from rivven.identity.provider_logins import ClusterView, ProviderLogins
@@ -75,7 +76,17 @@ def start_password_provider(s: Services, section: PasswordProviderConfig) -> Non
         s.metrics,
         has_installed_mechanisms=bool(installed),
     )
-    s.tasks.spawn(rechecks.run(), "users of the password provider")
+    sharing = None
+    if calls.account is not None and s.cluster is not None:
+        sharing = AccountSharing(calls.account, s.questions)
+        s.tasks.spawn(sharing.run(), "account of the password provider")
+    s.tasks.spawn(_recheck_users(rechecks, sharing), "users of the password provider")
+
+
+async def _recheck_users(rechecks: ProviderRechecks, sharing: AccountSharing | None) -> None:
+    if sharing is not None:
+        await sharing.catch_up()
+    await rechecks.run()
 
 
 def _awaits_answer(logins: ProviderLogins, user: Principal) -> bool:

@@ -27,6 +27,7 @@ from rivven.identity.password_provider import (
     why_no_lookup,
 )
 from rivven.identity.plugin_threads import PluginThreads
+from rivven.identity.provider_account import ProviderAccount
 from rivven.text import HIDDEN, hide_known_secrets, truncate_text
 
 REASON_CHARACTERS = 300
@@ -60,6 +61,9 @@ class ProviderCalls:
         """Why the provider cannot look users up, or "" if it can."""
         self.finds_groups = not self.lookup_problem and callable(getattr(provider, "look_up_group", None))
         self.ignores_case = getattr(provider, "ignores_case", False) is True
+        account = getattr(provider, "account", None)
+        self.account = account if isinstance(account, ProviderAccount) else None
+        """The account with which the built-in provider reads the directory."""
 
     async def check_password(
         self,

@@ -134,6 +134,8 @@ class ProviderLogins:
         self._standings: OrderedDict[str, Standing] = OrderedDict()
         self.users_looked_up = 0
         """How many users the rechecks ask about. A refusal that is forgotten would end no session."""
+        self.users_unchecked = 0
+        """How many of them the latest round could not look up."""
         self._asking: dict[bytes, asyncio.Task[ProviderAnswer]] = {}
         self._asking_from = Counter[str]()
         self._turns = WeakValueDictionary[str, asyncio.Semaphore]()
@@ -176,8 +178,10 @@ class ProviderLogins:
         return _REFUSED_BEFORE if self.refused.was_answered(attempt) else _UNANSWERED_BEFORE
 
     def clear_refusals(self, name: str) -> int:
-        """Forgets the refused passwords of a login or a principal's name, and returns their number."""
-        return sum(map(self.refused.clear, {name, name.removeprefix(self.section.prefix)}))
+        """Forgets the refused passwords of a login, a principal or our own account. Returns how many."""
+        account = self.calls.account
+        of_account = account.clear() if account and account.name.casefold() == name.casefold() else 0
+        return of_account + sum(map(self.refused.clear, {name, name.removeprefix(self.section.prefix)}))
 
     async def _share_call(self, digest: bytes, user: str, password: str, host: str) -> ProviderAnswer:
         if digest not in self._asking:

@@ -52,8 +52,7 @@ class ProviderRechecks:
         self._stored_logins = stored_logins
         self._clock = clock
         self._has_installed_mechanisms = has_installed_mechanisms
-        self._unchecked = 0
-        metrics.watch_unchecked_users(lambda: self._unchecked)
+        metrics.watch_unchecked_users(lambda: logins.users_unchecked)
 
     async def run(self) -> None:
         """Runs rounds until it is cancelled."""
@@ -62,7 +61,7 @@ class ProviderRechecks:
             began = self._clock.monotonic()
             await self.check_all()
             took = self._clock.monotonic() - began
-            if took > interval and not self._unchecked:
+            if took > interval and not self._logins.users_unchecked:
                 _log.warning(
                     "looking up the password provider's users took %.0f s, so a change may count later than"
                     " auth.password_provider.recheck_secs; raise that, or its threads",
@@ -72,19 +71,19 @@ class ProviderRechecks:
 
     async def check_all(self) -> None:
         """Looks up each user once."""
-        users = self._find_users()
-        self._logins.users_looked_up = len(users)
+        logins, users = self._logins, self._find_users()
+        logins.users_looked_up = len(users)
         waiting, failures = iter(sorted(users)), list[str]()
 
         async def check_next_users() -> None:
             for name in waiting:
-                answer = await self._logins.look_up(name)
+                answer = await logins.look_up(name)
                 if isinstance(answer, Unavailable):
                     failures.append(answer.reason)
-                    self._unchecked = max(self._unchecked, len(failures))
+                    logins.users_unchecked = max(logins.users_unchecked, len(failures))
 
-        await asyncio.gather(*(check_next_users() for _ in range(self._logins.section.threads)))
-        self._unchecked = len(failures)
+        await asyncio.gather(*(check_next_users() for _ in range(logins.section.threads)))
+        logins.users_unchecked = len(failures)
         if failures:
             _log.warning(
                 "the password provider could not look up %d users, who keep their sessions and tokens: %s",

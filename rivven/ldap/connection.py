@@ -39,7 +39,7 @@ class Connection:
     """For one thread. Each method raises NoAnswer if the server fails, stays silent or refers elsewhere."""
 
     def __init__(self, url: str, settings: LdapSettings) -> None:
-        self._url, self._settings = url, settings
+        self.url, self._settings = url, settings
 
     def __enter__(self) -> Connection:
         with ExitStack() as opened:
@@ -54,7 +54,7 @@ class Connection:
             self._relay.unbind()
 
     def _connect_with_tls(self, opened: ExitStack) -> ssl.SSLSocket:
-        url, timeout_secs = urlsplit(self._url), self._settings.server_timeout_secs
+        url, timeout_secs = urlsplit(self.url), self._settings.server_timeout_secs
         host = url.hostname or ""
         with _translating_errors("connecting"):
             server = opened.enter_context(connect(host, url.port or _DEFAULT_PORTS[url.scheme], timeout_secs))

@@ -5,17 +5,20 @@ counts at once. Only the directory's clear word becomes `Refused`, because a ref
 period ends a user's tokens and roles for good.
 
 A refused login is final: a wrong password is not tried on the next server, where it would count again.
+`ProviderAccount` decides when the broker's own password is tried again after a refusal.
 """
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from functools import partial
 
 from cryptography import x509
 from ldap.dn import escape_dn_chars
 from ldap.filter import escape_filter_chars
 
+from rivven.identity.provider_account import ProviderAccount
 from rivven.ldap.connection import NO_ATTRIBUTES, Connection
 from rivven.ldap.entries import (
     ID_ATTRIBUTES,
@@ -54,6 +57,9 @@ class LdapProvider:
         """The index of the server that answered last, so that a dead one delays only few calls."""
         self.lookup_problem = "" if settings.bind_dn else "it has no bind_dn with which to read the directory"
         self.shared_settings = settings.shared()
+        self.account: ProviderAccount | None = None
+        if settings.bind_dn and settings.bind_password is not None:
+            self.account = ProviderAccount(settings.bind_dn, settings.bind_password.read)
         if settings.ca_path is not None:
             try:
                 x509.load_pem_x509_certificates(settings.ca_path.read_bytes())
@@ -179,9 +185,9 @@ class LdapProvider:
             raise _Ambiguous(f"the servers disagree: {other} has {found[0].dn}, and {url} does not")
 
     def _bind_service(self, connection: Connection) -> None:
-        dn, secret = self._settings.bind_dn, self._settings.bind_password
-        assert dn is not None and secret is not None
-        if refusal := connection.bind(dn, secret.read()):
+        assert self.account is not None
+        dn = self.account.name
+        if refusal := self.account.log_in(connection.url, partial(connection.bind, dn)):
             raise NoAnswer(f"the bind as {dn} (bind_dn) was refused: {refusal}")
         report_step(f"verified the server's certificate, and bound as {dn}")
 

@@ -17,7 +17,7 @@ def clear_refusals(session: CliSession, name: str, output: str) -> None:
     """Let all nodes ask the password provider again about NAME's refused passwords.
 
     A node remembers a refused password for 15 minutes, even the right one of a locked account. Run this after
-    you have unlocked the account in the directory.
+    you have unlocked the account in the directory. NAME may also be the broker's own `bind_dn`.
     """
     name = name[len("user:") :] if name.lower().startswith("user:") else name
     found = rest.clear_refusals(session.admin, name)
