@@ -60,3 +60,4 @@ nav:
       - adr/0035-erasure-by-offset.md
       - adr/0036-password-providers.md
       - adr/0037-names-and-leavers.md
+      - adr/0038-findings.md

@@ -145,6 +145,7 @@ nav:
       - reference/metrics.md
       - reference/limits.md
       - reference/alerts.md
+      - reference/findings.md
       - reference/cluster.md
       - reference/cluster-levels.md
       - reference/helm-chart.md

@@ -1,6 +1,6 @@
 """Write the files that are made from the code: config/rivven.yaml, the pages of settings, limits,
-metrics, commands and alerts, the tables of cluster levels, shared secrets and keys that must be equal, and
-the chart's schema of `config` and copy of the alerts.
+metrics, commands, findings and alerts, the tables of cluster levels, shared secrets and keys that must be
+equal, and the chart's schema of `config` and copy of the alerts.
 
 `python tools/write_docs.py` rewrites them; tests/unit/config/test_documentation.py fails while one is out
 of date.
@@ -23,6 +23,7 @@ def generated() -> dict[str, str]:
     from tools.pages.alerts import alerts_page
     from tools.pages.commands import commands_page
     from tools.pages.configuration import configuration_page
+    from tools.pages.findings import findings_page
     from tools.pages.levels import between_marks, with_levels
     from tools.pages.limits import limits_page
     from tools.pages.metrics import metrics_page
@@ -40,6 +41,7 @@ def generated() -> dict[str, str]:
         ),
         "docs/reference/commands.md": commands_page(),
         "docs/reference/configuration.md": configuration_page(),
+        "docs/reference/findings.md": findings_page(),
         "docs/reference/limits.md": limits_page(),
         "docs/reference/metrics.md": metrics_page(),
         "docs/secure/leaks.md": between_marks(

@@ -16,6 +16,22 @@ spec:
             summary: A broker cannot be scraped.
           # What to do: Read its log and [exit code](docs/reference/cli.md#exit-codes). If it runs, Prometheus's Targets page
           # has the reason.
+        - alert: RivvenHealthError
+          expr: rivven_findings{severity="error"} > 0
+          for: 5m
+          labels: {severity: critical}
+          annotations:
+            summary: A health check has found an error.
+          # What to do: `rivven doctor` shows it with its remedy. The label `code` names the
+          # [finding](docs/reference/findings.md).
+        - alert: RivvenHealthWarning
+          expr: rivven_findings{severity="warning"} > 0 or rivven_findings{code="CHECK_FAILED"} > 0
+          for: 15m
+          labels: {severity: warning}
+          annotations:
+            summary: A health check warns, or keeps failing.
+          # What to do: `rivven doctor` shows it with its remedy. The label `code` names the
+          # [finding](docs/reference/findings.md).
         - alert: RivvenNoQuorum
           expr: rivven_cluster_has_leader == 0 or rivven_cluster_leased == 0
           for: 1m

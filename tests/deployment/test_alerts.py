@@ -17,6 +17,9 @@ RULES = {rule["alert"]: rule for rule in SPEC["groups"][0]["rules"]}
 # An alert, a metric, and its healthy and its alarming series: a start, and what each minute adds.
 CAUSES = [
     ("Down", "up", "1+0", "0+0"),
+    ("HealthError", 'rivven_findings{code="BACKUP_DAMAGED",severity="error"}', "0+0", "1+0"),
+    ("HealthWarning", 'rivven_findings{code="DIRECTORY_UNAVAILABLE",severity="warning"}', "0+0", "2+0"),
+    ("HealthWarning", 'rivven_findings{code="CHECK_FAILED",severity="unknown"}', "0+0", "1+0"),
     ("NoQuorum", "rivven_cluster_has_leader", "1+0", "0+0"),
     ("NoQuorum", "rivven_cluster_leased", "1+0", "0+0"),
     ("NodeMissing", "rivven_cluster_nodes_alive", "3+0", "2+0"),

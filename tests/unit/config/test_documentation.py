@@ -41,6 +41,7 @@ def generated_files() -> dict[str, str]:
         "docs/reference/alerts.md",
         "docs/reference/commands.md",
         "docs/reference/configuration.md",
+        "docs/reference/findings.md",
         "docs/reference/limits.md",
         "docs/reference/metrics.md",
     ],

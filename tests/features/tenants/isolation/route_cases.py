@@ -154,6 +154,7 @@ CASES = {
     "PUT /v1/users/{name}/password": {},
     "POST /v1/users/{name}/password/compare": {},
     "DELETE /v1/users/{name}": {},
+    "GET /v1/findings": {},
     "GET /v1/marks": {},
     "POST /v1/marks": {"set": "{name}", "after": 0, "marks": {}, "held": []},
     "GET /v1/quotas": {},

@@ -1,0 +1,107 @@
+"""The manual page of the findings, made from their codes and checks. `tools/write_docs.py` writes it."""
+
+from __future__ import annotations
+
+import importlib
+from collections.abc import Iterator, Sequence
+from itertools import groupby
+from pathlib import Path
+from typing import Final
+
+from rivven.app.health.codes import OWN_CODES
+from rivven.app.health.discovery import all_checks
+from rivven.core.health_check import HealthCheck
+from rivven_shared.findings import FindingCode, Severity
+
+ROOT: Final = Path(__file__).resolve().parents[2]
+
+OPENING: Final = """\
+# Findings
+
+This page is made from the code by `python tools/write_docs.py`; a test checks that it is up to date.
+
+`rivven doctor`, [`rivven cluster status`](cluster-status.md), the console, `GET /v1/findings` and the gauge
+[`rivven_findings`](../operate/monitoring.md#findings) all show the findings of the same checks.
+
+| severity | meaning |
+|---|---|
+| error | Something is broken. The cluster is not healthy. |
+| warning | Something needs attention soon. |
+| unknown | Something could not be checked. |
+| note | It is worth knowing, and may be intended. |
+| ok | A check has passed. Only `rivven doctor` prints these. |
+
+A finding that is marked *unhealthy* counts as an error does. *exit* is the exit code of `rivven doctor`, if
+the finding fails it.
+
+The column *who* names the right on the cluster that a reader needs. For other readers the check does not run,
+and `healthy` leaves it out. A finding names only what its reader may see, and a tenant's user sees only those
+of that tenant or namespace.
+
+A *regular* check runs for every request, and about every 30 seconds on a broker whose metrics are scraped. A
+check *on request* is costly. It runs for `rivven doctor`, `rivven cluster status --thorough`, the console's
+button and `GET /v1/findings?thorough=true`, for one reader at a time.
+"""
+
+_HEAD: Final = "| code | severity | meaning | remedy | who | runs |\n|---|---|---|---|---|---|\n"
+
+
+def findings_page() -> str:
+    """docs/reference/findings.md."""
+    order = list(Severity)
+    codes = sorted(all_codes(), key=lambda code: (code.area, order.index(code.severity), code.name))
+    page = OPENING
+    for area, of_area in groupby(codes, key=lambda code: code.area):
+        page += f"\n## {area}\n\n{_HEAD}{''.join(map(_row, of_area))}"
+    return page
+
+
+def all_codes() -> set[FindingCode]:
+    """The codes of the broker's checks, and those that only the command finds."""
+    return {*OWN_CODES, *(code for check in all_checks() for code in check.codes), *_codes_of_the_command()}
+
+
+def _codes_of_the_command() -> Iterator[FindingCode]:
+    for package in ("rivven_cli", "rivven_shared"):
+        for path in (ROOT / package).rglob("*.py"):
+            if "FindingCode" in path.read_text("utf-8"):
+                module = importlib.import_module(".".join(path.relative_to(ROOT).with_suffix("").parts))
+                yield from (each for each in vars(module).values() if isinstance(each, FindingCode))
+
+
+def _row(code: FindingCode) -> str:
+    checks = [check for check in all_checks() if code in check.codes]
+    if checks:
+        who, runs = _readers(checks), _runs(checks)
+    elif code in OWN_CODES:
+        who, runs = "every reader", "with all checks"
+    else:
+        who, runs = "the command's user", "in the command"
+    remedy = f"{code.remedy[0].upper()}{code.remedy[1:]}." if code.remedy else ""
+    cells = [f"`{code.name}`", _severity(code), code.meaning, remedy, who, runs]
+    return "| " + " | ".join(cell.replace("|", r"\|") for cell in cells) + " |\n"
+
+
+def _severity(code: FindingCode) -> str:
+    parts = [code.severity.value]
+    if code.unhealthy and code.severity is not Severity.ERROR:
+        parts.append("unhealthy")
+    if code.exit_code:
+        parts.append(f"exit {int(code.exit_code)}")
+    return ", ".join(parts)
+
+
+def _readers(checks: Sequence[HealthCheck]) -> str:
+    def readers_of(check: HealthCheck) -> str:
+        right = check.right.name.lower().replace("_", "-")
+        return f"{right}, also in a {check.tenants}" if check.tenants else right
+
+    return "; ".join(dict.fromkeys(map(readers_of, checks)))
+
+
+def _runs(checks: Sequence[HealthCheck]) -> str:
+    def runs_of(check: HealthCheck) -> str:
+        when = "on request" if check.on_request else "regular"
+        return f"{when}, on each node" if check.each_node else when
+
+    return "; ".join(dict.fromkeys(map(runs_of, checks)))
