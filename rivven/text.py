@@ -14,7 +14,6 @@ import re
 import zlib
 from collections.abc import Callable, Iterable
 from functools import cache, lru_cache
-from itertools import pairwise
 from typing import Any, Final
 
 _UNUSUAL: Final = re.compile(r"[^\n -~]+")
@@ -287,13 +286,3 @@ def shell_word(text: str) -> str:
     if text.isascii() and all(c.isalnum() or c in "._-:/@%+=," for c in text):
         return text
     return "'" + "".join(f"'\\{c}'" if c in "'\\" else c for c in text) + "'"
-
-
-def duration_text(ms: int) -> str:
-    """A length of time in its two largest units, rounded: `8d`, `1h30m`, `45s`."""
-    units = (("d", 86_400), ("h", 3600), ("m", 60), ("s", 1))
-    for (name, seconds), (minor_name, minor_seconds) in pairwise(units):
-        major, minor = divmod(round(ms / 1000 / minor_seconds), seconds // minor_seconds)
-        if major:
-            return f"{major}{name}" + (f"{minor}{minor_name}" if minor else "")
-    return f"{round(ms / 1000)}s"

@@ -9,9 +9,19 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
+from rivven_shared.findings import FindingCode, Severity
+
 SHARED_ADDRESS_CURE = (
     "give each node a host or port of its own in listeners[].advertised, and restart it;"
     " a load balancer's address belongs only in the clients' bootstrap servers"
+)
+ADDRESS_SHARED = FindingCode(
+    "ADDRESS_SHARED",
+    Severity.ERROR,
+    "broker",
+    "Several nodes advertise one address, so clients cannot reach the node that they need.",
+    SHARED_ADDRESS_CURE,
+    exit_code=10,
 )
 
 

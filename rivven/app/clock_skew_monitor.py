@@ -18,7 +18,7 @@ from rivven.cluster.node_reports import ClockReading, TrustClock
 from rivven.core.agreed_clock import LEAP_MS, ClockState, Doubt
 from rivven.errors import RivvenError
 from rivven.log import framed_file
-from rivven.text import duration_text
+from rivven_shared.durations import duration_text
 
 CHECK_SECONDS = 1.0
 DISPUTE_CHECKS = 5

@@ -30,6 +30,7 @@ class HealthCheck:
     tenants: TenantScope | None
     on_request: bool
     each_node: bool
+    deepens: bool = False
 
 
 def health_check(
@@ -38,6 +39,7 @@ def health_check(
     tenants: TenantScope | None = None,
     on_request: bool = False,
     each_node: bool = False,
+    deepens: bool = False,
 ) -> Callable[[Find], HealthCheck]:
     """Declares a check that yields findings of these codes.
 
@@ -46,10 +48,12 @@ def health_check(
       in their tenant.
     - `on_request`: it is costly, and runs only for a thorough request. Other checks also run regularly.
     - `each_node`: it runs on every node, and looks only at that node. Other checks run on one node.
+    - `deepens`: it is regular, but does more for a thorough request, and then has that request's time. It
+      must itself keep readers from multiplying the cost.
     """
 
     def declare(find: Find) -> HealthCheck:
         name = f"{find.__module__}.{find.__name__}"
-        return HealthCheck(name, find, codes, right, tenants, on_request, each_node)
+        return HealthCheck(name, find, codes, right, tenants, on_request, each_node, deepens)
 
     return declare

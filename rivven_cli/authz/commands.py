@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from rivven.text import duration_text, shell_word, token_id_in, visible
+from rivven.text import shell_word, token_id_in, visible
 from rivven_cli.authz.dry_run import replay, test
 from rivven_cli.known_names import normalize_principal, plain_name
 from rivven_cli.output import advice_text, output_option, show_one, show_rows, warn
@@ -20,6 +20,7 @@ from rivven_cli.session import CliSession, pass_session
 from rivven_cli.unit_options import AuditMoment
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
+from rivven_shared.durations import duration_text
 from rivven_shared.names.principals import split_principal
 
 _KEPT_SECONDS = 86_400

@@ -19,7 +19,6 @@ from rivven_cli.cluster.shrink import shrink
 from rivven_cli.cluster.status import (
     fetch_status,
     find_node,
-    format_count,
     poll_status,
     status,
     within_option,
@@ -40,6 +39,7 @@ from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.shell_completion import topics
 from rivven_client.admin import rest
+from rivven_shared.cluster_findings.partitions import format_count
 
 _node = click.argument("node", type=click.IntRange(0))
 

@@ -1,26 +1,24 @@
-"""Asks whether the nodes run what the operator gave them, for `cluster status` and `doctor`."""
+"""Asks whether the nodes run what the operator gave them."""
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING
 
 from rivven_cli.cluster.restarts import find_upgraded_node
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 
-Problem = dict[str, Any]
-"""One problem in the answer of ``GET /v1/cluster/config-check``."""
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import ConfigCheck
 
 
-def config_problems(session: CliSession, *, with_warnings: bool = False) -> list[Problem] | None:
+def fetch_config_check(session: CliSession) -> ConfigCheck | None:
     """Returns None if all nodes are too old to tell. Raises ClientFailed."""
     try:
-        answer = rest.config_check(session.admin)
+        return rest.config_check(session.admin)
     except ClientFailed as failure:
         if failure.kind is not FailureKind.NOT_FOUND:
             raise
-        if (newer := find_upgraded_node(session.admin)) is None:
-            return None
-        answer = rest.config_check(newer)
-    return [*answer["problems"], *(answer.get("warnings", ()) if with_warnings else ())]
+    newer = find_upgraded_node(session.admin)
+    return None if newer is None else rest.config_check(newer)

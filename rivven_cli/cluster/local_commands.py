@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING
 
 import click
 
-from rivven_cli.cluster.status import format_count
 from rivven_cli.commands.server import processes_option, ready_file_option, serve, start_failures
 from rivven_cli.data_directory import data_dir_option, load_config_and_data_dir
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import confirm, dry_run_option, output_option, report_done, yes_option
 from rivven_cli.unit_options import Time
+from rivven_shared.cluster_findings.partitions import format_count
 
 if TYPE_CHECKING:
     from rivven.config.models import Config

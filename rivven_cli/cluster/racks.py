@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from rivven_cli.cluster.status import Status
 from rivven_cli.output import warn
-
-RACKS_NEEDED = 3
-"""With fewer racks, one of them has the majority of a partition's replicas."""
+from rivven_shared.cluster_findings.racks import ENOUGH
 
 
 def warn_of_lost_racks(found: Status, leaving: set[int]) -> None:
@@ -15,7 +13,7 @@ def warn_of_lost_racks(found: Status, leaving: set[int]) -> None:
     staying = [node for node in hosts if leaving.isdisjoint((node["id"], node.get("beside")))]
     kept = {node["rack"] for node in staying}
     lost = {node["rack"] for node in hosts} - kept - {None}
-    if lost and None not in kept and len(kept) < RACKS_NEEDED:
+    if lost and None not in kept and len(kept) < ENOUGH:
         warn(
             f"no node stays in rack {', '.join(sorted(lost))};"
             " with fewer than three racks, the loss of one can stop writes and commits"

@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from rivven_cli.cluster.status import Status, format_count, is_retriable, poll_status, within_option
+from rivven_cli.cluster.status import Status, is_retriable, poll_status, within_option
 from rivven_cli.exits import Exit
 from rivven_cli.output import confirm, dry_run_option, output_option, report_done, show_rows, warn, yes_option
 from rivven_cli.progress import Progress
@@ -16,6 +16,7 @@ from rivven_cli.session import CliSession, pass_session
 from rivven_cli.unit_options import Size
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
+from rivven_shared.cluster_findings.partitions import format_count
 
 PLAN_ATTEMPTS = 3
 CHECKED_AT_ONCE = 100

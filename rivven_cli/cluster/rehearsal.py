@@ -9,12 +9,6 @@ import click
 
 from rivven_cli.output import report_done, show_one, show_rows, warn
 
-REHEARSAL = (
-    "this node is a rehearsal of a restore, and not the cluster",
-    "when you are done, stop it and delete its data directory and key store",
-)
-"""The finding of a status, and its next step."""
-
 
 def report_rehearsal(output: str, found: dict[str, Any], until: str | None) -> None:
     """Says what `cluster restore --rehearse` has made. The backup was complete `until` that time."""

@@ -1,9 +1,8 @@
-"""`rivven cluster check-restart`, and what `cluster status` and `doctor` say about the nodes' next starts."""
+"""`rivven cluster check-restart`, and the requests for the nodes' verdicts on their next starts."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -13,7 +12,9 @@ from rivven_cli.output import advice_text, output_option, show_one, show_rows
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
+from rivven_shared.config_findings import REPORTED_FROM
 from rivven_shared.listing import format_nodes
+from rivven_shared.restart_findings import restart_objections
 
 if TYPE_CHECKING:
     from rivven_client.admin.http import AdminApi
@@ -21,8 +22,6 @@ if TYPE_CHECKING:
 Verdict = dict[str, Any]
 """One node in the answer of ``GET /v1/cluster/restart-check``."""
 
-KNOWN_FROM = 11
-"""Nodes that know this cluster level have the route."""
 WAIT_SECONDS = 20.0
 """How long one request waits for a check, so that no proxy gives up."""
 CHECK_SECONDS = 900.0
@@ -34,21 +33,6 @@ _WITHOUT_OBJECTION = ("would_start", "unsupported", "down")
 
 def blocks_restart(node: Verdict) -> bool:
     return node["verdict"] not in _WITHOUT_OBJECTION
-
-
-def restart_objections(node: Verdict) -> Iterator[tuple[str, str]]:
-    """Yields each thing that speaks against a node's restart, with what to do."""
-    name = f"node {node['id']}"
-    if node["verdict"] == "checking":
-        yield f"{name} is still checking whether it would start again", "ask again"
-    for problem in node["problems"]:
-        if problem["unreachable"]:
-            opening = f"do not restart {name} while a provider is unreachable"
-        elif node["verdict"] == "would_fail":
-            opening = f"do not restart {name}, it would not start again"
-        else:
-            opening = f"it is unknown whether {name} would start again"
-        yield f"{opening}: {problem['reason']}", problem["hint"]
 
 
 def fetch_restart_verdicts(session: CliSession, check: str, max_age: float = 0.0) -> list[Verdict]:
@@ -70,15 +54,19 @@ def find_upgraded_node(api: AdminApi) -> AdminApi | None:
 
     status = rest.cluster_status(api)
     up = [node for node in status.get("nodes", ()) if node["state"] == "up"]
-    if not (newer := [node["id"] for node in up if node.get("newest_level", 0) >= KNOWN_FROM]):
+    if not (newer := [node["id"] for node in up if node.get("newest_level", 0) >= REPORTED_FROM]):
         return None
     # Where their own URLs lead nowhere, as from outside a cluster's network, no verdict can be had.
     return next(iter(NodeFinder(api, status, newer).apis.values()), None)
 
 
-def fresh_verdicts(session: CliSession) -> list[Verdict]:
-    """Has every node check now, and waits for the verdicts. Raises ClientFailed."""
-    began, waited = time.monotonic(), 0.0
+def fresh_verdicts(session: CliSession, *, since: float | None = None) -> list[Verdict]:
+    """Has every node check now, and waits for the verdicts. Raises ClientFailed.
+
+    A check that was asked for `since` that monotonic time counts too.
+    """
+    began = time.monotonic() if since is None else since
+    waited = time.monotonic() - began
     while True:
         nodes = fetch_restart_verdicts(session, "fresh", waited)
         waited = time.monotonic() - began
@@ -116,8 +104,8 @@ class RestartGuard:
     def objection(self) -> tuple[str, str] | None:
         """The first thing that the last answer held against a restart, and what to do."""
         for node in self.nodes:
-            for problem, step in restart_objections(node):
-                return problem, f"{step}; to go on regardless, add --no-restart-check"
+            for each in restart_objections(node):
+                return each.text, f"{each.remedy}; to go on regardless, add --no-restart-check"
         return None
 
 
@@ -134,8 +122,8 @@ def check_restart(session: CliSession, output: str) -> None:
         raise CommandFailed("this broker's version cannot tell", "upgrade it", Exit.REFUSED)
     if output == "table":
         show_rows(output, nodes, ("id", "verdict"))
-        for problem, step in (each for node in nodes for each in restart_objections(node)):
-            click.echo(f"\n{advice_text(problem)}\n  next: {advice_text(step)}")
+        for objection in (each for node in nodes for each in restart_objections(node)):
+            click.echo(f"\n{advice_text(objection.text)}\n  next: {advice_text(objection.remedy)}")
     else:
         show_one(output, {"nodes": nodes})
     if objecting := [node["id"] for node in nodes if blocks_restart(node)]:

@@ -10,13 +10,14 @@ import click
 from rivven_cli.cluster.audit_trails import save_option, save_trails, warn_of_trails
 from rivven_cli.cluster.racks import warn_of_lost_racks
 from rivven_cli.cluster.secrets import advice_for_removal
-from rivven_cli.cluster.status import Status, format_count, poll_status, within_option
+from rivven_cli.cluster.status import Status, poll_status, within_option
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import confirm, dry_run_option, output_option, report_done, yes_option
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
 from rivven_client.admin.nodes import members
 from rivven_client.failures import ClientFailed, FailureKind
+from rivven_shared.cluster_findings.partitions import format_count
 
 _PASSING = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT, FailureKind.TLS)
 """Failures that are retried, because the node being asked may just have been removed."""

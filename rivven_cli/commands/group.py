@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, get_args
 
 import click
 
-from rivven.text import duration_text, visible
+from rivven.text import visible
 from rivven_cli.commands.group_reset import reset_offsets
 from rivven_cli.effects import change_each, warn_of_effects, will_ask
 from rivven_cli.every_node import EveryNode
@@ -36,6 +36,7 @@ from rivven_cli.shell_completion import topics as topics_known
 from rivven_cli.unit_options import convert_setting_units
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
+from rivven_shared.durations import duration_text
 from rivven_shared.effects.effect import Effect
 from rivven_shared.effects.offsets import describe_group_deletion
 

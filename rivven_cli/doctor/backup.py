@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from rivven_cli.cluster.rehearsal import REHEARSAL
 from rivven_cli.doctor.findings import FAILED, SKIPPED, WARNING, CheckFinding
 from rivven_cli.exits import Exit
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
+from rivven_shared.cluster_findings.judge import REHEARSAL
 
 NAMED = 5
 LATE_SECONDS = 30
@@ -47,7 +47,13 @@ def backup_findings(session: CliSession) -> Iterator[CheckFinding]:
 def judge_backup(status: Mapping[str, Any]) -> Iterator[CheckFinding]:
     """Judges a node's answer to ``GET /v1/remote``."""
     if status.get("rehearsal"):
-        yield CheckFinding("backup", "the node", WARNING, *REHEARSAL)
+        yield CheckFinding(
+            "backup",
+            "the node",
+            WARNING,
+            "this node is a rehearsal of a restore, and not the cluster",
+            REHEARSAL.remedy,
+        )
     if not status["backup"]:
         return
     yield _restore_finding(status)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from rivven_cli.cluster.configuration import config_problems
+from rivven_cli.cluster.configuration import fetch_config_check
 from rivven_cli.doctor.findings import SKIPPED, WARNING, CheckFinding
 from rivven_cli.session import CliSession
 from rivven_client.failures import ClientFailed
@@ -13,7 +13,8 @@ from rivven_client.failures import ClientFailed
 def config_findings(session: CliSession) -> Iterator[CheckFinding]:
     """Yields only warnings, because a change that is being rolled out looks the same as a mistake."""
     try:
-        problems = config_problems(session, with_warnings=True)
+        check = fetch_config_check(session)
+        problems = check and [*check["problems"], *check.get("warnings", ())]
     except ClientFailed as failure:
         yield CheckFinding("config", "the nodes", SKIPPED, failure.reason)
         return

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from rivven_cli.cluster.restarts import Verdict, fresh_verdicts, restart_objections
+from rivven_cli.cluster.restarts import Verdict, fresh_verdicts
 from rivven_cli.doctor.configuration import config_findings
 from rivven_cli.doctor.findings import FAILED, SKIPPED, WARNING, CheckFinding
 from rivven_cli.exits import Exit
 from rivven_cli.session import CliSession
 from rivven_client.failures import ClientFailed, FailureKind
+from rivven_shared.restart_findings import restart_objections
 
 _NOT_ASKED = {"down": "it is down", "unsupported": "its version does not tell"}
 
@@ -44,5 +45,5 @@ def _node_findings(node: Verdict) -> Iterator[CheckFinding]:
     elif node["verdict"] in _NOT_ASKED:
         yield CheckFinding("restart", tried, SKIPPED, _NOT_ASKED[node["verdict"]])
     result = FAILED if node["verdict"] == "would_fail" else WARNING
-    for problem, step in restart_objections(node):
-        yield CheckFinding("restart", tried, result, problem, step, Exit.CLUSTER)
+    for each in restart_objections(node):
+        yield CheckFinding("restart", tried, result, each.text, each.remedy, Exit.CLUSTER)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from rivven.text import duration_text, shell_word
+from rivven.text import shell_word
 from rivven_cli.erase.data_subjects import named_people, payloads_of, people_options
 from rivven_cli.erase.plan import show_plan
 from rivven_cli.exits import CommandFailed, Exit
@@ -28,6 +28,7 @@ from rivven_cli.shell_completion import topics as topic_names
 from rivven_cli.topic_restore import time_text
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, WrongArgument
+from rivven_shared.durations import duration_text
 
 if TYPE_CHECKING:
     from rivven_client.erasure.plan import ErasureFindings

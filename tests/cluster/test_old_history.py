@@ -10,7 +10,7 @@ from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.shards.live_records import INDEX_AFTER_MIN
 from rivven.shards.sharding import shard_of
-from rivven_cli.cluster.status import advice
+from rivven_shared.cluster_findings.judge import judge_cluster
 from tests.conformance.client import Client, batch
 from tests.conformance.sharing import ACCEPT, Sharer, configure
 from tests.conformance.transactional import Transactional, settled, stable_offset, worst
@@ -118,7 +118,7 @@ def test_readyz_succeeds_but_syncedz_fails_while_a_single_node_loads_its_coordin
         assert (web.get("/readyz").status, web.get("/syncedz").status) == (200, 503)
         status = api_of(broker).get("/v1/cluster")
         assert not status["whole"]
-        assert "node 1 is still loading" in next(advice(status))[0]
+        assert "node 1 is still loading" in judge_cluster(status)[0].text
         assert broker.metric(LOADING) == 1
         hold.unlink()
         broker.until(lambda: web.get("/syncedz").status == 200)

@@ -89,7 +89,8 @@ class HealthRegistry:
 
     async def _run_one(self, check: HealthCheck, question: RunChecks) -> list[Finding]:
         reader = question.reader
-        seconds = question.wait_seconds if check.on_request else min(question.wait_seconds, REGULAR_SECONDS)
+        may_take_long = check.on_request or check.deepens
+        seconds = question.wait_seconds if may_take_long else min(question.wait_seconds, REGULAR_SECONDS)
         began = self._clock.monotonic()
         context = context_for(self._parts, check, reader, began + seconds, is_thorough=question.thorough)
         if context is None:

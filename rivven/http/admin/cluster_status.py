@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
@@ -49,6 +50,8 @@ if TYPE_CHECKING:
 NAMES_MAX = 100
 SILENT_MS = 1_500
 """A node that has missed three heartbeats is probably gone, though it is not fenced yet."""
+
+_STUCK_MOVE = re.compile(r"the manual move of (?P<topic>.+)-\d+(?= cannot end)")
 
 State = Literal["up", "silent", "down", "joining", "waiting", "replaced"]
 
@@ -192,63 +195,72 @@ class ClusterInfo(BaseModel):
     )
 
 
+async def describe_cluster(
+    broker: BrokerView, metadata: MetadataService, membership: Membership | None, access: Access
+) -> ClusterInfo:
+    """Returns the status, with only those names that `access` may describe."""
+    quorum = None
+    if membership is not None:
+        with suppress(RivvenError):
+            # The status is needed most when there is no quorum, so report what this node knows.
+            quorum = await membership.quorum()
+    image = metadata.image
+    info = ClusterInfo(
+        cluster_id=broker.cluster_id,
+        node_id=broker.node_id,
+        version=broker.version,
+        started_at_ms=broker.started_at_ms,
+        clustered=membership is not None,
+        quorum=quorum is not None,
+        leader=quorum.leader if quorum else None,
+        level=image.nodes.level,
+        partitions=image.partition_count,
+    )
+    if (recent := broker.metrics.recent_commits) is not None:
+        info.syncs = SyncsInfo(**recent.figures()._asdict(), wal=broker.metrics.wal_state())
+    if membership is None:
+        count = info.partitions
+        own = NodeInfo(id=info.node_id, state="up", version=info.version, copies=count, leads=count)
+        own.clients, own.disk_full = _addresses(broker.endpoints()), broker.disk_full()
+        _set_disk_state(own, broker.sync_delay())
+        info.nodes, info.bears_losses = [own], 0
+        info.rehearsal = broker.rehearsal
+        info.quorum, info.leader = True, info.node_id
+        info.whole = broker.healthy() and own.disk != "hanging"
+    else:
+        # A node whose metadata lags behind cannot vouch that the cluster is whole.
+        current = quorum is not None and metadata.index >= quorum.committed
+        # Later sources replace earlier ones: this node's view, the quorum's, and its own disk.
+        delays = {key: membership.sync_delay(key) for key in image.nodes.by_id}
+        if quorum is not None:
+            delays |= {each.node_id: each.sync_delay for each in quorum.members if each.sync_delay}
+        delays[info.node_id] = broker.sync_delay()
+        await _Survey(info, image, access, quorum).complete(delays)
+        info.whole &= current
+        if quorum is not None:
+            info.balance = Balancing(
+                state=quorum.balance.state, reason=_visible_reason(quorum.balance.reason, access)
+            )
+        info.voters = [node.id for node in info.nodes if node.voter] if quorum else membership.voters
+        for node in info.nodes:
+            if node.id == info.node_id and node.disk_full is None:
+                node.disk_full = broker.disk_full()
+            if node.id == info.node_id and node.secret_ids is None:
+                node.last_secret_ids = list(membership.secret_ids)
+    for node in info.nodes:
+        if node.id == info.node_id and node.clock is None:
+            node.clock = _clock_info(broker.clock_state())
+        if node.id == info.node_id:
+            node.loading = broker.shards_loading()
+    info.whole &= not any(node.loading for node in info.nodes)
+    info.shared_addresses = _shared_addresses(info.nodes)
+    return info
+
+
 def routes(broker: BrokerView, metadata: MetadataService, membership: Membership | None) -> list[AnyRoute]:
 
     async def status(call: AdminRequest) -> ClusterInfo:
-        quorum = None
-        if membership is not None:
-            with suppress(RivvenError):
-                # The status is needed most when there is no quorum, so report what this node knows.
-                quorum = await membership.quorum()
-        image = metadata.image
-        info = ClusterInfo(
-            cluster_id=broker.cluster_id,
-            node_id=broker.node_id,
-            version=broker.version,
-            started_at_ms=broker.started_at_ms,
-            clustered=membership is not None,
-            quorum=quorum is not None,
-            leader=quorum.leader if quorum else None,
-            level=image.nodes.level,
-            partitions=image.partition_count,
-        )
-        if (recent := broker.metrics.recent_commits) is not None:
-            info.syncs = SyncsInfo(**recent.figures()._asdict(), wal=broker.metrics.wal_state())
-        if membership is None:
-            count = info.partitions
-            own = NodeInfo(id=info.node_id, state="up", version=info.version, copies=count, leads=count)
-            own.clients, own.disk_full = _addresses(broker.endpoints()), broker.disk_full()
-            _set_disk_state(own, broker.sync_delay())
-            info.nodes, info.bears_losses = [own], 0
-            info.rehearsal = broker.rehearsal
-            info.quorum, info.leader = True, info.node_id
-            info.whole = broker.healthy() and own.disk != "hanging"
-        else:
-            # A node whose metadata lags behind cannot vouch that the cluster is whole.
-            current = quorum is not None and metadata.index >= quorum.committed
-            # Later sources replace earlier ones: this node's view, the quorum's, and its own disk.
-            delays = {key: membership.sync_delay(key) for key in image.nodes.by_id}
-            if quorum is not None:
-                delays |= {each.node_id: each.sync_delay for each in quorum.members if each.sync_delay}
-            delays[info.node_id] = broker.sync_delay()
-            await _Survey(info, image, call.access, quorum).complete(delays)
-            info.whole &= current
-            if quorum is not None:
-                info.balance = Balancing(state=quorum.balance.state, reason=quorum.balance.reason)
-            info.voters = [node.id for node in info.nodes if node.voter] if quorum else membership.voters
-            for node in info.nodes:
-                if node.id == info.node_id and node.disk_full is None:
-                    node.disk_full = broker.disk_full()
-                if node.id == info.node_id and node.secret_ids is None:
-                    node.last_secret_ids = list(membership.secret_ids)
-        for node in info.nodes:
-            if node.id == info.node_id and node.clock is None:
-                node.clock = _clock_info(broker.clock_state())
-            if node.id == info.node_id:
-                node.loading = broker.shards_loading()
-        info.whole &= not any(node.loading for node in info.nodes)
-        info.shared_addresses = _shared_addresses(info.nodes)
-        return info
+        return await describe_cluster(broker, metadata, membership, call.access)
 
     summary = "This node, the others, and the partitions that need attention"
     return [
@@ -426,6 +438,14 @@ class _Survey:
         if heard is None or heard.shards_settled is None:
             return None
         return max(0, self._coordinator_leads[heard.node_id] - heard.shards_settled)
+
+
+def _visible_reason(reason: str, access: Access) -> str:
+    """Leaves a stuck partition's name out of the balancer's reason, unless the reader may describe it."""
+    stuck = _STUCK_MOVE.match(reason)
+    if stuck is None or operators_topics(access, Operation.DESCRIBE, [stuck["topic"]]):
+        return reason
+    return f"a manual move{reason[stuck.end() :]}"
 
 
 def _shared_addresses(nodes: list[NodeInfo]) -> list[SharedAddressInfo]:

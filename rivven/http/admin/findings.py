@@ -21,6 +21,7 @@ class AdminCheckContext(Protocol):
     admin: AdminServices
     call: AdminRequest
     is_regular: bool
+    is_thorough: bool
 
     def reader_may(self, operation: Operation) -> bool: ...
     def seconds_left(self) -> float: ...

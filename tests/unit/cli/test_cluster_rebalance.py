@@ -47,7 +47,7 @@ class Answers:
 def impatient(monkeypatch):
     monkeypatch.setattr(cluster_rebalance, "RETURN_SECONDS", 0)
     monkeypatch.setattr(cluster_status, "POLL_SECONDS", 0)
-    monkeypatch.setattr(cluster_status, "advice", lambda _found: iter(()))
+    monkeypatch.setattr(cluster_status, "judge_cluster", lambda _found: [])
 
 
 def test_cluster_rebalance_retries_an_unanswered_request_but_not_a_denial():

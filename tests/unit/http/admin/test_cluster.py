@@ -17,9 +17,12 @@ from rivven.errors import InvalidRequest
 from rivven.http.admin import cluster, cluster_status, metadata
 from rivven.log.sync_times import SyncDelay
 from rivven.telemetry import Metrics
-from rivven_cli.cluster.clocks import clock_advice
-from rivven_cli.cluster.status import _with_own_disk, advice
+from rivven_cli.cluster.status import _probe_of
 from rivven_client.failures import ClientFailed, FailureKind
+from rivven_shared.cluster_findings.clocks import clock_findings
+from rivven_shared.cluster_findings.disks import with_own_disk
+from rivven_shared.cluster_findings.judge import judge_cluster
+from rivven_shared.cluster_findings.probe import Probe
 from tests.unit.cluster.metadata.controller import Controller
 
 CALL = SimpleNamespace(
@@ -27,6 +30,10 @@ CALL = SimpleNamespace(
     require=lambda *_: None,
     now_ms=0,
 )
+
+
+def advice(status, probe=None):
+    return ((each.text, each.remedy) for each in judge_cluster(status, probe))
 
 
 class World(Controller):
@@ -106,7 +113,7 @@ def test_cluster_status_names_which_of_two_disagreeing_nodes_had_the_clock_jump(
         {"id": 1, "version": "1", "clock_offset_ms": 0, "clock": clock},
         {"id": 2, "version": "1", "clock_offset_ms": -3_600_000},
     ]
-    assert [named in problem for problem, step in clock_advice(nodes, 1) if "NTP" in step] == [True]
+    assert [named in each.text for each in clock_findings(nodes, 1) if "NTP" in each.remedy] == [True]
 
 
 async def test_cluster_status_names_a_full_disk_before_its_consequences():
@@ -135,7 +142,7 @@ async def test_cluster_status_suggests_recovery_only_if_most_voters_do_not_answe
         statuses={node: {"quorum": quorum} for node, quorum in ({1: False} | answers).items()},
         missing={node: ClientFailed("no", failure) for node in {2, 3} - answers.keys()},
     )
-    assert ("recover" in str(list(advice(found, others)))) is recover
+    assert ("recover" in str(list(advice(found, _probe_of(others))))) is recover
 
 
 async def test_cluster_status_reports_how_many_node_losses_the_voters_and_topics_can_tolerate():
@@ -179,7 +186,7 @@ async def test_cluster_status_blames_a_slow_or_hanging_disk_instead_of_the_netwo
     assert [node["disk"] for node in found["nodes"]] == ["ok", None, disk], "node 2 is too old to tell"
     sound = disk == "slow" and not fenced
     assert (found["whole"], found["bears_losses"]) == (sound, int(sound))
-    others = SimpleNamespace(statuses={3: {"quorum": False}})
+    others = Probe({3: {"quorum": False}})
     [problem] = [problem for problem, _ in advice(found, others) if "node 3" in problem]
     assert problem.startswith(f"the disk of node 3 {words}")
 
@@ -193,7 +200,7 @@ async def test_cluster_status_blames_disks_and_not_the_network_for_a_quorum_lost
     for node in stalled:
         found["nodes"][node - 1] |= {"disk": disk, "sync_ms": 9000}
     statuses = {node: {"quorum": majority and node != 1} for node in (1, 2, 3)}
-    said = str(list(advice(found, SimpleNamespace(statuses=statuses, missing={}))))
+    said = str(list(advice(found, Probe(statuses))))
     assert "has no quorum" in said and "network" not in said and "cut off" not in said
 
 
@@ -204,8 +211,8 @@ async def test_cluster_status_asks_an_unreachable_node_about_its_disk(sync_ms, b
     world.fence(3)
     found = await world.status()
     own = {"quorum": False, "nodes": [{"id": 3, "disk": "slow", "sync_ms": sync_ms}]}
-    others = SimpleNamespace(statuses={3: own})
-    found["nodes"] = [_with_own_disk(node, others) for node in found["nodes"]]
+    others = Probe({3: own})
+    found["nodes"] = [with_own_disk(node, others) for node in found["nodes"]]
     [problem] = [problem for problem, _ in advice(found, others) if "node 3" in problem]
     assert blamed in problem
 
@@ -321,7 +328,7 @@ async def test_cluster_status_blames_the_secret_of_a_node_that_missed_a_rotation
     world.members[2] = QuorumMember(3, True, 10, 9000, last, 0)
     world.fence(3)
     own = {"quorum": False, "nodes": [{"id": 3, "last_secret_ids": now}]}
-    others = SimpleNamespace(statuses={3: own} if now else {})
+    others = Probe({3: own} if now else {})
     [problem] = [problem for problem, _ in advice(await world.status(), others) if "node 3" in problem]
     assert words in problem and ("secret" in problem) == ("secret" in words)
 
@@ -329,7 +336,7 @@ async def test_cluster_status_blames_the_secret_of_a_node_that_missed_a_rotation
 async def test_cluster_status_blames_the_secrets_for_a_quorum_lost_to_them():
     found = await World().status() | {"quorum": False, "leader": None}
     statuses = {key: {"quorum": False, "nodes": [{"id": key, "last_secret_ids": [key]}]} for key in (2, 3)}
-    said = str(list(advice(found, SimpleNamespace(statuses=statuses, missing={}))))
+    said = str(list(advice(found, Probe(statuses))))
     assert "secret differs from that of nodes 2, 3" in said and "network" not in said
 
 

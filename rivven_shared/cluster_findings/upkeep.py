@@ -1,0 +1,109 @@
+"""Work that an operator has begun and should finish, and automatic balancing that does not go on."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Final
+
+from rivven_shared.cluster_findings.racks import ENOUGH, count_machines
+from rivven_shared.config_findings import REPORTED_FROM, SETTINGS_DIFFER
+from rivven_shared.findings import Finding, FindingCode, Severity
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import ClusterInfo, NodeInfo
+
+BALANCING_BLOCKED: Final = FindingCode(
+    "BALANCING_BLOCKED",
+    Severity.WARNING,
+    "cluster",
+    "Automatic balancing cannot replace the replicas of a lost node, relieve a full disk, or end a move.",
+    "start or add a node, or make room",
+)
+BALANCING_WAITS: Final = FindingCode(
+    "BALANCING_WAITS",
+    Severity.NOTE,
+    "cluster",
+    "Automatic balancing waits, such as for a restart, an upgrade or manual moves to end.",
+    "nothing; it goes on by itself",
+)
+NODE_EMPTY: Final = FindingCode(
+    "NODE_EMPTY",
+    Severity.NOTE,
+    "cluster",
+    "A node has no partitions, because it is new or drained.",
+    "rivven cluster rebalance, or for a drained node: rivven cluster remove NODE",
+)
+UPGRADE_UNFINISHED: Final = FindingCode(
+    "UPGRADE_UNFINISHED",
+    Severity.NOTE,
+    "cluster",
+    "The nodes run different versions, or all know a newer cluster level than the one in force.",
+    "restart the older nodes with the new version, and then: rivven cluster upgrade",
+)
+
+CODES: Final = (BALANCING_BLOCKED, BALANCING_WAITS, NODE_EMPTY, UPGRADE_UNFINISHED)
+
+
+def held_balancing(status: ClusterInfo) -> Iterator[Finding]:
+    if not (balance := status.get("balance")):
+        return
+    text = f"automatic balancing is {balance['state']}: {balance['reason']}"
+    if balance["state"] == "blocked":
+        yield BALANCING_BLOCKED.finding(text)
+    elif balance["state"] == "waiting":
+        yield BALANCING_WAITS.finding(text)
+    elif balance["state"] == "paused":
+        remedy = "it goes on once that has ended; a node that is lost for good: rivven cluster remove NODE"
+        yield BALANCING_WAITS.finding(text, remedy=remedy)
+
+
+def empty_nodes(nodes: Sequence[NodeInfo]) -> Iterator[Finding]:
+    members = _members(nodes)
+    machines = count_machines(members)
+    would_get_some = machines >= ENOUGH or machines < len(members)
+    for node in members:
+        node_id = node["id"]
+        if node["copies"]:
+            continue
+        if node["draining"]:
+            remedy = f"rivven cluster remove {node_id}"
+            yield NODE_EMPTY.finding(f"node {node_id} is drained", nodes=[node_id], remedy=remedy)
+        elif node["state"] == "up" and would_get_some:
+            remedy = "rivven cluster rebalance"
+            yield NODE_EMPTY.finding(f"node {node_id} has no partitions", nodes=[node_id], remedy=remedy)
+
+
+def unfinished_upgrade(status: ClusterInfo) -> Iterator[Finding]:
+    members = _members(status["nodes"])
+    if len({node["version"] for node in members}) > 1:
+        remedy = "restart the older ones with the new version, one by one"
+        yield UPGRADE_UNFINISHED.finding("the nodes run different versions", remedy=remedy)
+    if members and min(node["newest_level"] for node in members) > status["level"]:
+        yield UPGRADE_UNFINISHED.finding("all nodes know a newer level", remedy="rivven cluster upgrade")
+
+
+def settings_of_old_nodes(nodes: Sequence[NodeInfo]) -> Iterator[Finding]:
+    """Compares the two settings that the status has, while a node is too old for the configuration check."""
+    members = _members(nodes)
+    if all(node["newest_level"] >= REPORTED_FROM for node in members):
+        return
+    enrolments = {node["id"]: node["enrolment"] for node in members}
+    yield from _difference("cluster.enrolment", enrolments, "new nodes need approval")
+    factors = {node["id"]: node["default_factor"] or "unset" for node in members}
+    yield from _difference("default.replication.factor", factors, "that of the controller applies")
+
+
+def _difference(name: str, values: Mapping[int, object], meanwhile: str) -> Iterator[Finding]:
+    first, *rest = values
+    other = next((node_id for node_id in rest if values[node_id] != values[first]), None)
+    if other is not None:
+        yield SETTINGS_DIFFER.finding(
+            f"{name} is {values[first]} on node {first} and {values[other]} on node {other}",
+            nodes=[other],
+            remedy=f"restart them with one value; until then {meanwhile}",
+        )
+
+
+def _members(nodes: Sequence[NodeInfo]) -> list[NodeInfo]:
+    """The nodes that have run in this cluster."""
+    return [node for node in nodes if node["version"]]
