@@ -117,7 +117,7 @@ class Kafka:
         topic = self.metadata.image.topics.get(stored)
         if topic is None or not 0 <= index < topic.partitions:
             return NO_LEADER
-        return topic.rows[index].leader if topic.rows else self.nodes.node_id
+        return topic.rows[index].leader if topic.rows else self.questions.node_id
 
     async def offsets(
         self, call: AdminRequest, partitions: Iterable[PartitionByName], timestamp: int, isolation: int = 0
