@@ -16,7 +16,7 @@ from tests.shipped.tenants import admin_of, api_of, make_tenant
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(300)]
 
-DETECTION = {"patterns": [{"name": "email"}]}
+DETECTION = {"patterns": [{"name": "email"}], "actions": [{"type": "mask", "severity": "high"}]}
 PII_RULE = {"name": "pii", "topics": ["pii-1", "pii-2"], "type": "DetectPii", "config": DETECTION}
 
 
