@@ -233,6 +233,11 @@ def provider_location(config: EncryptionConfig | PreviousProviderConfig) -> str:
     return f"the key provider {config.key_source}"
 
 
+def service_of(location: str) -> str:
+    """A `provider_location` without the key's name, in which the nodes of a cluster differ."""
+    return re.sub(r"^(the (?:Vault |KMS )?key) (?!provider )\S+", r"\1", location)
+
+
 class PreviousProviderConfig(Strict):
     """The key provider that the broker moves away from. It wraps no new key."""
 

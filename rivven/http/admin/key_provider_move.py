@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict
+from collections.abc import Sequence
+from dataclasses import asdict, replace
 
 from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
+from rivven.config.storage import service_of
 from rivven.http.admin.erasures import NeedsKeys
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
-from rivven.keys.operations import KeyOperationRefused, KeyService
+from rivven.keys.operations import KeyOperationRefused, KeyService, Moved
 from rivven.types import Operation
 
 
@@ -17,7 +19,7 @@ class NodeMoveInfo(BaseModel):
     """One node's move to the key provider that its configuration names."""
 
     node: int
-    provider: str = Field(description="Where its keys are wrapped now. Empty with a problem.")
+    provider: str = Field(description="Where its keys are wrapped now. It may be empty with a problem.")
     previous: str = Field(description="The provider that it leaves. Empty if its configuration names none.")
     moved: int
     unchanged: int = Field(description="Keys that already opened with the new provider.")
@@ -35,10 +37,26 @@ class MoveInfo(BaseModel):
     nodes: list[NodeMoveInfo]
 
 
+def mark_nodes_left_behind(nodes: Sequence[Moved]) -> list[Moved]:
+    """Gives a problem to each node that stays while others move, unless it is at their new provider."""
+    moving = [node for node in nodes if node.previous]
+    reached = {service_of(node.provider) for node in moving} - {service_of(node.previous) for node in moving}
+
+    def is_left_behind(node: Moved) -> bool:
+        stays = not (node.previous or node.problem)
+        return stays and bool(moving) and service_of(node.provider) not in reached
+
+    problem = "it stays with {}, because its configuration has no storage.encryption.previous"
+    return [
+        replace(node, problem=problem.format(node.provider)) if is_left_behind(node) else node
+        for node in nodes
+    ]
+
+
 def routes(needs_keys: NeedsKeys) -> list[AnyRoute]:
     @needs_keys
     async def move(keys: KeyService, call: AdminRequest) -> MoveInfo:
-        nodes = await keys.move(dry_run=call.dry_run)
+        nodes = mark_nodes_left_behind(await keys.move(dry_run=call.dry_run))
         if not any(node.previous or node.problem for node in nodes):
             raise KeyOperationRefused(
                 "no node's configuration has storage.encryption.previous: put the present provider's settings"
