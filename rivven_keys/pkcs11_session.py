@@ -12,10 +12,10 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
-from hashlib import sha256
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
+from rivven_keys.logins import LOGINS, token_login
 from rivven_keys.provider import KeyGone, KeyRefused, ProviderUnavailable
 from rivven_keys.settings import Pkcs11Settings
 from rivven_shared.extras import importing
@@ -28,10 +28,6 @@ with importing("pkcs11"):
 
 FORK_WAIT_SECONDS: Final = 5.0
 """How long a fork waits for the call that is under way, so that the child inherits no half-done call."""
-NOTED_DIGITS: Final = 3
-"""How many digits of a rejected PIN's digest are stored to recognize it. More would give away a PIN that is
-nearly right.
-"""
 
 _WRONG_PIN: Final = (exceptions.PinIncorrect, exceptions.PinInvalid, exceptions.PinLenRange)
 _REFUSALS: Final = (
@@ -69,7 +65,6 @@ class _TokenSessions:
         self._lock = ProcessLock()
         self._sessions_by_process: PerProcess[dict[tuple[Path, str], Any]] = PerProcess(dict)
         self._initialized_by: dict[Path, int] = {}
-        self._wrong_pins: set[tuple[Path, str]] = set()
         self.notes: dict[tuple[Path, str], Path] = {}
         """By PKCS#11 module and token: the file that records a rejected PIN, so that it is not tried again
         after a restart.
@@ -189,22 +184,23 @@ class _TokenSessions:
             pin = config.pin.reveal()
         except ValueError as error:  # The message names the reference, not the secret.
             raise KeyRefused(f"pkcs11.pin: {error}") from None
-        digest = sha256(f"{config.token}:{pin}".encode()).hexdigest()
+        login = token_login(config, pin)
         refused = f"the token {config.token} refused the PIN in {config.pin}: correct it"
-        note, mark = self.notes.get((config.module, config.token)), digest[:NOTED_DIGITS].encode()
+        note, mark = self.notes.get((config.module, config.token)), login.mark.encode()
         if note is not None and note.exists() and note.read_bytes() == mark:
             raise KeyRefused(f"{refused}, or remove {note} to have the same PIN tried again")
-        if (config.module, digest) in self._wrong_pins:
+        if LOGINS.is_held(login):
             raise KeyRefused(f"{refused}; this process does not try that PIN again")
         try:
             session = _open(self._token(config), pin)
         except _WRONG_PIN:
-            self._wrong_pins.add((config.module, digest))
+            LOGINS.note(login, refused=True)
             if note is not None:
                 with suppress(OSError):
                     note.touch(0o600)
                     note.write_bytes(mark)
             raise KeyRefused(refused) from None
+        LOGINS.note(login, refused=False)
         if note is not None:
             with suppress(OSError):
                 note.unlink()

@@ -14,6 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
+from rivven_keys.logins import LOGINS, PAUSE_SECONDS, Login, approle_login
 from rivven_keys.provider import KeyGone, KeyProviderError, KeyRefused, LoginEnd, ProviderUnavailable
 from rivven_keys.secret_reference import SecretReference
 from rivven_keys.settings import VaultSettings
@@ -272,14 +273,17 @@ class VaultSession:
         auth = self._config.auth
         if auth.method == "token":
             return self._look_up_lease(self._configured_token())
+        login = None
         try:
             if auth.method == "approle":
-                body = {"role_id": auth.role_id, "secret_id": _read_secret("secret_id", auth.secret_id)}
+                secret_id = _read_secret("secret_id", auth.secret_id)
+                body = {"role_id": auth.role_id, "secret_id": secret_id}
+                login = approle_login(self._config, secret_id)
             else:
                 body = {"role": auth.role, "jwt": _pod_token(auth.jwt_path or POD_TOKEN)}
         except ValueError as error:  # The message names the reference or file, not the secret.
             raise KeyRefused(f"vault.auth: {error}") from None
-        return self._request_login(body)
+        return self._request_login(body, login)
 
     def _configured_token(self) -> str:
         try:
@@ -287,16 +291,30 @@ class VaultSession:
         except ValueError as error:  # The message names the reference or file, not the secret.
             raise KeyRefused(f"vault.auth: {error}") from None
 
-    def _request_login(self, body: Mapping[str, object]) -> dict[str, Any]:
+    def _request_login(self, body: Mapping[str, object], lockable: Login | None) -> dict[str, Any]:
         """Logs in with `body`, and returns the response's `auth` field."""
         auth = self._config.auth
         path = f"auth/{auth.mount or auth.method}/login"
+        refused = f"{path}: the login was refused"
+        resting = (
+            f"{refused}; this secret id is sent again after {PAUSE_SECONDS / 60:g} minutes, a new one at once"
+        )
+        if lockable is not None and LOGINS.is_held(lockable):
+            raise KeyRefused(resting)
         try:
             answer = self._request("post", path, body, "", ATTEMPTS)
-        except (_Denied, VaultRejected):
-            raise KeyRefused(f"{path}: the login was refused") from None
+        except _Denied:
+            # That is also the answer for a locked role. Vault then neither reads the secret id nor counts it.
+            raise KeyRefused(refused) from None
+        except VaultRejected:
+            if lockable is None:
+                raise KeyRefused(refused) from None
+            LOGINS.note(lockable, refused=True)
+            raise KeyRefused(resting) from None
         except KeyGone:
             raise KeyRefused(f"{path}: Vault has no auth method mounted at this path") from None
+        if lockable is not None:
+            LOGINS.note(lockable, refused=False)
         return _auth_of(answer)
 
     def _look_up_lease(self, token: str) -> dict[str, Any]:

@@ -143,4 +143,4 @@ config: {}
 configCheck:
   enabled: null # True: before an install or upgrade, a job checks `config` and the variables with the image.
 restartCheck:
-  enabled: null # True while a pod is ready: a job stops an upgrade if a broker reports that it would not start again.
+  enabled: null # True while a pod is ready: a job stops an upgrade if a restart may lose keys, certificates or data.

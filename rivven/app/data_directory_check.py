@@ -32,14 +32,19 @@ from rivven.log.identity import IDENTITY_NAME, LOCK_NAME, DirectoryIdentity, Dir
 
 def data_directory_checks(s: Services, config: Config) -> Iterator[StartCheck]:
     """Yields the checks for the next start. Call it on the loop, and them on a thread."""
-    directory = s.replicas.directory
-    yield partial(_check_data_directory, s, config, directory.identity)
-    if s.cluster is None and directory.partitions_on_disk():
-        yield partial(_check_partitions, s, config.data_dir / PARTITIONS_NAME)
+    yield from data_checks(s, config)
     if config.audit.enabled and (trail := config.audit.file_path(config.data_dir)):
         is_required = any(output.type == "file" and output.is_required for output in config.audit.outputs)
         if is_required:
             yield partial(_check_audit_file, trail)
+
+
+def data_checks(s: Services, config: Config) -> Iterator[StartCheck]:
+    """Yields those of `data_directory_checks` that concern the broker's data."""
+    directory = s.replicas.directory
+    yield partial(_check_data_directory, s, config, directory.identity)
+    if s.cluster is None and directory.partitions_on_disk():
+        yield partial(_check_partitions, s, config.data_dir / PARTITIONS_NAME)
 
 
 def _check_data_directory(s: Services, config: Config, identity: DirectoryIdentity) -> None:

@@ -20,6 +20,7 @@ from rivven.core.start_failures import ExitCode, StartCheck, StartFailed, failur
 from rivven.errors import RivvenError
 from rivven.peers.certificates import KEY_FILE, node_key
 from rivven.peers.login import fingerprint_of
+from rivven.peers.network import PeerNetwork
 from rivven.peers.secret import read_secrets
 
 
@@ -44,6 +45,14 @@ async def rejoin_failures(s: Services, config: Config) -> list[StartFailed]:
         blocking.append(partial(_check_secrets, config.cluster, secret_ids))
         checks.append(partial(_check_peer_tls, s.config, config.cluster))
     return await asyncio.to_thread(failures_of, blocking) + failures_of(checks)
+
+
+def credential_checks(s: Services) -> list[StartCheck]:
+    """Returns the checks of the key, secrets and certificates with which this node has joined. They block."""
+    checks: list[StartCheck] = [partial(PeerNetwork, s.config, None, s.clock)]
+    if (own := s.metadata.image.nodes.by_id.get(s.config.node.id)) is not None:
+        checks.append(partial(_check_node_key, s.config, own.fingerprint))
+    return checks
 
 
 def _check_node_key(config: Config, fingerprint: str) -> None:

@@ -8,6 +8,9 @@ reads the configuration anew, and its parts try what a start would, from the sto
     unreachable   the only reasons are providers that do not answer
     unknown       no reason is known, but a part has come to no result
 
+A problem also says whether a restart may lose something: whether it remains with the configuration that the
+broker runs, and concerns its keys, certificates or data. The others end when the file is corrected.
+
 One task makes all runs, one at a time and with a pause between them. Whoever asks meanwhile shares the next
 run. So no number of callers can flood a key provider, and each gets a run that began after it asked.
 """
@@ -23,8 +26,6 @@ from typing import Final, Literal, NamedTuple
 
 from rivven.app.subprocess_call import NotChecked
 from rivven.clock import Clock
-from rivven.config.load import ConfigError
-from rivven.config.models import Config
 from rivven.core.tasks import wait_for_event
 
 PAUSE_SECONDS: Final = 1.0
@@ -45,6 +46,8 @@ class RestartProblem(NamedTuple):
     hint: str
     unreachable: bool = False
     """Whether a provider merely does not answer, so that nothing is known to be lost."""
+    may_lose: bool = False
+    """Whether the running broker may be the last to have something, whatever the next configuration is."""
 
 
 class RestartVerdict(NamedTuple):
@@ -65,12 +68,12 @@ class RestartVerdict(NamedTuple):
     def reasons(self) -> list[RestartProblem]:
         """All that speaks against a restart, the gravest first."""
         hint = "see that the machine has time and memory to spare, and ask again with `rivven doctor`"
-        found = sorted(self.problems, key=lambda problem: problem.unreachable)
-        return found + [RestartProblem(reason, hint) for reason in self.unchecked]
+        found = sorted(self.problems, key=lambda problem: (problem.unreachable, not problem.may_lose))
+        return found + [RestartProblem(reason, hint, may_lose=True) for reason in self.unchecked]
 
 
-Part = Callable[[Config, bool], Awaitable[list[RestartProblem]]]
-"""Takes this node's configuration as the next start would read it, and whether to be thorough.
+Part = Callable[[bool], Awaitable[list[RestartProblem]]]
+"""Takes whether to be thorough, and reads the configuration as the next start would.
 
 A part that comes to no result raises NotChecked. One that only samples unless it is thorough must try again
 what has failed last time, or the next regular run would call that mended.
@@ -87,8 +90,7 @@ class _Run(NamedTuple):
 class RestartCheck:
     """Runs the parts of the check, and keeps the latest verdict. Use it only on the event loop."""
 
-    def __init__(self, read_config: Callable[[], Awaitable[Config]], clock: Clock) -> None:
-        self._read_config = read_config
+    def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._parts: list[Part] = []
         self._found: dict[Part, list[RestartProblem]] = {}
@@ -167,16 +169,10 @@ class RestartCheck:
 
     async def _check(self, parts: dict[Part, bool]) -> RestartVerdict:
         unchecked = []
-        config = None
         for part, flag in parts.items():
             # A part that comes to no result keeps its earlier problems, as nothing shows them to be mended.
             try:
-                config = config or await self._read_config()
-                self._found[part] = await part(config, flag)
-            except ConfigError as error:
-                hint = "correct the configuration; `rivven config check` tries it"
-                self._found[part] = [RestartProblem(str(problem), hint) for problem in error.problems]
-                break
+                self._found[part] = await part(flag)
             except NotChecked as error:
                 unchecked.append(str(error))
             except Exception as error:  # noqa: BLE001 - the check must go on, and must not say "fine"
@@ -195,7 +191,7 @@ class RestartCheck:
         if verdict == self._verdict and now - self._logged_at < REMIND_SECONDS:
             return
         self._logged_at = now
-        for reason, hint, unreachable in verdict.problems:
+        for reason, hint, unreachable, _ in verdict.problems:
             if unreachable:
                 _log.error("do not restart this broker while a provider is unreachable: %s; %s", reason, hint)
             else:

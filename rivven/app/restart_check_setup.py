@@ -14,14 +14,18 @@ from rivven.app.restart_check import RestartProblem
 from rivven.app.services import Services
 from rivven.cluster.node_reports import (
     CheckRestart,
+    LoginReport,
     NodeReport,
     ReportConfig,
+    ReportLogins,
     RestartObjection,
     RestartReport,
 )
+from rivven.config.load import ConfigError
 from rivven.config.models import Config
 from rivven.config.secrets import SecretReference
 from rivven.core.watched_files import Signature, refused_changes, signature_of, watched_paths
+from rivven_keys.logins import LOGINS
 
 if TYPE_CHECKING:
     from rivven.app.config_report import ConfigReporter
@@ -44,7 +48,7 @@ class _Passed(NamedTuple):
 
 
 class Restarts:
-    """Runs the parts of the check: what every broker needs, and the keys of one that encrypts.
+    """Runs the parts of the check: what every broker needs, its keys, and its records in a bucket.
 
     Reading the files takes a process of its own, so that step may be left out while nothing has changed.
     `bound` returns the addresses on which this process listens.
@@ -61,6 +65,8 @@ class Restarts:
         self._reporter: ConfigReporter | None = None
         self._checking = asyncio.Lock()
         s.restart_check.add(self._key_problems)
+        s.restart_check.add(self._bucket_problems)
+        s.questions.add(ReportLogins.answered_by(self._report_logins))
         s.questions.add(CheckRestart.answered_by(self._answer_peer))
         s.metrics.watch_restart(lambda: s.restart_check.verdict.state)
         s.questions.add(ReportConfig.answered_by(self._report))
@@ -73,7 +79,7 @@ class Restarts:
         # The start vouches for no file that has changed while it ran.
         if not any(each and each.changed_ns // 1_000_000 >= self._began_ms for each in files.values()):
             self._passed = _Passed(config, files, self._began)
-        await self._s.restart_check.run(self._find_start_problems, config.restart_check_interval_secs)
+        await self._s.restart_check.run(self._basic_problems, config.restart_check_interval_secs)
 
     async def check_at_reload(self) -> list[str]:
         """Returns why a start would fail, without asking a key provider.
@@ -89,11 +95,29 @@ class Restarts:
             problem.reason for problem in await self._find_start_problems(await self._s.read_config(), True)
         ]
 
-    async def _find_start_problems(self, config: Config, anew: bool) -> list[RestartProblem]:
-        """Raises NotChecked and ConfigError."""
+    async def _basic_problems(self, anew: bool) -> list[RestartProblem]:
+        """The part that every broker has. Raises NotChecked."""
+        try:
+            found = await self._find_start_problems(await self._s.read_config(), anew)
+        except ConfigError as error:
+            hint = "correct the configuration; `rivven config check` tries it"
+            found = [RestartProblem(str(problem), hint) for problem in error.problems]
+        if not found:
+            return []  # The next start may have no use for what the running broker has lost.
+        losses = await self._dry_run().losses()
+        reasons = {failure.reason for failure in losses}
+        others = [problem for problem in found if problem.reason not in reasons]
+        return [RestartProblem(each.reason, each.hint, may_lose=True) for each in losses] + others
+
+    def _dry_run(self) -> NextStart:
         from rivven.app.start_dry_run import NextStart  # Most brokers of tests end before their first check.
 
-        self._next_start = next_start = self._next_start or NextStart(self._s, self._bound)
+        self._next_start = self._next_start or NextStart(self._s, self._bound)
+        return self._next_start
+
+    async def _find_start_problems(self, config: Config, anew: bool) -> list[RestartProblem]:
+        """Raises NotChecked and ConfigError."""
+        next_start = self._dry_run()
         async with self._checking:
             began = self._s.clock.monotonic()
             machine = await self._s.read_machine_config()
@@ -106,14 +130,33 @@ class Restarts:
                 failures = of_files + failures
         return [RestartProblem(failure.reason, failure.hint) for failure in failures]
 
-    async def _key_problems(self, config: Config, thorough: bool) -> list[RestartProblem]:
+    async def _next_config(self) -> Config:
+        """An invalid file must not hide a loss, so the running configuration stands in for it."""
+        try:
+            return await self._s.read_config()
+        except ConfigError:
+            return self._s.config
+
+    async def _bucket_problems(self, _thorough: bool) -> list[RestartProblem]:
+        """Why the next start would not reach records that this broker can read from a bucket."""
+        if (running := self._s.config.storage.remote) is None:
+            return []
+        from rivven.app.restart_bucket_check import bucket_problems  # Only a bucket needs it.
+
+        return await bucket_problems(self._s, running, (await self._next_config()).storage.remote)
+
+    async def _key_problems(self, thorough: bool) -> list[RestartProblem]:
         """Why the next start would not get its keys. It may be the first start that encrypts."""
+        config = await self._next_config()
         if self._s.storage.encryption is None and not config.storage.encryption.enabled:
             return []
         from rivven.app.restart_key_check import KeyCheck  # Only encryption needs it.
 
         self._key_check = self._key_check or KeyCheck(self._s)
         return await self._key_check.problems(config, thorough)
+
+    def _report_logins(self, _asked: ReportLogins) -> LoginReport:
+        return LoginReport(LOGINS.attempts()) if self._key_check is None else self._key_check.turns.report()
 
     def _has_passed(self, now: _Passed) -> bool:
         if self._passed is None or now.at - self._passed.at > REUSE_SECONDS:
@@ -135,8 +178,8 @@ class Restarts:
                 return RestartReport("checking")
         verdict = check.verdict
         problems = [
-            RestartObjection(_truncate_text(reason), _truncate_text(hint), unreachable)
-            for reason, hint, unreachable in verdict.reasons[:REASONS_SENT]
+            RestartObjection(_truncate_text(reason), _truncate_text(hint), unreachable, may_lose)
+            for reason, hint, unreachable, may_lose in verdict.reasons[:REASONS_SENT]
         ]
         return RestartReport(verdict.state, int(check.age_seconds), problems)
 

@@ -3,6 +3,10 @@
 `open_stored_keys` runs in a fresh process, so no cached login, passphrase or key can help it. It calls the
 start's own `open_keys` on a view of the disk that keeps every write in memory, and then unwraps topic keys as
 the start does. A start survives a topic whose keys do not open, but without its records, so that counts too.
+It counts only while this broker has those keys in memory: otherwise a restart loses nothing.
+
+The process logs in anew. `keys.login_turns` keeps that from locking the account, and tells the process
+which logins count as refused.
 
 A thorough run unwraps the keys of every topic on this node, with as many calls as a start. A regular run
 takes SAMPLE_TOPICS of them: see `_sample_topics`. Both read every key file, which needs no provider.
@@ -10,31 +14,33 @@ takes SAMPLE_TOPICS of them: see `_sample_topics`. Both read every key file, whi
 
 from __future__ import annotations
 
+import asyncio
+import math
 import os
 from collections.abc import Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
-from msgspec import Struct, convert, to_builtins
+from msgspec import Struct, convert, structs, to_builtins
 
 from rivven.app.encryption import encrypt_plain_secrets, key_provider_failure, needs_new_keyring, open_keys
 from rivven.app.restart_check import RestartProblem
-from rivven.app.subprocess_call import run_in_fresh_process
+from rivven.app.subprocess_call import NotChecked, run_in_fresh_process
 from rivven.cluster.metadata.key_operations import KeyOrders, kek_claim_id
 from rivven.cluster.node_reports import unreadable_topics_reason
 from rivven.config.models import Config
 from rivven.core.plugin_lookup import UnknownExtension
 from rivven.errors import RivvenError
 from rivven.keys.former_keks import read_former_keks
-from rivven.keys.key_file import PrivateOsFiles, disk_failures
+from rivven.keys.key_file import KeyFileRefused, PrivateOsFiles, disk_failures
 from rivven.keys.key_store import KeyStore, StoredTopic
 from rivven.keys.keyring_file import keyring_path
 from rivven.keys.loaded_topic_keys import CALLS_MAX
 from rivven.keys.loader import load_provider
-from rivven.keys.metered_provider import ObservedProvider
+from rivven.keys.login_turns import AccountAtRisk, LoginTurns, installed_login, lockable_logins
+from rivven.keys.metered_provider import OPERATIONS, ObservedProvider
 from rivven.keys.secrets import Secrets
 from rivven.keys.shredding.files import ErasureFiles
 from rivven.keys.shredding.record import MalformedErasure
@@ -44,6 +50,7 @@ from rivven.log.encryption.sealed_topic_scan import scan_topics
 from rivven.log.files import Lock, OsFiles, WrappedFiles
 from rivven.log.offline.overlay_files import DryRun
 from rivven_keys.files import check_directory_of
+from rivven_keys.logins import LOGINS, PAUSE_SECONDS, Attempt, Login
 from rivven_keys.provider import KeyContext, KeyProviderError, KeyRefused, ProviderUnavailable
 
 if TYPE_CHECKING:
@@ -55,9 +62,15 @@ SAMPLE_TOPICS: Final = 32
 CHECK_SECONDS: Final = 90.0
 """Enough for some ten thousand topics, and less than a request of the Admin API may take."""
 
-_RESCUE: Final = (
-    "the running broker may hold the only copy of the keys: put back what is missing, or make a new KEK and"
-    " run `rivven keys rewrap`"
+_LAST_COPY: Final = "the running broker may hold the only copy of the keys"
+_MEND_FILE: Final = (
+    "correct or put back the file that is named; `rivven keys rewrap` writes lost key files again"
+)
+_MEND_ACCESS: Final = "correct what is named, such as the credentials or what the provider allows this broker"
+_MEND_KEK: Final = "put back what is missing, or make a new KEK and run `rivven keys rewrap`"
+_AT_RISK: Final = (
+    "the key provider has refused other logins to this account, and more attempts could lock it; give those"
+    " nodes new credentials"
 )
 
 
@@ -69,6 +82,8 @@ class KeyCheckOrder(Struct, frozen=True):
     key_ids: dict[UUID, list[bytes]] = {}
     """By topic with a replica here: the keys that its file must have."""
     unwrap: list[UUID] = []
+    refused_logins: list[Login] = []
+    """The logins that count as refused, without an attempt."""
 
 
 class KeyCheckResult(Struct):
@@ -82,31 +97,62 @@ class KeyCheckResult(Struct):
     opened: list[UUID] = []
     claim: str = ""
     """The claim of the default KEK, which a cluster must accept."""
+    remedy: str = ""
+    """What to do about `refusal`."""
+    remedies: dict[UUID, str] = {}
+    """What to do about the topics that the provider has not opened."""
+    attempts: list[Attempt] = []
 
 
-@dataclass
 class KeyCheck:
     """Asks a fresh process whether the keys would open, and judges its answer. Runs on the event loop."""
 
-    services: Services
-    failed: Collection[UUID] = ()
-    """The topics whose keys have not opened in the last run."""
+    def __init__(self, services: Services) -> None:
+        self.services = services
+        self.turns = LoginTurns(services.questions, LOGINS, services.clock)
+        self._failed: set[UUID] = set()
+        """The topics whose keys have not opened in the last run."""
+        self._logins: list[Login] | None = None
+        """The logins of the last run, by which a changed credential is recognised."""
 
     async def problems(self, config: Config, thorough: bool) -> list[RestartProblem]:
-        """Implements `restart_check.Part`."""
+        """Returns why a start with this configuration would lack keys. Raises NotChecked."""
+        logins = await asyncio.to_thread(lockable_logins, config.storage.encryption)
+        changed = [] if self._logins is None else [login for login in logins if login not in self._logins]
+        result = await self._run(config, thorough, logins, changed)
+        self._logins = logins
+        if not (result.refusal or result.unreachable):
+            self._failed = set(result.failed)
+        found = self._problems_from_result(result)
+        may_lose = bool(found) and await self._is_loss(config)
+        return [problem._replace(may_lose=may_lose) for problem in found]
+
+    async def _is_loss(self, failing: Config) -> bool:
+        """Whether the keys also fail with the settings that the broker runs, which a typo does not reach."""
+        running = self.services.config
+        if self.services.storage.encryption is None:
+            return False
+        if _way_to_keys(failing) == _way_to_keys(running):
+            return True
+        logins = await asyncio.to_thread(lockable_logins, running.storage.encryption)
+        try:
+            return bool(self._problems_from_result(await self._run(running, True, logins, [])))
+        except NotChecked:
+            return True
+
+    async def _run(
+        self, config: Config, thorough: bool, logins: list[Login], changed: list[Login]
+    ) -> KeyCheckResult:
         encryption = self.services.storage.encryption
         while True:
             metadata_key = encryption and encryption.metadata_key.wrapped
-            before = {} if encryption is None else encryption.topic_keys.stored()
-            order = to_builtins(self._build_request(before, thorough))
-            answer = await run_in_fresh_process(
-                f"{__name__}:open_stored_keys",
-                config,
-                order,
-                CHECK_SECONDS,
-                brokers=self.services.machine_processes,
-            )
-            result = convert(answer, KeyCheckResult)
+            try:
+                async with self.turns.turn(logins, changed) as refused:
+                    before = {} if encryption is None else encryption.topic_keys.stored()
+                    order = self._build_request(before, thorough)
+                    result = await self._ask_process(config, structs.replace(order, refused_logins=refused))
+            except AccountAtRisk:
+                raise NotChecked(_AT_RISK) from None
             # A shredding may have destroyed the KEK of a file that the process had already read.
             if not result.refusal or metadata_key == (encryption and encryption.metadata_key.wrapped):
                 break
@@ -119,15 +165,23 @@ class KeyCheck:
             }
             for topic_id in result.opened:
                 encryption.topic_keys.note_opened(topic_id)
-        if not (result.refusal or result.unreachable):
-            self.failed = set(result.failed)
-        return self._problems_from_result(result)
+        return result
+
+    async def _ask_process(self, config: Config, order: KeyCheckOrder) -> KeyCheckResult:
+        function, brokers = f"{__name__}:open_stored_keys", self.services.machine_processes
+        answer = await run_in_fresh_process(
+            function, config, to_builtins(order), CHECK_SECONDS, brokers=brokers
+        )
+        result = convert(answer, KeyCheckResult)
+        for attempt in result.attempts:
+            LOGINS.note(attempt.login, refused=attempt.refused)
+        return result
 
     def _build_request(self, stored: dict[UUID, StoredTopic], thorough: bool) -> KeyCheckOrder:
         s = self.services
         if s.storage.encryption is None:
             return KeyCheckOrder(s.storage.cluster_id, has_keys=False)
-        here = {partition.topic_id for partition in s.replicas}
+        here = {partition.topic_id for partition in s.replicas} & s.storage.encryption.topic_keys.in_memory()
         key_ids = {
             topic_id: list(stored[topic_id].key_ids) if topic_id in stored else [] for topic_id in here
         }
@@ -136,22 +190,25 @@ class KeyCheck:
             for topic in s.storage.encryption.topic_keys.least_recently_opened()
             if topic.topic_id in here
         ]
-        doubtful = {*self.failed, *s.storage.encryption.topic_keys.waiting()} & here
+        doubtful = {*self._failed, *s.storage.encryption.topic_keys.waiting()} & here
         unwrap = sorted(here) if thorough else _sample_topics(by_age, doubtful)
         return KeyCheckOrder(s.storage.cluster_id, True, key_ids, unwrap)
 
     def _problems_from_result(self, result: KeyCheckResult) -> list[RestartProblem]:
         s, found = self.services, []
         if result.refusal:
-            hint = _RESCUE if s.storage.encryption is not None else "correct storage.encryption"
+            hint = f"{_LAST_COPY}: {result.remedy or _MEND_KEK}"
+            if s.storage.encryption is None:
+                hint = "correct storage.encryption"
             found.append(RestartProblem(result.refusal, hint))
         if result.unreachable:
             reason = f"the key provider does not answer: {result.unreachable}"
             found.append(RestartProblem(reason, "wait until it answers; no key is known to be lost", True))
         topics = s.metadata.image.topics_by_id
-        if failed := sorted((topics[key].name, why) for key, why in result.failed.items() if key in topics):
-            reason = unreadable_topics_reason([name for name, _ in failed], failed[0][1])
-            found.append(RestartProblem(reason, _RESCUE))
+        if failed := sorted((topics[key].name, key) for key in result.failed if key in topics):
+            _, first = failed[0]
+            reason = unreadable_topics_reason([name for name, _ in failed], result.failed[first])
+            found.append(RestartProblem(reason, f"{_LAST_COPY}: {result.remedies.get(first, _MEND_FILE)}"))
         if result.claim and s.cluster is not None:
             nodes = s.metadata.image.nodes
             try:
@@ -163,6 +220,11 @@ class KeyCheck:
                     RestartProblem(str(error), "give each node its own keyring, alias or transit key")
                 )
         return found
+
+
+def _way_to_keys(config: Config) -> object:
+    """All of a configuration that decides whether the stored keys open."""
+    return config.storage.encryption, config.data_dir, config.node.id, config.cluster is None
 
 
 def _sample_topics(by_age: Sequence[StoredTopic], doubtful: Collection[UUID]) -> list[UUID]:
@@ -197,12 +259,30 @@ class _NoLock:
 
 def open_stored_keys(config: Config, argument: Any) -> Any:
     """Takes a `KeyCheckOrder` and returns a `KeyCheckResult`, both as JSON values. It changes no file."""
-    order, result = convert(argument, KeyCheckOrder), KeyCheckResult()
-    settings = config.storage.encryption
+    order = convert(argument, KeyCheckOrder)
+    for login in order.refused_logins:
+        LOGINS.hold(login, math.inf)
+    result = _open_at_provider(config, order)
+    result.attempts = LOGINS.attempts()
+    return to_builtins(result)
+
+
+def _open_at_provider(config: Config, order: KeyCheckOrder) -> KeyCheckResult:
+    settings, result = config.storage.encryption, KeyCheckResult()
+    # A built-in provider records its own logins. One from a package is judged here, by its calls.
+    login = installed_login(settings)
+    if login is not None and LOGINS.is_held(login):
+        refusal = (
+            f"the key provider {settings.key_source} has refused this broker; it is asked again after"
+            f" {PAUSE_SECONDS / 60:g} minutes, or once its options or their secrets change"
+        )
+        return KeyCheckResult(refusal=refusal, remedy=_MEND_ACCESS)
     try:
         provider = load_provider(settings, config.data_dir, read_only=True)
     except (UnknownExtension, KeyProviderError) as error:
-        return to_builtins(KeyCheckResult(refusal=f"storage.encryption.key_source: {error}"))
+        if login is not None and isinstance(error, KeyRefused):
+            LOGINS.note(login, refused=True)
+        return KeyCheckResult(refusal=f"storage.encryption.key_source: {error}", remedy=_MEND_ACCESS)
     provider.node_id = None if config.cluster is None else config.node.id
     try:
         _open_and_check_keys(config, provider, order, result)
@@ -210,12 +290,29 @@ def open_stored_keys(config: Config, argument: Any) -> Any:
         result.unreachable = str(error)
     except KeyProviderError as error:
         result.refusal = key_provider_failure(settings, error).reason
+        result.remedy = _remedy_for(error)
     except MalformedErasure as error:
         result.refusal = f"the operation in the key store cannot be read: {error}"
+        result.remedy = _MEND_FILE
     finally:
         provider.log_out()
         provider.close()
-    return to_builtins(result)
+    if login is not None:
+        _note_login_by_calls(login, provider)
+    return result
+
+
+def _note_login_by_calls(login: Login, provider: ObservedProvider) -> None:
+    if any(provider.calls(operation, "ok") for operation in OPERATIONS):
+        LOGINS.note(login, refused=False)
+    elif any(provider.calls(operation, "refused") for operation in OPERATIONS):
+        LOGINS.note(login, refused=True)
+
+
+def _remedy_for(error: KeyProviderError) -> str:
+    if isinstance(error, KeyFileRefused):
+        return _MEND_FILE
+    return _MEND_ACCESS if isinstance(error, KeyRefused) else _MEND_KEK
 
 
 def _open_and_check_keys(
@@ -279,6 +376,7 @@ def _unwrap_topics(
             result.unreachable = str(error)
         except KeyProviderError as error:
             result.failed[topic.topic_id] = str(error)
+            result.remedies[topic.topic_id] = _remedy_for(error)
         else:
             result.opened.append(topic.topic_id)
 

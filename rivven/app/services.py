@@ -130,7 +130,7 @@ class Services:
         hold_ms = config.broker["clock.leap.hold.ms"]
         assert isinstance(hold_ms, int)
         self.clock = clock = AgreedClock(clustered=config.cluster is not None, hold_seconds=hold_ms / 1000)
-        self.restart_check = RestartCheck(self.read_config, clock)
+        self.restart_check = RestartCheck(clock)
         self.tasks = Tasks()
         self.metrics = metrics = Metrics({int(key): key.name for key in ApiKey})
         self.tracing = Tracing(config)

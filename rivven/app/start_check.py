@@ -56,11 +56,12 @@ def findings(config: Config, facts: Mapping[str, Any]) -> dict[str, Any]:
     return {
         "failures": [(failure.reason, failure.hint) for failure in failures],
         "users": known.file_users,
-        "journal": _journal_damage(JournalExtent(*facts["journal"])) if facts.get("journal") else None,
+        "journal": journal_damage(JournalExtent(*facts["journal"])) if facts.get("journal") else None,
     }
 
 
-def _journal_damage(written: JournalExtent) -> tuple[str, str] | None:
+def journal_damage(written: JournalExtent) -> tuple[str, str] | None:
+    """Returns a reason and a hint if the journal's file lacks what was written to it. It blocks."""
     try:
         position = first_missing_position(Path(written.path).read_bytes(), written)
     except OSError:

@@ -20,7 +20,7 @@ from rivven.app.auditing import require_internal
 from rivven.app.bind_check import require_free_addresses
 from rivven.app.config_source import may_have_processes
 from rivven.app.container_data_marker import container_marker_path
-from rivven.app.data_directory_check import data_directory_checks
+from rivven.app.data_directory_check import data_checks, data_directory_checks
 from rivven.app.first_start import require_user
 from rivven.app.processes.per_process_config import needs_supervisor
 from rivven.app.processes.process_role import ProcessRole
@@ -32,6 +32,7 @@ from rivven.config.audit import AUDIT_TOPIC
 from rivven.config.models import Config
 from rivven.core.start_failures import ExitCode, StartCheck, StartFailed, failures_of
 from rivven.identity.users import UserConflict
+from rivven.tls.material import load_at_start, sections_in_use
 
 CHECK_SECONDS: Final = 50
 """Less than `rivven server reload` waits, so that it learns the reason."""
@@ -103,6 +104,39 @@ class NextStart:
             )
             failures += failures_of(checks if own.cluster is not None else ())
         return failures
+
+    async def losses(self) -> list[StartFailed]:
+        """Returns what is wrong with the data, certificates and secrets that this broker has started with.
+
+        No other configuration brings them back, and the broker's memory may have their last copy.
+        """
+        s, config = self._s, self._s.config
+        checks = list(data_checks(s, config))
+        makes_certificates = await asyncio.to_thread(container_marker_path(config.data_dir).is_file)
+        if not (config.dev or makes_certificates):
+            checks += [
+                partial(load_at_start, section, s.clock) for section in sections_in_use(config).values()
+            ]
+        if s.cluster is not None:
+            from rivven.app.rejoin_check import credential_checks  # Only a cluster needs it.
+
+            checks += credential_checks(s)
+        return await asyncio.to_thread(failures_of, checks) + await self._journal_losses()
+
+    async def _journal_losses(self) -> list[StartFailed]:
+        from rivven.app.start_check import journal_damage
+
+        journal = self._s.storage.journal
+        if (written := journal.written()) is None:
+            return []
+        try:
+            require_free_memory(THREAD_BYTES + written.end)
+        except NotChecked:
+            return []  # The check of the files has then reported that it lacks memory.
+        damage = await asyncio.to_thread(journal_damage, written)
+        if damage is None or not journal.has_only_grown(written):
+            return []
+        return [StartFailed(*damage, ExitCode.STORAGE)]
 
     def _metadata_checks(self, config: Config) -> Iterator[StartCheck]:
         yield partial(self._check_region, config)

@@ -13,6 +13,7 @@ from rivven.cluster.questions import Question
 from rivven.core.agreed_clock import Doubt
 from rivven.core.credential_expiries import Expiries
 from rivven.telemetry.usage_history import Charts
+from rivven_keys.logins import Attempt
 from rivven_shared.listing import first_few
 
 
@@ -57,6 +58,21 @@ class CheckRestart(Question[RestartReport], tag="restart"):
 
     def seconds_allowed(self) -> float:
         return self.wait_seconds + self.seconds
+
+
+class LoginReport(Struct, frozen=True):
+    """What one node knows of its logins to key providers. See `keys.login_turns`."""
+
+    attempts: Sequence[Attempt] = ()
+    trying: Sequence[str] = ()
+    """The accounts to which its restart check may be logging in."""
+
+
+class ReportLogins(Question[LoginReport], tag="key-logins"):
+    """Asks for the node's `LoginReport`."""
+
+    known_from = "0.8.0"
+    seconds = 4.0
 
 
 class NodeReport(Struct, frozen=True):

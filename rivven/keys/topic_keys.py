@@ -389,6 +389,10 @@ class TopicKeys:
         """The keys of every topic as they are stored."""
         return {topic.topic_id: topic.stored for topic in self._held.topics.values() if topic.stored}
 
+    def in_memory(self) -> set[UUID]:
+        """The topics whose keys are unwrapped, so that this broker can read their records."""
+        return {topic.topic_id for topic in self._held.topics.values() if topic.ring is not None}
+
     def wrapped(self) -> Iterator[WrappedTopicKey]:
         """Every topic key in the key store."""
         for stored in self.stored().values():

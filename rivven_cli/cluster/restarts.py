@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from rivven_cli.cluster.upgrade_guard import GUARD_SECONDS, nodes_that_may_lose
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import advice_text, output_option, show_one, show_rows
 from rivven_cli.session import CliSession, pass_session
@@ -60,7 +61,9 @@ def find_upgraded_node(api: AdminApi) -> AdminApi | None:
     return next(iter(NodeFinder(api, status, newer).apis.values()), None)
 
 
-def fresh_verdicts(session: CliSession, *, since: float | None = None) -> list[Verdict]:
+def fresh_verdicts(
+    session: CliSession, *, since: float | None = None, seconds: float = CHECK_SECONDS
+) -> list[Verdict]:
     """Has every node check now, and waits for the verdicts. Raises ClientFailed.
 
     A check that was asked for `since` that monotonic time counts too.
@@ -70,7 +73,7 @@ def fresh_verdicts(session: CliSession, *, since: float | None = None) -> list[V
     while True:
         nodes = fetch_restart_verdicts(session, "fresh", waited)
         waited = time.monotonic() - began
-        if waited > CHECK_SECONDS or not any(node["verdict"] == "checking" for node in nodes):
+        if waited > seconds or not any(node["verdict"] == "checking" for node in nodes):
             return nodes
 
 
@@ -110,14 +113,21 @@ class RestartGuard:
 
 
 @click.command("check-restart")
+@click.option(
+    "--losses-only",
+    is_flag=True,
+    envvar="RIVVEN_LOSSES_ONLY",
+    help="Before the configuration is replaced: fail only if a restart may lose keys, certificates or data."
+    " Also RIVVEN_LOSSES_ONLY=1.",
+)
 @output_option
 @pass_session
-def check_restart(session: CliSession, output: str) -> None:
+def check_restart(session: CliSession, losses_only: bool, output: str) -> None:
     """Check that every running node would start again. Exits with code 17 if one would not.
 
     Unlike `status --wait`, it does not check replicas, and does not wait for a fix.
     """
-    nodes = fresh_verdicts(session)
+    nodes = fresh_verdicts(session, seconds=GUARD_SECONDS if losses_only else CHECK_SECONDS)
     if not nodes:
         raise CommandFailed("this broker's version cannot tell", "upgrade it", Exit.REFUSED)
     if output == "table":
@@ -126,6 +136,10 @@ def check_restart(session: CliSession, output: str) -> None:
             click.echo(f"\n{advice_text(objection.text)}\n  next: {advice_text(objection.remedy)}")
     else:
         show_one(output, {"nodes": nodes})
-    if objecting := [node["id"] for node in nodes if blocks_restart(node)]:
-        reason = f"do not restart {format_nodes(objecting)}"
+    objecting = [node for node in nodes if blocks_restart(node)]
+    blocked = nodes_that_may_lose(session, objecting) if losses_only else [node["id"] for node in objecting]
+    if objecting and not blocked:
+        click.echo("no loss is known, so go on if the new configuration mends what is named above", err=True)
+    if blocked:
+        reason = f"do not restart {format_nodes(blocked)}"
         raise CommandFailed(reason, "fix what is named above while the broker runs", Exit.CLUSTER)

@@ -496,6 +496,8 @@ def test_helm_chart_asks_the_brokers_before_an_upgrade_only_while_one_is_ready(n
     namespace[SET]["status"] = {"readyReplicas": 1}
     assert namespace.install()[guard]["metadata"]["annotations"]["helm.sh/hook"] == "pre-upgrade"
     namespace[SET]["status"] = {"readyReplicas": 1}
+    assert "RIVVEN_LOSSES_ONLY=1 rivven" in str(namespace.install()[guard]["spec"])
+    namespace[SET]["status"] = {"readyReplicas": 1}
     assert guard not in namespace.install(restartCheck={"enabled": False})
 
 

@@ -5,8 +5,9 @@
 {{- $serves := dig "status" "readyReplicas" 0 $r.running | int }}
 {{- if and $r.secrets.admin (ternary $asked $serves (kindIs "bool" $asked)) }}
 ---
-# A running broker may hold the last copy of a key, so no pod is replaced while one says "do not restart". Only that answer, exit
-# code 17, stops the upgrade: it must still be able to mend brokers that are down, and an older image lacks the command.
+# A running broker may hold the last copy of a key, so no pod is replaced while a restart may lose something. Only that answer,
+# exit code 17, stops the upgrade: it must still be able to mend brokers that are down, and an older image lacks the command.
+# The option --losses-only is given as a variable, which an older image ignores.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -21,7 +22,7 @@ spec:
   activeDeadlineSeconds: 1200
   ttlSecondsAfterFinished: 3600
   template:
-    {{- $script := "rivven \"$@\"; [ $? -ne 17 ] || { echo 'to upgrade regardless, set restartCheck.enabled=false'; exit 17; }" }}
+    {{- $script := "RIVVEN_LOSSES_ONLY=1 rivven \"$@\"; [ $? -ne 17 ] || { echo 'to upgrade regardless, set restartCheck.enabled=false'; exit 17; }" }}
     {{- $steps := dict "containers" (list "cluster" "check-restart") }}
     {{- include "rivven.jobPod" (dict "root" . "command" (list "sh" "-c" $script "sh") "steps" $steps) | trim | nindent 4 }}
 {{- end }}

@@ -3,6 +3,7 @@
 import pytest
 
 from rivven.errors import ErrorCode
+from rivven_cli.exits import Exit
 from tests.conformance.client import Client
 from tests.conformance.settings import BROKER, described
 from tests.features.tiered_storage.tiered import (
@@ -18,6 +19,7 @@ from tests.features.tiered_storage.tiered import (
     wait_for_retention,
 )
 from tests.shipped.broker import ShippedBroker
+from tests.shipped.restarts import checked, reasons
 
 pytestmark = pytest.mark.slow
 
@@ -142,3 +144,18 @@ def test_tiering_is_turned_off_and_on_as_in_kafka(broker, client):
     assert alter(client, topic, **TIERED, remote_log_copy_disable="false").error_code == 0
     broker.until(lambda: len(segments(broker, topic_id)) == 1)
     assert client.list_offset(topic, EARLIEST).offset == base
+
+
+def test_restart_check_objects_only_if_records_in_the_bucket_would_be_out_of_reach(tmp_path, seaweed):
+    remote = seaweed.settings()
+    protocols = ("sasl_ssl", "sasl_plaintext")
+    own = ShippedBroker(tmp_path, settings=QUICK, protocols=protocols, extra={"storage": {"remote": remote}})
+    with own.unharmed(), Client(connection(own)) as client:
+        own.change(storage={})
+        assert checked(own)[1]["verdict"] == "would_start"
+        filled(own, client)
+        assert "no storage.remote" in reasons(checked(own, Exit.CLUSTER)[1])
+        own.change(storage={"remote": remote | {"prefix": "elsewhere/"}})
+        assert "elsewhere/ does not have them" in reasons(checked(own, Exit.CLUSTER)[1])
+        own.change(storage={"remote": remote | {"allow_http": not remote.get("allow_http")}})
+        assert checked(own)[1]["verdict"] == "would_start"

@@ -24,7 +24,7 @@ class Part:
     def __init__(self):
         self.results, self.began = asyncio.Queue(), asyncio.Queue()
 
-    async def __call__(self, _config, thorough):
+    async def __call__(self, thorough):
         self.began.put_nowait(thorough)
         result = await self.results.get()
         if isinstance(result, Exception):
@@ -39,15 +39,12 @@ def config(tmp_path):
 
 
 @pytest.fixture
-async def running(config, monkeypatch):
-    async def read():
-        return config
-
-    async def basics(_config, _anew):
+async def running(monkeypatch):
+    async def basics(_anew):
         return []
 
     monkeypatch.setattr(restart_check, "PAUSE_SECONDS", 0)
-    check, part, tasks = RestartCheck(read, SystemClock()), Part(), Tasks()
+    check, part, tasks = RestartCheck(SystemClock()), Part(), Tasks()
     check.add(part)
     assert check.verdict.state == "unknown"
     tasks.spawn(check.run(basics, 86_400), "check")

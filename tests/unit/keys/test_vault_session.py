@@ -137,6 +137,25 @@ def test_revoked_vault_token_is_replaced_and_repeated_denials_cause_one_login(
     session.get(KEY)
 
 
+def test_refused_secret_id_is_sent_once_by_all_sessions_and_a_new_one_at_once(server, connect, monkeypatch):
+    monkeypatch.setenv("TEST_SECRET_ID", "a secret id that has ended")
+    for session in (connect("approle"), connect("approle")):
+        with pytest.raises(KeyRefused, match="the login was refused"):
+            session.get(KEY)
+        assert session.login_end(KEY) is not None
+    assert len(server.asked("/login")) == 1
+    monkeypatch.setenv("TEST_SECRET_ID", ROLE[1])
+    assert session.get(KEY)["latest_version"] == 1
+
+
+def test_secret_id_that_met_a_locked_role_works_as_soon_as_the_lock_ends(server, connect):
+    server.fault("/login", 403, {"errors": ["permission denied"]}, times=1)
+    session = connect("approle")
+    with pytest.raises(KeyRefused, match="the login was refused"):
+        session.get(KEY)
+    assert session.get(KEY)["latest_version"] == 1
+
+
 def test_concurrent_threads_share_one_vault_login(server: TransitServer, connect: Connect) -> None:
     session = connect("approle")
     for logins in (1, 2):
