@@ -57,4 +57,4 @@ def test_console_names_the_nodes_that_advertise_one_address(tmp_path):
         console.open(f"{nodes[1].admin_url()}/console/")
         console.log_in(nodes[1].admin)
         console.go("brokers")
-        console.sees(f"Nodes 1, 2 advertise the same address, 127.0.0.1:{ports[1]}", "Degraded")
+        console.sees(f"nodes 1 and 2 advertise the same address, 127.0.0.1:{ports[1]}", "Degraded")

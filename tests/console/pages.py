@@ -13,18 +13,36 @@ from tests.shipped.browser import Browser
 SCREENSHOTS = os.environ.get("RIVVEN_SCREENSHOTS")
 HOSTILE = '"><img src=x onerror=window.hacked=1><script>window.hacked=1</script>'
 
+_VERDICT_AND_CODES = ".verdict strong, .health .notice code"
+
 
 class Console(Browser):
     url = user = ""
 
     def go(self, address):
+        self.begin(address)
+        self.settle()
+
+    def begin(self, address):
+        """Opens a page, and does not wait for it."""
         self.run(f"""document.querySelector("main")?.remove();
             history.pushState(null, "", {json.dumps(f"#/{address}")});
             dispatchEvent(new Event("hashchange"))""")
-        self.settle()
 
     def settle(self):
         self.until("!!document.querySelector('main') && !document.querySelector('.view[aria-busy]')")
+
+    def health(self) -> tuple[str, list[str]]:
+        """Waits for the checks. Returns the verdict, and the code of each finding that is shown."""
+        verdict, *codes = self.until(f"""document.querySelector(".health:not([aria-busy])")
+            && [...document.querySelectorAll({json.dumps(_VERDICT_AND_CODES)})].map((e) => e.textContent)""")
+        assert verdict in ("Healthy", "Degraded"), self.text()
+        return verdict, codes
+
+    def run_all_checks(self):
+        self.click("Run all checks")
+        self.until("!document.querySelector('.heading button[aria-busy]')")
+        self.sees("The costly checks last ran")
 
     def log_out(self):
         self.go("tokens")

@@ -144,8 +144,8 @@ def test_overview_and_brokers_page_say_do_not_restart_until_it_is_mended(console
         for address in ("brokers", "overview"):
             console.go(address)
             [notice] = console.texts(".notice.bad")
-            assert "Do not restart node 1" in notice and "server.key" in notice
-            console.sees("Degraded", "A change was refused on node 1")
+            assert "RESTART_WOULD_FAIL" in notice and "server.key" in notice
+            console.sees("Degraded", "do not restart node 1", "a change was refused on node 1")
         console.screen(360)
         assert console.fits()
     finally:

@@ -13,6 +13,7 @@ from rivven.types import Operation, ResourceType
 from rivven_shared.findings import FindingCode, Severity
 
 SECRET_NAME = "a-name-that-no-reader-may-see"
+MARKUP = "<img src=x>"
 
 
 def _code(name, severity=Severity.WARNING):
@@ -20,6 +21,8 @@ def _code(name, severity=Severity.WARNING):
 
 
 BROKEN = _code("BROKEN", Severity.ERROR)
+DAMAGED = _code("DAMAGED", Severity.ERROR)
+MARKED_UP = _code("MARKED_UP", Severity.NOTE)
 HANGING, MANY, COSTLY, OWN, FOR_ADMINS, TOPIC = map(
     _code, ("HANGING", "MANY", "COSTLY", "OWN", "FOR_ADMINS", "TOPIC")
 )
@@ -60,6 +63,18 @@ async def costly(_context):
         yield COSTLY.finding("it is found")
 
 
+@health_check(DAMAGED, on_request=True)
+async def damaged(_context):
+    if _is_on("damaged"):
+        yield DAMAGED.finding("it is found")
+
+
+@health_check(MARKED_UP)
+async def marked_up(_context):
+    if _is_on("marked_up"):
+        yield MARKED_UP.finding(MARKUP, subject=MARKUP, remedy=MARKUP)
+
+
 @health_check(OWN, each_node=True, tenants="namespace")
 async def own(context):
     if _is_on("own"):
@@ -82,7 +97,8 @@ async def topics(context):
 
 
 def install():
-    checks = (*discovery.all_checks(), broken, hanging, many, costly, own, for_admins, topics)
+    samples = (broken, hanging, many, costly, damaged, marked_up, own, for_admins, topics)
+    checks = (*discovery.all_checks(), *samples)
     discovery.all_checks = lambda: checks
 
 

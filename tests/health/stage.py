@@ -89,6 +89,9 @@ class Site:
 class Front:
     """One way in which findings reach people. One object serves all cases."""
 
+    missing_tool: str | None = None
+    """A program that it needs, and that is not installed."""
+
     def __init__(self, request: pytest.FixtureRequest) -> None:
         self.request = request
         """That of the test file, for fixtures that last as long."""

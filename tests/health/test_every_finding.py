@@ -22,7 +22,7 @@ def shared(tmp_path_factory):
 @pytest.fixture(scope="module")
 def fronts(request, shared):
     """They close before the shared servers, so that no client is left without its broker."""
-    opened = [front(request) for front in all_fronts()]
+    opened = [front(request) for front in all_fronts() if not front.missing_tool]
     yield opened
     for front in opened:
         front.close()
@@ -44,3 +44,6 @@ def test_finding_appears_in_every_front_and_goes_with_its_remedy(case, fronts, s
     assert stage.seen >= set(case.codes)
     # A passed check has no remedy.
     assert stage.gone >= {name for name in case.codes if registered_codes()[name].severity is not Severity.OK}
+    for front in all_fronts():
+        if front.missing_tool:  # The other fronts have been checked, but the proof is incomplete.
+            pytest.skip(f"{front.missing_tool} is not installed")

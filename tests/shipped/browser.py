@@ -1,6 +1,7 @@
 """A headless Chromium with one tab, driven over the pipe of its DevTools protocol.
 
-It can resolve no name but localhost, and it trusts only the certificate that it is given.
+It can resolve no name but localhost, and it trusts only the certificate that it is given. Without one it
+accepts any, for a test that visits many brokers.
 """
 
 from __future__ import annotations
@@ -57,12 +58,17 @@ class Navigated(AssertionError):
     """Another page has replaced the page of a script, which may or may not have run."""
 
 
+def _trust_flag(certificate: Path | None) -> str:
+    if certificate is None:
+        return "--ignore-certificate-errors"
+    key = x509.load_pem_x509_certificate(certificate.read_bytes()).public_key()
+    pin = hashlib.sha256(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)).digest()
+    return f"--ignore-certificate-errors-spki-list={base64.b64encode(pin).decode()}"
+
+
 class Browser:
-    def __init__(self, directory: Path, certificate: Path) -> None:
-        key = x509.load_pem_x509_certificate(certificate.read_bytes()).public_key()
-        pin = hashlib.sha256(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)).digest()
-        flags = [*_FLAGS, f"--user-data-dir={directory}"]
-        flags.append(f"--ignore-certificate-errors-spki-list={base64.b64encode(pin).decode()}")
+    def __init__(self, directory: Path, certificate: Path | None) -> None:
+        flags = [*_FLAGS, f"--user-data-dir={directory}", _trust_flag(certificate)]
         if os.geteuid() == 0:
             flags.append("--no-sandbox")
         # Chromium expects the pipe on the descriptors 3 and 4.

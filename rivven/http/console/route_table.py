@@ -37,7 +37,7 @@ from rivven.types import CLUSTER_NAME, Operation, ResourceType
 _FOLDERS = ("/v1/authz", "/v1/deleted-topics", "/v1/roles", "/v1/tokens", "/v1/users")
 _READINGS = (
     *("/v1/audit/trails", "/v1/bridges", "/v1/bridges/{name}", "/v1/expiries"),
-    *("/v1/cluster", "/v1/cluster/config-check", "/v1/cluster/restart-check"),
+    *("/v1/cluster", "/v1/findings"),
     *("/v1/keys", "/v1/keys/topics", "/v1/listeners", "/v1/policies"),
     *("/v1/revocations", "/v1/sources", "/v1/transforms"),
 )

@@ -4,6 +4,8 @@ export const UNKNOWN = "–";
 export const DAY = 86_400_000;
 
 export const count = (value) => value?.toLocaleString("en", { maximumFractionDigits: 1 }) ?? UNKNOWN;
+export const percent = (part) => `${Math.round(part * 100)}%`;
+export const usedPart = ({ total, free }) => (total > 0 ? 1 - free / total : 0);
 export const counted = (value, noun) => `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
 export const titled = (name) => name[0].toUpperCase() + name.slice(1).replaceAll("_", " ");
 export const words = (text) => text.split(/[\s,]+/).filter(Boolean);

@@ -1,79 +1,90 @@
-// What the overview and the page of brokers both say about the cluster.
+// The cluster's health, as the overview and the page of brokers show it. Only the broker judges: see GET /v1/findings.
 
 import { get } from "./api.js";
-import { notice } from "./elements.js";
-import { count } from "./format.js";
-import { failure, view } from "./views.js";
+import { badge, button, code, detail, h, muted, notice } from "./elements.js";
+import { count, time } from "./format.js";
+import { view } from "./views.js";
 
-const DISK_WARNING = 0.85;
+const REFRESH_SECONDS = 10;
+// So that many findings of one code hide neither the others nor the rest of the page.
+const SHOWN_PER_CODE = 3;
+const TONES = { error: "bad", warning: "warn", unknown: "warn", note: "quiet" };
 
-export const usedPart = ({ total, free }) => (total > 0 ? 1 - free / total : 0);
-export const percent = (part) => `${Math.round(part * 100)}%`;
-export const diskLimits = { high: DISK_WARNING, low: DISK_WARNING, optimum: 0 };
-
-// With two racks, no placement tolerates the loss of either.
-const isMisplaced = ({ nodes, weak_racks }) => weak_racks.length > 0 && new Set(nodes.filter(({ rack, draining }) => rack && !draining).map(({ rack }) => rack)).size >= 3;
-
-const isSound = (cluster) => cluster.whole && cluster.shared_addresses.length === 0 && !isMisplaced(cluster);
-
-// The figures and the troubles of the cluster. One that seems sound is healthy only once all nodes have said that
-// they run their configuration and would start again. A node that hangs must not hold up the other news.
-export async function clusterHealth(cluster) {
-  const asked = Promise.all([get("/v1/cluster/config-check"), get("/v1/cluster/restart-check", { check: "latest" })]).then(
-    ([{ problems }, { nodes }]) => [...nodes.flatMap((node) => node.problems.map((each) => restartTrouble(node, each))), ...problems.map(configTrouble)],
-    (error) => [failure(error)],
-  );
-  const ofNodes = isSound(cluster) ? await asked : null;
-  return {
-    figures: healthFigures(cluster, ofNodes?.length === 0),
-    troubles: [troubles(cluster), ofNodes ?? view(() => asked, null)],
-  };
-}
-
-const healthFigures = ({ nodes, clustered, bears_losses, partitions, under_replicated }, isHealthy) => ({
-  Health: isHealthy ? "Healthy" : "Degraded",
+export const clusterFigures = ({ nodes, clustered, bears_losses, partitions, under_replicated }) => ({
   "Nodes up": `${nodes.filter((node) => node.state === "up").length} of ${nodes.length}`,
   ...(clustered && bears_losses != null && { "Failures tolerated": count(bears_losses) }),
   Partitions: count(partitions),
   "Under-replicated": count(under_replicated.count),
 });
 
-const sharedAddress = ({ address, nodes }) => notice(
-  "bad",
-  `Nodes ${nodes.join(", ")} advertise the same address, ${address}, so clients cannot reach the node that they need. `,
-  "Give each its own host or port in listeners[].advertised, and restart it.",
-);
-
-function restartTrouble({ id, verdict }, { reason, hint, unreachable }) {
-  if (unreachable) return notice("warn", `Do not restart node ${id} while a provider is unreachable: ${reason}. Next: ${hint}.`);
-  if (verdict === "would_fail") return notice("bad", `Do not restart node ${id}. It would not start again: ${reason}. Next: ${hint}.`);
-  return notice("warn", `It is unknown whether node ${id} would start again: ${reason}.`);
+async function ask(query) {
+  const { healthy, findings } = await get("/v1/findings", query);
+  return { healthy, findings: findings.filter(({ severity }) => severity !== "ok") };
 }
 
-const configTrouble = ({ problem, next }) => notice("warn", `${problem[0].toUpperCase()}${problem.slice(1)}. Next: ${next}.`);
+// The text is left out, because its figures change from one run to the next.
+const identity = (finding) => JSON.stringify([finding.code, finding.subject, finding.nodes]);
 
-function weakRack({ rack, voters, internal, topics }) {
-  const stopped = [voters && "elections and all changes", internal.count > 0 && "commits and transactions", topics.count > 0 && `writes to ${count(topics.count)} of the topics`];
-  return notice("warn", `The loss of rack ${rack} would stop ${stopped.filter(Boolean).join(", and ")}.`);
+function without(findings, others) {
+  const known = new Set(others.map(identity));
+  return findings.filter((finding) => !known.has(identity(finding)));
 }
 
-function troubles(cluster) {
-  const affected = (tone, title, { count, names }) => count > 0 && notice(tone, `${title}: ${names.slice(0, 8).join(", ")}`, count > 8 && " and more");
-  const absent = cluster.nodes.filter(({ state, disk }) => (state === "down" || state === "silent") && disk !== "hanging").map(({ id }) => id);
-  return [
-    cluster.rehearsal && notice("warn", "This node is a rehearsal of a restore, and not the cluster."),
-    !cluster.quorum && notice("bad", `There is no quorum at node ${cluster.node_id}. Nothing can be changed here, and this page may be outdated. Try another node.`),
-    absent.length > 0 && notice("bad", `Not up: node ${absent.join(", ")}.`),
-    cluster.nodes.filter((node) => node.disk_full).map((node) => notice("bad", `The disk of node ${node.id} is full. It accepts no records.`)),
-    cluster.nodes.filter(({ disk }) => disk === "hanging").map(({ id }) => notice("bad", `The disk of node ${id} hangs.`)),
-    cluster.nodes.filter(({ disk }) => disk === "slow").map(({ id, sync_ms }) => notice("warn", `The disk of node ${id} is slow. A sync takes ${count(sync_ms)} ms.`)),
-    cluster.shared_addresses.map(sharedAddress),
-    cluster.weak_racks.map(weakRack),
-    affected("bad", "Without a leader", cluster.offline),
-    affected("warn", "Under-replicated", cluster.under_replicated),
-    affected("warn", "Moves waiting for a node", cluster.stalled),
-    affected("", "Topics that tolerate fewer failures than the cluster", cluster.bear_fewer),
-    affected("", "Moving", cluster.moving),
-    cluster.balance?.state === "blocked" && notice("warn", `Automatic balancing is blocked: ${cluster.balance.reason}`),
-  ];
+function firstOfEachCode(findings) {
+  const counts = new Map();
+  return findings.filter((finding) => {
+    const before = counts.get(finding.code) ?? 0;
+    counts.set(finding.code, before + 1);
+    return before < SHOWN_PER_CODE;
+  });
+}
+
+function findingNotice({ code: name, severity, subject, nodes, text, remedy }) {
+  const where = nodes.length > 0 && muted(` on ${nodes.length > 1 ? "nodes" : "node"} ${nodes.join(", ")}`);
+  return notice(TONES[severity],
+    h("p", {}, badge(severity), " ", code(name), where),
+    h("p", {}, subject && [h("strong", {}, subject), ": "], text),
+    remedy && h("p", {}, muted("Next: "), remedy));
+}
+
+const verdict = (word, tone, remark) => h(`div.card.verdict.${tone}`, {}, h("strong", {}, word), detail(remark));
+
+// A view of its own, because the checks wait for a node that hangs. Its `runAll` is the button for the costly checks.
+// No refresh repeats those, so what only they have found stays until they run again.
+export function health(page) {
+  let requested = [];
+  let requestedAt = null;
+  let isExpanded = false;
+
+  const expand = () => {
+    isExpanded = true;
+    return element.reload();
+  };
+
+  function notices(findings) {
+    const shown = isExpanded ? findings : firstOfEachCode(findings);
+    const hidden = findings.length - shown.length;
+    return [shown.map(findingNotice), hidden > 0 && h("div", {}, button(`Show ${count(hidden)} more`, expand))];
+  }
+
+  const element = view(async () => {
+    const { healthy, findings } = await ask();
+    requested = without(requested, findings);
+    const isHealthy = healthy && !requested.some(({ unhealthy }) => unhealthy);
+    const remark = requestedAt ? `The costly checks last ran at ${time(requestedAt)}.` : "The costly checks run only on request.";
+    return [
+      isHealthy ? verdict("Healthy", "good", remark) : verdict("Degraded", "bad", remark),
+      notices(findings),
+      requested.length > 0 && [h("h3", {}, "Found by the costly checks"), notices(requested)],
+    ];
+  }, verdict("Checking…", ""));
+
+  element.classList.add("health");
+  element.runAll = button("Run all checks", async () => {
+    requested = (await ask({ thorough: true })).findings;
+    requestedAt = Date.now();
+    await element.reload();
+  });
+  page.every(REFRESH_SECONDS, element.reload);
+  return element;
 }

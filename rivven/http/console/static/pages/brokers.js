@@ -1,8 +1,8 @@
 import { get } from "../api.js";
 import { badge, badges, code, detail, figures, h, heading, section, silentNodes, tabBar, table } from "../elements.js";
-import { count, size } from "../format.js";
+import { count, percent, size, usedPart } from "../format.js";
 import { checkbox, filters, searchField } from "../forms.js";
-import { clusterHealth, diskLimits, percent, usedPart } from "../health.js";
+import { clusterFigures, health } from "../health.js";
 import { list, view } from "../views.js";
 import brokerSettings from "./broker-settings.js";
 import partitions from "./partitions.js";
@@ -10,11 +10,9 @@ import partitions from "./partitions.js";
 async function overview() {
   const cluster = await get("/v1/cluster");
   const { nodes, clustered } = cluster;
-  const health = await clusterHealth(cluster);
   const duties = (node) => [node.id === cluster.leader && "controller", node.voter && "voter", node.draining && "draining"];
   return [
-    figures(health.figures),
-    health.troubles,
+    figures(clusterFigures(cluster)),
     table([
       ["Node", (node) => node.id],
       ["State", (node) => badge(node.state, { up: "good", down: "bad" }[node.state] ?? "warn")],
@@ -30,7 +28,7 @@ async function overview() {
 
 async function disks() {
   const { items, silent } = await get("/disks");
-  const used = (disk) => [h("meter", { ...diskLimits, value: usedPart(disk), "aria-label": "Used" }), percent(usedPart(disk))];
+  const used = (disk) => [h("meter", { value: usedPart(disk), "aria-label": "Used" }), percent(usedPart(disk))];
   return [silentNodes(silent), table([
     ["Node", (disk) => disk.node],
     ["Directory", (disk) => code(disk.directory)],
@@ -62,9 +60,10 @@ function nodes(page) {
 
 export default function brokers(page) {
   const current = page.query.tab === "settings" ? "settings" : "nodes";
+  const findings = current === "nodes" && health(page);
   return [
-    heading("Brokers", "The nodes, their disks and settings, and where each partition lives."),
+    heading("Brokers", "The nodes, their disks and settings, and where each partition lives.", findings && findings.runAll),
     page.me.may.includes("DESCRIBE_CONFIGS") && tabBar("Brokers", "brokers", {}, ["nodes", "settings"], current),
-    current === "settings" ? brokerSettings(page) : nodes(page),
+    current === "settings" ? brokerSettings(page) : [findings, nodes(page)],
   ];
 }

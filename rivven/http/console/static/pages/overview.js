@@ -1,8 +1,8 @@
 import { get } from "../api.js";
 import { chart } from "../chart.js";
 import { figures, fill, h, heading, link, notice, section, table } from "../elements.js";
-import { UNKNOWN, count, counted, messageCount, size } from "../format.js";
-import { clusterHealth, percent, usedPart } from "../health.js";
+import { UNKNOWN, count, counted, messageCount, percent, size, usedPart } from "../format.js";
+import { clusterFigures, health } from "../health.js";
 import { view } from "../views.js";
 
 const ROWS = 5;
@@ -17,12 +17,11 @@ const CHARTS = {
 };
 
 // The disks are asked by themselves, because a node that hangs must not hold up the news about it.
-function health() {
+function clusterSummary() {
   const fullest = h("span", {}, UNKNOWN);
   return view(async () => {
     get("/disks").then(({ items }) => fill(fullest, items.length ? percent(Math.max(...items.map(usedPart))) : UNKNOWN), () => fill(fullest, UNKNOWN));
-    const found = await clusterHealth(await get("/v1/cluster"));
-    return [figures({ ...found.figures, "Fullest disk": fullest }), found.troubles];
+    return figures({ ...clusterFigures(await get("/v1/cluster")), "Fullest disk": fullest });
   });
 }
 
@@ -66,11 +65,13 @@ function laggingGroups() {
 export default function overview(page) {
   const { namespace, may } = page.me;
   const describes = may.includes("DESCRIBE");
-  const summary = describes && !namespace && health();
+  const findings = describes && health(page);
+  const summary = describes && !namespace && clusterSummary();
   if (summary) page.every(10, summary.reload);
   const about = namespace ? `The namespace ${namespace}, on all nodes.` : "The whole cluster.";
   return [
-    heading("Overview", describes ? about : "What you may see. Health and charts need Describe on the cluster."),
+    heading("Overview", describes ? about : "What you may see. Health and charts need Describe on the cluster.", findings && findings.runAll),
+    findings,
     summary,
     describes && lastHour(page),
     h("div.halves", {}, section("Largest topics", largestTopics(describes)), section("Groups with the most lag", laggingGroups())),
