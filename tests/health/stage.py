@@ -131,7 +131,7 @@ class Shared:
     def end(self, failure: BaseException | None = None) -> None:
         """Ends them all. After a failed case they may be in any state, so the next case gets new ones."""
         self._started.clear()
-        self._stack.__exit__(failure and type(failure), failure, None)
+        self._stack.__exit__(failure and type(failure), failure, failure and failure.__traceback__)
 
 
 def _three_nodes(directory):
