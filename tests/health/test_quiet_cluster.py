@@ -4,6 +4,7 @@ import json
 import re
 import shlex
 import shutil
+import signal
 from contextlib import ExitStack
 from datetime import timedelta
 from urllib.request import urlopen
@@ -58,7 +59,7 @@ class Node:
         assert self.ready.exists(), self.log.read_text()[-3000:]
 
     def restart(self):
-        self.process.terminate()
+        self.process.send_signal(signal.SIGTERM)
         assert self.process.wait(SECONDS) == 0
         self.start()
         self.wait_until_ready()

@@ -126,12 +126,14 @@ def test_reader_with_only_describe_sees_less_and_leaves_no_denial_and_no_count(b
         ("TOPIC", shown, "it exists"),
     }
     # A real denial marks the end of what the trail has about this user.
-    with pytest.raises(ClientFailed):
-        rest.clear_refusals(api_of(broker, reader), "anybody")
-    denials = trail.wait_for(
-        broker, lambda event: reader.user in event["principal"] and event["result"] == "denied"
-    )
-    assert len(denials) == 1
+    with Client(broker.connection(account=reader)) as client:
+        assert client.delete_topic(shown)
+
+    def is_denial(event):
+        return (event["principal"], event["result"]) == (f"user:{reader.user}", "denied")
+
+    last = trail.wait_for(broker, lambda event: is_denial(event) and event["resource"] == f"topic:{shown}")
+    assert list(filter(is_denial, trail.events(broker))) == last
 
 
 def test_user_who_may_not_describe_the_cluster_gets_no_verdict(broker):

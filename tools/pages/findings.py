@@ -102,6 +102,8 @@ def _readers(checks: Sequence[HealthCheck]) -> str:
 def _runs(checks: Sequence[HealthCheck]) -> str:
     def runs_of(check: HealthCheck) -> str:
         when = "on request" if check.on_request else "regular"
+        if check.deepens:
+            when += ", and afresh on request"
         return f"{when}, on each node" if check.each_node else when
 
     return "; ".join(dict.fromkeys(map(runs_of, checks)))
