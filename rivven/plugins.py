@@ -35,6 +35,7 @@ from rivven.identity.password_provider import (
     UserLookup,
     report_step,
 )
+from rivven.identity.provider_account import ProviderAccount
 from rivven.rights.acl import AclSource
 from rivven.rights.authorizer import Action, Authorizer, Decision, Subject, Verdict
 from rivven.rights.authorizer_loader import AuthorizerFactory, AuthorizerSettings
@@ -88,6 +89,7 @@ __all__ = [
     "PasswordProvider",
     "PluginSettings",
     "Principal",
+    "ProviderAccount",
     "ProviderAnswer",
     "ProviderUnavailable",
     "Refused",

@@ -76,6 +76,9 @@ class PasswordProvider(Protocol):
 
     Set an attribute `shared_settings` to a dictionary of the settings that decide names and groups, without
     secrets. A cluster whose nodes differ in one of them is not healthy.
+
+    If the provider logs in to the directory itself, set an attribute `account` to a `ProviderAccount`, and
+    send its password only through `log_in`. The broker then reports a refusal, and does not lock the account.
     """
 
     def check_password(self, name: str, password: str, /) -> ProviderAnswer | Awaitable[ProviderAnswer]:

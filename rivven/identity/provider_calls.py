@@ -63,7 +63,7 @@ class ProviderCalls:
         self.ignores_case = getattr(provider, "ignores_case", False) is True
         account = getattr(provider, "account", None)
         self.account = account if isinstance(account, ProviderAccount) else None
-        """The account with which the built-in provider reads the directory."""
+        """The account with which the provider reads the directory, if it names one."""
 
     async def check_password(
         self,

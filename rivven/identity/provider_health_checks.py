@@ -17,7 +17,7 @@ DIRECTORY_REFUSES_BROKER = FindingCode(
     "DIRECTORY_REFUSES_BROKER",
     Severity.ERROR,
     "directory",
-    "The LDAP directory refuses the broker's own account. Its users cannot log in, and those who have left"
+    "The password provider's directory refuses the broker's own account. Its users cannot log in, and those who have left"
     " keep their sessions and tokens.",
     "correct `bind_password`; or mend the account in the directory, and run"
     " `rivven auth clear-refusals BIND_DN`",

@@ -18,7 +18,6 @@ from cryptography import x509
 from ldap.dn import escape_dn_chars
 from ldap.filter import escape_filter_chars
 
-from rivven.identity.provider_account import ProviderAccount
 from rivven.ldap.connection import NO_ATTRIBUTES, Connection
 from rivven.ldap.entries import (
     ID_ATTRIBUTES,
@@ -32,7 +31,7 @@ from rivven.ldap.entries import (
 )
 from rivven.ldap.groups import find_groups
 from rivven.ldap.settings import LdapSettings
-from rivven.plugins import Identity, ProviderAnswer, Refused, Unavailable, report_step
+from rivven.plugins import Identity, ProviderAccount, ProviderAnswer, Refused, Unavailable, report_step
 
 
 class _Ambiguous(Exception):

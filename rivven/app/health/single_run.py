@@ -15,11 +15,11 @@ from rivven.text import truncate_text
 from rivven_shared.findings import Finding
 
 FINDINGS_MAX = 100
-"""Limit (Admin API and console): findings of one code from one check and node. Refusal: one further finding
+"""Limit (Admin API): findings of one code from one check and node. Refusal: one further finding
 counts the rest."""
 
 CHARACTERS_MAX = 2000
-"""Limit (Admin API and console): subject, text or remedy of a finding, in characters. Refusal: the rest is
+"""Limit (Admin API): subject, text or remedy of a finding, in characters. Refusal: the rest is
 cut off."""
 
 _log = logging.getLogger("rivven.health")

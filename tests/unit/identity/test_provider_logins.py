@@ -35,6 +35,7 @@ class Calls:
 
     lookup_problem = ""
     ignores_case = True
+    account = None
     password = "right"
 
     def __init__(self):
