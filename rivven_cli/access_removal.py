@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from typing import Any
+from typing import TYPE_CHECKING, Any, Literal
 
 import click
 
@@ -19,6 +19,9 @@ from rivven_cli.session import CliSession
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import SessionInfo
+
 ENDING_SECONDS = 3.0
 """How long a command waits for sessions to end. A node ends them within a second."""
 
@@ -27,7 +30,7 @@ POLL_SECONDS = 0.1
 ANSWER_SECONDS = 5.0
 """How long a node that hangs can delay the change."""
 
-SessionFilter = Callable[[Mapping[str, Any]], bool]
+SessionFilter = Callable[["SessionInfo"], bool]
 """Chooses among the entries of `GET /v1/sessions`."""
 
 
@@ -60,7 +63,7 @@ class AccessChange:
     def ending_user_sessions(self, name: str, credentials: Collection[str]) -> AbstractContextManager[None]:
         """Wraps the change that should end a user's sessions with these kinds of credentials."""
 
-        def chosen(live: Mapping[str, Any]) -> bool:
+        def chosen(live: SessionInfo) -> bool:
             if live["principal"] != f"User:{name}" or live["credential"] not in credentials:
                 return False
             # An operator also sees namesakes in tenants.
@@ -115,15 +118,16 @@ class AccessChange:
             warn(f"warning: {line}")
 
 
-def sources_in(answer: Mapping[str, Any], key: str) -> list[str]:
-    """A list of an answer, for `add_remaining_access`. An earlier broker lacks it, which must not read as an
-    empty one.
-    """
-    if key not in answer:
+def required_sources(sources: list[str] | None) -> list[str]:
+    """A list of an answer. An earlier broker lacks it, which must not read as an empty one."""
+    if sources is None:
         raise ClientFailed("the node that was asked runs an earlier version", FailureKind.NOT_FOUND)
-    return list(answer[key])
+    return sources
 
 
-def role_sources(session: CliSession, role: str, key: str, member: str | None = None) -> list[str]:
+def role_sources(
+    session: CliSession, role: str, key: Literal["references", "remaining"], member: str | None = None
+) -> list[str]:
     """The `references` to a role, or the `remaining` sources of its rights. Raises ClientFailed."""
-    return sources_in(rest.role_sources(session.admin, role, query={"member": member} if member else {}), key)
+    found = rest.role_sources(session.admin, role, query={"member": member} if member else {})
+    return required_sources(found.get(key))

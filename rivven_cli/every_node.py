@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, TypeVar
 
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest
@@ -14,6 +14,9 @@ from rivven_client.failures import ClientFailed, FailureKind
 if TYPE_CHECKING:
     from rivven_client.admin.http import AdminApi
     from rivven_client.admin.nodes import NodeFinder
+    from rivven_shared.admin_answers import ClusterInfo, NodeInfo, NodeUrl, NodeUrls
+
+Answer = TypeVar("Answer")
 
 
 class EveryNode:
@@ -29,12 +32,12 @@ class EveryNode:
         self._missed: dict[int, ClientFailed] = {}
 
     @cached_property
-    def _status_route(self) -> Callable[[AdminApi], Any]:
+    def _status_route(self) -> Callable[[AdminApi], ClusterInfo | NodeUrls]:
         """The route that lists the nodes: the operator's `/v1/cluster`, or for tenants `/v1/node-urls`."""
         return rest.node_urls if self._session.admin.find_realm() else rest.cluster_status
 
     @cached_property
-    def _status(self) -> Any:
+    def _status(self) -> ClusterInfo | NodeUrls:
         return self._status_route(self._session.admin)
 
     def _other_node_urls(self, *states: str) -> dict[int, str]:
@@ -67,14 +70,14 @@ class EveryNode:
                 raise failure
         raise ClientFailed("the node is unknown or is not running", FailureKind.NOT_FOUND)
 
-    def listings(self, call: rest.GetAll[()], **query: str) -> dict[str, list[dict[str, Any]]]:
+    def listings(self, call: rest.GetAll[Answer], **query: str) -> dict[str, list[Answer]]:
         """Returns the list that each node answers with, by the node's id prefix ("NODE/").
 
         Nodes that do not answer are left out, and `require_complete` reports them.
         """
         return self.answers(lambda admin: list(call(admin, query=query)))
 
-    def answers(self, ask: Callable[[AdminApi], Any]) -> dict[str, Any]:
+    def answers(self, ask: Callable[[AdminApi], Answer]) -> dict[str, Answer]:
         """Calls `ask` on each node's Admin API, and returns the answers by the node's id prefix ("NODE/")."""
         found = {}
         self._missed |= self._finder.missing
@@ -113,7 +116,7 @@ class EveryNode:
         if reasons:
             raise ClientFailed("; ".join(reasons), FailureKind.UNREACHABLE, hint=OTHER_NODE_HINT)
 
-    def ask_responsible_node(self, ask: Callable[[AdminApi], Any]) -> Any:
+    def ask_responsible_node(self, ask: Callable[[AdminApi], Answer]) -> Answer:
         """Returns the answer of the one responsible node, such as a coordinator.
 
         The others refuse, so it does not matter to which node a URL leads.
@@ -121,7 +124,8 @@ class EveryNode:
         admin = self._session.admin
         if not self._status.get("clustered"):
             return ask(admin)
-        own = [node["admin"] for node in self._status["nodes"] if node["id"] == self._status["node_id"]]
+        nodes: Sequence[NodeInfo | NodeUrl] = self._status["nodes"]
+        own = [node["admin"] for node in nodes if node["id"] == self._status["node_id"]]
         urls = [admin.url, *self._other_node_urls("up", "silent").values(), *own, *admin.urls]
         reasons = []
         for url in dict.fromkeys(filter(None, urls)):

@@ -25,6 +25,7 @@ from rivven_shared.realms import data_realm
 
 if TYPE_CHECKING:
     from rivven_client.admin.security import Rule
+    from rivven_shared.admin_answers import KnownNamesInfo
 
 
 def parse_known_names(answer: Mapping[str, Any]) -> KnownNames:
@@ -33,7 +34,7 @@ def parse_known_names(answer: Mapping[str, Any]) -> KnownNames:
     )
 
 
-def ask_for_names(session: CliSession) -> Any:
+def ask_for_names(session: CliSession) -> KnownNamesInfo:
     """Waits only briefly, because ACLs work without the Admin API. Raises ClientFailed."""
     from rivven_client.admin.http import AdminApi
 

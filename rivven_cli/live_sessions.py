@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING
 
 from rivven_cli.every_node import EveryNode
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import SessionInfo
 
 
 class LiveSessions(EveryNode):
     def __init__(self, session: CliSession) -> None:
         super().__init__(session, "sessions")
 
-    def fetch(self) -> list[dict[str, Any]]:
+    def fetch(self) -> list[SessionInfo]:
         return [
             live | {"id": prefix + live["id"]}
             for prefix, own in self.listings(rest.list_sessions).items()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from typing import Any
+from typing import TYPE_CHECKING
 
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import report_done, report_dry_run, warn
@@ -12,7 +12,9 @@ from rivven_client.admin.deleted_topics import deleted_topics, restore_topic
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import ProfileError
 
-Row = dict[str, Any]
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import DeletedTopic, RestoredTopic
+
 
 _UNITS = (("d", 86_400_000), ("h", 3_600_000), ("min", 60_000), ("s", 1_000), ("ms", 1))
 
@@ -21,7 +23,7 @@ def time_text(ms: int) -> str:
     return f"{datetime.fromtimestamp(ms / 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
 
 
-def soft_deleted_topics(session: CliSession, names: tuple[str, ...]) -> list[Row] | None:
+def soft_deleted_topics(session: CliSession, names: tuple[str, ...]) -> list[DeletedTopic] | None:
     """Returns the deleted topics of these names that can still be restored, oldest first.
 
     None if the Admin API does not provide the list.
@@ -32,7 +34,7 @@ def soft_deleted_topics(session: CliSession, names: tuple[str, ...]) -> list[Row
         return None
 
 
-def how_to_undo(row: Row) -> str:
+def how_to_undo(row: DeletedTopic) -> str:
     """Says how to restore a deleted topic.
 
     The command names the topic's id, so it stays right after a later topic of that name is deleted.
@@ -79,7 +81,7 @@ def restore(
     _report(found, name + (f" as {new_name}" if new_name else ""), dry_run, output)
 
 
-def _report(found: Row, what: str, dry_run: bool, output: str) -> None:
+def _report(found: RestoredTopic, what: str, dry_run: bool, output: str) -> None:
     """Prints the result of restoring a topic: who gains access, which data rules lapse, and any refusal.
 
     An older broker's answer lacks these lists.
@@ -90,10 +92,10 @@ def _report(found: Row, what: str, dry_run: bool, output: str) -> None:
         warn(f"the data rule {rule} {'would no longer apply' if dry_run else 'no longer applies'}")
     for warning in found.get("warnings", ()):
         warn(warning)
-    if found.get("refusal"):
+    if refusal := found.get("refusal"):
         if output != "table":
             report_done(output, "", {**found, "dry_run": True})
-        raise CommandFailed(found["refusal"], code=Exit.REFUSED)
+        raise CommandFailed(refusal, code=Exit.REFUSED)
     if dry_run:
         report_dry_run(output, f"restore {what}", found)
     else:

@@ -13,7 +13,7 @@ import re
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from types import TracebackType
-from typing import Any, Self, Unpack
+from typing import Self, Unpack
 
 import rivven_client.admin.groups as _groups
 import rivven_client.admin.security as _security
@@ -21,7 +21,7 @@ import rivven_client.admin.topics as _topics
 from rivven_client.admin import rest
 from rivven_client.admin.bridges import BridgeCalls
 from rivven_client.admin.calls import Item as Item
-from rivven_client.admin.calls import changes, reads
+from rivven_client.admin.calls import as_items, changes, reads
 from rivven_client.admin.data_rules import DataRuleCalls
 from rivven_client.admin.deleted_topics import DeletedTopicCalls
 from rivven_client.admin.http import AdminApi
@@ -240,7 +240,7 @@ class Admin(
     @reads
     def tokens(self) -> list[Item]:
         """The API tokens that you may see."""
-        return list(rest.list_tokens(self.api))
+        return as_items(rest.list_tokens(self.api))
 
     @changes
     def create_token(
@@ -261,17 +261,17 @@ class Admin(
             wanted["owner"] = owner
         if scope:
             wanted["scope"] = list(scope)
-        made = _item(rest.create_token(self.api, body=wanted))
+        made = rest.create_token(self.api, body=wanted)
         if made.get("warning"):  # Version 0.5.0 sends none.
             _log.warning("API token %s: %s", name, made["warning"])
         if made.get("owner_warning"):
             _log.warning("API token %s: %s", name, made["owner_warning"])
-        return made
+        return dict(made)
 
     @changes
     def rotate_token(self, id_: str, *, overlap: timedelta = timedelta()) -> Item:
         """Gives an API token a new secret. The old secret stays valid for the time `overlap`."""
-        return _item(rest.rotate_token(self.api, id_, body={"overlap_ms": _to_milliseconds(overlap)}))
+        return dict(rest.rotate_token(self.api, id_, body={"overlap_ms": _to_milliseconds(overlap)}))
 
     @changes
     def revoke_token(self, id_: str) -> list[int]:
@@ -285,7 +285,7 @@ class Admin(
     @reads
     def roles(self) -> list[Item]:
         """Every role with its permissions."""
-        return list(rest.list_roles(self.api))
+        return as_items(rest.list_roles(self.api))
 
     @changes
     def create_role(self, name: str, permissions: Mapping[str, Sequence[str]], description: str = "") -> None:
@@ -317,22 +317,22 @@ class Admin(
     @reads
     def policies(self) -> list[Item]:
         """The Cedar policies in force."""
-        return list(rest.list_policies(self.api))
+        return as_items(rest.list_policies(self.api))
 
     @reads
     def keys(self) -> Item:
         """Returns the key-encryption keys, each with the topics and segments that depend on it."""
-        return _item(rest.key_status(self.api))
+        return dict(rest.key_status(self.api))
 
     @changes
     def rotate_key(self, name: str = "") -> Item:
         """Make a new key-encryption key, in effect at once."""
-        return _item(rest.rotate_key(self.api, name))
+        return dict(rest.rotate_key(self.api, name))
 
     @reads
     def quotas(self) -> list[Item]:
         """Returns all client quotas of the cluster."""
-        return list(rest.list_quotas(self.api))
+        return as_items(rest.list_quotas(self.api))
 
     @changes
     def set_quota(self, entity: Mapping[str, str | None], /, **values: float | None) -> None:
@@ -343,7 +343,7 @@ class Admin(
     def explain(self, principal: str, action: str, resource: str) -> Item:
         """Returns whether a principal may perform an action on a resource, and the reason."""
         query = {"principal": principal, "action": action, "resource": resource}
-        return _item(rest.explain(self.api, query=query))
+        return dict(rest.explain(self.api, query=query))
 
     @reads
     def audit(self, *, since: datetime | None = None) -> list[Item]:
@@ -384,16 +384,6 @@ class Admin(
         first, last = (time_text(each) if each else "" for each in (since, until))
         api = AdminApi.of(self.connection, max(self.connection.timeout_s, VERIFY_SECONDS)).unhurried()
         return report_of(api, *period_of(first, last, month))
-
-
-def _item(answer: Any) -> Item:
-    found: Item = answer
-    return found
-
-
-def _items(answer: Any) -> list[Item]:
-    found: list[Item] = answer["items"]
-    return found
 
 
 def _to_milliseconds(duration: timedelta) -> int:

@@ -9,10 +9,13 @@ from __future__ import annotations
 import shlex
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, Literal
+from typing import TYPE_CHECKING, Final, Literal
 
 from rivven_shared.lag import NO_COMMIT, lag_of
 from rivven_shared.listing import first_few
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import LagRow
 
 CauseKind = Literal[
     "denial",
@@ -100,7 +103,7 @@ class PartitionLag:
             return None
         return max(0, now_ms - self.next_at_ms) // 1000
 
-    def to_row(self, now_ms: int | None) -> dict[str, Any]:
+    def to_row(self, now_ms: int | None) -> LagRow:
         """Returns the fields that the Admin API, the console and the command show."""
         return {
             "topic": self.topic,

@@ -8,6 +8,7 @@ against an oversight, not against an attacker.
 from __future__ import annotations
 
 import posixpath
+from collections.abc import Mapping
 from typing import Any
 
 from msgspec import Struct, convert
@@ -46,6 +47,6 @@ def roster_file(log: str) -> str:
     return posixpath.splitext(log)[0] + SUFFIX
 
 
-def parse_listed_trail(item: dict[str, Any]) -> ListedTrail:
+def parse_listed_trail(item: Mapping[str, Any]) -> ListedTrail:
     """Converts an item of `GET /v1/audit/trails`. Raises ValueError: its numbers become a folder's name."""
     return convert(item, ListedTrail)

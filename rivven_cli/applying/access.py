@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, astuple
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import TYPE_CHECKING, Annotated, Literal
 
 from msgspec import Meta
 
@@ -42,6 +42,9 @@ from rivven_shared.names import never_matches
 from rivven_shared.names.hosts import check_host, is_range
 from rivven_shared.names.principals import why_principal_never_matches
 from rivven_shared.names.resources import why_resource_never_matches
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import UserInfo
 
 Actions = Annotated[list[str], Meta(min_length=1)]
 
@@ -90,7 +93,7 @@ class UserHandler(Handler):
 
     def __init__(self, site: ApplySite) -> None:
         super().__init__(site)
-        self.known: dict[str, Members] = {}
+        self.known: dict[str, UserInfo] = {}
         """All users by name, as the Admin API lists them. `present` fills it."""
 
     def wanted(self, entry: UserFileEntry, folder: Path) -> Iterator[DeclaredResource]:
@@ -310,7 +313,7 @@ def _append_note(change: PlannedChange, opening: str, lines: Sequence[str]) -> N
     change.add_notes(f"{opening}: {line}" for line in lines)
 
 
-def _role_sources(site: ApplySite, role: str, key: str) -> list[str]:
+def _role_sources(site: ApplySite, role: str, key: Literal["references", "remaining"]) -> list[str]:
     with suppress(Refused, NotAllowed):  # An older node lacks the route, and a namespace may not exist yet.
         return list(rest.role_sources(site.api, role, realm=site.realm)[key])
     return []

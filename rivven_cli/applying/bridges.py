@@ -67,7 +67,7 @@ class BridgeHandler(Handler):
         every = [] if self.site.tenant else list(rest.list_bridges(self.site.api, etags=self.etags))
         self._targets = {each["name"]: each["into"] for each in every}
         return {
-            ResourceKey(self.kind, "", each["name"]): {name: each[name] for name in names}
+            ResourceKey(self.kind, "", each["name"]): {name: dict(each)[name] for name in names}
             for each in every
             if keys or each["state"] != "promoted"
         }

@@ -40,11 +40,15 @@ class StoredKind(NamedTuple):
     """Why nobody would set it on another cluster, if it is neither exported nor named."""
 
 
-def _in_namespace(call: rest.GetAll[()], text: str) -> Callable[[ApplySite, Exported], Iterator[str]]:
+def _in_namespace(
+    call: rest.GetAll[Mapping[str, object]], text: str
+) -> Callable[[ApplySite, Exported], Iterator[str]]:
     return lambda site, _: (text.format_map(each) for each in call(site.api, realm=site.namespace))
 
 
-def _in_tenant(call: rest.GetAll[()], text: str) -> Callable[[ApplySite, Exported], Iterator[str]]:
+def _in_tenant(
+    call: rest.GetAll[Mapping[str, object]], text: str
+) -> Callable[[ApplySite, Exported], Iterator[str]]:
     def find(site: ApplySite, _: Exported) -> Iterator[str]:
         site.require(site.tenant, "DESCRIBE")  # Asking leaves no denial.
         return (text.format_map(each) for each in call(site.api))
@@ -147,7 +151,7 @@ def _find_registry_settings(site: ApplySite, _: Exported) -> Iterator[str]:
                 raise
 
 
-def _named(what: str, call: rest.GetAll[()], text: str) -> Omission:
+def _named(what: str, call: rest.GetAll[Mapping[str, object]], text: str) -> Omission:
     return Omission(what, _in_namespace(call, text))
 
 

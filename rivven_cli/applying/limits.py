@@ -6,7 +6,7 @@ import json
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from difflib import get_close_matches
 from pathlib import Path
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 from msgspec import Meta, msgpack, structs
 
@@ -29,6 +29,9 @@ from rivven_client.admin import rest
 from rivven_client.admin.data_rules import is_unknown_field_error, replace_rules
 from rivven_client.admin.topics import list_topics
 from rivven_client.failures import ClientFailed
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import RuleDocument, RulesChanged
 
 
 class QuotaFileEntry(FileEntry, frozen=True, kw_only=True):
@@ -106,7 +109,8 @@ class RuleHandler(Handler):
 
     def present(self, keys: Collection[ResourceKey] | None) -> dict[ResourceKey, Members]:
         found = rest.get_rules(self.site.api, realm=self.site.namespace)
-        self._revision, self._rules = found["revision"], {each.pop("name"): each for each in found["rules"]}
+        self._revision = found["revision"]
+        self._rules = {each["name"]: _without_name(each) for each in found["rules"]}
         return {ResourceKey(self.kind, self.site.namespace, name): each for name, each in self._rules.items()}
 
     def exported(self) -> list[Members]:
@@ -180,7 +184,11 @@ def warn_of_missing_topics(site: ApplySite, wanted: Mapping[ResourceKey, Declare
         warn(f"{thing.where}: rule {thing.key.name}: {missing}{hint}")
 
 
-def _show_warnings(answer: Members) -> None:
+def _without_name(rule: RuleDocument) -> Members:
+    return {key: value for key, value in rule.items() if key != "name"}
+
+
+def _show_warnings(answer: RulesChanged) -> None:
     for warning in answer["warnings"]:
         if not warning.endswith(" yet"):  # See `warn_of_missing_topics`, which knows the files.
             warn(warning)

@@ -6,7 +6,7 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Iterable, Mapping
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from rivven.core.permission_actions import Permit, grants_of, parse_member
 from rivven.types import Operation, ResourceType
@@ -14,6 +14,9 @@ from rivven_cli.applying.access import AclHandler, MemberHandler, RoleHandler, U
 from rivven_cli.applying.resources import ApplySite, Members, PlannedChange, ResourceKey
 from rivven_client.admin import rest, security
 from rivven_client.failures import ClientFailed, FailureKind
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import UserInfo
 
 Things = Mapping[ResourceKey, Members]
 
@@ -114,7 +117,7 @@ def _is_about_the_cluster(key: ResourceKey) -> bool:
 
 
 def _require_an_administrator(
-    site: ApplySite, known: dict[str, Members], old: RightsView, new: RightsView
+    site: ApplySite, known: dict[str, UserInfo], old: RightsView, new: RightsView
 ) -> None:
     question = {"action": "ALTER", "resource": "cluster"}
     holders = rest.who_can(site.api, query=question, realm=site.tenant)["holders"]
@@ -178,12 +181,14 @@ def check_quotas(site: ApplySite, planned: Mapping[ResourceKey, PlannedChange]) 
             found = (
                 rest.get_namespace(site.api, tenant, short) if short else rest.get_tenant(site.api, tenant)
             )
+            quotas, used = found["quotas"], found["used"]
         except ClientFailed as failure:
             if failure.kind not in (FailureKind.NOT_FOUND, FailureKind.DENIED, FailureKind.SETTINGS):
                 raise
-            found = {"quotas": {}, "used": {"namespaces": 1, "users": 1}}  # the usage of a new tenant
+            quotas, used = {}, {"namespaces": 1, "users": 1}  # the usage of a new tenant
         own = planned.get(ResourceKey("namespace" if "/" in realm else "tenant", realm, realm))
-        quotas = (found | (own.after if own else {}))["quotas"]
+        if own is not None:
+            quotas = own.after.get("quotas", quotas)
         for name, count in (+more).items():
-            if (total := found["used"].get(name, 0) + count) > quotas.get(name, total):
+            if (total := used.get(name, 0) + count) > quotas.get(name, total):
                 raise ValueError(f"{realm} would have {total} {name}, and its quota is {quotas[name]}")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from ipaddress import ip_network
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Final
 
 from msgspec import Meta
 
@@ -117,7 +117,7 @@ class TenantHandler(Handler):
             found = [rest.get_tenant(api, own)] if keys else []
         else:
             found = list(rest.list_tenants(api, etags=self.etags))
-        names = ("display_name", "quotas", "networks", "key", "key_rotation_days")
+        names: Final = ("display_name", "quotas", "networks", "key", "key_rotation_days")
         return {
             ResourceKey(self.kind, each["name"], each["name"]): {name: each[name] for name in names}
             | {"regions": each.get("regions", [])}

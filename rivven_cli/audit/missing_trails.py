@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 
@@ -15,6 +15,9 @@ from rivven.audit.rotated_files import open_lines
 from rivven.log.files import OsFiles
 from rivven_cli.output import warn
 from rivven_client.audit.missing_trails import describe_missing_trail, may_cover_period
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import KnownTrail
 
 ROSTER_BYTES = 4 << 20
 
@@ -55,7 +58,7 @@ def find_missing_trails(
     lacks = []
     for cluster_id, listing in newest.items():
         for listed in listing.trails:
-            trail = msgspec.structs.asdict(listed)
+            trail = cast("KnownTrail", msgspec.structs.asdict(listed))
             copies = [
                 _early_end_time(trails[log], roster, listed)
                 for log, roster in rosters.items()

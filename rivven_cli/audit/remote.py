@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from rivven_client.admin.http import AdminApi
     from rivven_client.admin.nodes import NodeFinder
     from rivven_client.audit.search import AuditSearch
+    from rivven_shared.admin_answers import Verification
 
 REFRESH_NODES_SECONDS = 15.0
 """How often --follow checks for nodes that have joined or returned."""
@@ -107,33 +108,33 @@ def verify_remote(session: CliSession, only: tuple[int, ...], output: str) -> in
     nodes, former = _nodes_for_period(session.admin_with_timeout(VERIFY_SECONDS), only)
     reports = nodes.ask(lambda _, admin: rest.verify_audit(admin))
     trails = [{"node": node, "intact": not report["findings"], **report} for node, report in reports.items()]
-    intact = all(trail["intact"] for trail in trails)
+    intact = not any(report["findings"] for report in reports.values())
     if output == "table":
-        _print_verification(trails)
+        show_rows(
+            "table", trails, ("node", "intact", "files", "lines", "checkpoints", "dropped_events", "head")
+        )
+        _print_details(reports)
     else:
         missing = [
             {"node": node, "reason": failure.reason} for node, failure in sorted(nodes.missing.items())
         ]
         facts = {"intact": intact and not missing, "trails": trails, "missing": missing}
         show_one(output, facts | ({"left_out": former} if former else {}))
-    for trail in trails:
-        if trail["intact"] and not trail["whole"]:
-            warn(
-                f"node {trail['node']} has checked only its newest files; verify the others without --remote"
-            )
+    for node, report in reports.items():
+        if not report["findings"] and not report["whole"]:
+            warn(f"node {node} has checked only its newest files; verify the others without --remote")
     _warn_of_missing_nodes(nodes, set())
     if not intact:  # Damage that was found matters more than a node that could not be asked.
         return Exit.STORAGE
     return Exit.UNREACHABLE if nodes.missing else Exit.OK
 
 
-def _print_verification(trails: list[dict[str, Any]]) -> None:
+def _print_details(reports: dict[int, Verification]) -> None:
     """Prints a table with each node's result of verifying its audit trail, and one with the findings."""
-    show_rows("table", trails, ("node", "intact", "files", "lines", "checkpoints", "dropped_events", "head"))
-    for trail in trails:
-        if trail.get("removed"):
-            click.echo(f"removed on node {trail['node']}: {cell(trail['removed'])}")
-    findings = [{"node": trail["node"], **found} for trail in trails for found in trail["findings"]]
+    for node, report in reports.items():
+        if removed := report.get("removed"):
+            click.echo(f"removed on node {node}: {cell(removed)}")
+    findings = [{"node": node, **found} for node, report in reports.items() for found in report["findings"]]
     if findings:
         click.echo()
         show_rows("table", findings, ("node", "file", "line", "reason"))

@@ -200,7 +200,7 @@ def _new_file(path: Path) -> Iterator[BinaryIO]:
 def _download(api: AdminApi, draft: Path) -> None:
     needed = rest.audit_coverage(api)["next_sequence"]  # This also has the open counts written.
     signers: list[str] = []
-    after = ""
+    after: str | None = ""
     with _new_file(draft / LOG) as file:
         while after is not None:
             page = rest.audit_file(api, query={"after": after})

@@ -20,6 +20,7 @@ from rivven_client.failures import ClientFailed, FailureKind
 if TYPE_CHECKING:
     from rivven_client.admin.http import AdminApi
     from rivven_client.audit.search import AuditSearch
+    from rivven_shared.admin_answers import TrailLines
 
 
 def is_tenant(session: CliSession) -> bool:
@@ -88,13 +89,13 @@ def write_rosters(folders: tuple[Path, ...]) -> None:
         Path(roster_file(log)).write_bytes(msgspec.json.encode(roster))
 
 
-def _first_page(admin: AdminApi, since: str) -> dict[str, Any]:
+def _first_page(admin: AdminApi, since: str) -> TrailLines:
     try:
-        return dict(rest.audit_lines(admin, query={"since": since} if since else {}))
+        return rest.audit_lines(admin, query={"since": since} if since else {})
     except ClientFailed as failure:
         if not since or failure.kind is not FailureKind.INVALID:
             raise
-        return dict(rest.audit_lines(admin))  # A node of 0.5.0 or older can only begin at an offset.
+        return rest.audit_lines(admin)  # A node of 0.5.0 or older can only begin at an offset.
 
 
 def tenant_events(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -29,6 +29,9 @@ from rivven_client.admin import rest
 from rivven_shared.listing import first_lines
 from rivven_shared.token_scopes import has_all_rights_of_owner
 from rivven_shared.token_text import TOKEN_USER
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import TokenInfo, TokenSecret
 
 _COLUMNS = ("id", "name", "owner", "state", "scope", "expires", "last_used", "last_used_from", "creator")
 _NAMED = 5
@@ -93,7 +96,7 @@ def create(
         warn(f"warning: {answer['owner_warning']}")
 
 
-def _warning_of_scope(info: dict[str, Any]) -> str:
+def _warning_of_scope(info: TokenInfo) -> str:
     """Returns the warning for a token that has all its owner's rights, and "" for any other."""
     if not has_all_rights_of_owner(info["scope"]):
         return ""
@@ -116,16 +119,17 @@ def list_(session: CliSession, owner: str | None, creator: str | None, all_: boo
     """List the tokens you may see."""
     query = {"owner": _principal(owner)} if owner is not None else None
     found = rest.list_tokens(session.admin, query=query)
-    rows = [_row(token) for token in found if all_ or token["state"] == "active"]
+    tokens = [token for token in found if all_ or token["state"] == "active"]
     if creator is not None:  # Brokers before 0.7.0 refuse this filter.
         wanted = _principal(creator)
-        rows = [row for row in rows if row["creator"] == wanted]
-    refused = [row for row in rows if row.get("refused")] if output == "table" else []
-    for row in refused:
-        row["state"] = "refused"
-    show_rows(output, sorted(rows, key=lambda row: (row["owner"], row["name"])), _COLUMNS)
-    for row in refused:
-        warn(f"warning: the token {row['id']} is refused: {row['refused']}")
+        tokens = [token for token in tokens if token["creator"] == wanted]
+    refused = [token for token in tokens if token.get("refused")] if output == "table" else []
+    for token in refused:
+        token["state"] = "refused"
+    tokens.sort(key=lambda token: (token["owner"], token["name"]))
+    show_rows(output, [_row(token) for token in tokens], _COLUMNS)
+    for token in refused:
+        warn(f"warning: the token {token['id']} is refused: {token['refused']}")
 
 
 @token.command("revoke")
@@ -150,20 +154,20 @@ def revoke(session: CliSession, token_: str, yes: bool, dry_run: bool, output: s
     change.remaining.extend(_other_tokens(found["owner"], [each for each in active if each["id"] not in ids]))
     lines = [f"revoked token {_name_and_id(found)}"]
     lines += [f"the derived token {_name_and_id(each)} ends with it" for each in derived]
-    facts = {"revoked": found["id"]}
+    facts: dict[str, Any] = {"revoked": found["id"]}
     if derived:
         facts["derived_tokens"] = ids[1:]
     change.report(output, lines, facts)
 
 
-def _other_tokens(owner: str, active: list[dict[str, Any]]) -> Iterator[str]:
+def _other_tokens(owner: str, active: list[TokenInfo]) -> Iterator[str]:
     """Yields a sentence about the tokens that still act as the owner, if there are any."""
     names = [_name_and_id(each) for each in active if each["owner"] == owner]
     if names:
         yield f"{owner} has other active tokens: {', '.join(first_lines(names, _NAMED))}"
 
 
-def _name_and_id(info: dict[str, Any]) -> str:
+def _name_and_id(info: TokenInfo) -> str:
     return f"{info['name']} ({info['id']})"
 
 
@@ -192,11 +196,11 @@ def rotate(session: CliSession, token_: str, overlap: int, dry_run: bool, output
     _hand_over_secret(output, rest.rotate_token(session.admin, found["id"], body=body))
 
 
-def _active_tokens(session: CliSession) -> list[dict[str, Any]]:
+def _active_tokens(session: CliSession) -> list[TokenInfo]:
     return [token for token in rest.list_tokens(session.admin) if token["state"] == "active"]
 
 
-def _find_token(active: list[dict[str, Any]], wanted: str) -> dict[str, Any]:
+def _find_token(active: list[TokenInfo], wanted: str) -> TokenInfo:
     """Returns the active API token that has the given id, name or secret text.
 
     Raises CommandFailed unless there is exactly one.
@@ -218,16 +222,15 @@ def _find_token(active: list[dict[str, Any]], wanted: str) -> dict[str, Any]:
             "name one by its id",
             Exit.USAGE,
         )
-    chosen: dict[str, Any] = found[0]
-    return chosen
+    return found[0]
 
 
 def _hand_over_secret(
-    output: str, answer: dict[str, Any], file: ClientFile | None = None, warning: str = ""
+    output: str, answer: TokenSecret, file: ClientFile | None = None, warning: str = ""
 ) -> None:
     """Shows a token with its secret. A table leaves out a secret that is written to `file`."""
     info = answer["info"]
-    facts = {
+    facts: dict[str, Any] = {
         "id": info["id"],
         "name": info["name"],
         "owner": info["owner"],
@@ -255,7 +258,7 @@ def _hand_over_secret(
             warn(warning)
 
 
-def _row(info: dict[str, Any]) -> dict[str, Any]:
+def _row(info: TokenInfo) -> dict[str, Any]:
     return {**info, "expires": _time(info["expires_at_ms"]), "last_used": _time(info["last_used_at_ms"])}
 
 

@@ -6,8 +6,8 @@ The subcommands `test` and `replay`, which need no broker, are in `dry_run`.
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
-from typing import Any
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -23,8 +23,18 @@ from rivven_client.failures import ClientFailed, FailureKind
 from rivven_shared.durations import duration_text
 from rivven_shared.names.principals import split_principal
 
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import (
+        DenialInfo,
+        ExplainAnswer,
+        NextInfo,
+        OperationInfo,
+        ShowAnswer,
+        WhoCanAnswer,
+    )
+
 _KEPT_SECONDS = 86_400
-_EFFECT_COLUMNS = ("effect", "operation", "resource", "host", "via")
+_EFFECT_COLUMNS: Final = ("effect", "operation", "resource", "host", "via")
 
 
 @click.group()
@@ -90,7 +100,7 @@ def _grant_options(session: CliSession, for_caller: bool) -> list[str]:
     return options_for_administrator(session.profile) if for_caller else typed_options()
 
 
-def _denial_lines(denial: dict[str, Any], options: list[str]) -> Iterator[str]:
+def _denial_lines(denial: DenialInfo, options: list[str]) -> Iterator[str]:
     who, advice = shell_word(denial["principal"]), denial["advice"]
     where = f" in {denial['realm']}" if "realm" in denial else ""
     times = "once" if denial["count"] == 1 else f"{denial['count']} times"
@@ -117,7 +127,7 @@ def _denial_lines(denial: dict[str, Any], options: list[str]) -> Iterator[str]:
             yield add_options(remedy["command"], options)
 
 
-def _likely_operations(operation: dict[str, Any]) -> list[tuple[str, dict[str, Any]]]:
+def _likely_operations(operation: OperationInfo) -> Sequence[tuple[str, OperationInfo | NextInfo]]:
     """Returns the operations that a denied user may have wanted, each as a pair of its purpose and the
     operation.
 
@@ -215,7 +225,9 @@ def describe(session: CliSession, principal: str | None, output: str) -> None:
     if output != "table":
         show_one(output, answer)
         return
-    facts = {name: answer.get(name) for name in ("principal", "realm", "groups", "roles", "scope")}
+    facts: dict[str, object] = {
+        name: answer.get(name) for name in ("principal", "realm", "groups", "roles", "scope")
+    }
     if answer.get("groups_unknown"):
         facts["groups"] = "unknown"
     facts["deny-only groups"] = answer.get("deny_only_groups") or None
@@ -235,25 +247,25 @@ def describe(session: CliSession, principal: str | None, output: str) -> None:
         click.echo(f"{asked} decides too and can only be asked: see `rivven authz explain`.", err=True)
 
 
-def _print_left_out(answer: dict[str, Any]) -> None:
+def _print_left_out(answer: ShowAnswer | WhoCanAnswer) -> None:
     for sentence in answer.get("left_out", ()):
         warn(sentence)
 
 
-def _warn_about_user(answer: dict[str, Any], advice: str) -> None:
+def _warn_about_user(answer: ExplainAnswer | ShowAnswer, advice: str) -> None:
     if why := answer.get("groups_unknown"):
         warn(f"warning: this leaves out the groups of {answer['principal']}, because {why}{advice}")
     if answer.get("refused_by_provider"):
         warn(f"warning: the password provider has no {answer['principal']}, or has disabled that user")
 
 
-def _may_a_group_allow(answer: dict[str, Any]) -> bool:
+def _may_a_group_allow(answer: ExplainAnswer) -> bool:
     """No group overrides a Deny ACL. A `forbid` may have an exception for one."""
     denials = (denial for operation in answer["operations"] for denial in operation["denials"])
     return bool(answer.get("groups_unknown")) and not any(each["engine"] == "acl" for each in denials)
 
 
-def _print_explanation(answer: dict[str, Any], options: list[str], *, are_groups_given: bool) -> None:
+def _print_explanation(answer: ExplainAnswer, options: list[str], *, are_groups_given: bool) -> None:
     is_open = not answer["allowed"] and not are_groups_given and _may_a_group_allow(answer)
     decision = "ALLOWED" if answer["allowed"] else "UNKNOWN" if is_open else "DENIED"
     question = f"{answer['principal']} {answer['action']} {answer['resource']} from {answer['address']}"
@@ -261,16 +273,22 @@ def _print_explanation(answer: dict[str, Any], options: list[str], *, are_groups
     click.echo(visible(f"{decision}: {question}{where}"))
     if answer.get("disabled"):
         click.echo(advice_text("  the user is disabled, and can do nothing until `rivven user enable`"))
-    for name in ("groups", "deny_only_groups", "roles", "scope"):
-        if answer.get(name):
-            click.echo(visible(f"  {name.replace('deny_only_', 'deny-only ')}: {', '.join(answer[name])}"))
+    lists = {
+        "groups": answer.get("groups"),
+        "deny-only groups": answer.get("deny_only_groups"),
+        "roles": answer.get("roles"),
+        "scope": answer.get("scope"),
+    }
+    for label, values in lists.items():
+        if values:
+            click.echo(visible(f"  {label}: {', '.join(values)}"))
     if is_open:
         click.echo("  one of the user's groups may allow it. Without them:")
     for operation in answer["operations"]:
         _print_operation(operation, options)
 
 
-def _print_operation(operation: dict[str, Any], options: list[str]) -> None:
+def _print_operation(operation: OperationInfo, options: list[str]) -> None:
     """Prints why one operation is allowed or denied, and the commands that would allow it.
 
     The same is printed for the operations that a client may try next, so that one grant is not followed by

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from functools import cache, partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -25,8 +25,11 @@ from rivven_cli.session import CliSession, pass_session
 from rivven_cli.unit_options import DURATION_MS
 from rivven_client.admin import bridges, rest
 
-_COLUMNS = ("name", "state", "address", "into", "topics", "groups", "mirrors")
-_PARTITION_COLUMNS = ("topic", "partition", "leader", "end", "source_end", "lag", "stopped", "problem")
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import BridgeInfo, PromotionEffectsInfo
+
+_COLUMNS: Final = ("name", "state", "address", "into", "topics", "groups", "mirrors")
+_PARTITION_COLUMNS: Final = ("topic", "partition", "leader", "end", "source_end", "lag", "stopped", "problem")
 
 
 def _parse_patterns(
@@ -35,8 +38,8 @@ def _parse_patterns(
     return [word for each in given for word in map(str.strip, each.split(",")) if word] if given else None
 
 
-def _with_mirror_count(found: dict[str, Any]) -> dict[str, Any]:
-    return found | {"mirrors": len(found["mirrors"])}
+def _with_mirror_count(found: BridgeInfo) -> dict[str, Any]:
+    return {**found, "mirrors": len(found["mirrors"])}
 
 
 _source_option = partial(
@@ -131,15 +134,16 @@ def describe(session: CliSession, name: str, output: str) -> None:
         "waiting",
         "note",
     )
-    show_one(output, {key: _with_mirror_count(found)[key] for key in shown if found[key] != ""})
+    facts = _with_mirror_count(found)
+    show_one(output, {key: facts[key] for key in shown if facts[key] != ""})
     if found["partitions"]:
         click.echo()
         show_rows(output, found["partitions"], _PARTITION_COLUMNS)
     if gaps := [row | {"gap": gap} for row in found["partitions"] for gap in row.get("gaps", ())]:
         click.echo()
         show_rows(output, gaps, ("topic", "partition", "gap"))
-    for kind in ("topic", "group"):
-        if rows := [{kind: key, "problem": text} for key, text in found[f"{kind}_problems"].items()]:
+    for kind, problems in (("topic", found["topic_problems"]), ("group", found["group_problems"])):
+        if rows := [{kind: key, "problem": text} for key, text in problems.items()]:
             click.echo()
             show_rows(output, rows, (kind, "problem"))
     if found["state"] != "promoted":  # Then the note tells.
@@ -243,7 +247,7 @@ def promote(
     report_done(output, f"promoted the bridge {name}: its topics take producers", facts)
 
 
-def _dead_letter_notices(effects: dict[str, Any]) -> list[str]:
+def _dead_letter_notices(effects: PromotionEffectsInfo) -> list[str]:
     return [
         f"the share group {group} will write its dead letters to {topic} with your rights"
         for group, topic in sorted(effects["dead_letter_topics"].items())
@@ -272,7 +276,7 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
     report_done(output, f"deleted the bridge {name}; its topics stay", {"name": name})
 
 
-def _warn_of_deletion(session: CliSession, found: dict[str, Any]) -> None:
+def _warn_of_deletion(session: CliSession, found: BridgeInfo) -> None:
     """A bridge that is deleted before its promotion loses what a forced promotion does."""
     for warning in rest.get_bridge(session.admin, found["name"]).get("loss_summary", ()):
         warn(warning)

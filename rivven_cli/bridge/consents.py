@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -23,12 +23,15 @@ from rivven_cli.session import CliSession, pass_session
 from rivven_cli.unit_options import DURATION_MS
 from rivven_client.admin import rest
 
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import ConsentInfo
+
 _COLUMNS = ("name", "state", "region", "topics", "groups", "unmask", "giver", "expires", "last_used_from")
 
 
-def _row(consent: dict[str, Any]) -> dict[str, Any]:
+def _row(consent: ConsentInfo) -> dict[str, Any]:
     expires = datetime.fromtimestamp(consent["expires_at_ms"] // 1000, UTC)
-    return consent | {"expires": f"{expires:%Y-%m-%dT%H:%M:%SZ}"}
+    return {**consent, "expires": f"{expires:%Y-%m-%dT%H:%M:%SZ}"}
 
 
 def _split_at_commas(given: tuple[str, ...]) -> list[str]:
@@ -93,7 +96,7 @@ def allow(
         "ttl_ms": ttl,
     }
     made = rest.create_consent(session.admin, body=body | {"unmask": _split_at_commas(unmask)})
-    made["kafka_user"] = f"rivven-token:{made['token_id']}"
+    user = f"rivven-token:{made['token_id']}"
     shown = (
         "name",
         "region",
@@ -105,9 +108,10 @@ def allow(
         "kafka_user",
         "kafka_password",
     )
-    show_one(output, {key: _row(made)[key] for key in shown} if output == "table" else made)
+    row = {**_row(made), "kafka_user": user}
+    show_one(output, {key: row[key] for key in shown} if output == "table" else {**made, "kafka_user": user})
     if directory is not None:
-        write_directory(directory, session.connection.profile, made["kafka_user"], made["kafka_password"])
+        write_directory(directory, session.connection.profile, user, made["kafka_password"])
     elif output == "table":
         click.echo("Log in by SCRAM with the Kafka user and password, or by PLAIN with the token.", err=True)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -40,6 +40,9 @@ from rivven_cli.session import CliSession, pass_session
 from rivven_cli.shell_completion import topics
 from rivven_client.admin import rest
 from rivven_shared.cluster_findings.partitions import format_count
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import ClusterInfo, NodeInfo
 
 _node = click.argument("node", type=click.IntRange(0))
 
@@ -102,14 +105,13 @@ def admit(
     found = fetch_status(session)
     # A rejected node is not listed. The cluster knows its key, and refuses any other.
     rejected = fingerprint is not None and all(each["id"] != node for each in found["nodes"])
-    waiting = {"state": "waiting"} if rejected else find_node(found, node)
-    if waiting["state"] != "waiting":
-        raise CommandFailed(
-            f"node {node} does not wait to join the cluster: it is {waiting['state']}", "", Exit.REFUSED
-        )
-    key = waiting["fingerprint"] if fingerprint is None else fingerprint
+    state = "waiting" if rejected else find_node(found, node)["state"]
+    if state != "waiting":
+        raise CommandFailed(f"node {node} does not wait to join the cluster: it is {state}", "", Exit.REFUSED)
+    key = find_node(found, node)["fingerprint"] if fingerprint is None else fingerprint
     if fingerprint is None and not dry_run:
-        confirm(f"Node {node} at {waiting['address']} has the key {key}. Does its log show the same?", yes)
+        address = find_node(found, node)["address"]
+        confirm(f"Node {node} at {address} has the key {key}. Does its log show the same?", yes)
     rest.admit_node(session.admin, node, body={"fingerprint": key, "dry_run": dry_run})
     facts = {"node": node, "fingerprint": key, "admitted": not dry_run}
     report_done(output, f"node {node} {_is_or_are(dry_run)} admitted with the key {key}", facts)
@@ -161,20 +163,20 @@ def drain(
     report_done(output, message, {"node": node, "draining": not undo, "copies": copies, "dry_run": dry_run})
 
 
-def _with_sibling_replicas(found: dict[str, Any], node: int) -> dict[str, Any]:
+def _with_sibling_replicas(found: ClusterInfo, node: int) -> NodeInfo:
     """Returns a node's status, with the replicas of the other broker processes on its machine added.
 
     Those processes are drained together with the node.
     """
     meant = [each for each in found["nodes"] if node in (each["id"], each.get("beside"))]
     own = find_node(found, node)
-    counts = own.keys() & {"copies", "stranded", "leaving", "leaving_by_drain"}
-    return own | {key: sum(each[key] for each in meant) for key in counts}
+    for key in ("copies", "stranded", "leaving", "leaving_by_drain"):
+        if key in own:
+            own[key] = sum(each[key] for each in meant)
+    return own
 
 
-def _describe_cancelled_drain(
-    session: CliSession, before: dict[str, Any], node: int, *, dry_run: bool
-) -> str:
+def _describe_cancelled_drain(session: CliSession, before: ClusterInfo, node: int, *, dry_run: bool) -> str:
     """Returns what the end of a drain has left on the node, as the cluster's status shows it."""
     own = _with_sibling_replicas(before if dry_run else fetch_status(session), node)
     if own["draining"] and not dry_run:

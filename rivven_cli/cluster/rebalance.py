@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING
 
 import click
 
-from rivven_cli.cluster.status import Status, is_retriable, poll_status, within_option
+from rivven_cli.cluster.status import is_retriable, poll_status, within_option
 from rivven_cli.exits import Exit
 from rivven_cli.output import confirm, dry_run_option, output_option, report_done, show_rows, warn, yes_option
 from rivven_cli.progress import Progress
@@ -17,6 +17,9 @@ from rivven_cli.unit_options import Size
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_shared.cluster_findings.partitions import format_count
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import ClusterInfo, PlannedMove, RebalancePlan
 
 PLAN_ATTEMPTS = 3
 CHECKED_AT_ONCE = 100
@@ -64,7 +67,8 @@ def rebalance(
     answer = _plan(session)
     plan, left = answer["items"], []
     details = zip(plan, answer.get("bytes", ()), answer.get("reasons", ()), strict=False)
-    shown = [move | {"bytes": size, "reason": reason} for move, size, reason in details] or plan
+    explained = [{**move, "bytes": size, "reason": reason} for move, size, reason in details]
+    shown: Sequence[Mapping[str, object]] = explained or plan
     if plan and output == "table":
         show_rows(output, shown, tuple(shown[0]))
     if plan and not dry_run:
@@ -80,7 +84,7 @@ def rebalance(
     return Exit.REFUSED if left else Exit.OK
 
 
-def _describe_outcome(plan: list[Any], running: int, left: list[str], *, dry_run: bool) -> str:
+def _describe_outcome(plan: list[PlannedMove], running: int, left: list[str], *, dry_run: bool) -> str:
     """Describes a rebalance. `running` is the number of moves that were under way before it."""
     planned = set(map(_partition_name, plan))
     parts = []
@@ -95,7 +99,7 @@ def _describe_outcome(plan: list[Any], running: int, left: list[str], *, dry_run
     return "; ".join(parts) or "no replica has to move"
 
 
-def _plan(session: CliSession) -> Any:
+def _plan(session: CliSession) -> RebalancePlan:
     admin = session.admin_with_timeout(120)
     for _ in range(PLAN_ATTEMPTS - 1):
         try:
@@ -106,18 +110,20 @@ def _plan(session: CliSession) -> Any:
     return rest.plan_rebalance(admin)
 
 
-def _partition_name(move: Any) -> str:
+def _partition_name(move: PlannedMove) -> str:
     return f"{move['topic']}-{move['partition']}"
 
 
 class _Rebalance:
     """Executes a rebalance plan. Requests are idempotent, so unanswered ones are retried at the next poll."""
 
-    def __init__(self, session: CliSession, plan: list[Any], at_once: int, throttle: int | None) -> None:
+    def __init__(
+        self, session: CliSession, plan: list[PlannedMove], at_once: int, throttle: int | None
+    ) -> None:
         self._session = session
         self._plan = plan
         self._waiting = list(plan)
-        self._begun: list[Any] = []
+        self._begun: list[PlannedMove] = []
         self._refused: list[str] = []
         self._at_once = at_once
         self._rate = {} if throttle is None else {"throttle": throttle}
@@ -153,7 +159,7 @@ class _Rebalance:
                 names += [_partition_name(move) for move in some if not self._targets_unchanged([move])]
         return names
 
-    def _targets_unchanged(self, moves: list[Any]) -> bool:
+    def _targets_unchanged(self, moves: list[PlannedMove]) -> bool:
         # The cluster refuses a move whose partition has neither the replicas `before` nor those `after`.
         items = [move | {"before": move["after"]} for move in moves]
         try:
@@ -164,7 +170,7 @@ class _Rebalance:
             return False
         return True
 
-    def _start_ready_moves(self, found: Status) -> bool:
+    def _start_ready_moves(self, found: ClusterInfo) -> bool:
         """Starts the moves that can start. Returns whether there is nothing more to wait for."""
         if not self._rate_is_set:
             rest.rebalance(self._session.admin, body={"items": [], **self._rate})
@@ -182,7 +188,7 @@ class _Rebalance:
         self._idle_since = self._idle_since or time.monotonic()
         return time.monotonic() - self._idle_since >= RETURN_SECONDS
 
-    def _start_moves(self, moves: list[Any]) -> None:
+    def _start_moves(self, moves: list[PlannedMove]) -> None:
         """Starts the moves, and skips any that a concurrent change has made invalid."""
         try:
             rest.rebalance(self._session.admin, body={"items": moves, **self._rate})
@@ -201,7 +207,7 @@ class _Rebalance:
             self._waiting.remove(move)
 
 
-def _can_begin(found: Status) -> Callable[[Any], bool]:
+def _can_begin(found: ClusterInfo) -> Callable[[PlannedMove], bool]:
     up = {node["id"] for node in found["nodes"] if node["state"] == "up" and not node["draining"]}
     full = {node["id"] for node in found["nodes"] if node.get("disk_full")}
     return lambda move: up.issuperset(move["after"]) and full.isdisjoint({*move["after"]} - {*move["before"]})

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any
 
 import click
@@ -24,7 +24,7 @@ def report_rehearsal(output: str, found: dict[str, Any], until: str | None) -> N
     )
 
 
-def show_rehearsal_status(found: dict[str, Any], time_text: Callable[[int | None], str | None]) -> None:
+def show_rehearsal_status(found: Mapping[str, Any], time_text: Callable[[int | None], str | None]) -> None:
     """Prints `rivven remote status` of a rehearsal, which has no backup of its own."""
     rehearsal = found["rehearsal"]
     facts = {

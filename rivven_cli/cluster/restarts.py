@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -19,9 +19,8 @@ from rivven_shared.restart_findings import restart_objections
 
 if TYPE_CHECKING:
     from rivven_client.admin.http import AdminApi
+    from rivven_shared.admin_answers import NodeRestart
 
-Verdict = dict[str, Any]
-"""One node in the answer of ``GET /v1/cluster/restart-check``."""
 
 WAIT_SECONDS = 20.0
 """How long one request waits for a check, so that no proxy gives up."""
@@ -32,11 +31,11 @@ FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 2.0, 30.0
 _WITHOUT_OBJECTION = ("would_start", "unsupported", "down")
 
 
-def blocks_restart(node: Verdict) -> bool:
+def blocks_restart(node: NodeRestart) -> bool:
     return node["verdict"] not in _WITHOUT_OBJECTION
 
 
-def fetch_restart_verdicts(session: CliSession, check: str, max_age: float = 0.0) -> list[Verdict]:
+def fetch_restart_verdicts(session: CliSession, check: str, max_age: float = 0.0) -> list[NodeRestart]:
     """Asks once for all nodes' verdicts. There are none if all nodes are too old. Raises ClientFailed."""
     query = {"check": check, "wait_secs": f"{WAIT_SECONDS:g}", "max_age_secs": f"{max_age:.3f}"}
     api = session.admin if check == "latest" else session.admin_with_timeout(WAIT_SECONDS + 10)
@@ -63,7 +62,7 @@ def find_upgraded_node(api: AdminApi) -> AdminApi | None:
 
 def fresh_verdicts(
     session: CliSession, *, since: float | None = None, seconds: float = CHECK_SECONDS
-) -> list[Verdict]:
+) -> list[NodeRestart]:
     """Has every node check now, and waits for the verdicts. Raises ClientFailed.
 
     A check that was asked for `since` that monotonic time counts too.
@@ -85,7 +84,7 @@ class RestartGuard:
         self._asked_at: float | None = None
         self._next_at = 0.0
         self._pause = FIRST_PAUSE_SECONDS
-        self.nodes: list[Verdict] = []
+        self.nodes: list[NodeRestart] = []
 
     def allows_restart(self) -> bool:
         """Asks the nodes, unless they have just objected. Raises ClientFailed."""

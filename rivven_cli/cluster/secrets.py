@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -34,6 +34,9 @@ from rivven_cli.unit_options import Time
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_shared.file_owners import keep_owner, why_failed
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import LeakOutcome, SecretVerdicts
 
 PAUSE_SECONDS = 0.5
 ROTATION_SECONDS = 120.0
@@ -188,7 +191,7 @@ def check_secret(
     if output != "table":
         show_one(output, found)
     else:
-        rows = [node | {"verdict": node["verdict"].replace("_", " ")} for node in nodes]
+        rows = [{**node, "verdict": node["verdict"].replace("_", " ")} for node in nodes]
         show_rows(output, rows, ("id", "verdict", "secret_ids"))
         lines = [f"node {node['id']}: {problem}" for node in nodes for problem in node["problems"]]
         if found["proven"]:
@@ -201,12 +204,12 @@ def check_secret(
         raise CommandFailed(f"the secrets of nodes {failed} are not proven", hint, Exit.CLUSTER)
 
 
-def _wait_for_secret_check(session: CliSession, query: dict[str, str], within: float) -> dict[str, Any]:
+def _wait_for_secret_check(session: CliSession, query: dict[str, str], within: float) -> SecretVerdicts:
     """Returns the first answer that is a proof, or the last one. Raises ClientFailed and CommandFailed."""
     deadline = time.monotonic() + within
     while True:
         try:
-            found: dict[str, Any] = rest.check_secret(session.admin, query=query)
+            found = rest.check_secret(session.admin, query=query)
             if found["proven"] or time.monotonic() >= deadline:
                 return found
         except ClientFailed as failure:
@@ -265,7 +268,7 @@ def rotate_shared(
         raise CommandFailed(reason, "correct what is named above, and run this again", Exit.UNFINISHED)
 
 
-def _confirmation_question(plan: dict[str, Any]) -> str:
+def _confirmation_question(plan: LeakOutcome) -> str:
     rotated = [each for each in plan["secrets"] if each["state"] in ("rotated", "old_key_kept")]
     question = f"Rotate {', '.join(each['name'] for each in rotated)}?"
     costs = [f"The cost for {each['name']}: {each['cost']}." for each in rotated]
@@ -274,7 +277,7 @@ def _confirmation_question(plan: dict[str, Any]) -> str:
     return " ".join([*costs, question])
 
 
-def _rotation_lines(found: dict[str, Any]) -> Iterator[str]:
+def _rotation_lines(found: LeakOutcome) -> Iterator[str]:
     rotated = "would be rotated" if found["dry_run"] else f"rotated on nodes {found['nodes']}"
     states = {
         "rotated": rotated,
@@ -295,9 +298,9 @@ def _rotation_lines(found: dict[str, Any]) -> Iterator[str]:
         yield f"The cluster secret {in_use} protects new secrets, so the thief must never have had it."
     yield ""
     yield "No rotation takes back what else a stolen disk holds:"
-    for each in found["also_exposed"]:
-        yield f"- {each['what']}"
-        yield f"  next: {each['remedy']}"
+    for loss in found["also_exposed"]:
+        yield f"- {loss['what']}"
+        yield f"  next: {loss['remedy']}"
 
 
 def advice_for_removal(session: CliSession) -> list[str]:

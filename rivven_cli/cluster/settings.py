@@ -55,7 +55,8 @@ def alter(
     facts = {"set": values, "unset": list(removed)}
     if dry_run:
         warn_of_effects(effects)
-        report_dry_run(output, f"change {names}", facts | tried)
+        report_dry_run(output, f"change {names}", {**facts, **tried})
         return
     confirm_effects(effects, f"Change {names}?", yes)
-    report_done(output, f"changed {names}", facts | rest.change_broker_settings(session.admin, body=body))
+    changed = rest.change_broker_settings(session.admin, body=body)
+    report_done(output, f"changed {names}", {**facts, **changed})

@@ -3,21 +3,24 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
 import click
 
 from rivven_cli.cluster.audit_trails import save_option, save_trails, warn_of_trails
 from rivven_cli.cluster.racks import warn_of_lost_racks
 from rivven_cli.cluster.secrets import advice_for_removal
-from rivven_cli.cluster.status import Status, poll_status, within_option
+from rivven_cli.cluster.status import poll_status, within_option
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import confirm, dry_run_option, output_option, report_done, yes_option
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
-from rivven_client.admin.nodes import members
+from rivven_client.admin.nodes import is_member
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_shared.cluster_findings.partitions import format_count
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import ClusterInfo, NodeInfo
 
 _PASSING = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT, FailureKind.TLS)
 """Failures that are retried, because the node being asked may just have been removed."""
@@ -79,7 +82,7 @@ def shrink(
         try:
             # Wait while a node that is to stay is not up, because the replicas must move to those nodes.
             if all(node["state"] == "up" for node in staying):
-                with_disk = list(members({"nodes": leaving}))
+                with_disk = [node["id"] for node in leaving if is_member(node)]
                 if trail_folder and with_disk and not unsaved and all(map(_is_drained, leaving)):
                     unsaved = save_trails(session, with_disk, trail_folder)
                 _take_next_step(session, found, leaving, marked)
@@ -117,15 +120,16 @@ def _has_address(url: str | None) -> bool:
     return True
 
 
-def _machine_id(node: dict[str, Any]) -> int:
-    return int(node["id"] if node.get("beside") is None else node["beside"])
+def _machine_id(node: NodeInfo) -> int:
+    beside = node.get("beside")
+    return node["id"] if beside is None else beside
 
 
-def _is_drained(node: dict[str, Any]) -> bool:
+def _is_drained(node: NodeInfo) -> bool:
     return bool(node["draining"] and not node["copies"])
 
 
-def _check_remaining_nodes(found: Status, staying: list[dict[str, Any]]) -> None:
+def _check_remaining_nodes(found: ClusterInfo, staying: list[NodeInfo]) -> None:
     machines = len({_machine_id(node) for node in staying if not node["draining"]})
     if not machines:
         raise CommandFailed("no node would stay in the cluster", "see `rivven cluster status`", Exit.REFUSED)
@@ -140,7 +144,7 @@ def _check_remaining_nodes(found: Status, staying: list[dict[str, Any]]) -> None
 
 
 def _take_next_step(
-    session: CliSession, found: Status, leaving: list[dict[str, Any]], marked: set[int]
+    session: CliSession, found: ClusterInfo, leaving: list[NodeInfo], marked: set[int]
 ) -> None:
     """Takes the next step of shrinking the cluster: drains the leaving nodes, or removes one.
 

@@ -13,7 +13,7 @@ import click
 from rivven_cli.cluster.advice import advice_of
 from rivven_cli.cluster.configuration import fetch_config_check
 from rivven_cli.cluster.findings import fetch_findings, unanswered_check, with_judged_anew
-from rivven_cli.cluster.restarts import RestartGuard, Verdict, fetch_restart_verdicts
+from rivven_cli.cluster.restarts import RestartGuard, fetch_restart_verdicts
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import advice_text, output_option, show_one, show_rows
 from rivven_cli.session import CliSession, pass_session
@@ -30,11 +30,8 @@ from rivven_shared.findings import Finding, Severity, is_healthy
 from rivven_shared.shared_addresses import ADDRESS_SHARED
 
 if TYPE_CHECKING:
-    from rivven_shared.admin_answers import ClusterInfo, ConfigFinding, NodeInfo
-
     from rivven_client.admin.nodes import NodeFinder
-
-Status = dict[str, Any]
+    from rivven_shared.admin_answers import ClusterInfo, ConfigFinding, NodeInfo, NodeRestart
 
 POLL_SECONDS = 0.25
 
@@ -182,20 +179,20 @@ def _wait_until_whole(
     return next(seen for seen in polled if is_whole(seen) and (guard is None or guard_allows_restart(guard)))
 
 
-def _latest_verdicts(session: CliSession) -> list[Verdict]:
+def _latest_verdicts(session: CliSession) -> list[NodeRestart]:
     with suppress(ClientFailed):  # A node that isolation has stopped still gives its status.
         return fetch_restart_verdicts(session, "latest")
     return []
 
 
-def _verdict_of(node: NodeInfo, restarts: list[Verdict]) -> dict[str, Any] | None:
+def _verdict_of(node: NodeInfo, restarts: list[NodeRestart]) -> dict[str, Any] | None:
     """Returns the field `restart`: whether the node would start again, or null if it could not be asked."""
     found = next((each for each in restarts if each["id"] == node["id"]), None)
     return None if found is None else {key: value for key, value in found.items() if key != "id"}
 
 
-def fetch_status(session: CliSession) -> Status:
-    found: Status = rest.cluster_status(session.admin)
+def fetch_status(session: CliSession) -> ClusterInfo:
+    found = rest.cluster_status(session.admin)
     if "nodes" not in found:
         raise CommandFailed("this broker's version does not support clusters", "upgrade it", Exit.REFUSED)
     return found
@@ -221,10 +218,10 @@ def _probe_of(others: NodeFinder) -> Probe:
     return Probe(others.statuses, silent)
 
 
-def find_node(found: Status, node_id: int) -> dict[str, Any]:
+def find_node(found: ClusterInfo, node_id: int) -> NodeInfo:
     for node in found["nodes"]:
         if node["id"] == node_id:
-            return dict(node)
+            return node.copy()
     raise CommandFailed(f"there is no node {node_id}", "see `rivven cluster status`", Exit.NOT_FOUND)
 
 
@@ -235,7 +232,7 @@ def is_retriable(failure: ClientFailed) -> bool:
 
 def poll_status(
     session: CliSession, within: float | None, objection: Callable[[], tuple[str, str] | None] | None = None
-) -> Iterator[Status]:
+) -> Iterator[ClusterInfo]:
     """Polls the cluster's status and yields each answer, also across restarts and elections.
 
     `objection` returns the caller's own reason to wait for a whole cluster, and a hint. Raises CommandFailed.
@@ -274,7 +271,7 @@ def _reason_to_wait(found: ClusterInfo) -> str:
     return findings[0].text if findings else INCOMPLETE
 
 
-def _row(node: NodeInfo, leader: int | None, restarts: list[Verdict]) -> dict[str, Any]:
+def _row(node: NodeInfo, leader: int | None, restarts: list[NodeRestart]) -> dict[str, Any]:
     role = "controller" if node["id"] == leader else "voter" if node["voter"] else None
     if node.get("beside") is not None:
         role = f"beside {node['beside']}"

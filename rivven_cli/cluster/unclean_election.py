@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -12,6 +12,9 @@ from rivven_cli.output import confirm, report_done, show_rows
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest
 from rivven_shared.listing import first_few
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import ComparedReplica, PartitionElection
 
 PARTITIONS_PER_REQUEST = 100
 
@@ -32,7 +35,7 @@ def elect_uncleanly(session: CliSession, topic: str | None, yes: bool, dry_run: 
     lines = [f"{len(won)} partitions {'would have' if dry_run else 'have'} a new leader"]
     if won:
         lines[0] += f": {_winners(won)}"
-    by_reason: defaultdict[str, list[str]] = defaultdict(list)
+    by_reason: defaultdict[str | None, list[str]] = defaultdict(list)
     for item in refused:
         by_reason[item["refusal"]].append(_partition_name(item))
     lines += [f"{first_few(names, 3)}: {why}" for why, names in by_reason.items()]
@@ -40,7 +43,7 @@ def elect_uncleanly(session: CliSession, topic: str | None, yes: bool, dry_run: 
     return Exit.REFUSED if refused else Exit.OK
 
 
-def _plan_elections(session: CliSession, topic: str | None) -> list[dict[str, Any]]:
+def _plan_elections(session: CliSession, topic: str | None) -> list[PartitionElection]:
     answer = rest.elect_leaders(session.admin, body={"topic": topic, "unclean": True, "dry_run": True})
     if "items" not in answer and answer["elected"] + answer["impossible"]:
         raise CommandFailed(
@@ -51,7 +54,7 @@ def _plan_elections(session: CliSession, topic: str | None) -> list[dict[str, An
     return list(answer.get("items", ()))
 
 
-def _run_elections(session: CliSession, planned: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def _run_elections(session: CliSession, planned: list[PartitionElection]) -> list[PartitionElection]:
     """Carries out the plans. The node refuses each one that is no longer what it would plan now."""
     by_topic: defaultdict[str, list[dict[str, Any]]] = defaultdict(list)
     for item in planned:
@@ -65,11 +68,11 @@ def _run_elections(session: CliSession, planned: list[dict[str, Any]]) -> list[d
     return items
 
 
-def _partition_name(item: dict[str, Any]) -> str:
+def _partition_name(item: PartitionElection) -> str:
     return f"{item['topic']}-{item['partition']}"
 
 
-def _rows(item: dict[str, Any]) -> list[dict[str, Any]]:
+def _rows(item: PartitionElection) -> list[dict[str, Any]]:
     return [
         {
             "partition": _partition_name(item),
@@ -81,16 +84,17 @@ def _rows(item: dict[str, Any]) -> list[dict[str, Any]]:
     ]
 
 
-def _describe_log(replica: dict[str, Any]) -> str:
+def _describe_log(replica: ComparedReplica) -> str:
     if replica["state"] != "compared":
         state = "no answer" if replica["state"] == "silent" else replica["state"]
         return f"{state}, was in sync" if replica["in_sync"] else str(state)
     if replica["epoch"] is None:
         return f"empty at offset {replica['end']}" if replica["end"] else "empty"
+    assert replica["end"] is not None  # A compared log has an end.
     return f"offsets {replica['start']} to {replica['end'] - 1}, epoch {replica['epoch']}"
 
 
-def _describe_outcome(item: dict[str, Any], replica: dict[str, Any]) -> str:
+def _describe_outcome(item: PartitionElection, replica: ComparedReplica) -> str:
     if item["leader"] is None:
         return "unchanged"
     if replica["node"] == item["leader"]:
@@ -99,22 +103,23 @@ def _describe_outcome(item: dict[str, Any], replica: dict[str, Any]) -> str:
         return f"loses all that node {item['leader']} lacks"
     if not replica["loses"]:
         return "loses nothing"
+    assert replica["end"] is not None  # Only a compared log has a known loss.
     return f"loses up to {replica['loses']} records, from offset {replica['end'] - replica['loses']}"
 
 
-def _is_unknown(replica: dict[str, Any]) -> bool:
+def _is_unknown(replica: ComparedReplica) -> bool:
     return replica["loses"] is None and replica["state"] != "purged"
 
 
-def _winners(items: list[dict[str, Any]]) -> str:
+def _winners(items: list[PartitionElection]) -> str:
     parts = []
-    for node in sorted({item["leader"] for item in items}):
+    for node in sorted({item["leader"] for item in items if item["leader"] is not None}):
         names = [_partition_name(item) for item in items if item["leader"] == node]
         parts.append(f"node {node} for {first_few(names, 3)}")
     return "; ".join(parts)
 
 
-def _confirmation_question(items: list[dict[str, Any]]) -> str:
+def _confirmation_question(items: list[PartitionElection]) -> str:
     losers = [each for item in items for each in item["replicas"] if each["node"] != item["leader"]]
     sentences = []
     for node in sorted({each["node"] for each in losers}):

@@ -64,7 +64,7 @@ def demo(session: CliSession, force: bool, output: str) -> None:
     directory = Path("rivven-demo") if development is None else development / "demo"
     with Admin(given=operator, timeout_s=session.timeout_s) as admin:
         existing = _existing_resources(admin)
-        repeated = any(role["description"] == OWNERSHIP_LABEL for role in admin.roles())
+        repeated = any(role["description"] == OWNERSHIP_LABEL for role in rest.list_roles(admin.api))
         if existing and not repeated and not force:
             reason = f"the demo's names are in use: {', '.join(sorted(existing))}"
             raise CommandFailed(reason, "add --force to let the demo take over these names", Exit.EXISTS)
@@ -98,9 +98,10 @@ def _existing_resources(admin: Admin) -> set[str]:
         "topic": {topic.name for topic in admin.topics()} & {ORDERS, CLICKS},
         "group": {group.group for group in admin.groups()} & {GROUP},
         "user": {user.user for user in admin.users()} & readers,
-        "role": {role["name"] for role in admin.roles()} & {*readers, ERASERS},
-        "rule": {rule["name"] for rule in admin.data_rules()["rules"]} & {MASK["name"]},
-        "tenant": {tenant["name"] for tenant in admin.tenants()} & {f"demo-{name}" for name in TENANTS},
+        "role": {role["name"] for role in rest.list_roles(admin.api)} & {*readers, ERASERS},
+        "rule": {rule["name"] for rule in rest.get_rules(admin.api)["rules"]} & {MASK["name"]},
+        "tenant": {tenant["name"] for tenant in rest.list_tenants(admin.api)}
+        & {f"demo-{name}" for name in TENANTS},
     }
     return {f"{kind} {name}" for kind, names in found.items() for name in names}
 

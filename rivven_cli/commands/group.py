@@ -7,7 +7,7 @@ import time
 from contextlib import closing, suppress
 from dataclasses import asdict, replace
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, get_args
+from typing import TYPE_CHECKING, Any, Final, cast, get_args
 
 import click
 
@@ -43,13 +43,14 @@ from rivven_shared.effects.offsets import describe_group_deletion
 if TYPE_CHECKING:
     from rivven_client.admin.groups import GroupInfo, OffsetInfo
     from rivven_client.admin.lag import LagReport
+    from rivven_shared.admin_answers import LagRow
     from rivven_shared.lag_causes import Cause
 
 _Row = dict[str, Any]
 
 DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"
 _LAST_DATE_S = 253_402_300_799
-_OFFSET_COLUMNS = ("topic", "partition", "committed", "end", "lag")
+_OFFSET_COLUMNS: Final = ("topic", "partition", "committed", "end", "lag")
 
 streams_option = click.option(
     "--streams", is_flag=True, help="Only streams groups; describe then shows their tasks."
@@ -140,7 +141,7 @@ def describe(session: CliSession, name: str, streams: bool, all_settings: bool, 
         show_rows(output, report.partitions, _OFFSET_COLUMNS)
 
 
-def _with_integer_commit(row: _Row) -> _Row:
+def _with_integer_commit(row: LagRow) -> LagRow:
     """Scripts rely on `committed` being an integer, so a missing commit is -1 as in Kafka's protocol."""
     from rivven_shared.lag import NO_COMMIT
 
@@ -150,7 +151,7 @@ def _with_integer_commit(row: _Row) -> _Row:
 def _show_lag(report: LagReport) -> None:
     if report.partitions:
         click.echo()
-        rows = [row | _format_times(row) for row in report.partitions]
+        rows = [{**row, **_format_times(row)} for row in report.partitions]
         show_rows("table", rows, (*_OFFSET_COLUMNS, "behind", "last_commit", "member"))
     paragraphs = [_format_cause(cause) for cause in report.causes]
     if not paragraphs and any(row["seconds_behind"] for row in report.partitions):
@@ -163,7 +164,7 @@ def _show_lag(report: LagReport) -> None:
         click.echo("\n" + "\n".join(map(visible, lines)))
 
 
-def _format_times(row: _Row) -> _Row:
+def _format_times(row: LagRow) -> _Row:
     seconds, at_ms = row["seconds_behind"], row["committed_at_ms"]
     last_commit = "never" if row["committed"] is None else None
     if at_ms is not None:
@@ -423,7 +424,7 @@ def _describe_group(session: CliSession, name: str) -> tuple[_Row, list[_Row], L
     facts = {key: getattr(info, key) for key in ("group", "kind", "state", "assignor", "coordinator")}
     if info.kind == "share":
         facts["jobs"] = info.jobs and asdict(info.jobs)
-        return facts, _member_rows(info), LagReport(_offset_rows(info.offsets), [], [])
+        return facts, _member_rows(info), LagReport(cast("list[LagRow]", _offset_rows(info.offsets)), [], [])
     return facts, _member_rows(info), _explain_lag(session, info)
 
 
@@ -433,13 +434,18 @@ def _describe_streams_group(session: CliSession, name: str) -> tuple[_Row, list[
     found = EveryNode(session, "streams-groups").ask_responsible_node(
         lambda admin: rest.get_streams_group(admin, name)
     )
-    for member in found["members"]:
-        for role in ("active", "standby"):
-            member[role] = [f"{key}_{index}" for key, own in sorted(member[role].items()) for index in own]
+    members: list[_Row] = [
+        {**member, "active": _task_names(member["active"]), "standby": _task_names(member["standby"])}
+        for member in found["members"]
+    ]
     facts = {"group": name, "state": found["state"].lower()}
     offsets = offsets_with_ends(session.connection, name, subscribes=True)
     info = replace(describe_group(session.connection, name), offsets=offsets)
-    return facts, found["members"], _explain_lag(session, info)
+    return facts, members, _explain_lag(session, info)
+
+
+def _task_names(tasks: dict[str, list[int]]) -> list[str]:
+    return [f"{key}_{index}" for key, own in sorted(tasks.items()) for index in own]
 
 
 def _explain_lag(session: CliSession, info: GroupInfo) -> LagReport:
@@ -448,9 +454,10 @@ def _explain_lag(session: CliSession, info: GroupInfo) -> LagReport:
 
     report = explain_lag(session.connection, info, session.discover_admin_of_connection)
     metadata = {(offset.topic, offset.partition): offset.metadata for offset in info.offsets}
-    for row in report.partitions:
-        row["metadata"] = metadata.get((row["topic"], row["partition"]), "")
-    return report
+    rows = [
+        {**row, "metadata": metadata.get((row["topic"], row["partition"]), "")} for row in report.partitions
+    ]
+    return replace(report, partitions=cast("list[LagRow]", rows))
 
 
 def _member_rows(info: GroupInfo) -> list[dict[str, Any]]:

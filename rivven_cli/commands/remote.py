@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 
@@ -21,13 +21,10 @@ from rivven_client.admin import rest
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed
 
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import RemoteStatus
+
 _FILE = click.Path(path_type=Path, dir_okay=False)
-_OF_THE_NODE = {
-    "node": "node",
-    "partitions": "node_leads",
-    "remote_bytes": "remote_bytes",
-    "waiting_bytes": "waiting_bytes",
-}
 """The fields about the answering node alone, with their labels. It may lead none of the partitions."""
 
 TOPICS_NAMED = 5
@@ -81,7 +78,8 @@ def status(session: CliSession, path: Path | None, output: str) -> None:
         from rivven.features.tiered_storage.backup.restore import offline_status
 
         with start_failures():
-            found = offline_status(load_config(path, False, {}))
+            # It has the same fields, except for those about a running node.
+            found = cast("RemoteStatus", offline_status(load_config(path, False, {})))
     if output == "table" and found.get("rehearsal"):
         show_rehearsal_status(found, _time)
     elif output == "table":
@@ -92,25 +90,25 @@ def status(session: CliSession, path: Path | None, output: str) -> None:
         raise CommandFailed(f"the bucket cannot be read: {problem}", "check storage.remote", Exit.STORAGE)
     if count := found.get("damaged_objects"):
         warn(f"a restore would fail: {count} objects of the backup are missing or altered")
-    _warn_of_excluded(found)
+    _warn_of_excluded(found.get("excluded_topics"))
     if _has_fault(found, "foreign_prefix"):
         warn("the prefix is another cluster's, and so is any backup that is shown here")
     if _has_fault(found, "superseded"):
         warn("this is an old copy or a clone, and it uploads nothing; --config shows the newer copy's backup")
 
 
-def _warn_of_excluded(found: dict[str, Any]) -> None:
-    if excluded := found.get("excluded_topics"):
+def _warn_of_excluded(excluded: list[str] | None) -> None:
+    if excluded:
         warn(
             f"the backup lacks the new records of topics with remote.log.copy.disable: {', '.join(excluded)}"
         )
 
 
-def _has_fault(found: dict[str, Any], reason: str) -> bool:
+def _has_fault(found: RemoteStatus, reason: str) -> bool:
     return any(fault["reason"] == reason for fault in found.get("faults", ()))
 
 
-def _describe_check(found: dict[str, Any]) -> str | None:
+def _describe_check(found: RemoteStatus) -> str | None:
     if nodes := found.get("nodes_without_check"):
         return f"not the partitions of node {', '.join(map(str, nodes))}, whose version has no check"
     if "checked_ms" not in found:  # The answering node is of 0.6.0 or earlier.
@@ -120,7 +118,7 @@ def _describe_check(found: dict[str, Any]) -> str | None:
     return _time(found["checked_ms"])
 
 
-def _show_status(found: dict[str, Any]) -> None:
+def _show_status(found: RemoteStatus) -> None:
     age = found["age_seconds"]
     lacking = "not complete yet" if found["key_stores"] or found.get("backup") else "none"
     if found.get("damaged_objects"):
@@ -129,7 +127,7 @@ def _show_status(found: dict[str, Any]) -> None:
         lacking = "not checked yet"
     if _has_fault(found, "superseded") or _has_fault(found, "foreign_prefix"):
         lacking = "none of this node"
-    facts = {
+    facts: dict[str, object] = {
         "cluster_id": found["cluster_id"],
         "generation": found["generation"],
         "backup": "unknown" if found.get("problem") else lacking if age is None else f"{age:.0f} s old",
@@ -144,11 +142,12 @@ def _show_status(found: dict[str, Any]) -> None:
     show_one("table", facts)
     if "node" in found:
         click.echo()
-        show_one("table", {label: found[name] for name, label in _OF_THE_NODE.items()})
+        own = {"node": found["node"], "node_leads": found["partitions"]}
+        show_one("table", own | {name: found[name] for name in ("remote_bytes", "waiting_bytes")})
     if stores := found["key_stores"]:
         click.echo()
         times = [
-            {"heartbeat": _time(row["heartbeat_ms"]), "complete_until": _time(row["complete_ms"])} | row
+            {"heartbeat": _time(row["heartbeat_ms"]), "complete_until": _time(row["complete_ms"]), **row}
             for row in stores
         ]
         show_rows("table", times, ("node", "generation", "heartbeat", "stopped", "complete_until", "keks"))
@@ -258,7 +257,7 @@ def restore(
     if unsaved := found["needs_own_keyring"]:
         named = ", ".join(unsaved[:TOPICS_NAMED])
         warn(f"only this node's own keyring opens {named}, and none of --keyring: save a copy of it")
-    _warn_of_excluded(found)
+    _warn_of_excluded(found.get("excluded_topics"))
     until, others = _time(found["complete_ms"]), ", ".join(map(str, found["other_nodes"]))
     if found["left_out"]:
         warn(f"left out: {', '.join(found['left_out'])}")

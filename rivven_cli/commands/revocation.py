@@ -5,7 +5,7 @@ Rivven's own users and tokens are revoked with `rivven user delete` and `rivven 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -28,6 +28,7 @@ from rivven_cli.unit_options import Instant, print_parsed_time
 
 if TYPE_CHECKING:
     from rivven_client.admin.http import AdminApi
+    from rivven_shared.admin_answers import RevocationMatches
 
 _USERS_NAMED = 100
 """The most users that the broker takes in a question about a revocation."""
@@ -103,6 +104,7 @@ def create(
     change = AccessChange(session)
     effect = _RevocationEffect(change.asking, {"kind": kind, "value": value, "issuer": issuer or "", **times})
     change.add_remaining_access(effect.find)
+    warnings: Sequence[str | None] = effect.warnings
     if dry_run:
         create_revocation(session.admin.dry_run(), kind, value, issuer=issuer or "", reason=reason, **times)
         facts = {"kind": kind, "value": value, **times, "dry_run": True}
@@ -113,8 +115,9 @@ def create(
             if effect.answered
             else nullcontext()
         ):
-            facts = create_revocation(session.admin, kind, value, issuer=issuer or "", reason=reason, **times)
-        lines = []
+            made = create_revocation(session.admin, kind, value, issuer=issuer or "", reason=reason, **times)
+        facts, lines = dict(made), []
+        warnings = [made.get("warning"), *effect.warnings, *made.get("left_out", ())]
         if output == "table":
             show_one(
                 output, {name: fact for name, fact in facts.items() if name not in ("warning", "left_out")}
@@ -126,7 +129,6 @@ def create(
         click.echo(f"rivven: API tokens that end with it: {', '.join(sorted(effect.tokens))}", err=True)
     if output == "table" and change.ended == [] and not effect.tokens and not change.unchecked:
         click.echo("rivven: no open session and no API token rests on it", err=True)
-    warnings = [facts.get("warning"), *effect.warnings, *facts.get("left_out", ())]
     for warning in filter(None, dict.fromkeys(warnings)):
         warn(f"warning: {warning}")
 
@@ -156,7 +158,7 @@ class _RevocationEffect:
             yield from self._take(nodes.answers(self._ask_about_users))
         nodes.require_complete()
 
-    def _ask_about_users(self, api: AdminApi) -> Any:
+    def _ask_about_users(self, api: AdminApi) -> RevocationMatches:
         from rivven_client.admin import rest
         from rivven_client.failures import ClientFailed, FailureKind
 
@@ -169,7 +171,7 @@ class _RevocationEffect:
         # A node of 0.7.0 refuses `users`. It has told all that it can in the first round.
         return {"matches": [], "warnings": []}
 
-    def _take(self, answers: Mapping[str, Any]) -> Iterator[str]:
+    def _take(self, answers: Mapping[str, RevocationMatches]) -> Iterator[str]:
         for prefix, answer in answers.items():
             self.answered = True
             self.warnings += [*answer["warnings"], *answer.get("left_out", ())]

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
+from typing import TYPE_CHECKING
 
 import click
 
-from rivven_cli.access_removal import AccessChange, role_sources, sources_in
+from rivven_cli.access_removal import AccessChange, required_sources, role_sources
 from rivven_cli.acl_parsing import RESOURCE_TYPES
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.known_names import known_names, normalize_principal, other_spellings
@@ -28,6 +29,9 @@ from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_shared.names import without_type
 from rivven_shared.names.principals import split_principal
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import PermissionEntry
 
 _name = click.argument("name", callback=lambda _ctx, _argument, name: name and without_type("role", name))
 _permissions = click.option(
@@ -75,15 +79,15 @@ def create(
     what = "created"
     effect = AccessChange(session)
     try:
-        answer = rest.create_role(session.admin, body={"name": name, **body})
+        references = rest.create_role(session.admin, body={"name": name, **body}).get("references", [])
     except ClientFailed as failure:
         if not replace_ or failure.kind is not FailureKind.EXISTS:
             raise
         with _translating_conflicts():
             answer = rest.put_role(session.admin, name, body=body)
-        effect.add_remaining_access(partial(sources_in, answer, "remaining"))
-        what = "changed"
-    for reference in answer.get("references", ()):
+        effect.add_remaining_access(partial(required_sources, answer.get("remaining")))
+        what, references = "changed", []
+    for reference in references:
         warn(f"already applies to role {name}: {reference}")
     if members:
         _add_members(session, name, members)
@@ -178,7 +182,7 @@ def _add_members(session: CliSession, name: str, members: tuple[str, ...]) -> li
     known = known_names(session)  # Afterwards, the grant would vouch for its own spelling.
     meant = [normalize_principal(session, each) for each in members]
     answer = rest.add_members(session.admin, name, meant)
-    changed: list[str] = answer["changed"]
+    changed = answer["changed"]
     misspelt = [unknown.as_clause() for unknown in filter(None, map(known.misspelt, meant))]
     for warning in dict.fromkeys([*misspelt, *answer.get("warnings", ())]):
         warn(f"warning: {warning}")
@@ -212,7 +216,7 @@ def revoke(session: CliSession, name: str, members: tuple[str, ...], dry_run: bo
                 answer = rest.remove_member(session.admin, name, member)
             changed += answer["changed"]
             if len(members) == 1:
-                effect.add_remaining_access(partial(sources_in, answer, "remaining"))
+                effect.add_remaining_access(partial(required_sources, answer.get("remaining")))
     except ClientFailed:
         if changed:
             warn(f"{name} was revoked only from {', '.join(changed)}")
@@ -264,7 +268,5 @@ def _parse_permission(text: str) -> dict[str, object]:
     return {"resource": resource, "actions": actions.split(",")}
 
 
-def _format_permission(permission: dict[str, object]) -> str:
-    actions = permission["actions"]
-    assert isinstance(actions, list)
-    return f"{permission['resource']}:{','.join(actions)}"
+def _format_permission(permission: PermissionEntry) -> str:
+    return f"{permission['resource']}:{','.join(permission['actions'])}"

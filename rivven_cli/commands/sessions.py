@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -14,6 +14,9 @@ from rivven_cli.output import confirm, dry_run_option, output_option, report_don
 from rivven_cli.session import CliSession, pass_session
 from rivven_shared.names import without_type
 from rivven_shared.names.principals import denial_key
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import SessionInfo
 
 _DETAILS = ("mechanism", "listener", "address", "client_id", "connected", "expires")
 
@@ -96,7 +99,7 @@ def _show_sessions(output: str, rows: list[dict[str, Any]]) -> None:
     show_rows(output, rows, ("id", "principal", *realm, *_DETAILS))
 
 
-def _row(live: dict[str, Any]) -> dict[str, Any]:
+def _row(live: SessionInfo) -> dict[str, Any]:
     return {**live, "connected": _time(live["connected_at_ms"]), "expires": _time(live["expires_at_ms"])}
 
 
@@ -105,7 +108,7 @@ def _require_open(everywhere: LiveSessions, ids: list[str]) -> None:
         raise CommandFailed(f"there is no session {min(missing)}", "no session was ended", Exit.NOT_FOUND)
 
 
-def _matches_filter(live: dict[str, Any], principal: str) -> bool:
+def _matches_filter(live: SessionInfo, principal: str) -> bool:
     return denial_key(live["principal"]) == denial_key(_principal(principal))
 
 
@@ -114,7 +117,7 @@ def _principal(text: str) -> str:
     return f"User:{without_type('user', text)}"
 
 
-def _time(milliseconds: Any) -> str | None:
+def _time(milliseconds: int | None) -> str | None:
     if milliseconds is None:
         return None
     return datetime.fromtimestamp(milliseconds / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING
 
 import click
 
 from rivven_cli.output import dry_run_option, output_option, report_done, report_dry_run, show_rows
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import sources
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import SourceInfo
 
 _COLUMNS = ("name", "state", "lag_bytes", "lag_seconds", "snapshot", "runner", "waits_for", "reason")
 
@@ -24,10 +26,11 @@ def source() -> None:
 @pass_session
 def list_sources(session: CliSession, output: str) -> None:
     """List sources with their state, lag and snapshot, and what they wait for or why they have stopped."""
-    rows = sources.list_sources(session.admin)
+    found = sources.list_sources(session.admin)
     if output == "table":
-        rows = [row | {"snapshot": _progress(row)} for row in rows]
-    show_rows(output, rows, _COLUMNS)
+        show_rows(output, [{**each, "snapshot": _progress(each)} for each in found], _COLUMNS)
+    else:
+        show_rows(output, found, ())
 
 
 @source.command("delete")
@@ -45,7 +48,7 @@ def delete(session: CliSession, name: str, dry_run: bool, output: str) -> None:
     report_done(output, f"forgot the source {name}", {"name": name})
 
 
-def _progress(row: Mapping[str, Any]) -> str | None:
+def _progress(row: SourceInfo) -> str | None:
     if row["snapshot_table"] is None:
         return None
     estimate, left = row["snapshot_estimated_rows"], row["snapshot_tables_left"]

@@ -138,10 +138,10 @@ def _list_deleted(session: CliSession, output: str) -> None:
     from rivven_cli.topic_restore import time_text
     from rivven_client.admin.deleted_topics import deleted_topics
 
-    rows = deleted_topics(session.admin)
-    for row in rows:
-        for name in ("deleted", "until"):
-            row[name] = time_text(row[f"{name}_ms"])
+    rows = [
+        {**each, "deleted": time_text(each["deleted_ms"]), "until": time_text(each["until_ms"])}
+        for each in deleted_topics(session.admin)
+    ]
     show_rows(
         output,
         [with_name_field(row, "topic") for row in rows],

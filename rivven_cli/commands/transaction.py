@@ -23,6 +23,7 @@ from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
     from rivven_client.admin.http import AdminApi
+    from rivven_shared.admin_answers import DeletedIds, TransactionDetails
 
 
 @click.group()
@@ -53,12 +54,9 @@ def list_(session: CliSession, idle_too: bool, output: str) -> None:
 @pass_session
 def describe(session: CliSession, name: str, output: str) -> None:
     """Show the state, producer and partitions of a transactional id."""
-    facts = _fetch_transaction(session, name)
-    if output == "table":
-        facts["partitions"] = [
-            f"{topic}-{index}" for topic, own in facts["partitions"].items() for index in own
-        ]
-    show_one(output, facts)
+    found = _fetch_transaction(session, name)
+    partitions = [f"{topic}-{index}" for topic, own in found["partitions"].items() for index in own]
+    show_one(output, {**found, "partitions": partitions} if output == "table" else found)
 
 
 @transaction.command("abort")
@@ -127,7 +125,7 @@ def _delete_many(session: CliSession, body: dict[str, Any], output: str) -> None
     total = {"deleted": 0, "kept": 0}
 
     def delete_at_node(admin: AdminApi) -> None:
-        answer = {"more": True}
+        answer: DeletedIds = {"deleted": 0, "kept": 0, "more": True}
         while answer["more"]:
             answer = rest.delete_transactions(admin, body=body)
             total["deleted"] += answer["deleted"]
@@ -142,7 +140,7 @@ def _delete_many(session: CliSession, body: dict[str, Any], output: str) -> None
     nodes.report_missing_nodes()
 
 
-def _fetch_transaction(session: CliSession, name: str) -> Any:
+def _fetch_transaction(session: CliSession, name: str) -> TransactionDetails:
     return EveryNode(session, "transactions").ask_responsible_node(
         lambda admin: rest.get_transaction(admin, name)
     )

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from rivven_cli.access_removal import AccessChange, sources_in
+from rivven_cli.access_removal import AccessChange, required_sources
 from rivven_cli.client_file import ClientFile, client_file_options, reserving
 from rivven_cli.exits import CommandFailed, Exit, from_client_failure
 from rivven_cli.known_names import existing_user, plain_name
@@ -31,6 +31,9 @@ from rivven_client.admin import rest
 from rivven_client.error_texts import is_over_connection_quota
 from rivven_client.failures import ClientFailed
 from rivven_shared.names import without_type
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import ChangedUser
 
 MECHANISMS = ("SCRAM-SHA-256", "SCRAM-SHA-512")
 TYPED_ITERATIONS = 600_000  # people choose guessable passwords; clients pay 0.6 s at every connection
@@ -359,8 +362,13 @@ def _note_remaining_rights(effect: AccessChange, name: str, **openings: str) -> 
 
     def lines() -> Iterator[str]:
         found = rest.user_rights(effect.asking.admin, name)
+        sources = {
+            "rights": found.get("rights"),
+            "references": found.get("references"),
+            "tokens": found.get("tokens"),
+        }
         for key, opening in openings.items():
-            yield from (f"{opening}: {line}" for line in sources_in(found, key))
+            yield from (f"{opening}: {line}" for line in required_sources(sources[key]))
 
     effect.add_remaining_access(lines)
 
@@ -459,8 +467,8 @@ def _mechanisms_of(session: CliSession, name: str) -> set[str]:
     return {mechanism for user in users for mechanism, _ in user.mechanisms}
 
 
-def _alter(session: CliSession, name: str, change: dict[str, Any]) -> dict[str, Any]:
-    changed: dict[str, Any] = rest.change_user(session.admin, name, body=change)
+def _alter(session: CliSession, name: str, change: dict[str, Any]) -> ChangedUser:
+    changed = rest.change_user(session.admin, name, body=change)
     for warning in changed.get("warnings", ()):
         warn(f"warning: {warning}")
     return changed

@@ -9,7 +9,7 @@ import sys
 import tarfile
 from collections.abc import Mapping
 from datetime import datetime
-from typing import IO, Any
+from typing import IO, Any, Final
 
 import click
 
@@ -19,7 +19,7 @@ from rivven_cli.exits import CommandFailed, Exit
 from rivven_client.admin import rest
 from rivven_client.failures import FailureKind
 
-_JSON_PARTS = ("versions", "configuration", "settings", "health", "loggers", "stalls")
+_JSON_PARTS: Final = ("versions", "configuration", "settings", "health", "loggers", "stalls")
 
 
 def check_target(file: str) -> None:
@@ -46,8 +46,8 @@ def gather(nodes: DebugNodes, now: datetime) -> tuple[dict[str, Any], dict[str, 
     metrics, _ = nodes.ask_directly(failures, rest.metrics)
     files, rows = {"cluster.json": hide_tokens(_json(nodes.status))}, []
     for node in nodes.ids:
-        own, problems, member = {}, [], nodes.members.get(node, {})
-        if member.get("state", "up") != "up":
+        own, problems, member = {}, [], nodes.members.get(node)
+        if member is not None and member["state"] != "up":
             problems.append(f"it counts as {member['state']}")
         if status := nodes.statuses.get(node):
             own["status.json"] = _json(status)
@@ -58,12 +58,11 @@ def gather(nodes: DebugNodes, now: datetime) -> tuple[dict[str, Any], dict[str, 
             own |= {f"{part}.txt": found[part].encode() for part in ("metrics", "log")}
         else:
             problems.append(f"its log and configuration are missing: {failures[node].reason}")
-            if node in metrics:
-                own["metrics.txt"] = metrics[node]
+            if (text := metrics.get(node)) is not None:
+                own["metrics.txt"] = text
         files |= {f"node-{node:d}/{name}": hide_tokens(content) for name, content in own.items()}
-        rows.append(
-            {"id": node, "version": member.get("version"), "problems": problems, "files": sorted(own)}
-        )
+        version = None if member is None else member.get("version")
+        rows.append({"id": node, "version": version, "problems": problems, "files": sorted(own)})
     summary = {
         "created": f"{now:%Y-%m-%dT%H:%M:%SZ}",
         "command": {"rivven": __version__, "python": platform.python_version()},

@@ -6,7 +6,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from rivven_cli.audit.tenant import is_tenant
 from rivven_cli.doctor.findings import SKIPPED, WARNING, CheckFinding
@@ -18,6 +18,7 @@ from rivven_client.failures import ClientFailed, FailureKind
 if TYPE_CHECKING:
     from rivven_client.admin.http import AdminApi
     from rivven_client.admin.nodes import NodeFinder
+    from rivven_shared.admin_answers import LowShare
 
 _TRIED = "live tokens in the audit trail"
 _CURES = {
@@ -76,7 +77,7 @@ def _fair_share_findings(session: CliSession, find_nodes: Callable[[], NodeFinde
             yield CheckFinding("audit", "shares of the audit trail", WARNING, found, cure)
 
 
-def _low_fair_shares(_node: int, admin: AdminApi) -> list[dict[str, Any]]:
+def _low_fair_shares(_node: int, admin: AdminApi) -> list[LowShare]:
     try:
         return list(rest.audit_shares(admin)["items"])
     except ClientFailed as failure:
@@ -134,9 +135,9 @@ def _search(deadline: float, _node: int, admin: AdminApi) -> tuple[set[tuple[str
     Returns each token's kind, name and tenant, and whether the whole log was searched.
     """
     found: set[tuple[str, str, str]] = set()
-    after = ""
+    after: str | None = ""
     while True:
-        page = rest.exposed_tokens(admin, query={"after": after})
+        page = rest.exposed_tokens(admin, query={"after": after or ""})
         found |= {(each["kind"], each["id"], each["tenant"]) for each in page["items"]}
         if not (after := page["next"]) or time.monotonic() > deadline:
             return found, not after

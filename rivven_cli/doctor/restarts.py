@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
-from rivven_cli.cluster.restarts import Verdict, fresh_verdicts
+from rivven_cli.cluster.restarts import fresh_verdicts
 from rivven_cli.doctor.configuration import config_findings
 from rivven_cli.doctor.findings import FAILED, SKIPPED, WARNING, CheckFinding
 from rivven_cli.exits import Exit
 from rivven_cli.session import CliSession
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_shared.restart_findings import restart_objections
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import NodeRestart
 
 _NOT_ASKED = {"down": "it is down", "unsupported": "its version does not tell"}
 
@@ -38,7 +42,7 @@ def restart_findings(session: CliSession) -> Iterator[CheckFinding]:
     yield from config_findings(session)  # It takes the same right.
 
 
-def _node_findings(node: Verdict) -> Iterator[CheckFinding]:
+def _node_findings(node: NodeRestart) -> Iterator[CheckFinding]:
     tried = f"node {node['id']}"
     if node["verdict"] == "would_start":
         yield CheckFinding("restart", tried, found="would start again")

@@ -6,7 +6,7 @@ import sys
 import time
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -33,10 +33,12 @@ from rivven_cli.topic_restore import time_text
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import OrderInfo
+
 POLL_S = 0.5
 POSITIONS_SHOWN = 10
 _FILE = click.Path(path_type=Path, exists=True, dir_okay=False)
-_Order = dict[str, Any]
 
 
 class _EraseGroup(click.Group):
@@ -60,8 +62,12 @@ erase.add_command(records)
 erase.add_command(reapply)
 
 
-def _order_fields(order: _Order) -> dict[str, Any]:
-    times = {name: order[f"{name}_ms"] for name in ("requested", "starts", "finished")}
+def _order_fields(order: OrderInfo) -> dict[str, Any]:
+    times = {
+        "requested": order["requested_ms"],
+        "starts": order["starts_ms"],
+        "finished": order["finished_ms"],
+    }
     return {
         **{name: order[name] for name in ("id", "state", "records")},
         "topics": [each["topic"] for each in order["topics"]],
@@ -72,7 +78,7 @@ def _order_fields(order: _Order) -> dict[str, Any]:
     }
 
 
-def _obstacles(order: _Order) -> list[str]:
+def _obstacles(order: OrderInfo) -> list[str]:
     next_steps = {
         "waiting": f"to cancel it before it starts: rivven erase cancel {order['id']}",
         "held": "it is held until each of its topics has erasure.enable=true",

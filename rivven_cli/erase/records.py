@@ -32,6 +32,7 @@ from rivven_shared.durations import duration_text
 
 if TYPE_CHECKING:
     from rivven_client.erasure.plan import ErasureFindings
+    from rivven_shared.admin_answers import OrderInfo
 
 
 @click.command("records")
@@ -148,7 +149,7 @@ def _submit_orders(
     report_done(output, lines, facts | {"records": plan.records, "warnings": plan.warnings, "orders": orders})
 
 
-def next_steps(order: dict[str, Any]) -> list[str]:
+def next_steps(order: OrderInfo) -> list[str]:
     """Returns the lines that announce a new order, and say how to go on."""
     lines = []
     lines.append(f"order {order['id']}: {order['records']:,} records, from {time_text(order['starts_ms'])}")
@@ -157,8 +158,8 @@ def next_steps(order: dict[str, Any]) -> list[str]:
     if any(topic["compacted"] for topic in order["topics"]):
         lines.append(f"  then, for its compacted topics: rivven erase tombstones {order['id']}")
     lines.append(f"  to follow it: rivven erase describe {order['id']} --wait")
-    caveats = order.get("caveats") or {}  # 0.5.0 sends none.
-    lines += [f"  when it is complete, search again: {each}" for each in caveats.get("search_again", ())]
+    if caveats := order.get("caveats"):  # 0.5.0 sends none.
+        lines += [f"  when it is complete, search again: {each}" for each in caveats.get("search_again", ())]
     return lines
 
 

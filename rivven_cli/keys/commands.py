@@ -7,7 +7,7 @@ of erasure.
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import click
 
@@ -65,7 +65,7 @@ _KEK_COLUMNS = (
     "bytes",
     "retirable",
 )
-_TOPIC_COLUMNS = (
+_TOPIC_COLUMNS: Final = (
     "topic",
     "encrypted",
     "topic_keys",
@@ -135,10 +135,9 @@ def init(config_path: Path, data_dir: Path | None, output: str) -> None:
 def list_(session: CliSession, topics: bool, output: str) -> None:
     """List key-encryption keys with the topics, segments and bytes under each."""
     if topics:
-        rows = list(rest.list_topic_keys(session.admin))
-        show_rows(output, rows, _TOPIC_COLUMNS)
+        show_rows(output, list(rest.list_topic_keys(session.admin)), _TOPIC_COLUMNS)
         return
-    found: dict[str, Any] = rest.key_status(session.admin)
+    found = rest.key_status(session.admin)
     if output != "table":
         show_one(output, found)
         return
@@ -180,16 +179,16 @@ def rotate(session: CliSession, name: str, signing: str | None, secret: str | No
     if sum(map(bool, (name, signing, secret))) > 1:
         raise click.UsageError("--key, --signing and --secret exclude each other.")
     if secret is not None:
-        made = rest.rotate_secret(session.admin, secret)
+        rotated = rest.rotate_secret(session.admin, secret)
         message = f"{secret}: a new key is in effect"
-        if made["key_id"]:
-            message += f", {made['key_id']}; {made['kept']} older ones are kept for tokens made before"
-        report_done(output, message, made)
+        if rotated["key_id"]:
+            message += f", {rotated['key_id']}; {rotated['kept']} older ones are kept for tokens made before"
+        report_done(output, message, rotated)
         return
     if signing is not None:
-        made = rest.rotate_signing_key(session.admin, signing)
-        message = f"{signing}: signed with key {made['key_id']} from now on; old public keys are kept"
-        report_done(output, message, made)
+        public = rest.rotate_signing_key(session.admin, signing)
+        message = f"{signing}: signed with key {public['key_id']} from now on; old public keys are kept"
+        report_done(output, message, public)
         return
     made = rest.rotate_key(session.admin_with_timeout(LONG_SECONDS), name)
     was = f"was {made['previous_key_id']}" if made["previous_key_id"] else "the first of its name"

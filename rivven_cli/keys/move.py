@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -12,10 +12,11 @@ from rivven_cli.output import dry_run_option, output_option, report_done
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
 
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import NodeMoveInfo
+
 MOVE_SECONDS = 130.0
 """The broker answers within 120 s."""
-
-NodeMove = dict[str, Any]
 
 
 @click.command("move")
@@ -31,7 +32,7 @@ def move(session: CliSession, dry_run: bool, output: str) -> int:
     """
     admin = session.admin_with_timeout(MOVE_SECONDS)
     result = rest.move_keys(admin.dry_run() if dry_run else admin)
-    nodes: list[NodeMove] = result["nodes"]
+    nodes = result["nodes"]
     lines = [_describe_node(node, dry_run) for node in nodes]
     if dry_run:
         report_done(output, lines, {**result, "dry_run": True})
@@ -46,7 +47,7 @@ def move(session: CliSession, dry_run: bool, output: str) -> int:
     return Exit.OK if result["finished"] else Exit.UNFINISHED
 
 
-def _describe_node(node: NodeMove, dry_run: bool) -> str:
+def _describe_node(node: NodeMoveInfo, dry_run: bool) -> str:
     name = f"node {node['node']}"
     if node["problem"]:
         return f"{name} is not moved: {node['problem']}"
@@ -58,7 +59,7 @@ def _describe_node(node: NodeMove, dry_run: bool) -> str:
     return f"{name}: {node['moved']} keys moved {way}, {node['unchanged']} were there; all open there"
 
 
-def _users_of_old_provider(nodes: list[NodeMove]) -> Iterator[str]:
+def _users_of_old_provider(nodes: list[NodeMoveInfo]) -> Iterator[str]:
     for node in nodes:
         if node["problem"]:
             yield f"node {node['node']}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from functools import cache, partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, cast
 
 import click
 
@@ -15,6 +15,9 @@ from rivven_cli.output import output_option, report_done
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
 from rivven_shared.file_owners import why_failed
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import KeyringInfo
 
 ANSWER_SECONDS = 60.0
 """The timeout of the call. A node waits 50 s for the others."""
@@ -78,7 +81,7 @@ def passphrase(
 
 def _seal_stopped_broker(
     config_path: Path, data_dir: Path | None, old_file: Path | None, remove: bool
-) -> list[dict[str, Any]]:
+) -> list[KeyringInfo]:
     config = load_config_and_data_dir(config_path, data_dir)
     from dataclasses import asdict
 
@@ -91,7 +94,7 @@ def _seal_stopped_broker(
         raise CommandFailed(failure.reason, failure.hint, failure.exit_code) from None
     except OSError as error:
         raise CommandFailed(f"{error.filename}: {why_failed(error)}", code=Exit.DATA_DIRECTORY) from None
-    return [asdict(each) for each in found]
+    return [cast("KeyringInfo", asdict(each)) for each in found]
 
 
 def _old_passphrase(file: Path | None) -> str:
@@ -106,13 +109,13 @@ def _old_passphrase(file: Path | None) -> str:
     return typed
 
 
-def _describe_keyring(keyring: dict[str, Any]) -> str:
+def _describe_keyring(keyring: KeyringInfo) -> str:
     state = f"sealed with {keyring['passphrase']}" if keyring["passphrase"] else "without a passphrase"
     change = f"is now {state}, and has opened afresh" if keyring["changed"] else f"was already {state}"
     return f"node {keyring['node']}: {keyring['keyring']} {change}"
 
 
-def _require_all(keyrings: list[dict[str, Any]], remove: bool) -> None:
+def _require_all(keyrings: list[KeyringInfo], remove: bool) -> None:
     """Fails unless every node has what was asked for."""
     if failed := [keyring for keyring in keyrings if keyring["problem"]]:
         raise CommandFailed(

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING
 
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.keys.reencrypt_progress import wait_for_reencryption
 from rivven_cli.output import report_done
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import TopicKeysInfo
 
 
 def reencrypt_plain(session: CliSession, follow: bool, output: str) -> int:
@@ -43,5 +46,5 @@ def reencrypt_plain(session: CliSession, follow: bool, output: str) -> int:
     return Exit.OK
 
 
-def _has_plain(topic: dict[str, Any]) -> bool:
+def _has_plain(topic: TopicKeysInfo) -> bool:
     return bool(topic["encrypted"] and (topic["plain_segments"] or topic["plain_objects"]))

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import time
-from typing import Any
+from typing import TYPE_CHECKING
 
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import report_done
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import ProgressInfo
 
 POLL_SECONDS = 0.5
 
@@ -23,7 +26,7 @@ def follow_reencryption(session: CliSession, topic: str, output: str) -> int:
     return Exit.OK
 
 
-def wait_for_reencryption(session: CliSession, topic: str, output: str) -> dict[str, Any]:
+def wait_for_reencryption(session: CliSession, topic: str, output: str) -> ProgressInfo:
     """Polls until the re-encryption ends, with a progress bar on a terminal. Returns its last progress."""
     from rich.console import Console
     from rich.progress import Progress
@@ -42,9 +45,8 @@ def wait_for_reencryption(session: CliSession, topic: str, output: str) -> dict[
             time.sleep(POLL_SECONDS)
 
 
-def _progress(session: CliSession, topic: str) -> dict[str, Any]:
+def _progress(session: CliSession, topic: str) -> ProgressInfo:
     for progress in rest.list_reencryptions(session.admin):
         if progress["topic"] == topic:
-            found: dict[str, Any] = progress
-            return found
+            return progress
     raise CommandFailed(f"{topic} is not being re-encrypted any more", "was it deleted?", Exit.NOT_FOUND)

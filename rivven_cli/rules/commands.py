@@ -5,11 +5,11 @@ from __future__ import annotations
 import base64
 import os
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, BinaryIO
+from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 import click
 
@@ -33,11 +33,12 @@ from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
     from rivven_cli.schema.records import SchemaDecoder
+    from rivven_shared.admin_answers import RecordShown, RevisionInfo, RulesChanged, TrialRecord
 
 FILE_BYTES_MAX = 2 << 20
 """The size limit of a rules file: twice the Admin API's largest body, which leaves room for comments."""
 
-_WORDS = ("added", "changed", "removed")
+_WORDS: Final = ("added", "changed", "removed")
 
 
 @click.group()
@@ -96,7 +97,7 @@ def _feature_that_node_lacks(failure: ClientFailed) -> str | None:
     return None
 
 
-def _summary(change: Mapping[str, Any]) -> str:
+def _summary(change: RulesChanged | RevisionInfo) -> str:
     return "; ".join(f"{word} {', '.join(change[word])}" for word in _WORDS if change[word])
 
 
@@ -107,7 +108,7 @@ _revision_option = click.option(
     "--revision", type=click.IntRange(0), metavar="N", help="Only if this revision is the current one."
 )
 
-_Send = Callable[[int | None, Sequence[str], bool], dict[str, Any]]
+_Send = Callable[[int | None, Sequence[str], bool], "RulesChanged"]
 """A function that sends a change of the data rules to the broker.
 
 It takes the revision that must be current, the masks that may be removed, and whether it is a dry run.
@@ -235,10 +236,16 @@ def history(session: CliSession, output: str) -> None:
     """List the revisions that are kept: who made each, when, and what it changed."""
     revisions = list(rest.list_rule_revisions(session.admin))
     if output == "table":
-        for each in revisions:
-            each["time"] = f"{datetime.fromtimestamp(each['at_ms'] / 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
-            each["change"] = (f"back to {each['restores']}: " if each["restores"] else "") + _summary(each)
-    show_rows(output, revisions, ("revision", "time", "principal", "rules", "change"))
+        rows = [_revision_row(each) for each in revisions]
+        show_rows(output, rows, ("revision", "time", "principal", "rules", "change"))
+    else:
+        show_rows(output, revisions, ())
+
+
+def _revision_row(revision: RevisionInfo) -> dict[str, Any]:
+    back = f"back to {revision['restores']}: " if revision["restores"] else ""
+    at = datetime.fromtimestamp(revision["at_ms"] / 1000, UTC)
+    return {**revision, "time": f"{at:%Y-%m-%dT%H:%M:%SZ}", "change": back + _summary(revision)}
 
 
 @rules.command("rollback")
@@ -298,7 +305,7 @@ def test(
     show_rows(output, rows, [name for name in columns if any(row[name] not in (None, {}) for row in rows)])
 
 
-def _dry_run_row(record: Mapping[str, Any], readable: Callable[[Any], dict[str, Any]]) -> dict[str, Any]:
+def _dry_run_row(record: TrialRecord, readable: Callable[[RecordShown], dict[str, Any]]) -> dict[str, Any]:
     row, written = {**record, "key": None, "headers": {}, "value": None}, record["on_write"]
     if record["seen"] is not None:
         row |= readable(record["seen"])
@@ -307,24 +314,28 @@ def _dry_run_row(record: Mapping[str, Any], readable: Callable[[Any], dict[str, 
     if written is not None and written["refused"]:
         row["on_write"] = f"refused by {written['refused']}"
     elif written is not None:
-        outcome = f"stored as {readable(written['stored'])['value']}" if written["masked"] else "accepted"
+        stored = written["stored"] if written["masked"] else None
+        outcome = "accepted" if stored is None else f"stored as {readable(stored)['value']}"
         row["on_write"] = "; ".join([outcome, *written["warnings"]])
     return row
 
 
-def _decode_record(decoder: SchemaDecoder, topic: str, shown: Mapping[str, Any]) -> dict[str, Any]:
+def _decode_record(decoder: SchemaDecoder, topic: str, shown: RecordShown) -> dict[str, Any]:
     """Returns a record's key, headers and value as text, decoded by schema where they carry a schema id."""
     from rivven_client.consumer.record_reader import Received
 
-    headers = tuple((each["name"], _field_bytes(each, "value")) for each in shown["headers"])
-    record = Received(topic, 0, 0, -1, _field_bytes(shown, "key"), _field_bytes(shown, "value"), headers)
+    headers = tuple(
+        (each["name"], _field_bytes(each["value"], each["value_base64"])) for each in shown["headers"]
+    )
+    key = _field_bytes(shown["key"], shown["key_base64"])
+    value = _field_bytes(shown["value"], shown["value_base64"])
+    record = Received(topic, 0, 0, -1, key, value, headers)
     record, _ = decoder(record, ("key", "value"))
     texts = {name: _text(value) for name, value in headers}
     return {"key": _text(record.key), "headers": texts, "value": _text(record.value)}
 
 
-def _field_bytes(shown: Mapping[str, Any], name: str) -> bytes | None:
-    text, encoded = shown[name], shown[f"{name}_base64"]
+def _field_bytes(text: str | None, encoded: str | None) -> bytes | None:
     return base64.b64decode(encoded) if encoded is not None else None if text is None else text.encode()
 
 

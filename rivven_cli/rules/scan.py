@@ -26,7 +26,10 @@ def scan(session: CliSession, topic: str, resume: str, output: str) -> None:
         while cursor is not None:
             step = rest.scan_topic(session.admin, topic, query={"after": cursor} if cursor else None)
             counts.update(
-                {tuple(each[name] for name in _COLUMNS[:3]): each["count"] for each in step["findings"]}
+                {
+                    (each["field"], each["pattern"], each["severity"]): each["count"]
+                    for each in step["findings"]
+                }
             )
             totals.update(records=step["records"], unread=step["unread"])
             masked, cursor = masked or step["masked"], step["next"]

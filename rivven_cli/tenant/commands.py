@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import click
 
@@ -40,6 +40,11 @@ from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_shared.effects.audit_trails import describe_trail_limits
 from rivven_shared.secret_text import new_password_in
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import TenantUsage, WayIn
+
+Entered = TypeVar("Entered", bound="WayIn")
 
 _network_option = click.option(
     "--network",
@@ -184,6 +189,7 @@ def usage(session: CliSession, name: str, output: str) -> None:
     if output != "table":
         show_one(output, found)
         return
+    namespaces = cast("TenantUsage", found).get("namespaces", ())  # A namespace has none.
     rows = [
         {
             "name": each["name"],
@@ -191,7 +197,7 @@ def usage(session: CliSession, name: str, output: str) -> None:
             "used": format_field(what, each["used"].get(what)),
             "quota": format_field(what, each["quotas"].get(what), exact=True),
         }
-        for each in (found, *found.get("namespaces", ()))
+        for each in (found, *namespaces)
         for what in each["used"] | each["quotas"]
         if each is found or each["used"].get(what) or what in each["quotas"]
     ]
@@ -246,10 +252,13 @@ def alter(
     }
     if not (body := {field: value for field, value in body.items() if value is not None}):
         raise click.UsageError("Name something to change, such as --quota topics=100.")
-    before = rest.get_tenant(session.admin, name) if networks or regions or audit_days or audit_bytes else {}
+    may_narrow = networks or regions or audit_days or audit_bytes
+    before = rest.get_tenant(session.admin, name) if may_narrow else None
     changed = rest.change_tenant(session.admin, name, body=body)
     report_done(output, f"tenant {name} changed", changed)
-    warn_of_effects(describe_trail_limits(name, before, body))
+    warn_of_effects(describe_trail_limits(name, before or {}, body))
+    if before is None:
+        return
     if networks and (dropped := _find_dropped_networks(before["networks"], changed["networks"])):
         warn(
             f"warning: --network replaces the list, so clients from {', '.join(dropped)} are now refused"
@@ -458,10 +467,10 @@ def _administrators_body(
 def _set_administrators(
     session: CliSession,
     name: str,
-    post: Callable[[dict[str, Any]], Any],
+    post: Callable[[dict[str, Any]], Entered],
     output: str,
     options: dict[str, Any],
-) -> Mapping[str, Any]:
+) -> Entered:
     """Sets a tenant's administrators, as the command's options name them, and prints how they log in.
 
     `post` sends the request.
@@ -473,12 +482,13 @@ def _set_administrators(
         if without_user or click.get_current_context().params.get("invite"):
             raise click.UsageError("--client-dir needs an administrator with a password.")
         check_directory(directory)
-    answer: Mapping[str, Any] = post(body)
+    answer = post(body)
     user = answer["admin"] and f"{answer['admin']}@{name}/default"
     facts = {"tenant": name, "user": user, "password": answer["password"], "invitation": answer["invitation"]}
     show_one(
         output, {label: value for label, value in facts.items() if value} if output == "table" else answer
     )
     if directory is not None:
+        assert user is not None  # It was checked above that there is an administrator.
         write_directory(directory, session.connection.profile, user, answer["password"] or body["password"])
     return answer

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, Final
 
 import click
 
@@ -26,7 +26,7 @@ from rivven_cli.transform.testing import try_module
 from rivven_cli.unit_options import DURATION_MS, Size
 from rivven_client.admin import rest
 
-_COLUMNS = (
+_COLUMNS: Final = (
     "name",
     "state",
     "lag",

@@ -5,13 +5,22 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING, cast
 
 from rivven_client.admin import rest
-from rivven_client.admin.calls import Calls, Item, changes, make_async, reads
+from rivven_client.admin.calls import Calls, Item, as_items, changes, make_async, reads
 from rivven_client.admin.http import AdminApi
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import ProfileError, read_pairs, read_text
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import (
+        BridgeInfo,
+        BridgePromotionInfo,
+        BridgeStatusInfo,
+        PromotionEffectsInfo,
+    )
 
 PROMOTION_SECONDS = 600.0
 _POLL_SECONDS = 0.25
@@ -36,10 +45,10 @@ def source_properties(source: str | Path | Mapping[str, str]) -> dict[str, str]:
     return given
 
 
-def resume(api: AdminApi, name: str, accept_gaps: Sequence[str]) -> Item:
+def resume(api: AdminApi, name: str, accept_gaps: Sequence[str]) -> BridgeInfo:
     """Resumes a bridge, and accepts gaps in the topics matching `accept_gaps`. Raises ClientFailed."""
     patterns = [accept_gaps] if isinstance(accept_gaps, str) else [*accept_gaps]
-    return dict(rest.resume_bridge(api, name, body={"accept_gaps": patterns} if patterns else None))
+    return rest.resume_bridge(api, name, body={"accept_gaps": patterns} if patterns else None)
 
 
 def source_access(api: AdminApi, source: str | Path | Mapping[str, str]) -> Item:
@@ -49,22 +58,25 @@ def source_access(api: AdminApi, source: str | Path | Mapping[str, str]) -> Item
 
 def promote(
     api: AdminApi, name: str, force: bool, seconds: float, tell: Callable[[str], None] = lambda _text: None
-) -> Item:
+) -> BridgePromotionInfo:
     """Promotes a bridge, which makes its mirror topics writable, and waits for that to finish, even while
     nodes fail.
 
     Raises ClientFailed.
     """
-    found, deadline = rest.promote_bridge(api, name, force), time.monotonic() + seconds
-    begun, effects = found["since_ms"], _effects_in(found)
+    started, deadline = rest.promote_bridge(api, name, force), time.monotonic() + seconds
+    begun, effects = started["since_ms"], _effects_in(started)
+    found: BridgePromotionInfo | BridgeStatusInfo = started
+    waiting = ""
     while found["state"] in ("promoting", "closing") or found["since_ms"] < begun:  # an outdated node
         if time.monotonic() > deadline:
-            reason = f"the promotion goes on: {found.get('waiting') or 'see its status'}"
+            reason = f"the promotion goes on: {waiting or 'see its status'}"
             raise ClientFailed(reason, FailureKind.TIMEOUT)
         time.sleep(_POLL_SECONDS)
         try:
             found = rest.get_bridge(api, name)
-            tell(found["waiting"])
+            waiting = found["waiting"]
+            tell(waiting)
         except ClientFailed as failure:
             if failure.kind not in (FailureKind.UNREACHABLE, FailureKind.TIMEOUT):
                 raise
@@ -73,11 +85,12 @@ def promote(
         reason = found["note"] or f"the bridge is {found['state']} again"
         raise ClientFailed(f"the bridge {name} is not promoted: {reason}", FailureKind.INVALID)
     # The promoted bridge tells what was lost in fact, unless its cluster stores no such list.
-    final = {} if found.get("losses") is None else {key: found[key] for key in ("losses", "loss_summary")}
-    return {**found, **effects, **final}
+    if found.get("losses") is not None:
+        effects["losses"], effects["loss_summary"] = found["losses"], found["loss_summary"]
+    return cast("BridgePromotionInfo", {**found, **effects})
 
 
-def preview_promotion(api: AdminApi, name: str, force: bool) -> Item:
+def preview_promotion(api: AdminApi, name: str, force: bool) -> PromotionEffectsInfo:
     """Returns the `losses`, `queue_warnings` and `dead_letter_topics` of a promotion, and changes nothing.
 
     Raises ClientFailed.
@@ -87,10 +100,15 @@ def preview_promotion(api: AdminApi, name: str, force: bool) -> Item:
     except ClientFailed as failure:
         if failure.code != FailureCode.NO_SUCH_ROUTE:
             raise
-        return _effects_in({"queue_warnings": [_OLDER_NODE]})
+        return {
+            "losses": None,
+            "loss_summary": [_OLDER_NODE],
+            "queue_warnings": [_OLDER_NODE],
+            "dead_letter_topics": {},
+        }
 
 
-def _effects_in(answer: Item) -> Item:
+def _effects_in(answer: PromotionEffectsInfo) -> PromotionEffectsInfo:
     """Returns what an answer says of a promotion's effects. 0.6.0 tells only of queues, and 0.5.0 nothing."""
     return {
         "losses": answer.get("losses"),
@@ -151,7 +169,7 @@ class BridgeCalls(Calls):
     @reads
     def bridges(self) -> list[Item]:
         """The bridges, each with its `state`."""
-        return list(rest.list_bridges(self.api))
+        return as_items(rest.list_bridges(self.api))
 
     @reads
     def bridge_status(self, name: str) -> Item:
@@ -166,7 +184,7 @@ class BridgeCalls(Calls):
     @changes
     def resume_bridge(self, name: str, *, accept_gaps: Sequence[str] = ()) -> Item:
         """Resumes mirroring and retries stopped partitions. Topics in `accept_gaps` skip their gaps."""
-        return resume(self.api, name, accept_gaps)
+        return dict(resume(self.api, name, accept_gaps))
 
     @reads
     def export_bridge_source(self, source: str | Path | Mapping[str, str]) -> Item:
@@ -182,7 +200,7 @@ class BridgeCalls(Calls):
         with your rights. `bridge_status` tells the losses beforehand.
         Raises Refused while clients still write to the source cluster.
         """
-        return promote(self.api, name, force, timeout)
+        return dict(promote(self.api, name, force, timeout))
 
     @changes
     def delete_bridge(self, name: str) -> None:
@@ -207,7 +225,7 @@ class BridgeCalls(Calls):
     @reads
     def bridge_consents(self) -> list[Item]:
         """Lists the bridges that this cluster, as their source, has consented to, each with its `state`."""
-        return list(rest.list_consents(self.api))
+        return as_items(rest.list_consents(self.api))
 
     @changes
     def revoke_bridge_consent(self, name: str) -> Item:

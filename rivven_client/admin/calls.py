@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from functools import partial, wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
@@ -18,6 +18,11 @@ Result = TypeVar("Result")
 
 Item = dict[str, Any]
 """One resource as the Admin API returns it; docs/reference/admin-api.md lists the fields."""
+
+
+def as_items(answers: Iterable[Mapping[str, Any]]) -> list[Item]:
+    """The SDK's public calls give plain dictionaries, which a program may change as it likes."""
+    return [dict(each) for each in answers]
 
 
 class Calls:
@@ -36,7 +41,7 @@ class Calls:
         """The Admin API, for routes that have no method here."""
         return AdminApi.of(self.connection)
 
-    def _revoke_and_list_unconfirmed(self, delete: Delete[str], name: str) -> list[int]:
+    def _revoke_and_list_unconfirmed(self, delete: Delete[object, str], name: str) -> list[int]:
         api = self.api
         delete(api, name)
         return sorted(api.unheard)

@@ -6,13 +6,16 @@ import base64
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 from rivven_client.admin import rest
-from rivven_client.admin.calls import Calls, Item, changes, make_async, reads
+from rivven_client.admin.calls import Calls, Item, as_items, changes, make_async, reads
 from rivven_client.admin.http import AdminApi
 from rivven_client.failure_codes import FieldCode
 from rivven_client.failures import ClientFailed
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import RulesChanged
 
 _log = logging.getLogger(__name__)
 
@@ -37,7 +40,9 @@ def preview_body(
     return body
 
 
-def _send(request: Callable[..., Any], body: Item, lift: Sequence[str], dry_run: bool) -> Item:
+def _send(
+    request: Callable[..., RulesChanged], body: Item, lift: Sequence[str], dry_run: bool
+) -> RulesChanged:
     """Sends a rules change. `lift` and `dry_run` are sent only if set, since older nodes refuse them."""
     body = body | ({"dry_run": True} if dry_run else {})
     try:
@@ -48,7 +53,8 @@ def _send(request: Callable[..., Any], body: Item, lift: Sequence[str], dry_run:
         answer = request(body=body)  # Older nodes lift masks without asking.
     if "lifted" not in answer and (names := ", ".join(answer["removed"] + answer["changed"])):
         answer["warnings"].insert(0, f"the node runs an older version, and may have lifted a mask: {names}")
-    return {"dry_run": False, "lifted": [], **answer}
+    defaults: Item = {"dry_run": False, "lifted": []}  # Older nodes send neither.
+    return cast("RulesChanged", {**defaults, **answer})
 
 
 def is_unknown_field_error(failure: ClientFailed, member: str) -> bool:
@@ -63,7 +69,7 @@ def replace_rules(
     lift: Sequence[str] = (),
     dry_run: bool = False,
     realm: str = "",
-) -> Item:
+) -> RulesChanged:
     body = {"rules": list(rules), "revision": revision}
     return _send(partial(rest.put_rules, api, realm=realm), body, lift, dry_run)
 
@@ -75,19 +81,19 @@ def patch_rules(
     revision: int | None = None,
     lift: Sequence[str] = (),
     dry_run: bool = False,
-) -> Item:
+) -> RulesChanged:
     body = {"rules": list(rules), "remove": list(remove), "revision": revision}
     return _send(partial(rest.change_rules, api), body, lift, dry_run)
 
 
 def roll_back(
     api: AdminApi, to: int, revision: int | None = None, lift: Sequence[str] = (), dry_run: bool = False
-) -> Item:
+) -> RulesChanged:
     body = {"revision": to} | ({} if revision is None else {"in_force": revision})
     return _send(partial(rest.roll_back_rules, api), body, lift, dry_run)
 
 
-def _report_rule_change(api: AdminApi, answer: Item) -> Item:
+def _report_rule_change(api: AdminApi, answer: RulesChanged) -> Item:
     if not answer["dry_run"]:
         for lifted in answer["lifted"]:
             _log.warning("the mask %s is lifted: %s", lifted["rule"], lifted["shows"])
@@ -137,7 +143,7 @@ class DataRuleCalls(Calls):
     def data_rule_history(self) -> list[Item]:
         """Returns the stored revisions of the data rules, the oldest first, each with who made it and
         when."""
-        return list(rest.list_rule_revisions(self.api))
+        return as_items(rest.list_rule_revisions(self.api))
 
     @changes
     def roll_back_data_rules(self, revision: int, *, lift: Sequence[str] = (), dry_run: bool = False) -> Item:

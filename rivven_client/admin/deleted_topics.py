@@ -2,21 +2,26 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from rivven_client.admin import rest
-from rivven_client.admin.calls import Calls, Item, changes, make_async, reads
+from rivven_client.admin.calls import Calls, Item, as_items, changes, make_async, reads
 from rivven_client.admin.http import AdminApi
 
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import DeletedTopic, RestoredTopic
 
-def deleted_topics(api: AdminApi) -> list[Item]:
+
+def deleted_topics(api: AdminApi) -> list[DeletedTopic]:
     return list(rest.list_deleted_topics(api))
 
 
 def restore_topic(
     api: AdminApi, name: str, new_name: str | None, topic_id: str | None, allow_new_readers: bool = False
-) -> Item:
+) -> RestoredTopic:
     # An older broker refuses a field that it does not know.
     body = {"name": new_name, "id": topic_id, **({"allow_new_readers": True} if allow_new_readers else {})}
-    return dict(rest.restore_topic(api, name, body=body))
+    return rest.restore_topic(api, name, body=body)
 
 
 def purge_topic(api: AdminApi, name: str, topic_id: str | None) -> list[str]:
@@ -27,7 +32,7 @@ class DeletedTopicCalls(Calls):
     @reads
     def deleted_topics(self) -> list[Item]:
         """The deleted topics that can be restored, each with its `id` and `until_ms`."""
-        return deleted_topics(self.api)
+        return as_items(deleted_topics(self.api))
 
     @changes
     def restore_topic(
@@ -42,7 +47,7 @@ class DeletedTopicCalls(Calls):
 
         It is refused if somebody would gain access, unless an administrator passes `allow_new_readers`.
         """
-        return restore_topic(self.api, name, new_name, topic_id, allow_new_readers)
+        return dict(restore_topic(self.api, name, new_name, topic_id, allow_new_readers))
 
     @changes
     def purge_topic(self, name: str, *, topic_id: str | None = None) -> list[str]:

@@ -152,7 +152,7 @@ def group_from_api(connection: Connection, group: str) -> GroupInfo | None:
         )
         for row in found["offsets"]
     )
-    counts = found.get("jobs")  # An older broker has none.
+    counts: Any = found.get("jobs")  # An older broker has none.
     jobs = JobsInfo(*(counts.get(each.name) for each in fields(JobsInfo))) if counts else None
     state, node = found["state"].lower(), f"node {found['coordinator']}"
     return GroupInfo(group, state, "", node, members, offsets, found["kind"], jobs)

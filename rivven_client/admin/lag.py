@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import TYPE_CHECKING
 
 from rivven_client.admin import rest
 from rivven_client.admin.groups import GroupInfo, offsets_with_ends
@@ -13,6 +13,9 @@ from rivven_client.connection import Connection
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_shared.lag_causes import Cause, PartitionLag, find_causes
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import LagRow
 
 ONLY_WITH_ADMIN_API = (
     "Times, denials, quotas and rebalances are not shown, and a cause may be momentary."
@@ -24,8 +27,7 @@ ONLY_WITH_ADMIN_API = (
 class LagReport:
     """A row for each of a group's partitions, the causes of its lag, and what could not be checked."""
 
-    partitions: list[dict[str, Any]]
-    """They have the fields that `GET /v1/groups/{id}/lag` gives them."""
+    partitions: list[LagRow]
     causes: list[Cause]
     unchecked: list[str]
 

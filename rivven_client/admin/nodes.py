@@ -8,16 +8,20 @@ its id. Every later request names the node too, so that another refuses it.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from rivven_client.admin import rest
 from rivven_client.admin.http import OTHER_NODE_HINT, AdminApi
 from rivven_client.failures import ClientFailed, FailureKind
 
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import ClusterInfo, NodeInfo, NodeUrl, NodeUrls
+
 Key = TypeVar("Key")
+Answer = TypeVar("Answer")
 Item = dict[str, Any]
 
 DOWN_SECONDS = 5.0
@@ -35,14 +39,14 @@ class NodeFinder:
     def __init__(
         self,
         api: AdminApi,
-        status: Item,
+        status: ClusterInfo | NodeUrls,
         only: Collection[int] | None = None,
-        status_of: Callable[[AdminApi], Any] | None = None,
+        status_of: Callable[[AdminApi], ClusterInfo | NodeUrls] | None = None,
     ) -> None:
         own = status["node_id"]
         self.clustered = bool(status.get("clustered"))
-        self.statuses: dict[int, Item] = {own: status}
-        """What each node that answers says about the cluster."""
+        self.statuses = {own: cast("ClusterInfo", status)}
+        """What each node that answers says about the cluster. With `status_of`, it has only the nodes."""
         self.apis: dict[int, AdminApi] = {}
         """By node id: a client for that very node."""
         self.missing: dict[int, ClientFailed] = {}
@@ -87,11 +91,11 @@ class NodeFinder:
         answers, failures = call_in_parallel(asks)
         for url, found in answers.items():
             if isinstance(found, dict) and "node_id" in found and found.get("cluster_id") == self._cluster_id:
-                self.statuses.setdefault(found["node_id"], found)
+                self.statuses.setdefault(found["node_id"], cast("ClusterInfo", found))
                 self._answered_at.setdefault(url, set()).add(found["node_id"])
         return failures
 
-    def ask(self, question: Callable[[int, AdminApi], Any]) -> dict[int, Any]:
+    def ask(self, question: Callable[[int, AdminApi], Answer]) -> dict[int, Answer]:
         """Asks all nodes in parallel. A failing node stays in `missing`. Raises ClientFailed if all fail."""
         answers, failures = call_in_parallel(
             {key: partial(question, key, api) for key, api in self.apis.items()}
@@ -110,13 +114,15 @@ class NodeFinder:
         return list(by_time(events, "node" if self.clustered else None))
 
 
-def members(status: Item) -> dict[int, Item]:
+def members(status: ClusterInfo | NodeUrls) -> dict[int, NodeInfo | NodeUrl]:
     """The nodes that may hold something: all but those that have never run, or wait for a new disk."""
-    return {
-        node["id"]: node
-        for node in status.get("nodes", ())
-        if node["state"] != "replaced" and node.get("version") != ""
-    }
+    nodes: Sequence[NodeInfo | NodeUrl] = status.get("nodes", ())
+    return {node["id"]: node for node in nodes if is_member(node)}
+
+
+def is_member(node: NodeInfo | NodeUrl) -> bool:
+    """Whether a node has joined the cluster, and still has its disk."""
+    return node["state"] != "replaced" and node.get("version") != ""
 
 
 def by_time(trails: Mapping[Key, Iterable[Item]], label: str | None) -> Iterator[Item]:
@@ -132,7 +138,9 @@ def by_time(trails: Mapping[Key, Iterable[Item]], label: str | None) -> Iterator
     return heapq.merge(*map(labelled_events, trails), key=lambda event: str(event.get("timestamp")))
 
 
-def call_in_parallel(asks: Mapping[Key, Callable[[], Any]]) -> tuple[dict[Key, Any], dict[Key, ClientFailed]]:
+def call_in_parallel(
+    asks: Mapping[Key, Callable[[], Answer]],
+) -> tuple[dict[Key, Answer], dict[Key, ClientFailed]]:
     """Makes the calls in parallel, and returns their answers and their failures."""
     answers, failures = {}, {}
     threads = ThreadPoolExecutor(THREADS_MAX)

@@ -4,11 +4,15 @@ identity."""
 from __future__ import annotations
 
 import re
+from typing import TYPE_CHECKING
 
 from rivven_client.admin import rest
-from rivven_client.admin.calls import Calls, Item, changes, make_async, reads
+from rivven_client.admin.calls import Calls, Item, as_items, changes, make_async, reads
 from rivven_client.admin.http import AdminApi
 from rivven_client.failures import ClientFailed, FailureKind
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import Grouping, TenantPolicy
 
 
 def realm_of_object(object_: str) -> str:
@@ -27,12 +31,12 @@ class RbacApi:
         self.api = api
         self._namespace = api.realm.partition("/")[2]
 
-    def policies(self) -> list[Item]:
+    def policies(self) -> list[TenantPolicy]:
         wanted = (f"{self._namespace}/", "*/", "/") if self._namespace else ""
         found = rest.list_rbac_policies(self.api, self._tenant_of())
         return [each for each in found if (each["object"].partition("/")[2] + "/").startswith(wanted)]
 
-    def groupings(self) -> list[Item]:
+    def groupings(self) -> list[Grouping]:
         found = rest.list_groupings(self.api, self._tenant_of())
         return [each for each in found if not self._namespace or each["namespace"] in (None, self._namespace)]
 
@@ -74,7 +78,7 @@ class RbacCalls(Calls):
     @reads
     def rbac_policies(self) -> list[Item]:
         """The policies of your tenant that you may view."""
-        return RbacApi(self.api).policies()
+        return as_items(RbacApi(self.api).policies())
 
     @changes
     def add_policy(self, role: str, action: str, object_: str) -> None:
@@ -94,7 +98,7 @@ class RbacCalls(Calls):
     @reads
     def groupings(self) -> list[Item]:
         """Who has which role in your tenant, as far as you may view it."""
-        return RbacApi(self.api).groupings()
+        return as_items(RbacApi(self.api).groupings())
 
     @changes
     def assign(self, role: str, member: str) -> None:

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from rivven_client.admin import rest
 from rivven_client.admin.http import AdminApi
 from rivven_client.admin.security import Rule
 from rivven_shared.names.hosts import ANYWHERE, host_covers, host_key
 from rivven_shared.realms import data_realm
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import EffectInfo
 
 _RIGHTS_CHECKED = 200
 """How many rights are looked up. Each takes one request."""
@@ -53,7 +56,7 @@ def remaining_rights(api: AdminApi, removed: Sequence[Rule]) -> Iterator[str]:
 
 def _rights_to_check(api: AdminApi, removed: Sequence[Rule]) -> Iterator[_RemovedRight]:
     """Yields each ACL's right, and the parts of it that narrower rules allow."""
-    effects: dict[str, list[Any]] = {}
+    effects: dict[str, list[EffectInfo]] = {}
     for rule in removed:
         if rule.permission != "allow" or "unknown" in (rule.resource_type, rule.operation) or rule.doubt():
             continue
@@ -79,7 +82,7 @@ def _right_of(rule: Rule) -> _RemovedRight:
     return _RemovedRight(f"{kind.lower()}:{name}", operation, resource, rule.host)
 
 
-def _overlap(right: _RemovedRight, effect: dict[str, str]) -> _RemovedRight | None:
+def _overlap(right: _RemovedRight, effect: EffectInfo) -> _RemovedRight | None:
     if effect["operation"] != right.operation and "ALL" not in (effect["operation"], right.operation):
         return None
     if _resource_covers(right.resource, effect["resource"]):

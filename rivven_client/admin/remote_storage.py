@@ -2,22 +2,27 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING, cast
+
 from rivven_client.admin import rest
 from rivven_client.admin.calls import Calls, Item, make_async, reads
 from rivven_client.admin.http import AdminApi
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import RemoteVerified
 
 ANSWER_SECONDS = 120.0
 """The timeout of bucket routes, which may wait for a bucket that is down. The broker answers by then."""
 
 
-def verify_bucket(api: AdminApi, topic: str | None, quick: bool) -> Item:
+def verify_bucket(api: AdminApi, topic: str | None, quick: bool) -> RemoteVerified:
     """Has the broker verify the bucket page by page, and returns the pages' results added together."""
     asked = {"topic": topic, "quick": quick}
-    whole = dict(rest.verify_remote(api, body=asked))
+    whole: Item = dict(rest.verify_remote(api, body=asked))
     while after := whole.pop("next"):
-        part = rest.verify_remote(api, body=asked | {"after": after})
+        part: Item = dict(rest.verify_remote(api, body=asked | {"after": after}))
         whole = {name: whole[name] + part[name] for name in whole} | {"next": part["next"]}
-    return whole
+    return cast("RemoteVerified", whole)  # All but `next`, which only the steps need.
 
 
 class RemoteCalls(Calls):
@@ -33,7 +38,7 @@ class RemoteCalls(Calls):
     @reads
     def verify_remote(self, topic: str | None = None, *, quick: bool = False) -> Item:
         """Have a node read the bucket. The `findings` are missing, altered and unknown objects."""
-        return verify_bucket(self._long_timeout_api(), topic, quick)
+        return dict(verify_bucket(self._long_timeout_api(), topic, quick))
 
 
 class AwaitedRemoteCalls:

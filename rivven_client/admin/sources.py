@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from rivven_client.admin import rest
-from rivven_client.admin.calls import Calls, Item, changes, make_async, reads
+from rivven_client.admin.calls import Calls, Item, as_items, changes, make_async, reads
 from rivven_client.admin.http import AdminApi
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import SourceInfo
 
 _CHARACTERS = 1_000
 """The longest text, in characters, that the broker accepts in a source's report."""
 
 
-def list_sources(api: AdminApi) -> list[Item]:
+def list_sources(api: AdminApi) -> list[SourceInfo]:
     return list(rest.list_sources(api))
 
 
@@ -25,7 +28,7 @@ class SourceCalls(Calls):
     @reads
     def sources(self) -> list[Item]:
         """The sources that you may see, each with its `state`, `lag_bytes`, `lag_seconds` and `waits_for`."""
-        return list_sources(self.api)
+        return as_items(list_sources(self.api))
 
     @changes
     def forget_source(self, name: str) -> None:

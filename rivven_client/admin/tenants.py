@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from rivven_client.admin import rest
-from rivven_client.admin.calls import Calls, Item, changes, make_async, reads
+from rivven_client.admin.calls import Calls, Item, as_items, changes, make_async, reads
 from rivven_client.admin.http import AdminApi
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import NamespaceInfo, NamespaceUsage, TenantUsage, WayIn
 
 GivenQuotas = Mapping[str, float | str | None]
 """A tenant's or namespace's quotas by name. A size may have a unit, as in "1TB", and None removes a quota."""
@@ -20,25 +23,25 @@ END_SECONDS = 130.0
 """The timeout for deleting a tenant or namespace. The broker answers within 120 s."""
 
 
-def usage_of(api: AdminApi, name: str) -> Any:
+def usage_of(api: AdminApi, name: str) -> TenantUsage | NamespaceUsage:
     """The usage of the tenant `acme`, or of the namespace `acme/prod`."""
     return rest.namespace_usage(api, *namespace_parts(name)) if "/" in name else rest.tenant_usage(api, name)
 
 
-def create_namespace(api: AdminApi, name: str, quotas: GivenQuotas) -> Item:
+def create_namespace(api: AdminApi, name: str, quotas: GivenQuotas) -> NamespaceInfo:
     tenant, own = namespace_parts(name)
-    return dict(rest.create_namespace(api, tenant, body={"name": own, "quotas": dict(quotas)}))
+    return rest.create_namespace(api, tenant, body={"name": own, "quotas": dict(quotas)})
 
 
-def list_namespaces(api: AdminApi, tenant: str | None) -> list[Item]:
+def list_namespaces(api: AdminApi, tenant: str | None) -> list[NamespaceInfo]:
     return list(rest.list_namespaces(api) if tenant is None else rest.list_tenant_namespaces(api, tenant))
 
 
-def initialize_tenant(connection: Connection, name: str, invitation: str, body: Mapping[str, Any]) -> Item:
+def initialize_tenant(connection: Connection, name: str, invitation: str, body: Mapping[str, Any]) -> WayIn:
     if not (invitation.isascii() and invitation.isprintable() and invitation):
         raise ClientFailed("an invitation must be one word that begins with rvi_", FailureKind.INVALID)
     api = AdminApi(replace(connection.profile, admin_token=invitation), connection.timeout_s)
-    return dict(rest.initialize_tenant(api, name, body=body))
+    return rest.initialize_tenant(api, name, body=body)
 
 
 def namespace_parts(name: str) -> tuple[str, str]:
@@ -71,7 +74,7 @@ class TenantCalls(Calls):
     @reads
     def tenants(self) -> list[Item]:
         """All tenants."""
-        return list(rest.list_tenants(self.api))
+        return as_items(rest.list_tenants(self.api))
 
     @reads
     def tenant(self, name: str) -> Item:
@@ -126,7 +129,7 @@ class TenantCalls(Calls):
     ) -> Item:
         """Use an invitation to make your tenant's first administrator. It needs no other login."""
         body = _initial_admin_fields(admin, password, issuers, admin_principals)
-        return initialize_tenant(self.connection, name, invitation, body)
+        return dict(initialize_tenant(self.connection, name, invitation, body))
 
     @changes
     def alter_tenant(
@@ -191,7 +194,7 @@ class TenantCalls(Calls):
     @reads
     def namespaces(self, tenant: str | None = None) -> list[Item]:
         """The namespaces of a tenant: by default your own, and for the operator those of all."""
-        return list_namespaces(self.api, tenant)
+        return as_items(list_namespaces(self.api, tenant))
 
     @reads
     def namespace(self, name: str) -> Item:
@@ -201,7 +204,7 @@ class TenantCalls(Calls):
     @changes
     def create_namespace(self, name: str, *, quotas: GivenQuotas | None = None) -> Item:
         """Make a namespace, such as `acme/prod`."""
-        return create_namespace(self.api, name, quotas or {})
+        return dict(create_namespace(self.api, name, quotas or {}))
 
     @changes
     def alter_namespace(self, name: str, *, quotas: GivenQuotas) -> Item:
@@ -211,7 +214,7 @@ class TenantCalls(Calls):
     @reads
     def issuers(self, tenant: str) -> list[Item]:
         """A tenant's identity providers."""
-        return list(rest.list_issuers(self.api, tenant))
+        return as_items(rest.list_issuers(self.api, tenant))
 
     @changes
     def put_issuer(self, /, tenant: str, issuer: str, audiences: Sequence[str], **settings: Any) -> Item:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from rivven_client.admin import rest
-from rivven_client.admin.calls import Calls, Item, changes, make_async, reads
+from rivven_client.admin.calls import Calls, Item, as_items, changes, make_async, reads
 from rivven_client.admin.http import AdminApi
 
 
@@ -18,7 +18,7 @@ class SharingCalls(Calls):
     @reads
     def exports(self) -> list[Item]:
         """The topics that this namespace exports, and to whom."""
-        return list(rest.list_exports(self.api))
+        return as_items(rest.list_exports(self.api))
 
     @changes
     def export_topic(self, topic: str, *, to: str, unmask: Iterable[str] = ()) -> Item:
@@ -38,7 +38,7 @@ class SharingCalls(Calls):
     @reads
     def imports(self) -> list[Item]:
         """The topics that this namespace imports, and whether each can still be read."""
-        return list(rest.list_imports(self.api))
+        return as_items(rest.list_imports(self.api))
 
     @changes
     def import_topic(self, source: str, *, alias: str | None = None) -> Item:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from rivven_client.admin import rest
-from rivven_client.admin.calls import Calls, Item, changes, make_async, reads
+from rivven_client.admin.calls import Calls, Item, as_items, changes, make_async, reads
 
 _LINES, _CHARACTERS = 200, 1_000
 """The most log lines, and the longest line, that the broker accepts at once for a transform."""
@@ -51,12 +51,12 @@ class TransformCalls(Calls):
     @reads
     def transforms(self) -> list[Item]:
         """The transforms that you may see, each with its `state`, `reason`, `lag` and `skipped`."""
-        return list(rest.list_transforms(self.api))
+        return as_items(rest.list_transforms(self.api))
 
     @reads
     def transform_logs(self, name: str) -> list[Item]:
         """The newest lines that a transform has printed, each with its `text`."""
-        return list(rest.transform_logs(self.api, name)["items"])
+        return as_items(rest.transform_logs(self.api, name)["items"])
 
     @changes
     def delete_transform(self, name: str) -> list[int]:
@@ -70,7 +70,7 @@ class TransformCalls(Calls):
 
         The call also renews the runner's tokens.
         """
-        return list(rest.transform_assignments(self.api, body={"runner": runner})["items"])
+        return as_items(rest.transform_assignments(self.api, body={"runner": runner})["items"])
 
     @changes
     def transform_credential(self, name: str, serial: int, runner: str) -> Item:

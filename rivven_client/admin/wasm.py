@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from rivven_client.admin import rest
-from rivven_client.admin.calls import Calls, Item, changes, make_async, reads
+from rivven_client.admin.calls import Calls, Item, as_items, changes, make_async, reads
 from rivven_client.admin.http import AdminApi
 from rivven_client.failures import ClientFailed, FailureKind
 
@@ -52,12 +52,14 @@ class WasmCalls(Calls):
         The answer also has the signed statements by which each earlier key named its successor.
         """
         found = rest.wasm_key(self.api)
-        return WasmKey(*(found[name] for name in WasmKey._fields))
+        return WasmKey(
+            found["key_id"], found["pem"], found["cluster_id"], found["realm"], found["successions"]
+        )
 
     @reads
     def wasm_vendors(self) -> list[Item]:
         """The vendors whose modules may be imported."""
-        return list(rest.list_vendors(self.api))
+        return as_items(rest.list_vendors(self.api))
 
     @changes
     def trust_wasm_vendor(self, pem: str, name: str = "") -> Item:
@@ -75,7 +77,7 @@ class WasmCalls(Calls):
     @reads
     def wasm_modules(self) -> list[Item]:
         """The imported modules. `problem` says why one may not run."""
-        return list(rest.list_modules(self.api))
+        return as_items(rest.list_modules(self.api))
 
     @changes
     def import_wasm_module(self, data: bytes) -> Item:
@@ -102,7 +104,7 @@ class WasmCalls(Calls):
     @reads
     def wasm_revocations(self) -> list[Item]:
         """The revoked modules, by `sha256`."""
-        return list(rest.list_module_revocations(self.api))
+        return as_items(rest.list_module_revocations(self.api))
 
     @changes
     def revoke_wasm_module(self, name: str, version: int, reason: str = "") -> Item:

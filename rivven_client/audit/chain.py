@@ -16,11 +16,14 @@ import hashlib
 import json
 from collections.abc import Callable, Collection, Iterable, Iterator
 from datetime import UTC, datetime, timedelta
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
 from rivven_client.admin.calls import Item
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import FindingInfo
 
 REQUESTS, LOGINS, UNMASKING, CHANGES, DETAILS = "requests", "logins", "unmasked reads", "changes", "details"
 EVERYTHING = REQUESTS, LOGINS, UNMASKING, CHANGES
@@ -325,7 +328,7 @@ class ChainReading:
         self.add_gap_until(END, reason)
         self._end_run(self.last)
 
-    def verdict(self, checked: Iterable[Item], unchecked: str = "", note: str = "") -> Item:
+    def verdict(self, checked: Iterable[FindingInfo], unchecked: str = "", note: str = "") -> Item:
         """Returns this audit log's row of the access report, which says whether its hash chain is intact.
 
         `checked` has the findings of the signature check, and `unchecked` says why there was no check. With a

@@ -3,21 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from typing import TYPE_CHECKING
 
 from rivven_client.admin import rest
 from rivven_client.admin.calls import Item
 from rivven_client.admin.nodes import NodeFinder
 from rivven_client.failures import ClientFailed
 
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import KnownTrail
 
-def may_cover_period(trail: Item, since: str, until: str) -> bool:
+
+def may_cover_period(trail: KnownTrail, since: str, until: str) -> bool:
     """Whether a trail may have events from `since` to before `until`. An empty time is no bound."""
     if until and trail["since"] >= until:
         return False
     return not trail["until"] or since <= trail["until"]
 
 
-def describe_missing_trail(trail: Item, reason: str = "", since: str = "") -> Item:
+def describe_missing_trail(trail: KnownTrail, reason: str = "", since: str = "") -> Item:
     """Describes a trail that is not read, or that is not read from `since` on."""
     if not reason:
         reason = "the node was removed" if trail["state"] == "removed" else "the node's disk was replaced"
@@ -38,7 +42,7 @@ def missing_trail_text(lack: Item) -> str:
     return f"the audit trail of node {lack['node']} is missing{span}: {lack['reason']}{copy}"
 
 
-def known_trails(nodes: NodeFinder) -> list[Item]:
+def known_trails(nodes: NodeFinder) -> list[KnownTrail]:
     """Returns the cluster's trails from the first node that lists them. Nodes of 0.6.0 and older do not."""
     for api in nodes.apis.values():
         try:
@@ -49,7 +53,7 @@ def known_trails(nodes: NodeFinder) -> list[Item]:
 
 
 def former_trails(
-    trails: list[Item], since: str = "", until: str = "", only: Collection[int] = ()
+    trails: list[KnownTrail], since: str = "", until: str = "", only: Collection[int] = ()
 ) -> list[Item]:
     """Describes the trails that have left the cluster, and may have events of this time."""
     return [
@@ -61,7 +65,7 @@ def former_trails(
     ]
 
 
-def nodes_with_newer_trail(trails: list[Item], until: str) -> set[int]:
+def nodes_with_newer_trail(trails: list[KnownTrail], until: str) -> set[int]:
     """Returns the nodes whose present trail began too late to have events before `until`."""
     return {
         trail["node"]

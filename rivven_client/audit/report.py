@@ -11,11 +11,11 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import urlsplit
 
 from rivven_client.admin import rest
-from rivven_client.admin.calls import Item
+from rivven_client.admin.calls import Item, as_items
 from rivven_client.admin.http import AdminApi
 from rivven_client.admin.nodes import NodeFinder, call_in_parallel
 from rivven_client.audit.access_verdicts import AccessJudge, mark_later_use
@@ -32,6 +32,9 @@ from rivven_client.audit.needed_access import Objections
 from rivven_client.audit.usage import TrailUses
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import Caller, ClusterInfo, TrailCoverage
 
 VERIFY_SECONDS = 120.0
 SECTIONS = "grants", "tokens", "users"
@@ -219,7 +222,7 @@ def report_of(api: AdminApi, since: str, until: str) -> Item:
     listings = rest.audit_grants, rest.list_tokens, rest.list_users, rest.audit_needs
     for name, listing in zip((*SECTIONS, NEEDS), listings, strict=True):
         try:
-            held[name] = list(listing(api))
+            held[name] = as_items(listing(api))
         except ClientFailed as failure:
             if failure.kind not in (FailureKind.DENIED, FailureKind.NOT_FOUND):
                 raise
@@ -244,15 +247,15 @@ def _address(api: AdminApi) -> str:
     return f"{url.scheme}://{url.netloc.rpartition('@')[2]}{url.path.rstrip('/')}"
 
 
-def _author(caller: Item) -> str:
+def _author(caller: Caller) -> str:
     """Names the caller as the broker has authenticated it, with a tenant's user's namespace."""
     realm = "/".join(filter(None, (caller.get("tenant"), caller.get("namespace"))))
     return f"{caller['principal']} in {realm}" if realm else str(caller["principal"])
 
 
-def _coverage(api: AdminApi) -> Item:
+def _coverage(api: AdminApi) -> TrailCoverage:
     try:
-        return dict(rest.audit_coverage(api))
+        return rest.audit_coverage(api)
     except ClientFailed as failure:
         if failure.kind is not FailureKind.NOT_FOUND:
             raise
@@ -273,13 +276,16 @@ def _verify_signatures(api: AdminApi, chains: Iterable[ChainReading]) -> list[It
     return [chain.verdict(checked["findings"], note=note) for chain in chains]
 
 
-def _read_nodes(api: AdminApi, status: Item, since: str, until: str) -> tuple[ReportDraft, Item]:
+def _read_nodes(
+    api: AdminApi, status: ClusterInfo, since: str, until: str
+) -> tuple[ReportDraft, TrailCoverage]:
     nodes = NodeFinder(api, status)
     asked = nodes.ask(lambda _, own: (own, _coverage(own)))
     draft = ReportDraft(since, min(until or END, *(each["complete_until"] for _, each in asked.values())))
     failures, checks = dict(nodes.missing), dict[int, Callable[[], list[Item]]]()
     for node, (own, coverage) in asked.items():
-        chain, after = draft.chain(f"node {node}"), ""
+        chain = draft.chain(f"node {node}")
+        after: str | None = ""
         chain.in_cluster = nodes.clustered
         draft.uses.note_sessions(coverage["connected"])
         try:
@@ -306,7 +312,7 @@ def _read_nodes(api: AdminApi, status: Item, since: str, until: str) -> tuple[Re
     return draft, next(iter(asked.values()))[1]
 
 
-def _read_tenant(api: AdminApi, since: str, until: str) -> tuple[ReportDraft, Item]:
+def _read_tenant(api: AdminApi, since: str, until: str) -> tuple[ReportDraft, TrailCoverage]:
     try:
         coverage = _coverage(api)
     except ClientFailed as failure:

@@ -26,7 +26,7 @@ import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 from msgspec.structs import asdict, replace
@@ -235,9 +235,9 @@ class TrailUses:
         self._estimated: set[tuple[str, str, str]] = set()
         """The uses of topics (keys of `_topics`) whose request counts are only estimates."""
 
-    def note_sessions(self, sessions: Iterable[tuple[str, int]]) -> None:
+    def note_sessions(self, sessions: Iterable[Sequence[Any]]) -> None:
         """Notes the principals and tokens that had a session which began before the end of the report's
-        period."""
+        period. Each session is a pair of a name and a time."""
         self.connected.update(name for name, since_ms in sessions if time_of(since_ms) < self.until)
 
     def may_have_connected(self, principal: str) -> bool:

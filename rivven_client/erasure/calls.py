@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
 from rivven_client.admin import rest
-from rivven_client.admin.calls import Calls, Item, changes, make_async, reads
+from rivven_client.admin.calls import Calls, Item, as_items, changes, make_async, reads
 from rivven_client.admin.http import AdminApi
 from rivven_client.connection import Connection
 from rivven_client.erasure.orders import for_older_broker
@@ -20,9 +20,10 @@ from rivven_client.failures import ClientFailed, FailureKind, OutcomeUnknown, Re
 
 if TYPE_CHECKING:
     from rivven_client.payloads import Payloads
+    from rivven_shared.admin_answers import OrderInfo
 
 
-def submit_order(api: AdminApi, body: dict[str, Any]) -> Any:
+def submit_order(api: AdminApi, body: dict[str, Any]) -> OrderInfo:
     """Sends one erasure order in the form that the node understands, and returns it. A dry run gives None."""
     try:
         return rest.order_erasure(api, body=body)
@@ -41,7 +42,7 @@ def validate_orders(api: AdminApi, plan: ErasureFindings, ticket: str) -> None:
         submit_order(api.dry_run(), body)
 
 
-def submit_orders(api: AdminApi, plan: ErasureFindings, ticket: str) -> Iterator[Item]:
+def submit_orders(api: AdminApi, plan: ErasureFindings, ticket: str) -> Iterator[OrderInfo]:
     """Submits a plan's erasure orders, and yields each once the broker has accepted it.
 
     A failure's message names the orders that were accepted before it.
@@ -56,7 +57,7 @@ def submit_orders(api: AdminApi, plan: ErasureFindings, ticket: str) -> Iterator
 
 def order_with_late_copies(
     connection: Connection, api: AdminApi, plan: ErasureFindings, ticket: str
-) -> list[Item]:
+) -> list[OrderInfo]:
     """Submits a plan's erasure orders, with the dead letters that have copied its records since the search.
 
     The plan gets a warning about each such copy.
@@ -84,13 +85,13 @@ def validate_repeated_orders(api: AdminApi, plan: Reapplication) -> None:
         submit_order(api.dry_run(), body)
 
 
-def submit_repeated_orders(api: AdminApi, plan: Reapplication) -> list[Item]:
+def submit_repeated_orders(api: AdminApi, plan: Reapplication) -> list[OrderInfo]:
     """Submits the orders that apply certificates again. A failure names those that were accepted before."""
     return list(_submit_each(api, plan.bodies(), plan.records))
 
 
-def _submit_each(api: AdminApi, bodies: Iterable[dict[str, Any]], records: int) -> Iterator[Item]:
-    placed: list[Item] = []
+def _submit_each(api: AdminApi, bodies: Iterable[dict[str, Any]], records: int) -> Iterator[OrderInfo]:
+    placed: list[OrderInfo] = []
     for body in bodies:
         try:
             try:
@@ -149,7 +150,7 @@ class ErasureCalls(Calls):
         """Orders the erasure of a plan's records, and returns the orders. A repeated call adds none."""
         if not (plan.records or even_if_empty or (plan.undecodable == "stop" and plan.undecodable_records)):
             return []
-        return order_with_late_copies(self.connection, self.api, plan, ticket)
+        return as_items(order_with_late_copies(self.connection, self.api, plan, ticket))
 
     @reads
     def find_certified_records(
@@ -184,12 +185,12 @@ class ErasureCalls(Calls):
         None is placed if the broker would refuse one of them.
         """
         validate_repeated_orders(self.api, plan)
-        return submit_repeated_orders(self.api, plan)
+        return as_items(submit_repeated_orders(self.api, plan))
 
     @reads
     def erasures(self) -> list[Item]:
         """Lists the erasure orders that the broker keeps."""
-        return list(rest.list_erasures(self.api))
+        return as_items(rest.list_erasures(self.api))
 
     @reads
     def erasure(self, order: str) -> Item:

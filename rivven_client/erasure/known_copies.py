@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from fnmatch import fnmatchcase
-from typing import Any
+from typing import TYPE_CHECKING, TypeVar
 
 from confluent_kafka import TopicCollection
 from confluent_kafka.admin import AclOperation, ConfigResource, ConfigSource
@@ -21,6 +21,11 @@ from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.jobs.queues import TAKES_LETTERS, dead_letter_prefix
 from rivven_shared.realms import data_realm
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import EffectInfo
+
+Listed = TypeVar("Listed")
 
 _TRANSFORM_GROUP = "transform."
 """With a transform's name, it is the group that has the transform's position."""
@@ -35,7 +40,7 @@ def _ignore_denied() -> Iterator[None]:
             raise
 
 
-def _may_hide_topics(effect: dict[str, Any]) -> bool:
+def _may_hide_topics(effect: EffectInfo) -> bool:
     """Whether one of the caller's permissions and denials may keep a topic out of listings."""
     about_topics = effect["resource"] == "*" or effect["resource"].startswith("topic:")
     about_listings = effect["operation"] in ("*", "ALL", "DESCRIBE")
@@ -89,7 +94,7 @@ class KnownCopies:
             return bool(is_whole) and not any(map(_may_hide_topics, rights["effects"]))
         return False
 
-    def _list(self, call: rest.GetAll[()], what: str, *, allowed: bool = True) -> list[Any]:
+    def _list(self, call: rest.GetAll[Listed], what: str, *, allowed: bool = True) -> list[Listed]:
         with _ignore_denied():
             if allowed:
                 return list(call(admin_api(self._connection)))
@@ -102,7 +107,8 @@ class KnownCopies:
         Nothing says which groups have read a topic, so every topic that takes groups' dead letters counts.
         """
         connection, prefix = self._connection, dead_letter_prefix(self._connection)
-        found = {each["dead_letter"] for each in self._transforms if each["input"] in sources} & {*visible}
+        named = {each["dead_letter"] for each in self._transforms if each["input"] in sources}
+        found = {name for name in visible if name in named}
         described = connection.read_each(
             lambda admin: admin.describe_topics(
                 TopicCollection([*visible]), include_authorized_operations=True

@@ -50,6 +50,7 @@ from rivven_client.tables.range_reader import OnProgress
 
 if TYPE_CHECKING:
     from rivven_client.payloads import Payloads
+    from rivven_shared.admin_answers import TopicMasks
 
 MATCHES_MAX = 200_000
 """The most records that one erasure search may match, which fill ten erasure orders.
@@ -67,15 +68,21 @@ _ORIGIN_HEADERS = frozenset(name for _, *names in _ORIGINS for name in names)
 """They name no person: a letter's offset is an identifier only by chance."""
 
 
-def masks_of(connection: Connection, topic: str) -> dict[str, Any]:
+def masks_of(connection: Connection, topic: str) -> TopicMasks:
     """Returns the masks that apply to a topic.
 
     The broker is asked which fields they cover only if the topic's records are stored masked.
     """
     api = admin_api(connection)
-    found: dict[str, Any] = rest.topic_masks(api, topic)
+    found = rest.topic_masks(api, topic)
     stored = found["on_write"] or found["on_detection"]
-    return dict(rest.topic_masks(api, topic, query={"columns": "true"})) if stored else found
+    return rest.topic_masks(api, topic, query={"columns": "true"}) if stored else found
+
+
+def masks_keys(masks: TopicMasks) -> bool:
+    """Whether a mask on write changes the keys of records."""
+    columns = masks["columns"]
+    return columns is not None and columns["key"]
 
 
 class RecordSearch:
@@ -137,7 +144,7 @@ class RecordSearch:
                 warnings.append(
                     f"{topic}: a mask on write may have replaced {place}, and such records are not found"
                 )
-        if masks["compacted"] and (masks["columns"] or {}).get("key"):
+        if masks["compacted"] and masks_keys(masks):
             warnings.append(
                 f"{topic}: a mask on write changes keys, so its producer must write the tombstones"
             )
@@ -356,7 +363,7 @@ def checksum_of(key: bytes | None, value: bytes | None) -> int:
     return crc32(value or b"", crc32(key or b""))
 
 
-def _may_be_masked(place: SoughtPlace, masks: dict[str, Any]) -> bool:
+def _may_be_masked(place: SoughtPlace, masks: TopicMasks) -> bool:
     """Whether a mask on write may have replaced the identifier in this key, field or header before the
     record was stored."""
     if not masks["on_write"] and not masks["on_detection"]:

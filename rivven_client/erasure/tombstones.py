@@ -30,7 +30,7 @@ from rivven_client.connection import POLL_S, Connection
 from rivven_client.erasure.decoding import Unsearchable
 from rivven_client.erasure.matching import RecordMatcher
 from rivven_client.erasure.people import People
-from rivven_client.erasure.search import masks_of
+from rivven_client.erasure.search import masks_keys, masks_of
 from rivven_client.erasure.unmasked_reads import ends_of, names_by_id, stored_records, topic_id_of
 from rivven_client.failures import ClientFailed, FailureKind, Refused
 from rivven_client.formats.schema_ids import id_header
@@ -40,6 +40,7 @@ from rivven_client.tables.range_reader import OnProgress
 
 if TYPE_CHECKING:
     from rivven_client.payloads import Payloads
+    from rivven_shared.admin_answers import ListedRecords, OrderInfo
 
 ORDER_HEADER = "rivven.erasure"
 """The header in which a tombstone names its erasure order.
@@ -65,7 +66,7 @@ class _TopicKeys:
     """The keys of one compacted topic that an erasure order's records have, and the state of each key's
     newest record."""
 
-    listed: dict[str, Any]
+    listed: ListedRecords
     """This topic's part of the erasure order (the request to remove records): the topic's present name,
     its id, and the partitions with records to remove."""
     matcher: RecordMatcher | None
@@ -143,7 +144,7 @@ class TombstoneRun:
             self._topics.append(_TopicKeys({**topic, "topic": name}, matcher, offsets))
         self._validate_with_broker()
 
-    def _exists(self, topic: dict[str, Any]) -> bool:
+    def _exists(self, topic: ListedRecords) -> bool:
         try:
             return bool(topic_id_of(self._connection, topic["topic"]) == topic["topic_id"])
         except ClientFailed as failure:
@@ -163,7 +164,7 @@ class TombstoneRun:
             self._read_keys(topic)
             self._read_new_records(topic)
             name = topic.listed["topic"]
-            if topic.keys_in_state("due") and (masks_of(self._connection, name)["columns"] or {}).get("key"):
+            if topic.keys_in_state("due") and masks_keys(masks_of(self._connection, name)):
                 raise Refused(
                     f"{name}: a mask on write would change a tombstone's key. Let its producer write the"
                     " tombstones with the keys in the clear, and then run this again",
@@ -171,7 +172,7 @@ class TombstoneRun:
                 )
         return self.summary()
 
-    def write(self) -> dict[str, Any]:
+    def write(self) -> OrderInfo:
         """Writes the missing tombstones, reports all of the erasure order's tombstones to the broker, and
         returns the order."""
         self._validate_with_broker()  # The user may have taken long to confirm.
@@ -197,7 +198,7 @@ class TombstoneRun:
                 self._read_new_records(topic, {*due})
                 if left := len(topic.keys_in_state("due")):
                     raise ClientFailed(f"{name}: {left:,} keys still have a matching value; run this again")
-        return dict(rest.report_tombstones(self._api, self._order, body=self._body()))
+        return rest.report_tombstones(self._api, self._order, body=self._body())
 
     def summary(self) -> list[dict[str, Any]]:
         """Returns for each topic how many keys are in each state.
@@ -305,7 +306,7 @@ class TombstoneRun:
     def _body(self) -> dict[str, Any]:
         topics = []
         for topic in self._topics:
-            rows = {
+            rows: dict[int, dict[str, Any]] = {
                 part["partition"]: {
                     "partition": part["partition"],
                     "start": part["start"],

@@ -206,7 +206,7 @@ class _ClientLogs:
         return str(rest.record_erasure(admin_api(self._connection), topic, query=query)["fate"])
 
     async def masks(self, topic: str) -> Mapping[str, Any]:
-        found: dict[str, Any] = rest.topic_masks(admin_api(self._connection), topic)
+        found = rest.topic_masks(admin_api(self._connection), topic)
         self._is_older = "erasable" not in found
         if "erased" in found and self._is_older:
             self._refuse_during_erasure(topic)

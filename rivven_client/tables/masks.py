@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import pyarrow as pa
@@ -29,7 +29,7 @@ class Masks:
 
     def __init__(self, connection: Connection, table: TopicTable, *, columns: bool) -> None:
         self.table = table
-        self._answer: dict[str, Any] = {}
+        self._answer: Mapping[str, Any] = {}
         self._silent = False
         if connection.profile.admin_url:
             try:

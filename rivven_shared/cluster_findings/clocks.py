@@ -66,8 +66,9 @@ def _apart(node_id: int, offset: int, machines: Mapping[int, NodeInfo], leader: 
     wrong = node_id
     other = "the majority's" if len(machines) > 2 else f"that of node {leader}"
     # Two machines are compared with the controller, so its own leap would blame the other.
-    if len(machines) == 2 and leader in machines and _has_leaped(machines[leader], -offset):
-        wrong, offset, other = leader, -offset, f"that of node {node_id}"
+    controller = None if leader is None else machines.get(leader)
+    if len(machines) == 2 and controller is not None and _has_leaped(controller, -offset):
+        wrong, offset, other = controller["id"], -offset, f"that of node {node_id}"
     text = f"the clock of node {wrong} is {describe_offset(offset)} {other}"
     return CLOCKS_APART.finding(text, nodes=[wrong])
 

@@ -9,12 +9,18 @@ from types import SimpleNamespace
 from typing import get_args
 
 import pytest
+from pydantic import BaseModel
 
 from rivven.app.routes import all_routes
 from rivven.http.admin.openapi_route import OpenApiDocument
+from rivven.http.admin.pagination import Listing
+from rivven.http.admin.quorum_check import UNHEARD_FIELD
 from rivven.http.admin.realm_routing import realm_paths
+from rivven.http.admin.routes import Media
 from rivven_client.admin import rest
-from tests.architecture.source import Module, select
+from rivven_shared import admin_answers
+from tests.architecture.source import Module, modules, select
+from tools.pages.admin_answers import class_name
 
 CALLS = {name: call for name, call in vars(rest).items() if isinstance(call, rest.RestCall)}
 MAY_SPELL = ("rivven_client.admin.rest", "rivven_client.admin.http")
@@ -35,6 +41,32 @@ class Anything:
 def served():
     rows = all_routes(Anything(), Anything(), OpenApiDocument())
     return {(row.method, path): row for row in rows for path in (row.path, *realm_paths(row))}
+
+
+def declared(name):
+    """The answer and the arguments that a row's annotation names, as text."""
+    annotation = ast.parse(rest.__annotations__[name], mode="eval").body
+    assert ast.unparse(annotation.value) == type(CALLS[name]).__name__, name
+    types = annotation.slice.elts if isinstance(annotation.slice, ast.Tuple) else [annotation.slice]
+    texts = [ast.unparse(each) for each in types]
+    if isinstance(CALLS[name], rest.GetBytes | rest.PutBytes):
+        return "Any", texts
+    return texts[0], texts[1:]
+
+
+def generated_name(model):
+    if issubclass(model, Listing):
+        return "Listing"
+    qualified = class_name(f"{model.__module__}.{model.__name__}".replace(".", "__"))
+    return qualified if hasattr(admin_answers, qualified) else model.__name__
+
+
+def models_in(annotation):
+    """The models that a type has, at any depth."""
+    if isinstance(annotation, type) and issubclass(annotation, BaseModel):
+        inner = [field.annotation for field in annotation.model_fields.values()]
+        return {annotation}.union(*map(models_in, inner))
+    return set().union(*map(models_in, get_args(annotation)))
 
 
 def spelled(module: Module) -> list[int]:
@@ -59,9 +91,44 @@ def test_no_admin_api_call_is_declared_twice_in_the_rest_client():
 def test_rest_client_call_arguments_match_those_of_the_route():
     for name, call in CALLS.items():
         members = getattr(call, "members", ())
-        assert len(get_args(call.__orig_class__)) == call.route.count("{") + len(members), name
+        assert len(declared(name)[1]) == call.route.count("{") + len(members), name
         if members:
             assert set(members) <= served()[call.method, call.route].request.model_fields.keys(), name
+
+
+def test_each_rest_client_call_names_the_answer_of_its_route():
+    for name, call in CALLS.items():
+        model = served()[call.method, call.route].response
+        if isinstance(call, rest.GetAll):
+            [model] = get_args(model.model_fields["items"].annotation)
+        if model is None:
+            assert declared(name)[0] == "None" or isinstance(call, rest.PutBytes), name
+        elif isinstance(model, Media):
+            assert declared(name)[0] == "Any", name
+        else:
+            assert declared(name)[0] == f"answers.{generated_name(model)}", name
+
+
+def test_generated_types_have_the_fields_of_the_models():
+    """tests/dev/test_admin_manual.py compares the whole file, but needs a broker for that."""
+    models = set().union(*(models_in(row.response) for row in served().values()))
+    assert len(models) > 100
+    for model in models:
+        sent = {field.serialization_alias or name for name, field in model.model_fields.items()}
+        typed = getattr(getattr(admin_answers, generated_name(model), None), "__annotations__", {})
+        assert typed.keys() | {UNHEARD_FIELD} == sent | {UNHEARD_FIELD}, (
+            f"{model.__name__}: run `python tools/write_admin_docs.py`"
+        )
+
+
+def test_types_of_answers_are_imported_only_for_the_type_check():
+    """Making their classes would slow down the start of every command."""
+    for module in modules():
+        guards = [node for node in module.of(ast.If) if ast.unparse(node.test) == "TYPE_CHECKING"]
+        guarded = [statement for guard in guards for statement in guard.body]
+        for node in module.of(ast.Import, ast.ImportFrom):
+            names = [getattr(node, "module", None) or "", *(each.name for each in node.names)]
+            assert node in guarded or not any(name.endswith("admin_answers") for name in names), module.path
 
 
 def test_each_rest_client_call_is_used_and_no_api_path_is_hard_coded_elsewhere():

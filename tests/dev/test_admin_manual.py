@@ -7,9 +7,12 @@ from pathlib import Path
 
 import pytest
 
+from rivven_shared import admin_answers
 from tests.conformance.web import Web
 from tests.dev.stranger import Stranger
+from tests.golden.released.interface import RELEASED_ANSWERS
 from tests.shipped.connection import Account
+from tools.pages.admin_answers import answers_module
 from tools.pages.admin_api import admin_page
 
 pytestmark = pytest.mark.slow
@@ -32,6 +35,12 @@ def test_admin_api_page_documents_every_route(stranger: Stranger) -> None:
     assert (DOCS / "reference/admin-api.md").read_text(encoding="utf-8") == page, (
         "run `python tools/write_admin_docs.py`"
     )
+
+
+def test_generated_types_of_answers_are_up_to_date(stranger: Stranger) -> None:
+    made = answers_module(web_of(stranger).get("/openapi.json").json, RELEASED_ANSWERS)
+    stored = Path(admin_answers.__file__).read_text(encoding="utf-8")
+    assert stored == made, "run `python tools/write_admin_docs.py`"
 
 
 def test_dev_profile_lets_the_cli_find_the_admin_api_without_options(stranger: Stranger) -> None:

@@ -36,7 +36,7 @@ class FindingsQuery(Input):
     )
 
 
-class FindingInfo(BaseModel):
+class HealthFinding(BaseModel):
     """One thing that a check has found."""
 
     code: str = Field(description="A stable name, such as BACKUP_DAMAGED.")
@@ -54,7 +54,7 @@ class HealthReport(BaseModel):
     """The findings that the caller may see, the gravest first."""
 
     healthy: bool
-    findings: list[FindingInfo]
+    findings: list[HealthFinding]
 
 
 def routes(services: AdminServices) -> list[AnyRoute]:
@@ -63,7 +63,7 @@ def routes(services: AdminServices) -> list[AnyRoute]:
         reader = Reader(call.subject, call.identity.principal, call.identity.credential.kind)
         question = RunChecks(services.broker.node_id, reader, call.query.thorough, call.query.wait_secs)
         found = await services.findings(question)
-        items = [FindingInfo(**asdict(finding) | {"severity": finding.severity.value}) for finding in found]
+        items = [HealthFinding(**asdict(finding) | {"severity": finding.severity.value}) for finding in found]
         return HealthReport(healthy=is_healthy(found), findings=items)
 
     return [

@@ -137,7 +137,7 @@ class GroupRoutes:
             report = await explanation.explain()
             members, causes, unchecked, jobs = report.members, report.causes, report.unchecked, None
             rows = {
-                (each.topic, each.partition): each.to_row(call.now_ms)
+                (each.topic, each.partition): dict(each.to_row(call.now_ms))
                 async for each in iterate_with_pauses(report.partitions)
             }
         lags = {at: row["lag"] async for at, row in iterate_with_pauses(rows.items())}

@@ -20,10 +20,12 @@ from rivven_cli.exits import Exit
 from rivven_cli.main import cli
 from tests.conformance.web import web_of
 from tests.shipped.broker import ShippedBroker
+from tools.pages.admin_answers import answer_models
 from tools.pages.configuration import configuration_page
 
 FILE = Path(__file__).with_name("interface.yaml")
 RECORDED = yaml.safe_load(FILE.read_text(encoding="utf-8"))
+RELEASED_ANSWERS = {model: fields.split() for model, fields in RECORDED["answers"].items()}
 LINE_WIDTH = 110
 
 
@@ -48,11 +50,20 @@ def configuration() -> set[str]:
     return set(re.findall(r"^\| `([^`]+)` \|", configuration_page(), re.MULTILINE))
 
 
-def routes(directory: Path) -> dict[str, set[str]]:
-    """The methods of each path of the Admin API. A broker is started in `directory` to ask it."""
+def openapi_document(directory: Path) -> dict:
+    """A broker is started in `directory` to ask it."""
     with ShippedBroker(directory) as broker:
-        document = web_of(broker).get("/openapi.json").json
+        return web_of(broker).get("/openapi.json").json
+
+
+def routes(document: dict) -> dict[str, set[str]]:
+    """The methods of each path of the Admin API."""
     return {path: {method.upper() for method in methods} for path, methods in document["paths"].items()}
+
+
+def answers(document: dict) -> dict[str, set[str]]:
+    """The fields of each model with which the Admin API answers."""
+    return {name: set(model["properties"]) for name, model in answer_models(document).items()}
 
 
 def entry(key: str, words: Iterable[str], indent: str) -> str:
@@ -76,12 +87,14 @@ def section(name: str, now: Mapping[str, set[str]]) -> str:
 
 
 def record(commit: str, directory: Path) -> None:
+    document = openapi_document(directory)
     codes = {"exit_codes": exit_codes() | RECORDED["exit_codes"]}
     parts = [
         f"# What programs and people rely on, as released with {commit}: an entry may join, none may leave.",
         section("commands", dict(commands())),
         yaml.safe_dump(codes, default_flow_style=None, sort_keys=False, width=100).rstrip(),
-        section("routes", routes(directory)),
+        section("routes", routes(document)),
+        section("answers", answers(document)),
         entry("configuration", configuration() | set(RECORDED["configuration"].split()), ""),
         section("names", {}),
     ]

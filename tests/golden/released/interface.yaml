@@ -925,6 +925,272 @@ routes:
   /v1/cluster/shared-secrets/rotate: POST
   /v1/rules/warnings: GET
 
+answers:
+  AccessToken: access_token expires_in issued_token_type scope token_type
+  Affected: count names
+  AllowedActions: actions prefix resource
+  AssignedDeployment: name serial statement
+  BackedUpStore: complete_ms generation heartbeat_ms keks node stopped
+  Balancing: reason state
+  BridgeInfo: >-
+    address groups into key_id mirrors name note since_ms source_cluster source_region state target_region
+    topics
+  BridgePromotionInfo: >-
+    address dead_letter_topics groups into key_id loss_summary losses mirrors name note queue_warnings
+    since_ms source_cluster source_region state target_region topics
+  BridgeStatusInfo: >-
+    address copied_groups group_problems groups into key_id lag loss_summary losses mirrors name note
+    partitions problem queue_warnings since_ms source_cluster source_region state target_region topic_problems
+    topics waiting
+  BrokerCertificateInfo: certificates key not_after not_before sha256
+  Caller: address credential expires_at_ms groups mechanism namespace principal scope tenant
+  CaveatsInfo: copies doubts places search_again undecodable
+  ChangeEffect: kind records target text
+  ChangedBrokerSettings: effects hidden
+  ChangedMembers: changed unheard_nodes
+  ChangedRole: description name permissions remaining source unheard_nodes where
+  ChangedUser: >-
+    acts_as_super_user enabled groups mechanisms name roles source super_user unheard_nodes warnings
+  ClaimMappings: groups_claim subject_claim
+  ClockInfo: doubt hold_seconds leap_age_seconds leap_ms
+  ClusterInfo: >-
+    balance bear_fewer bears_losses cluster_id clustered few_copies leader level most_copies moving node_id
+    nodes offline partitions quorum rehearsal replicas_max shared_addresses stalled started_at_ms stranded
+    syncs under_replicated version voters weak_racks whole
+  ComparedReplica: end epoch in_sync loses node start state
+  ConfigCheck: problems warnings
+  ConfigFinding: key kind next nodes problem
+  ConfigWarning: kind next nodes problem
+  ConsentInfo: >-
+    expires_at_ms giver groups last_used_at_ms last_used_from name region state token_id topics unheard_nodes
+    unmask
+  ConsentSecret: >-
+    expires_at_ms giver groups kafka_password last_used_at_ms last_used_from name region state token token_id
+    topics unheard_nodes unmask
+  CreatedRevocation: >-
+    forget_after_ms id issued_before_ms issuer kind left_out reason revoked_at_ms unheard_nodes value warning
+  CreatedRole: description name permissions references source unheard_nodes where
+  CreatedTopic: name partitions replication_factor
+  DamagedObject: key problem topic
+  DeletedIds: deleted kept more
+  DeletedTopic: deleted_ms id partitions topic until_ms
+  DeletionResult: grace_ms name
+  DenialInfo: >-
+    action address advice client_id count disabled groups last_at_ms listener mechanism principal realm
+    resource scope state
+  DenialsAnswer: complete items silent_nodes
+  Diagnostics: configuration configured health log loggers metrics settings stalls versions
+  EffectInfo: effect host operation resource via
+  Elected: elected impossible items
+  ErasureInfo: id problem step topic topic_id
+  ErasureKey: key_id pem
+  ErasureRecords: topics
+  ErasuresCertificateInfo: completed_by completes finished_at id problem state topic
+  Events: items newest next searched_to
+  ExchangedToken: access_token expires_in felix_token issued_token_type scope token_type
+  ExpiryInfo: due_at_ms effect ends_at_ms kind name node_ids state subject tenant token_id
+  ExpiryReport: items now_ms unknown
+  ExplainAnswer: action address allowed disabled groups operations principal realm resource roles scope
+  ExportInfo: created_ms to topic unheard_nodes unmask
+  ExposedToken: id kind tenant
+  ExposedTokens: items next
+  FileLines: lines next
+  FindingInfo: file line reason
+  GainedAccess: gain principal
+  GoneOffsets: cause first_offset last_offset message partition topic
+  GrantInfo: allows holder kind name namespace source
+  GroupDetails: coordinator group jobs kind members offsets state
+  GroupLag: causes group lag partitions unchecked
+  GroupMember: client host member partitions
+  GroupOffset: committed end lag partition topic
+  Grouping: namespace role user
+  HeadInfo: dropped_events hash next_sequence outputs space
+  HeaderShown: name value value_base64
+  Health: healthy
+  HeldLetters: partitions
+  HeldPartition: held partition position
+  HolderInfo: decided_by principal rule
+  ImportInfo: alias created_ms readable source
+  IssuerInfo: >-
+    algorithms audiences ca_pem claim_mappings clock_skew_secs discovery_url group_prefix group_roles issuer
+    jwks_refresh_secs jwks_url prefix token_types unheard_nodes
+  JobCounts: >-
+    dead dead_letter_topic delayed full lost next_due_ms retrying running unwritten unwritten_reason waiting
+  KekInfo: >-
+    bytes created_at_ms current key_id name retirable segments state topic_keys topics wraps_metadata_key
+  KeyringInfo: away changed keyring node passphrase problem
+  KeyringsInfo: items
+  KeysInfo: keys newest_percent plain_bytes plain_segments provider running
+  KnownNamesInfo: >-
+    complete granted group_prefixes groups left_out realm roles subject_prefixes super_users tenants topics
+    user_prefixes users warnings
+  KnownTrail: hash member node saved_in sequence since state unsaved until
+  KnownTrails: cluster_id index items
+  LagCause: advice command kind text
+  LagRow: committed committed_at_ms end lag member partition seconds_behind start topic
+  LeakOutcome: also_exposed cluster_secret dry_run nodes obstacles secrets
+  Levels: after before
+  LiftedInfo: rule shows
+  ListedGroup: group kind reading state
+  ListedRecords: compacted partitions topic topic_id
+  ListenerInfo: address connections mechanisms name protocol
+  Listing: etags items next
+  Liveness: live
+  LocalStart: local partition
+  LoggerInfo: about falls_back_at_ms level logger
+  LossInfo: kind name reason
+  LowShare: tenant trail used user
+  LowShares: items
+  MarkInfo: name revision set state
+  MarkStepDone: revision
+  MaskedColumns: fields headers key texts
+  MemberInfo: member source where
+  MirrorPartitionInfo: end gaps lag leader partition problem source_end stopped topic
+  MoveInfo: finished nodes
+  NameDigest: name_digest
+  NamespaceInfo: display_name name quotas state used
+  NamespaceRights: effects realm roles
+  NamespaceUsage: name quotas used
+  NeedInfo: holders kind namespace reason rights scope_roles tokens
+  NextInfo: allowed decided_by denials note operation purpose reason remedies rule verdicts warning
+  NodeClock: clock_ms doubt id
+  NodeInfo: >-
+    address admin beside clients clock clock_offset_ms copies default_factor disk disk_full draining enrolment
+    fingerprint id last_secret_ids leads leaving leaving_by_drain loading newest_level rack secret_ids state
+    stranded sync_ms version voter
+  NodeLoggers: configured loggers
+  NodeMoveInfo: bucket bucket_problem erasures former_nodes moved node previous problem provider unchanged
+  NodeRestart: age_secs id problems verdict
+  NodeSecrets: id problems secret_ids verdict
+  NodeUrl: admin id state
+  NodeUrls: clustered node_id nodes
+  OperationInfo: allowed decided_by denials next note operation reason remedies rule verdicts warning
+  OrderInfo: >-
+    caveats digest done_bytes finished_ms id left_bytes problems records requested_by requested_ms starts_ms
+    state ticket topics waiting_for
+  OrderedTopic: compacted records topic topic_id
+  OtherLoss: remedy what
+  OutputInfo: healthy missed name required waiting
+  PartitionElection: digest leader partition refusal replicas topic
+  PasswordCompared: same
+  PasswordSet: password rights unheard_nodes user warnings
+  PermissionEntry: actions resource
+  PiiFindings: findings unavailable
+  PolicyInfo: effect file id left_out line text warnings
+  ProgressInfo: done_bytes finished left_bytes problem topic topic_id
+  PromotionEffectsInfo: dead_letter_topics loss_summary losses queue_warnings
+  PublicKeyInfo: current key_id pem
+  PublicKeySet: keys
+  PublicKeysInfo: items
+  PurgedTopics: ids
+  QuotaInfo: entity key values warnings
+  Readiness: ready
+  RecordErasure: fate
+  RecordShown: headers key key_base64 value value_base64
+  RehearsalInfo: complete_ms gone made_ms
+  RemedyInfo: command host kind text
+  RemoteFault: message reason subject
+  RemoteFinding: detail key problem topic
+  RemotePlace: offset partition topic_id
+  RemoteStatus: >-
+    age_seconds backup backup_partitions checked_ms cluster_id complete_ms damage damaged_objects
+    excluded_topics faults generation interval_seconds keks key_stores metadata_ms node nodes_without_check
+    partitions problem rehearsal remote_bytes saved_keks uploaded_ms waiting_bytes
+  RemoteVerified: bytes findings next objects unauthenticated unlisted
+  RestartReason: hint reason unreachable
+  RestartVerdicts: no_objection nodes
+  RestoredTopic: dropped_rules gains id partitions refusal topic warnings
+  RevisionInfo: added at_ms changed principal removed restores revision rules
+  RevocationInfo: >-
+    forget_after_ms id issued_before_ms issuer kind reason revoked_at_ms unheard_nodes value warning
+  RevocationMatch: id kind stays_because user
+  RevocationMatches: left_out matches warnings
+  RevocationWarning: id name warning
+  RevocationWarnings: complete warnings
+  RevokedMembers: changed remaining unheard_nodes
+  RewrappedInfo: finished retirable rewrapped unchanged warning
+  RoleInfo: description name permissions source unheard_nodes where
+  RoleSources: references remaining
+  RotatedInfo: effect key key_id older_topic_keys previous_key_id
+  RotatedSecretInfo: kept key_id name
+  RuleDocument: config name topics type
+  RuleWarning: cure topic warning
+  RuleWarnings: unchecked warnings
+  RulesChanged: added changed dry_run left_out lifted removed revision unheard_nodes warnings
+  RulesInForce: revision rules
+  RulesTried: masked_by notes records rules
+  RunnerAssignments: items
+  ScanStep: findings masked next records unread
+  SearchedPartition: end offsets partition start timestamps
+  SecretVerdicts: nodes proven
+  SessionInfo: >-
+    address client_id client_software connected_at_ms credential expires_at_ms groups id listener mechanism
+    principal realm token_id
+  SharedAddressInfo: address nodes
+  SharedSecretOutcome: cost name next problem risk state
+  ShowAnswer: complete disabled effects groups left_out namespaces not_listed principal realm roles scope
+  SigningKeyInfo: generation kid unheard_nodes
+  SourceAccessInfo: acls quotas warnings
+  SourceInfo: >-
+    lag_bytes lag_seconds name reason reported_at_ms runner snapshot_estimated_rows snapshot_rows
+    snapshot_table snapshot_tables_left state waits_for
+  SpaceInfo: bound_bytes compressed daily_bytes stored_bytes warning
+  StartedOverInfo: effect topic topic_key
+  StoredPii: count field pattern severity
+  StreamsGroupDetails: group members state
+  StreamsGroupInfo: group state
+  StreamsMemberInfo: active client host member process standby
+  SyncsInfo: disk_is_limit files mean_ms p99_ms rounds wal
+  TenantCreated: admin affected invitation invitation_expires_at_ms password tenant unheard_nodes
+  TenantEntered: admin invitation invitation_expires_at_ms password tenant unheard_nodes
+  TenantInfo: >-
+    audit_bytes audit_days display_name invitation_expires_at_ms key key_rotation_days name networks quotas
+    regions state unheard_nodes used
+  TenantPolicy: action object subject
+  TenantUsage: name namespaces quotas used
+  TokenInfo: >-
+    allowed_cidrs creator derived_from expires_at_ms id issued_at_ms last_used_at_ms last_used_from
+    max_expires_at_ms may_escape_denials name namespace old_secret_until_ms owner owner_groups renewers
+    revoked_at_ms scope state unheard_nodes version
+  TokenSecret: info kafka_password token unheard_nodes warning
+  TopicDescription: exported_to internal mirror name partitions records replication_factor settings size_bytes
+  TopicKeysInfo: >-
+    bytes encrypted keks key_name may_hold_plain newest_percent plain_bytes plain_objects plain_segments
+    plaintext_history problem reencrypting remote_keys segments topic topic_id topic_key topic_keys
+  TopicMasks: columns compacted erasable erased on_detection on_read on_write untrimmed_since_ms
+  TopicTiers: partitions
+  TrailCoverage: all_tokens complete_until connected events next_sequence nodes tenant
+  TrailKey: key_id node pem
+  TrailKeys: items
+  TrailLine: line node offset
+  TrailLines: end items start
+  TransactionDetails: id open_for_ms partitions producer_epoch producer_id state timeout_ms
+  TransactionInfo: id open_for_ms producer_epoch producer_id state timeout_ms
+  TransformCredential: kafka_password kafka_user token token_id
+  TransformInfo: >-
+    changed_at_ms dead_letter deployer fuel input lag memory_bytes module name newly_skipped offsets_lost
+    on_error output_bytes outputs partitioner reason restores serial sha256 skipped start state timeout_ms
+    unheard_nodes version
+  TransformLogLine: at_ms runner serial text
+  TransformLogs: items missing_nodes withheld
+  TrialRecord: offset on_write partition seen withheld_by
+  TrustedClock: node_id nodes now_ms
+  Unheard: unheard_nodes
+  UnknownExpiry: node_id reason
+  UserInfo: acts_as_super_user enabled groups mechanisms name roles source super_user unheard_nodes
+  UserRights: lockouts references rights tokens
+  VerdictInfo: engine reason rule verdict
+  Verification: checkpoints dropped_events files findings head lines removed whole
+  WasmKeyInfo: cluster_id key_id pem realm successions
+  WasmModuleInfo: imported_at_ms name problem sha256 size vendor version
+  WasmRevocationInfo: modules reason revoked_at_ms sha256 unheard_nodes
+  WasmVendorInfo: key_id name trusted_at_ms
+  WayIn: admin invitation invitation_expires_at_ms password unheard_nodes
+  WeakRack: internal rack topics voters
+  WhoCanAnswer: action address complete exported_to holders left_out resource
+  WriteShown: masked refused stored warnings
+  WrittenPii: action count field last_ms pattern principal rule severity topic
+
 configuration: >-
   admin.advertised_url admin.allowed_cidrs admin.bind admin.console admin.enabled admin.forwarded_header
   admin.names admin.public_url admin.sso.client_id admin.sso.client_secret admin.sso.issuer admin.sso.label

@@ -1,5 +1,6 @@
 """Everything of `interface.yaml` is still there: commands and their options, exit codes, routes of the Admin
-API, keys and settings of the configuration, names that programs and packages import."""
+API and the fields of their answers, keys and settings of the configuration, names that programs and packages
+import."""
 
 from __future__ import annotations
 
@@ -9,7 +10,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.golden.released.interface import RECORDED, commands, configuration, exit_codes, routes
+from tests.golden.released.interface import (
+    RECORDED,
+    answers,
+    commands,
+    configuration,
+    exit_codes,
+    openapi_document,
+    routes,
+)
 
 
 def gone(released: Mapping[str, str], now: Mapping[str, set[str]]) -> list[str]:
@@ -44,8 +53,10 @@ def test_released_python_names_can_still_be_imported() -> None:
 
 
 @pytest.mark.slow
-def test_released_admin_api_routes_still_exist(tmp_path: Path) -> None:
-    assert not gone(RECORDED["routes"], routes(tmp_path / "broker"))
+def test_released_admin_api_routes_and_fields_still_exist(tmp_path: Path) -> None:
+    document = openapi_document(tmp_path / "broker")
+    assert not gone(RECORDED["routes"], routes(document))
+    assert not gone(RECORDED["answers"], answers(document))
 
 
 def test_interface_comparison_reports_every_removed_name() -> None:
