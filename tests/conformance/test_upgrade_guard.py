@@ -51,9 +51,11 @@ def test_mistyped_path_passes_unless_a_key_would_be_lost_too(site):
 
 
 @pytest.mark.nightly
-def test_plain_check_still_objects_to_a_mistyped_path(site):
+def test_plain_check_objects_to_a_mistyped_path_unless_the_charts_variable_is_set(site, monkeypatch):
     edit(site, "server.key", "sever.key")
     assert checked(site.broker, Exit.CLUSTER)[1]["verdict"] == "would_fail"
+    monkeypatch.setenv("RIVVEN_LOSSES_ONLY", "1")
+    assert checked(site.broker)[1]["verdict"] == "would_fail"
 
 
 @pytest.mark.nightly
