@@ -17,6 +17,22 @@ spec:
             summary: A broker cannot be scraped.
           # What to do: Read its log and [exit code](docs/reference/cli.md#exit-codes). If it runs, Prometheus's Targets page
           # has the reason.
+        - alert: RivvenHealthError
+          expr: rivven_findings{severity="error"} > 0
+          for: 5m
+          labels: {severity: critical}
+          annotations:
+            summary: A health check has found an error.
+          # What to do: `rivven doctor` shows it with its remedy. The label `code` names the
+          # [finding](docs/reference/findings.md).
+        - alert: RivvenHealthWarning
+          expr: rivven_findings{severity="warning"} > 0 or rivven_findings{code="CHECK_FAILED"} > 0
+          for: 15m
+          labels: {severity: warning}
+          annotations:
+            summary: A health check warns, or keeps failing.
+          # What to do: `rivven doctor` shows it with its remedy. The label `code` names the
+          # [finding](docs/reference/findings.md).
         - alert: RivvenNoQuorum
           expr: rivven_cluster_has_leader == 0 or rivven_cluster_leased == 0
           for: 1m
@@ -105,11 +121,14 @@ spec:
             summary: The event loop is more than 50 ms late on average.
           # What to do: Give the broker a whole core, add nodes, or set [quotas](docs/secure/quotas.md).
         - alert: RivvenConsumerLagging
-          expr: rivven_consumer_lag_records > 10000 and rivven_consumer_lag_records >= rivven_consumer_lag_records offset 5m
+          # The lag of a work queue includes its delayed jobs, so its due ones count instead.
+          expr: >-
+            (rivven_consumer_lag_records > 10000 and rivven_consumer_lag_records >= rivven_consumer_lag_records offset 5m unless rivven_jobs_due)
+            or (rivven_jobs_due > 10000 and rivven_jobs_due >= rivven_jobs_due offset 5m)
           for: 10m
           labels: {severity: warning}
           annotations:
-            summary: A group is more than 10,000 records behind, and does not catch up.
+            summary: A group is more than 10,000 records or due jobs behind, and does not catch up.
           # What to do: Start or add consumers. Delete the group if nobody uses it.
         - alert: RivvenBridgeLagging
           expr: rivven_bridge_lag_records > 10000 and rivven_bridge_lag_records >= rivven_bridge_lag_records offset 5m
@@ -180,11 +199,11 @@ spec:
             summary: More than 12 authentication attempts per minute fail.
           # What to do: The [audit trail](docs/secure/audit.md) has their addresses.
         - alert: RivvenCertificateExpiring
-          expr: rivven_tls_expiry_days < 14
+          expr: label_replace(rivven_expiry_due{kind=~"certificate|authority"} > 0, "file", "$1", "name", "(.*)")
           for: 10m
           labels: {severity: warning}
           annotations:
-            summary: A certificate expires within 14 days.
+            summary: A certificate or CA expires soon for its lifetime, or has expired.
           # What to do: [Rotate it](docs/secure/tls.md#runbook-rotate-a-server-certificate), or find out why cert-manager does
           # not.
         - alert: RivvenExpiring
@@ -295,6 +314,14 @@ spec:
             summary: The backup lacks records or changes that are older than twice its interval.
           # What to do: [`rivven remote status`](docs/operate/backup.md#watch-the-backup) names the node, its faults and the
           # objects that the bucket has lost. Without any, look for a transaction that hangs.
+        - alert: RivvenJobsDead
+          expr: rivven_jobs_dead > 0
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: A work queue has dead letters that no redrive has passed.
+          # What to do: Find out why the jobs have failed, and [redrive them](docs/use/dead-letters.md#redrive). To give them up,
+          # trim the dead-letter topic.
         - alert: RivvenDeadLettersBlocked
           expr: rivven_dead_letters_blocked > 0
           for: 5m
