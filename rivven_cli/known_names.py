@@ -51,11 +51,7 @@ def known_names(session: CliSession) -> KnownNames:
 
 def with_denied_looked_up(session: CliSession, known: KnownNames, rules: Iterable[Rule]) -> KnownNames:
     """Has the broker check at its password provider how the principals of these denials are spelled."""
-    prefixes = [f"User:{each}" for each in known.user_prefixes]
-    prefixes += [f"Group:{each}" for each in known.group_prefixes]
-    denied = {rule.principal for rule in rules if rule.permission == "deny"} - {"User:*"}
-    denied -= {f"User:{each}" for each in known.users} | {f"Group:{each}" for each in known.groups}
-    waiting = [] if known.realm else sorted(each for each in denied if each.startswith(tuple(prefixes)))
+    waiting = known.to_look_up({rule.principal for rule in rules if rule.permission == "deny"})
     doubts: dict[str, str] = {}
     while waiting:
         query = [("denied", each) for each in waiting[:LOOKED_UP_AT_ONCE]]
@@ -118,15 +114,19 @@ def existing_user(session: CliSession, text: str) -> str:
     return name if name in users and text not in users else text
 
 
-def acl_warnings(known: KnownNames, rule: Rule) -> list[str]:
+def why_no_request_meets(rule: Rule) -> list[str]:
     from rivven.rights.ineffective_denials import why_ineffective
 
+    return why_ineffective(rule.operation, rule.resource_type, rule.host)
+
+
+def acl_warnings(known: KnownNames, rule: Rule) -> list[str]:
     prefixed, denies = rule.pattern == "prefixed", rule.permission == "deny"
     found = known.acl_warnings(
         rule.principal, rule.resource_type, rule.resource, prefixed=prefixed, denies=denies
     )
     if denies:
-        found += why_ineffective(rule.operation, rule.resource_type, rule.host)
+        found += why_no_request_meets(rule)
     return found
 
 

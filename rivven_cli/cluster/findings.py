@@ -16,7 +16,9 @@ from rivven_cli.cluster.configuration import fetch_config_check
 from rivven_cli.cluster.restarts import WAIT_SECONDS, fetch_restart_verdicts, fresh_verdicts
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest
+from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
+from rivven_shared.backup_findings import judge_backup
 from rivven_shared.cluster_findings.judge import judge_cluster
 from rivven_shared.config_findings import ALL_NODES, CONFIG_UNKNOWN, judge_configuration
 from rivven_shared.expiry_findings import judge_expiries
@@ -29,14 +31,18 @@ from rivven_shared.restart_findings import (
 )
 
 _TOO_OLD = "their version does not tell"
+_LONGEST_SECONDS = 90.0
+"""The most time that the route gives its checks."""
 
 
 def fetch_findings(session: CliSession, *, thorough: bool = False) -> list[Finding]:
     """Returns all findings, the gravest first. It needs Describe on the cluster. Raises ClientFailed."""
     began = time.monotonic()
-    query = {"thorough": str(thorough).lower(), "wait_secs": f"{WAIT_SECONDS:g}"}
+    # A longer --timeout lets the costly checks search further.
+    seconds = min(max(session.timeout_s, WAIT_SECONDS), _LONGEST_SECONDS) if thorough else WAIT_SECONDS
+    query = {"thorough": str(thorough).lower(), "wait_secs": f"{seconds:g}"}
     try:
-        report = rest.findings(session.admin_with_timeout(WAIT_SECONDS + 10), query=query)
+        report = rest.findings(session.admin_with_timeout(seconds + 10), query=query)
     except ClientFailed as failure:
         if failure.kind is not FailureKind.NOT_FOUND:
             raise
@@ -46,6 +52,11 @@ def fetch_findings(session: CliSession, *, thorough: bool = False) -> list[Findi
         # A node with many keys needs longer than one request. This joins the runs that the request began.
         return with_judged_anew(found, RESTART_CODES, judge_restarts(fresh_verdicts(session, since=began)))
     return found
+
+
+def is_from_old_node(found: Iterable[Finding]) -> bool:
+    """Whether the answering node had no findings, so that these are only the judgements of its views."""
+    return any(each.code == NODE_TOO_OLD.name and not each.nodes for each in found)
 
 
 def with_judged_anew(
@@ -73,6 +84,7 @@ def _findings_of_old_node(session: CliSession, *, thorough: bool) -> Iterator[Fi
         "cluster": _of_cluster,
         "config": _of_configuration,
         "expiry": _of_expiries,
+        "backup": _of_backup,
     }
     for area, judge_view in views.items():
         try:
@@ -104,3 +116,12 @@ def _of_configuration(session: CliSession) -> Iterable[Finding]:
 
 def _of_expiries(session: CliSession) -> Iterable[Finding]:
     return judge_expiries(rest.expiries(session.admin))
+
+
+def _of_backup(session: CliSession) -> Iterable[Finding]:
+    try:
+        return judge_backup(rest.remote_status(session.admin))
+    except ClientFailed as failure:
+        if failure.code != FailureCode.NO_BUCKET:
+            raise
+        return ()

@@ -118,7 +118,11 @@ def _describe_check(found: RemoteStatus) -> str | None:
     return _time(found["checked_ms"])
 
 
-def _show_status(found: RemoteStatus) -> None:
+def _describe_backup(found: RemoteStatus) -> str:
+    if found.get("backup") is False:  # Without a running node, the status lacks this field.
+        return "off"
+    if found.get("problem"):
+        return "unknown"
     age = found["age_seconds"]
     lacking = "not complete yet" if found["key_stores"] or found.get("backup") else "none"
     if found.get("damaged_objects"):
@@ -127,10 +131,14 @@ def _show_status(found: RemoteStatus) -> None:
         lacking = "not checked yet"
     if _has_fault(found, "superseded") or _has_fault(found, "foreign_prefix"):
         lacking = "none of this node"
+    return lacking if age is None else f"{age:.0f} s old"
+
+
+def _show_status(found: RemoteStatus) -> None:
     facts: dict[str, object] = {
         "cluster_id": found["cluster_id"],
         "generation": found["generation"],
-        "backup": "unknown" if found.get("problem") else lacking if age is None else f"{age:.0f} s old",
+        "backup": _describe_backup(found),
         "complete_until": _time(found["complete_ms"]),
         "checked": _describe_check(found),
         "keks": found["keks"],

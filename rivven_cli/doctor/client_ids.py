@@ -14,15 +14,15 @@ from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.exceptions import ProtocolError
-from rivven_cli.doctor.findings import FAILED, SKIPPED, CheckFinding
+from rivven_cli.doctor.codes import CLIENT_ID_DENIED, passed, skipped
 from rivven_cli.error_hints import denial_hint
-from rivven_cli.exits import Exit
 from rivven_cli.kafka_sockets import SocketDialler
 from rivven_client.admin import rest
 from rivven_client.admin.discovery import find_admin_url
 from rivven_client.admin.http import AdminApi
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed
+from rivven_shared.findings import Finding
 
 _DENIED = (ErrorCode.GROUP_AUTHORIZATION_FAILED, ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
 
@@ -40,7 +40,7 @@ _USES = {
 }
 
 
-def id_findings(connection: Connection, ids: Mapping[str, str]) -> Iterator[CheckFinding]:
+def id_findings(connection: Connection, ids: Mapping[str, str]) -> Iterator[Finding]:
     """Checks whether the user may use the `group.id` and `transactional.id` in `ids`, and yields each
     result.
     """
@@ -48,9 +48,7 @@ def id_findings(connection: Connection, ids: Mapping[str, str]) -> Iterator[Chec
         use, tried = _USES[setting], f"{setting}={name}"
         need = use.action, f"{use.kind}:{name}"
         if "${" in name:
-            yield CheckFinding(
-                use.check, tried, SKIPPED, "it has a variable", "write the value into the file"
-            )
+            yield skipped(use.check, tried, "it has a variable", "write the value into the file")
             continue
         try:
             allowed = _may_use_id(connection, use, name)
@@ -59,14 +57,15 @@ def id_findings(connection: Connection, ids: Mapping[str, str]) -> Iterator[Chec
                 allowed = _is_allowed(connection, *need)
             except ClientFailed as failure:
                 found = f"with this login only the Admin API can tell: {failure.reason}"
-                yield CheckFinding(use.check, tried, SKIPPED, found, "give --admin-url")
+                yield skipped(use.check, tried, found, "give --admin-url")
                 continue
         if allowed:
-            yield CheckFinding(use.check, tried, found=f"the user may {use.words}")
+            yield passed(use.check, tried, f"the user may {use.words}")
         else:
             cure = denial_hint(connection.profile, connection.timeout_s / 3, [need])
             cure = cure or "its rights allow it, so see the log and the level of the cluster"
-            yield CheckFinding(use.check, tried, FAILED, f"the user may not {use.words}", cure, Exit.DENIED)
+            denied = CLIENT_ID_DENIED.finding(f"the user may not {use.words}", subject=tried, remedy=cure)
+            yield replace(denied, area=use.check)
 
 
 def _may_use_id(connection: Connection, use: _IdUse, name: str) -> bool:

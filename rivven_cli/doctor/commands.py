@@ -1,4 +1,4 @@
-"""`rivven doctor`: checks each step that a client needs, in order, until one fails.
+"""`rivven doctor`: tries each step that a client needs until one fails, and shows the broker's findings.
 
 It works with any Kafka cluster. It deletes its test topic, and reports a topic that it could not delete.
 """
@@ -8,36 +8,35 @@ from __future__ import annotations
 import time
 import uuid
 from dataclasses import replace
-from functools import cache, partial
-from itertools import chain
 from typing import TYPE_CHECKING
 
 import click
 
-from rivven_cli.doctor.audit_trail import space_findings, trail_findings
-from rivven_cli.doctor.backup import backup_findings
-from rivven_cli.doctor.data_rules import check_data_rules
-from rivven_cli.doctor.disk import disk_findings
-from rivven_cli.doctor.expiries import expiry_findings
-from rivven_cli.doctor.findings import FAILED, SKIPPED, WARNING, CheckFinding, CheckReport
+from rivven_cli.doctor.codes import (
+    ADVERTISED_UNUSABLE,
+    CLIENT_CLOCK_DIFFERS,
+    LEADERS_MISSING,
+    LOGIN_FAILED,
+    RECORD_FAILED,
+    TEST_TOPIC_LEFT,
+    passed,
+    skipped,
+)
+from rivven_cli.doctor.health import health_findings
 from rivven_cli.doctor.network import ServerAddress, check_server, parse_servers, speaks_tls
 from rivven_cli.doctor.other_cluster import other_cluster_findings, refused_login_findings
-from rivven_cli.doctor.restarts import restart_findings
-from rivven_cli.doctor.revocations import check_revocations
-from rivven_cli.doctor.rules import check_rules
-from rivven_cli.doctor.tokens import token_findings
-from rivven_cli.doctor.transforms import transform_findings
+from rivven_cli.doctor.report import CheckReport
 from rivven_cli.error_hints import login_hint
-from rivven_cli.exits import Exit, from_client_failure
+from rivven_cli.exits import from_client_failure
 from rivven_cli.output import output_option
 from rivven_cli.refused_records import explain_policy_violation
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.shell_completion import topics
 from rivven_client.failures import ClientFailed, FailureKind
+from rivven_shared.findings import Finding
 from rivven_shared.shared_addresses import SHARED_ADDRESS_CURE, shared_addresses
 
 if TYPE_CHECKING:
-    from rivven_client.admin.nodes import NodeFinder
     from rivven_client.connection import Connection
 
 CLOCKS_APART_MS = 1_000
@@ -68,10 +67,9 @@ def doctor(session: CliSession, topic: str | None, output: str) -> int:
     record, and the clocks. The record goes to a temporary topic, or to --topic. It also checks the
     permissions for the file's group.id and transactional.id, without disturbing the clients that use them.
 
-    For an administrator it also shows each node's sync latency, reports when a disk is the bottleneck, and
-    searches the audit trail for valid tokens. Each node also checks whether it would start again, and whether
-    it runs the configuration in its file. With a backup in a bucket, it says whether a restore would succeed.
-    These checks are left out unless the profile or --admin-url names the Admin API.
+    Then it has the broker run all its health checks, also the costly ones, and says whether the cluster is
+    healthy. That needs Describe on the cluster, and the Admin API in the profile or --admin-url. Without the
+    Admin API, it only looks for ACLs that match nothing.
     """
     connection = session.connection
     ids, profile = session.client_ids(), connection.profile
@@ -79,36 +77,21 @@ def doctor(session: CliSession, topic: str | None, output: str) -> int:
     settings = {name: value for name, value in profile.settings.items() if name not in ids}
     connection.profile = replace(profile, settings=settings)
     report = CheckReport(output)
-    if _check_bootstrap_servers(connection, report) and _check_cluster(connection, report):
+    if not _check_bootstrap_servers(connection, report):
+        return report.end()
+    is_usable = _check_cluster(connection, report)
+    if is_usable:
         _check_test_record(session, topic, report)
-        if ids:
-            from rivven_cli.doctor.client_ids import id_findings
+    if is_usable and ids:
+        from rivven_cli.doctor.client_ids import id_findings
 
-            for finding in id_findings(connection, ids):
-                report.add(finding)
-        check_rules(session, report)
-        check_revocations(session, report)
-        check_data_rules(session, report)
-        nodes = cache(partial(_find_nodes, session))
-        for finding in chain(
-            token_findings(session),
-            transform_findings(session),
-            expiry_findings(session),
-            disk_findings(session, nodes),
-            space_findings(session, nodes),
-            trail_findings(session, nodes),
-            backup_findings(session),
-            restart_findings(session),
-        ):
+        for finding in id_findings(connection, ids):
+            report.add(finding)
+    # The broker may know why an advertised address fails. But a refused login is not repeated there.
+    if is_usable or (profile.admin_url and not report.has(LOGIN_FAILED)):
+        for finding in health_findings(session):
             report.add(finding)
     return report.end()
-
-
-def _find_nodes(session: CliSession) -> NodeFinder:
-    from rivven_client.admin import rest
-    from rivven_client.admin.nodes import NodeFinder
-
-    return NodeFinder(session.admin, rest.cluster_status(session.admin))
 
 
 def _check_bootstrap_servers(connection: Connection, report: CheckReport) -> bool:
@@ -119,7 +102,7 @@ def _check_bootstrap_servers(connection: Connection, report: CheckReport) -> boo
             report.add(finding)
             for finding in check_server(server, connection.profile.settings, connection.timeout_s)
         ]
-        usable = usable or found[-1].result != FAILED
+        usable = usable or not found[-1].exit_code
     return usable
 
 
@@ -142,17 +125,13 @@ def _check_cluster(connection: Connection, report: CheckReport) -> bool:
                 report.add(finding)
         return False
     if who:
-        report.add(CheckFinding("login", f"{who} with {mechanism}", found="accepted"))
+        report.add(passed("login", f"{who} with {mechanism}", "accepted"))
     brokers = {key: ServerAddress(each.host or "", each.port or 0) for key, each in metadata.brokers.items()}
     text = f"{len(brokers)} broker{'s' if len(brokers) != 1 else ''}, {len(metadata.topics)} topics"
-    report.add(CheckFinding("metadata", "cluster", found=text))
+    report.add(passed("metadata", "cluster", text))
     offline = sum(part.leader < 0 for topic in metadata.topics.values() for part in topic.partitions.values())
     if offline:
-        report.add(
-            CheckFinding(
-                "metadata", "partitions", WARNING, f"{offline} without a leader", "start their brokers"
-            )
-        )
+        report.add(LEADERS_MISSING.finding(f"{offline} without a leader", subject="partitions"))
     shared = shared_addresses({key: [str(server)] for key, server in brokers.items()})
     # Every address is tried and reported, also after one has failed.
     usable = [
@@ -160,7 +139,7 @@ def _check_cluster(connection: Connection, report: CheckReport) -> bool:
     ]
     for each in shared:
         report.add(
-            CheckFinding("broker", each.address, FAILED, each.problem, SHARED_ADDRESS_CURE, Exit.UNREACHABLE)
+            ADVERTISED_UNUSABLE.finding(each.problem, subject=each.address, remedy=SHARED_ADDRESS_CURE)
         )
     if not all(usable) or shared:
         return False
@@ -175,18 +154,16 @@ def _check_advertised_address(connection: Connection, server: ServerAddress, rep
     if server in parse_servers(connection.profile.servers):
         return True
     last = [*check_server(server, connection.profile.settings, connection.timeout_s)][-1]
-    if last.result != FAILED:
-        report.add(CheckFinding("broker", str(server), last.result, last.found, last.cure))
+    if not last.exit_code:
+        report.add(replace(last, area="broker", subject=str(server)))
         return True
-    report.add(
-        CheckFinding(
-            "broker", str(server), FAILED, last.found, _advertised_address_hint(server, last), last.code
-        )
-    )
+    remedy = _advertised_address_hint(server, last)
+    unusable = ADVERTISED_UNUSABLE.finding(last.text, subject=str(server), remedy=remedy)
+    report.add(replace(unusable, exit_code=last.exit_code))
     return False
 
 
-def _advertised_address_hint(server: ServerAddress, failed: CheckFinding) -> str:
+def _advertised_address_hint(server: ServerAddress, failed: Finding) -> str:
     """Explains where an address comes from that nobody has typed, and names the setting."""
     cure = (
         "the bootstrap server answers, but sends clients on to this address: set the advertised listeners"
@@ -197,14 +174,14 @@ def _advertised_address_hint(server: ServerAddress, failed: CheckFinding) -> str
             f". {server.host} is the client's own machine or container, so a broker in a container must"
             " advertise its name to other containers, and its published port to the host"
         )
-    return f"{cure}. If the address is right: {failed.cure}"
+    return f"{cure}. If the address is right: {failed.remedy}"
 
 
-def _login_failure_finding(connection: Connection, failure: ClientFailed, who: str) -> CheckFinding:
+def _login_failure_finding(connection: Connection, failure: ClientFailed, who: str) -> Finding:
     protocol = connection.profile.settings.get("security.protocol", "PLAINTEXT").upper()
     cure = next((cure for words, cure in _CURES.items() if words in failure.reason), "")
     if cure:
-        return CheckFinding("login", who, FAILED, failure.reason, cure, Exit.AUTHENTICATION)
+        return LOGIN_FAILED.finding(failure.reason, subject=who, remedy=cure)
     cure = failure.hint or (
         login_hint(connection.profile) if failure.kind is FailureKind.AUTHENTICATION else failure.kind.value
     )
@@ -215,7 +192,8 @@ def _login_failure_finding(connection: Connection, failure: ClientFailed, who: s
         first = parse_servers(connection.profile.servers)[0]
         if not protocol.endswith("SSL") and speaks_tls(first, connection.timeout_s):
             cure = "this port speaks TLS: set security.protocol=SASL_SSL, or SSL without a user"
-    return CheckFinding("login", who, FAILED, failure.reason, cure, from_client_failure(failure).code)
+    finding = LOGIN_FAILED.finding(failure.reason, subject=who, remedy=cure)
+    return replace(finding, exit_code=from_client_failure(failure).code)
 
 
 def _check_test_record(session: CliSession, topic: str | None, report: CheckReport) -> None:
@@ -228,9 +206,9 @@ def _check_test_record(session: CliSession, topic: str | None, report: CheckRepo
         try:
             partition_numbers(connection, topic)  # This look-up does not auto-create the topic.
         except ClientFailed as failure:
-            report.add(_failure_finding(topic, failure, FAILED))
+            report.add(_failure_finding(topic, failure, is_named=True))
             return
-        _round_trip(session, topic, report, refusal=FAILED)
+        _round_trip(session, topic, report, is_named=True)
         return
     made = f"rivven-doctor-{uuid.uuid4().hex[:12]}"
     try:
@@ -238,10 +216,10 @@ def _check_test_record(session: CliSession, topic: str | None, report: CheckRepo
             raise ClientFailed("the user may not create a topic for the test", FailureKind.DENIED)
         create_topic(connection, made, 1, {"message.timestamp.type": "LogAppendTime"}, validate_only=False)
     except ClientFailed as failure:
-        report.add(_failure_finding("a topic for a test", failure, SKIPPED))
+        report.add(_failure_finding("a topic for a test", failure, is_named=False))
         return
     try:
-        _round_trip(session, made, report, refusal=SKIPPED)
+        _round_trip(session, made, report, is_named=False)
     finally:
         _remove(connection, made, report)
 
@@ -252,7 +230,7 @@ def _remove(connection: Connection, topic: str, report: CheckReport) -> None:
     try:
         delete_topic(connection, topic)
     except ClientFailed as failure:
-        report.add(CheckFinding("record", f"removing {topic}", WARNING, failure.reason, "delete this topic"))
+        report.add(TEST_TOPIC_LEFT.finding(failure.reason, subject=f"removing {topic}"))
     else:
         _purge_if_kept(connection, topic, report)
 
@@ -274,10 +252,10 @@ def _purge_if_kept(connection: Connection, topic: str, report: CheckReport) -> N
         purge_topic(api, topic, None)
     except ClientFailed as failure:
         fix = f"run `rivven topic purge {topic}`"
-        report.add(CheckFinding("record", f"purging {topic}", WARNING, failure.reason, fix))
+        report.add(TEST_TOPIC_LEFT.finding(failure.reason, subject=f"purging {topic}", remedy=fix))
 
 
-def _round_trip(session: CliSession, topic: str, report: CheckReport, refusal: str) -> None:
+def _round_trip(session: CliSession, topic: str, report: CheckReport, *, is_named: bool) -> None:
     from rivven_client.consumer.record_reader import RecordReader, Start
     from rivven_client.producer.record_writer import RecordWriter
 
@@ -301,33 +279,31 @@ def _round_trip(session: CliSession, topic: str, report: CheckReport, refusal: s
         explained = (
             explain_policy_violation(session, failure) if failure.code == "POLICY_VIOLATION" else failure
         )
-        report.add(_failure_finding(f"to {topic} and back", explained, refusal))
+        report.add(_failure_finding(f"to {topic} and back", explained, is_named=is_named))
         return
     if received is None or received.value != value:
         cure = "does something delete or change records there?"
-        report.add(
-            CheckFinding("record", f"to {topic} and back", FAILED, "another came back", cure, Exit.FAILED)
-        )
+        report.add(RECORD_FAILED.finding("another came back", subject=f"to {topic} and back", remedy=cure))
         return
-    report.add(CheckFinding("record", f"to {topic} and back", found="the same"))
+    report.add(passed("record", f"to {topic} and back", "the same"))
     report.add(_check_clock(connection, topic, received.timestamp_ms, before, after))
 
 
-def _failure_finding(tried: str, failure: ClientFailed, refusal: str) -> CheckFinding:
-    """Turns a failure to produce or consume the test record into a check result.
+def _failure_finding(tried: str, failure: ClientFailed, *, is_named: bool) -> Finding:
+    """Turns a failure to produce or consume the test record into a finding.
 
-    If access was denied, the result is `refusal`, which is FAILED only when the user named the topic with
-    --topic.
+    A denial fails the command only if the user has named the topic with --topic.
     """
-    if failure.kind is FailureKind.DENIED:
-        needed = "the user needs produce and consume on this topic; `rivven authz describe` lists its rights"
-        cure = needed if refusal == FAILED else "name one for the test with --topic"
-        return CheckFinding("record", tried, refusal, failure.reason, cure, Exit.DENIED)
     failed = from_client_failure(failure)
-    return CheckFinding("record", tried, FAILED, failure.reason, failed.hint, failed.code)
+    cure = failed.hint
+    if failure.kind is FailureKind.DENIED:
+        if not is_named:
+            return skipped("record", tried, failure.reason, "name one for the test with --topic")
+        cure = "the user needs produce and consume on this topic; `rivven authz describe` lists its rights"
+    return replace(RECORD_FAILED.finding(failure.reason, subject=tried, remedy=cure), exit_code=failed.code)
 
 
-def _check_clock(connection: Connection, topic: str, stamp: int, before: int, after: int) -> CheckFinding:
+def _check_clock(connection: Connection, topic: str, stamp: int, before: int, after: int) -> Finding:
     """Checks the broker's clock: `stamp` is its time for a record sent between `before` and `after`."""
     from rivven_client.admin.own_rights import visible_settings
 
@@ -336,12 +312,12 @@ def _check_clock(connection: Connection, topic: str, stamp: int, before: int, af
     except ClientFailed:
         by = None
     if by != "LogAppendTime":
-        return CheckFinding("clock", "the broker's", SKIPPED, f"{topic} keeps the times of its producers")
+        return skipped("clock", "the broker's", f"{topic} keeps the times of its producers")
     apart = stamp - min(max(stamp, before), after)
     if abs(apart) < CLOCKS_APART_MS:
-        return CheckFinding("clock", "the broker's", found="as here, to the second")
+        return passed("clock", "the broker's", "as here, to the second")
     text = f"{abs(apart) / 1000:.1f} s {'ahead of' if apart > 0 else 'behind'} this machine's"
-    return CheckFinding("clock", "the broker's", WARNING, text, "set both by NTP")
+    return CLIENT_CLOCK_DIFFERS.finding(text, subject="the broker's")
 
 
 def _now_ms() -> int:

@@ -15,9 +15,17 @@ from typing import NamedTuple
 
 from cryptography import x509
 
-from rivven_cli.doctor.findings import FAILED, WARNING, CheckFinding
-from rivven_cli.exits import Exit
+from rivven_cli.doctor.codes import (
+    HOST_UNKNOWN,
+    PORT_UNREACHABLE,
+    TLS_ENDS_SOON,
+    TLS_FAILED,
+    TLS_FILES_UNUSABLE,
+    TLS_UNVERIFIED,
+    passed,
+)
 from rivven_shared.expiry_notice import notice_for
+from rivven_shared.findings import Finding
 
 KAFKA_PORT = 9092
 _UNKNOWN_AUTHORITY = (2, 18, 19, 20, 21)
@@ -55,9 +63,7 @@ def parse_servers(servers: str) -> list[ServerAddress]:
     return found
 
 
-def check_server(
-    server: ServerAddress, settings: Mapping[str, str], timeout_s: float
-) -> Iterator[CheckFinding]:
+def check_server(server: ServerAddress, settings: Mapping[str, str], timeout_s: float) -> Iterator[Finding]:
     """Checks one server's DNS name, TCP port and, if configured, TLS.
 
     It stops at the first check that fails.
@@ -65,16 +71,14 @@ def check_server(
     try:
         found = socket.getaddrinfo(server.host, server.port, type=socket.SOCK_STREAM)
     except OSError as error:
-        reason = error.strerror or str(error)
-        cure = "check the name, /etc/hosts and the DNS servers of this machine"
-        yield CheckFinding("name", server.host, FAILED, reason, cure, Exit.UNREACHABLE)
+        yield HOST_UNKNOWN.finding(error.strerror or str(error), subject=server.host)
         return
     addresses = ", ".join(dict.fromkeys(str(entry[4][0]) for entry in found))
-    yield CheckFinding("name", server.host, found=addresses)
+    yield passed("name", server.host, addresses)
     began = time.monotonic()
     try:
         with socket.create_connection(server, timeout_s):
-            yield CheckFinding("port", str(server), found=f"answers after {_elapsed_ms(began)} ms")
+            yield passed("port", str(server), f"answers after {_elapsed_ms(began)} ms")
     except OSError as error:
         yield _connect_failure_finding(server, error)
         return
@@ -91,43 +95,39 @@ def speaks_tls(server: ServerAddress, timeout_s: float) -> bool:
     return True
 
 
-def _connect_failure_finding(server: ServerAddress, error: OSError) -> CheckFinding:
+def _connect_failure_finding(server: ServerAddress, error: OSError) -> Finding:
     if isinstance(error, ConnectionRefusedError):
         reason, cure = "nothing listens there", "is the broker running, and is this its port?"
     elif isinstance(error, TimeoutError):
         reason, cure = "no answer", "a firewall or a wrong address: packets are dropped on the way"
     else:
         reason, cure = error.strerror or str(error), "check the route to this address"
-    return CheckFinding("port", str(server), FAILED, reason, cure, Exit.UNREACHABLE)
+    return PORT_UNREACHABLE.finding(reason, subject=str(server), remedy=cure)
 
 
-def _check_tls(server: ServerAddress, settings: Mapping[str, str], timeout_s: float) -> CheckFinding:
+def _check_tls(server: ServerAddress, settings: Mapping[str, str], timeout_s: float) -> Finding:
     from rivven_client.tls_handshake import shake_hands, tls_context
 
     if settings.get("enable.ssl.certificate.verification", "true").lower() == "false":
-        cure = "remove enable.ssl.certificate.verification, and name the authority as ssl.ca.location"
-        return CheckFinding("tls", str(server), WARNING, "the profile trusts whoever answers", cure)
+        return TLS_UNVERIFIED.finding("the profile trusts whoever answers", subject=str(server))
     try:
         context = tls_context(settings)
     except OSError as error:  # This includes ssl.SSLError.
         reason = f"the certificate files of the profile: {error.strerror or error}"
-        cure = "check ssl.ca.location, ssl.certificate.location and ssl.key.location"
-        return CheckFinding("tls", str(server), FAILED, reason, cure, Exit.CONFIG)
+        return TLS_FILES_UNUSABLE.finding(reason, subject=str(server))
     try:
         shown = shake_hands(server.host, server.port, context, timeout_s)
     except ssl.SSLCertVerificationError as error:
         reason, cure = _explain_certificate_failure(server, error, timeout_s)
-        return CheckFinding("tls", str(server), FAILED, reason, cure, Exit.AUTHENTICATION)
+        return TLS_FAILED.finding(reason, subject=str(server), remedy=cure)
     except OSError as error:
         reason, cure = _explain_handshake_failure(error)
-        return CheckFinding("tls", str(server), FAILED, reason, cure, Exit.AUTHENTICATION)
+        return TLS_FAILED.finding(reason, subject=str(server), remedy=cure)
     text = f"{shown.version}, certificates until {shown.ends:%Y-%m-%d}"
     notice_ms = notice_for((shown.ends - shown.begins) // timedelta(milliseconds=1))
     if shown.ends - datetime.now(UTC) <= timedelta(milliseconds=notice_ms):
-        return CheckFinding(
-            "tls", str(server), WARNING, text, "renew the server's certificate before it ends"
-        )
-    return CheckFinding("tls", str(server), found=text)
+        return TLS_ENDS_SOON.finding(text, subject=str(server))
+    return passed("tls", str(server), text)
 
 
 def _explain_handshake_failure(error: OSError) -> tuple[str, str]:

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import closing
 
-from rivven_cli.doctor.findings import FAILED, CheckFinding
+from rivven_cli.doctor.codes import ADVERTISED_UNUSABLE
 from rivven_cli.doctor.network import ServerAddress, parse_servers
-from rivven_cli.exits import Exit
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
+from rivven_shared.findings import Finding
 
 _CURE = (
     "clients go on to the advertised address, and use the cluster that answers there: set the advertised"
@@ -23,20 +23,20 @@ _CURE = (
 _REFUSES_LOGIN = "it refuses the login that the bootstrap server accepts, so it may belong to another cluster"
 
 
-def refused_login_findings(connection: Connection, failure: ClientFailed) -> list[CheckFinding]:
+def refused_login_findings(connection: Connection, failure: ClientFailed) -> list[Finding]:
     """Returns failures if a login was refused at advertised addresses, which only a login has revealed."""
     if failure.kind is not FailureKind.AUTHENTICATION:
         return []
     named = {server for address in connection.unreached for server in parse_servers(address)}
     return [
-        CheckFinding("broker", str(server), FAILED, _REFUSES_LOGIN, _CURE, Exit.UNREACHABLE)
+        ADVERTISED_UNUSABLE.finding(_REFUSES_LOGIN, subject=str(server), remedy=_CURE)
         for server in sorted(named.difference(parse_servers(connection.profile.servers)))
     ]
 
 
 def other_cluster_findings(
     connection: Connection, cluster_id: str | None, advertised: Iterable[ServerAddress]
-) -> Iterator[CheckFinding]:
+) -> Iterator[Finding]:
     """Yields a failure for each advertised address that leads out of the bootstrap server's cluster.
 
     `cluster_id` and `advertised` are from the metadata that `connection` has fetched.
@@ -51,7 +51,7 @@ def other_cluster_findings(
         else:
             found = _sign_of_another_cluster(connection, cluster_id, server)
         if found:
-            yield CheckFinding("broker", str(server), FAILED, found, _CURE, Exit.UNREACHABLE)
+            yield ADVERTISED_UNUSABLE.finding(found, subject=str(server), remedy=_CURE)
 
 
 def _sign_of_another_cluster(connection: Connection, cluster_id: str | None, server: ServerAddress) -> str:

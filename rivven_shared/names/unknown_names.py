@@ -94,6 +94,15 @@ class KnownNames:
         is_local = name in self._local_names.get(kind, ()) and not self._check_login(name)
         return [] if is_local and not self.realm else list(self.left_out)
 
+    def to_look_up(self, denied: Collection[str]) -> list[str]:
+        """Returns those of the denied principals whose spelling only the password provider can check."""
+        if self.realm:
+            return []
+        prefixes = [f"{USER}:{each}" for each in self.user_prefixes]
+        prefixes += [f"{GROUP}:{each}" for each in self.group_prefixes]
+        local = {f"{USER}:{each}" for each in self.users} | {f"{GROUP}:{each}" for each in self.groups}
+        return sorted(each for each in set(denied) - local - {"User:*"} if each.startswith(tuple(prefixes)))
+
     def acl_warnings(
         self, principal: str, kind: str, name: str, *, prefixed: bool, denies: bool
     ) -> list[str]:

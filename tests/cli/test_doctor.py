@@ -12,9 +12,9 @@ import pytest
 from confluent_kafka import Producer
 
 from rivven_cli.doctor.commands import _check_cluster
-from rivven_cli.doctor.findings import CheckReport
 from rivven_cli.doctor.network import parse_servers
 from rivven_cli.doctor.other_cluster import _sign_of_another_cluster
+from rivven_cli.doctor.report import CheckReport
 from rivven_client.admin import rest
 from rivven_client.client_thread import in_thread
 from rivven_client.connection import Connection as ClientConnection

@@ -14,11 +14,7 @@ from typing import Any
 
 import pytest
 
-from rivven.audit.chain import Chain
-from rivven.audit.events import AuditEvent
-from rivven.audit.file_tail import read_tail
 from rivven.errors import ErrorCode
-from rivven.log.files import OsFiles
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, ResourceType
@@ -30,7 +26,7 @@ from tests.shipped.earlier import FIFTH_RELEASE, program_of
 from tests.shipped.file_systems import fill, small_ext4
 from tests.shipped.registry import user_with
 from tests.shipped.tenants import admin_of, api_of, make_tenant, rivven_as
-from tests.shipped.trail import log_of, rivven_audit
+from tests.shipped.trail import grow, log_of, rivven_audit
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -270,21 +266,6 @@ def test_upgraded_audit_trail_stays_readable_by_0_5_0_until_it_is_compressed(own
         broker.start()
         broker.until(lambda: is_compressed(broker))
     assert json.loads(rivven_audit(*verify[1:], "--head", by_release["head"]))["first_sequence"] == 0
-
-
-def grow(broker: ShippedBroker, files: int, file_bytes: int) -> None:
-    """Continues a stopped broker's trail with closed files, as months of use would."""
-    log = log_of(broker)
-    head = read_tail(OsFiles().open(str(log), "read")).head
-    assert head is not None
-    log.rename(f"{log}.{0:020d}")
-    chain, now_ms = Chain(head), int(datetime.now(UTC).timestamp() * 1000)
-    use = AuditEvent("authorization", "describe", "topic:t", "allowed", details={"names": ["x" * 1000] * 60})
-    for _ in range(files):
-        path = Path(f"{log}.{chain.head.next_sequence:020d}")
-        path.write_bytes(
-            b"".join(chain.append(use, now_ms).data + b"\n" for _ in range(file_bytes // 60_000))
-        )
 
 
 def test_remote_audit_search_without_a_start_time_reports_how_far_back_it_looked(

@@ -6,9 +6,14 @@ import hashlib
 import json
 import time
 from collections.abc import Callable, Sequence
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+from rivven.audit.chain import Chain, Head, line_hash
+from rivven.audit.events import AuditEvent
+from rivven.audit.file_tail import read_tail
+from rivven.log.files import OsFiles
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.command import execute
 
@@ -52,3 +57,27 @@ def rivven_audit(*arguments: object, code: int = 0) -> str:
     done = execute(command)
     assert done.returncode == code, f"{command}: {done.returncode} {done.stdout}{done.stderr}"
     return done.stdout
+
+
+def grow(broker: ShippedBroker, files: int, file_bytes: int) -> None:
+    """Continues a stopped broker's trail with closed files, as months of use would."""
+    log = log_of(broker)
+    head = read_tail(OsFiles().open(str(log), "read")).head
+    assert head is not None
+    log.rename(f"{log}.{0:020d}")
+    chain, now_ms = Chain(head), int(datetime.now(UTC).timestamp() * 1000)
+    use = AuditEvent("authorization", "describe", "topic:t", "allowed", details={"names": ["x" * 1000] * 60})
+    for _ in range(files):
+        path = Path(f"{log}.{chain.head.next_sequence:020d}")
+        path.write_bytes(
+            b"".join(chain.append(use, now_ms).data + b"\n" for _ in range(file_bytes // 60_000))
+        )
+
+
+def append_unredacted(broker: ShippedBroker, texts: Sequence[str]) -> None:
+    """Adds a line with these secrets to a stopped broker's trail, as 0.4.0 would have written it."""
+    last = log_of(broker).read_bytes().splitlines()[-1]
+    chain = Chain(Head(json.loads(last)["sequence"] + 1, line_hash(last)))
+    line = chain.append(AuditEvent("authentication", "login", reason="TEXTS"), int(time.time() * 1000)).data
+    with log_of(broker).open("ab") as log:
+        log.write(line.replace(b"TEXTS", " ".join(map(repr, texts)).encode()) + b"\n")

@@ -11,6 +11,7 @@ from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.secrets import BACKUP_SEALING
 
 if TYPE_CHECKING:
+    from rivven.features.tiered_storage.backup.recent_status import RecentStatus
     from rivven.features.tiered_storage.backup.status_and_verify import RemoteInspection
     from rivven.features.tiered_storage.backup.writer import BackupWriter
     from rivven.features.tiered_storage.rehearsal.runtime import Rehearsal
@@ -64,6 +65,13 @@ class TieredStorageFeature:
     def inspection(self) -> RemoteInspection | Rehearsal:
         """Returns the service behind `rivven remote`. Raises BucketNotConfigured."""
         return self._rehearsal or self._build_inspection()
+
+    @cached_property
+    def recent_status(self) -> RecentStatus:
+        """The status of the backup, for its health check."""
+        from rivven.features.tiered_storage.backup.recent_status import RecentStatus
+
+        return RecentStatus(lambda: self.inspection().status(), self._s.clock, self._s.tasks)
 
     def _build_inspection(self) -> RemoteInspection:
         if self._remote is None:

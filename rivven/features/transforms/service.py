@@ -127,6 +127,9 @@ class TransformService:
     # -- for deployers ---------------------------------------------------------------------------------------
 
     async def listing(self, call: AdminRequest[object, PageQuery]) -> Listing[TransformInfo]:
+        return await self.page_of_transforms(call, call.query)
+
+    async def page_of_transforms(self, call: AdminRequest, query: PageQuery) -> Listing[TransformInfo]:
         rights = self._rights(call)
         call.access.probe(
             *cluster_right_shortcuts.LIST_GROUPS.cluster_action
@@ -136,7 +139,7 @@ class TransformService:
             for each in rights.transforms.by_name.values()
             if call.access.sees_with(cluster_right_shortcuts.LIST_GROUPS, call.stored(group_of(each.name)))
         ]
-        found = page(seen, lambda each: each.name, lambda each: _transform_info(each, rights), call.query)
+        found = page(seen, lambda each: each.name, lambda each: _transform_info(each, rights), query)
         listed = {row.name for row in found.items}
         wanted = {each.name: each for each in seen if each.name in listed and _may_describe(call, each.name)}
         with suppress(RivvenError):

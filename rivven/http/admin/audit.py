@@ -12,8 +12,10 @@ from typing import Any, Literal
 from pydantic import BaseModel, ConfigDict, Field
 
 from rivven.api.permissions import Permission, Reach
+from rivven.api.realm_security import Realm
 from rivven.audit.event_reader import EventFilter, SearchPage
 from rivven.audit.flood_guard import LOW_SHARE
+from rivven.audit.trail import AuditTrail
 from rivven.config.timestamps import format_timestamp, parse_timestamp
 from rivven.errors import InvalidRequest, StorageFailed
 from rivven.http.admin.exposed_tokens import (
@@ -248,7 +250,11 @@ async def _get_trail_head(services: AuditServices, _call: AdminRequest) -> HeadI
 
 async def _list_low_allowances(services: AuditServices, call: AdminRequest) -> LowShares:
     call.require(Operation.ALTER, ResourceType.CLUSTER)
-    trail = services.trail
+    return LowShares(items=low_shares(services.trail, call.realm))
+
+
+def low_shares(trail: AuditTrail, tenant: Realm | None) -> list[LowShare]:
+    """The fullest of the shares that run low on this node: all, or those of one tenant's users."""
     of_tenants = () if trail.tenants is None else trail.tenants.used_fair_shares()
     low = [LowShare(trail="tenant", **each._asdict()) for each in of_tenants if each.used >= LOW_SHARE]
     low += [
@@ -256,9 +262,9 @@ async def _list_low_allowances(services: AuditServices, call: AdminRequest) -> L
         for each in trail.guard.used_fair_shares()
         if each.used >= LOW_SHARE
     ]
-    if call.realm is not None:
-        low = [each for each in low if each.tenant == call.realm.name]
-    return LowShares(items=sorted(low, key=lambda each: -each.used)[:SHARES_SHOWN])
+    if tenant is not None:
+        low = [each for each in low if each.tenant == tenant.name]
+    return sorted(low, key=lambda each: -each.used)[:SHARES_SHOWN]
 
 
 def _format_time_bound(text: str, now_ms: int) -> str:
@@ -358,9 +364,11 @@ async def _list_exposed_tokens(
     services: AuditServices, trails: Callable[[], TenantTrailAccess], call: AdminRequest[object, ExposedQuery]
 ) -> ExposedTokens:
     if call.realm is not None:
-        return await exposed_in_tenant_trail(services, trails(), managed_tenant(call), call)
+        return await exposed_in_tenant_trail(
+            services, trails(), managed_tenant(call), call.now_ms, call.query.after
+        )
     call.require(Operation.ALTER, ResourceType.CLUSTER)
-    return await exposed_in_own_trail(services, call)
+    return await exposed_in_own_trail(services, call.now_ms, call.query.after)
 
 
 async def _list_trail_keys(trails: Callable[[], TenantTrailAccess], call: AdminRequest) -> TrailKeys:

@@ -30,16 +30,16 @@ class PolicyInfo(BaseModel):
     left_out: list[str] = tenant_only_list("For a forbid: says which tenants it does not reach.")
 
 
+def active_policies(chain: AuthorizerChain) -> dict[str, Policy]:
+    """The Cedar policies in force, by id."""
+    engines = (engine for engine in chain.engines.values() if isinstance(engine, CedarAuthorizer))
+    return {policy.id: policy for engine in engines for policy in engine.policies}
+
+
 def routes(chain: AuthorizerChain, names: NameSource) -> list[AnyRoute]:
 
     async def listing(call: AdminRequest[object, PageQuery]) -> Listing[PolicyInfo]:
-        engines = chain.engines.values()
-        found = {
-            policy.id: policy
-            for engine in engines
-            if isinstance(engine, CedarAuthorizer)
-            for policy in engine.policies
-        }
+        found = active_policies(chain)
         shown = page(found.values(), lambda policy: policy.id, _policy_info, call.query)
         denied = {each for item in shown.items for each in denied_principals(found[item.id])}
         looked_up = await look_up_for_caller(call, names, denied)

@@ -15,7 +15,7 @@ from rivven.cluster.metadata.tenants.realms import is_invited
 from rivven.cluster.metadata.token_records import Token
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.core.time_slices import current_time_slice
-from rivven.http.admin.routes import AdminRequest, Input
+from rivven.http.admin.routes import Input
 from rivven.http.admin.services import AuditServices, TenantTrailAccess
 from rivven.http.relay.audit_questions import FindTokens
 from rivven.identity.token_format import extract_secret
@@ -106,23 +106,21 @@ def unexpired_jwt(text: str, now_ms: int) -> ExposedToken | None:
     return None
 
 
-async def exposed_in_own_trail(
-    services: AuditServices, call: AdminRequest[object, ExposedQuery]
-) -> ExposedTokens:
+async def exposed_in_own_trail(services: AuditServices, now_ms: int, after: str) -> ExposedTokens:
     """Returns the still valid tokens that appear in one part of this node's audit files."""
-    page = await services.questions.ask(services.metadata.node_id, FindTokens(call.query.after))
-    items = await _Judge(services, "", call.now_ms).exposed(page.items) if page.items else []
+    page = await services.questions.ask(services.metadata.node_id, FindTokens(after))
+    items = await _Judge(services, "", now_ms).exposed(page.items) if page.items else []
     return ExposedTokens(items=items, next=page.next)
 
 
 async def exposed_in_tenant_trail(
-    services: AuditServices, trails: TenantTrailAccess, tenant: str, call: AdminRequest[object, ExposedQuery]
+    services: AuditServices, trails: TenantTrailAccess, tenant: str, now_ms: int, after: str
 ) -> ExposedTokens:
     """Returns a tenant's still valid tokens that appear in one part of its audit trail."""
-    before = int(call.query.after.partition("-")[2]) if call.query.after else None
+    before = int(after.partition("-")[2]) if after else None
     page = await trails.search(tenant, EventFilter(), _EVENTS_AT_ONCE, "", before)
     texts: set[str] = set()
     async for events in current_time_slice().slices(page["items"], 20):
         texts.update(*(find_token_candidates(json.dumps(event)) for event in events))
-    items = await _Judge(services, tenant, call.now_ms).exposed(texts) if texts else []
+    items = await _Judge(services, tenant, now_ms).exposed(texts) if texts else []
     return ExposedTokens(items=items, next=page["next"])

@@ -45,7 +45,7 @@ def routes(metadata: MetadataService, names: NameSource) -> list[AnyRoute]:
 
     async def listing(call: AdminRequest[object, PageQuery]) -> Listing[QuotaInfo]:
         stored = metadata.image.of(QuotaFamily).values
-        return page(stored, _entity_key, lambda entity: _quota_info(metadata, entity), call.query)
+        return page(stored, entity_key, lambda entity: _quota_info(metadata, entity), call.query)
 
     async def alter(call: AdminRequest[QuotaChange]) -> QuotaInfo:
         entity: QuotaEntity = tuple(sorted(call.body.entity.items()))
@@ -81,7 +81,7 @@ def routes(metadata: MetadataService, names: NameSource) -> list[AnyRoute]:
             request=QuotaChange,
             for_tenant="default",
             audited="quota_change",
-            names=lambda call: f"quota:{_entity_key(tuple(sorted(call.body.entity.items())))}",
+            names=lambda call: f"quota:{entity_key(tuple(sorted(call.body.entity.items())))}",
             facts=lambda call: {
                 "quotas": [
                     f"{name}={'removed' if value is None else value}"
@@ -93,13 +93,13 @@ def routes(metadata: MetadataService, names: NameSource) -> list[AnyRoute]:
     ]
 
 
-def _entity_key(entity: QuotaEntity) -> str:
+def entity_key(entity: QuotaEntity) -> str:
     return ",".join(f"{kind}={'<default>' if name is None else name}" for kind, name in entity)
 
 
 def _quota_info(metadata: MetadataService, entity: QuotaEntity) -> QuotaInfo:
     values = metadata.image.of(QuotaFamily).values.get(entity, {})
-    return QuotaInfo(key=_entity_key(entity), entity=dict(entity), values=dict(sorted(values.items())))
+    return QuotaInfo(key=entity_key(entity), entity=dict(entity), values=dict(sorted(values.items())))
 
 
 def _as_problem(error: RivvenError) -> Problem:

@@ -201,19 +201,22 @@ class RevocationRoutes:
         )
 
     async def warnings(self, call: AdminRequest) -> RevocationWarnings:
+        found: list[RevocationWarning] = []
+        async for warning in self.find_warnings(call):
+            if len(found) == _WARNINGS_LISTED:
+                return RevocationWarnings(warnings=found, complete=False)
+            found.append(warning)
+        return RevocationWarnings(warnings=found, complete=True)
+
+    async def find_warnings(self, call: AdminRequest) -> AsyncIterator[RevocationWarning]:
         review, certificates = self._review(call), self._services.client_certificates
-        found = []
         if call.realm is None and certificates is not None:
             for warning in islice(certificates.warnings(), _WARNINGS_LISTED + 1):
-                found.append(RevocationWarning(id="", name="the deny-list of auth.mtls", warning=warning))
-        async for entry in _iterate_with_pauses(
-            list(self._metadata(call).image.of(Revocations).by_id.values())
-        ):
-            if len(found) > _WARNINGS_LISTED:
-                break
+                yield RevocationWarning(id="", name="the deny-list of auth.mtls", warning=warning)
+        entries = list(self._metadata(call).image.of(Revocations).by_id.values())
+        async for entry in _iterate_with_pauses(entries):
             if warning := review.warning(entry):
-                found.append(RevocationWarning(id=entry.id, name=f"revocation of {entry}", warning=warning))
-        return RevocationWarnings(warnings=found[:_WARNINGS_LISTED], complete=len(found) <= _WARNINGS_LISTED)
+                yield RevocationWarning(id=entry.id, name=f"revocation of {entry}", warning=warning)
 
 
 def _revocation_info(entry: Revocation, review: RevocationReview) -> RevocationInfo:

@@ -11,8 +11,6 @@ from dataclasses import replace
 
 import pytest
 
-from rivven.audit.chain import Chain, Head, line_hash
-from rivven.audit.events import AuditEvent
 from rivven.identity.passwords import generate_password
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey as K
@@ -31,7 +29,7 @@ from tests.shipped.broker import ShippedBroker
 from tests.shipped.bundle import bundle_of
 from tests.shipped.connection import Account
 from tests.shipped.tenants import admin_of, make_tenant, rivven_as
-from tests.shipped.trail import log_of
+from tests.shipped.trail import append_unredacted, log_of
 
 pytestmark = pytest.mark.slow
 
@@ -246,11 +244,7 @@ def test_doctor_command_reports_valid_tokens_found_in_old_audit_lines(broker, ac
     texts = [cut["token"][:64], shorter["token"][:57], scram["kafka_password"], revoked["token"]]
     texts += [rotated["token"], new_invitation(broker, "late"), jwt("old", 1), jwt("new", time.time() + 3600)]
     broker.stop()
-    last = log_of(broker).read_bytes().splitlines()[-1]
-    chain = Chain(Head(json.loads(last)["sequence"] + 1, line_hash(last)))
-    line = chain.append(AuditEvent("authentication", "login", reason="TEXTS"), int(time.time() * 1000)).data
-    with log_of(broker).open("ab") as log:
-        log.write(line.replace(b"TEXTS", " ".join(map(repr, texts)).encode()) + b"\n")
+    append_unredacted(broker, texts)
     broker.start()
     live = [f"API token {each['info']['id']}" for each in (cut, shorter, scram)]
     live += ["the invitation of tenant late", "the unexpired JWT of new"]

@@ -186,7 +186,7 @@ def test_remote_verify_finds_damage_without_a_backup_too_and_deletes_nothing(sea
         assert admin.verify_remote()["findings"] == []
         found = admin.remote_status()
         assert (found["backup"], found["age_seconds"], found["partitions"]) == (False, None, 1)
-        assert "backup:         none" in rivven_as(node, None, "remote", "status").stdout
+        assert "backup:         off" in rivven_as(node, None, "remote", "status").stdout
 
         first, second, *_ = (
             key.removeprefix(remote["prefix"]) for key in pieces(seaweed, remote, folder[:-1])

@@ -12,9 +12,10 @@ from pathlib import Path
 import pytest
 
 from rivven.tls import pki
-from rivven_cli.doctor.findings import FAILED, OK, WARNING, CheckFinding
 from rivven_cli.doctor.network import ServerAddress, check_server, parse_servers, speaks_tls
+from rivven_cli.doctor.report import result_of
 from rivven_cli.exits import Exit
+from rivven_shared.findings import Finding
 
 TIMEOUT_S = 10.0
 Listen = Callable[[ssl.SSLContext | None], ServerAddress]
@@ -83,7 +84,7 @@ def certificates(tmp_path: Path) -> Certificates:
     return Certificates(tmp_path)
 
 
-def last(place: ServerAddress, **settings: object) -> CheckFinding:
+def last(place: ServerAddress, **settings: object) -> Finding:
     texts = {name.replace("_", "."): str(value) for name, value in settings.items()}
     return [*check_server(place, texts, TIMEOUT_S)][-1]
 
@@ -100,24 +101,24 @@ def test_doctor_command_parses_bootstrap_servers_like_librdkafka() -> None:
 
 
 def test_doctor_command_distinguishes_a_closed_port_from_one_that_answers(listen: Listen) -> None:
-    assert last(listen(None)).result == OK
+    assert result_of(last(listen(None))) == "ok"
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
     found = last(ServerAddress("localhost", port))
-    assert (found.check, found.result, found.found) == ("port", FAILED, "nothing listens there")
-    assert found.code == Exit.UNREACHABLE
+    assert (found.area, result_of(found), found.text) == ("port", "failed", "nothing listens there")
+    assert found.exit_code == Exit.UNREACHABLE
 
 
 @pytest.mark.parametrize(
     ("made", "result", "words"),
     [
-        ({}, OK, "until"),
-        ({"issued": -77}, OK, "until"),
-        ({"issued": -85}, WARNING, "before it ends"),
-        ({"issued": -100}, FAILED, "ended on"),
-        ({"issued": 10}, FAILED, "valid from"),
-        ({"host": "other.example"}, FAILED, "is for other.example, not for localhost"),
-        ({"days": 2}, OK, "until"),
+        ({}, "ok", "until"),
+        ({"issued": -77}, "ok", "until"),
+        ({"issued": -85}, "warning", "before it ends"),
+        ({"issued": -100}, "failed", "ended on"),
+        ({"issued": 10}, "failed", "valid from"),
+        ({"host": "other.example"}, "failed", "is for other.example, not for localhost"),
+        ({"days": 2}, "ok", "until"),
     ],
     ids=str,
 )
@@ -126,8 +127,8 @@ def test_doctor_command_diagnoses_each_server_certificate_problem(
 ) -> None:
     place = listen(certificates.context(**made))
     found = last(place, security_protocol="ssl", ssl_ca_location=certificates.ca)
-    assert (found.check, found.result) == ("tls", result)
-    assert words in f"{found.found} {found.cure}"
+    assert (found.area, result_of(found)) == ("tls", result)
+    assert words in f"{found.text} {found.remedy}"
 
 
 def test_doctor_command_reports_an_unknown_certificate_authority(
@@ -135,17 +136,17 @@ def test_doctor_command_reports_an_unknown_certificate_authority(
 ) -> None:
     place = listen(certificates.context())
     found = last(place, security_protocol="SASL_SSL")
-    assert "CN=Doctor CA" in found.found
-    assert "ssl.ca.location" in found.cure
-    assert found.code == Exit.AUTHENTICATION
+    assert "CN=Doctor CA" in found.text
+    assert "ssl.ca.location" in found.remedy
+    assert found.exit_code == Exit.AUTHENTICATION
     missing = last(place, security_protocol="SSL", ssl_ca_location="/no/such/file")
-    assert missing.code == Exit.CONFIG
+    assert missing.exit_code == Exit.CONFIG
 
 
 def test_doctor_command_distinguishes_tls_from_plaintext_listeners(
     listen: Listen, certificates: Certificates
 ) -> None:
     plain, encrypted = listen(None), listen(certificates.context())
-    assert "a port with TLS" in last(plain, security_protocol="SSL").cure
+    assert "a port with TLS" in last(plain, security_protocol="SSL").remedy
     assert speaks_tls(encrypted, TIMEOUT_S)
     assert not speaks_tls(plain, TIMEOUT_S)

@@ -1,11 +1,11 @@
-"""When `rivven doctor` says that a disk is the limit, and what it advises."""
+"""When a disk is called the limit, and what is advised."""
 
 from __future__ import annotations
 
 import pytest
 
+from rivven.app.disk_health_checks import judge_syncs
 from rivven.telemetry.fsync_latency import RecentCommits
-from rivven_cli.doctor.disk import disk_finding
 
 HOUR = (3600, 0.001, 10)
 
@@ -20,7 +20,7 @@ def finding(*phases, files=1, wal="unused"):
             now += seconds
             recent.add(files, seconds)
             now += pause
-    return disk_finding({"node_id": 1, "syncs": recent.figures()._asdict() | {"wal": wal}})
+    return judge_syncs(1, recent.figures(), wal)
 
 
 @pytest.mark.parametrize(
@@ -39,27 +39,20 @@ def finding(*phases, files=1, wal="unused"):
         pytest.param([HOUR, (60, 8, 0)], "warning", id="one stall after another"),
     ],
 )
-def test_doctor_command_blames_the_disk_only_for_sustained_delays(phases, result):
-    assert finding(*phases).result == result
+def test_disk_is_blamed_only_for_sustained_delays(phases, result):
+    assert finding(*phases).severity == result
 
 
-def test_doctor_disk_figures_match_the_latency_histogram():
-    assert finding((0.99, 0.004, 0.006)).found.endswith("last minute, 4.0 ms on average, 99 % within 5 ms")
-    assert finding((1, 9, 0)).found == "1 in the last minute, 9,000.0 ms on average"
-    assert finding((1, 9, 61)).found == "none in the last minute"
+def test_disk_figures_match_the_latency_histogram():
+    assert finding((0.99, 0.004, 0.006)).text.endswith("last minute, 4.0 ms on average, 99 % within 5 ms")
+    assert finding((1, 9, 0)).text == "1 in the last minute, 9,000.0 ms on average"
+    assert finding((1, 9, 61)).text == "none in the last minute"
 
 
 @pytest.mark.parametrize(
     ("wal", "files", "words"),
     [("off", 50, "log.wal.enable"), ("no_room", 50, "512 MiB"), ("off", 1, ""), ("used", 50, "")],
 )
-def test_doctor_command_advises_the_write_ahead_log_only_where_it_would_help(wal, files, words):
-    cure = finding((60, 0.1, 0), files=files, wal=wal).cure
+def test_write_ahead_log_is_advised_only_where_it_would_help(wal, files, words):
+    cure = finding((60, 0.1, 0), files=files, wal=wal).remedy
     assert words in cure and ("write-ahead" in cure) == bool(words) and "3,000 writes" in cure
-
-
-def test_doctor_disk_check_skips_an_older_node_and_reports_a_hanging_disk():
-    nodes = [{"id": 1}, {"id": 2, "disk": "hanging", "sync_ms": 9000}]
-    assert disk_finding({"node_id": 1, "nodes": nodes}).result == "skipped"
-    hanging = disk_finding({"node_id": 2, "nodes": nodes})
-    assert (hanging.result, hanging.found) == ("warning", "one has not returned for 9 s")

@@ -1,0 +1,54 @@
+"""The health check of how long a node's syncs take, and whether its disk limits its speed."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import Final
+
+from rivven.app.health.context import CheckContext
+from rivven.core.health_check import health_check
+from rivven.telemetry.fsync_latency import CommitFigures, WalState
+from rivven_shared.findings import Finding, FindingCode, Severity
+
+DISK_IS_LIMIT: Final = FindingCode(
+    "DISK_IS_LIMIT",
+    Severity.WARNING,
+    "disk",
+    "In the last minute, slow syncs have filled half of a node's time, or most of its syncs were very slow.",
+    "use a volume with syncs of 1 to 2 ms, 3,000 writes a second, and three times the load's MB/s",
+)
+DISK_KEEPS_UP: Final = FindingCode(
+    "DISK_KEEPS_UP", Severity.OK, "disk", "A node's syncs of the last minute, which did not limit it."
+)
+
+SHARED_FROM_FILES: Final = 2
+"""How many files a node must sync at once, on average, before a write-ahead log would save syncs."""
+
+_WAL_REMEDIES: Final = {
+    "off": "the write-ahead log is off, so each partition is synced: set log.wal.enable to true",
+    "no_room": "the write-ahead log lacks space, so each partition is synced: free 512 MiB above the reserve",
+}
+
+
+@health_check(DISK_IS_LIMIT, DISK_KEEPS_UP, each_node=True)
+async def syncs(context: CheckContext) -> AsyncIterator[Finding]:
+    broker = context.admin.broker
+    recent = broker.metrics.recent_commits
+    # The figures lack a sync that has not returned. The check of the cluster reports that.
+    if recent is not None and not broker.sync_delay().hanging:
+        yield judge_syncs(broker.node_id, recent.figures(), broker.metrics.wal_state())
+
+
+def judge_syncs(node_id: int, figures: CommitFigures, wal: WalState) -> Finding:
+    subject = f"syncs of node {node_id}"
+    if not figures.rounds:
+        return DISK_KEEPS_UP.finding("none in the last minute", subject=subject)
+    text = f"{figures.rounds:,} in the last minute, {figures.mean_ms:,.1f} ms on average"
+    if figures.p99_ms is not None:
+        text += f", 99 % within {figures.p99_ms:,g} ms"
+    if not figures.disk_is_limit:
+        return DISK_KEEPS_UP.finding(text, subject=subject)
+    remedy = DISK_IS_LIMIT.remedy
+    if wal in _WAL_REMEDIES and figures.files >= SHARED_FROM_FILES:
+        remedy = f"{_WAL_REMEDIES[wal]}; or {remedy}"
+    return DISK_IS_LIMIT.finding(f"the disk is the limit: {text}", subject=subject, remedy=remedy)

@@ -1,0 +1,114 @@
+"""Judges the answer of ``GET /v1/remote``, for the broker's check and for brokers without one. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final
+
+from rivven_shared.findings import Finding, FindingCode, Severity
+from rivven_shared.listing import first_few, format_nodes
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import RemoteStatus
+
+LATE_SECONDS: Final = 30
+"""A backup is old after twice its interval and this, as for the alert `RivvenBackupIsOld`."""
+
+BACKUP_DAMAGED: Final = FindingCode(
+    "BACKUP_DAMAGED",
+    Severity.ERROR,
+    "backup",
+    "Objects of the backup are missing or altered, so a restore would fail.",
+    "`rivven remote status` lists them; put back those that no node uploads again",
+    exit_code=7,
+)
+BACKUP_NOT_CURRENT: Final = FindingCode(
+    "BACKUP_NOT_CURRENT",
+    Severity.WARNING,
+    "backup",
+    "The bucket cannot be read, or the backup is not complete. Or it is older than twice its interval and"
+    f" {LATE_SECONDS} seconds.",
+    "see `rivven remote status`",
+)
+BACKUP_OMITS_TOPICS: Final = FindingCode(
+    "BACKUP_OMITS_TOPICS",
+    Severity.WARNING,
+    "backup",
+    "Topics have `remote.log.copy.disable`, so their new records are not backed up.",
+    "set it to false",
+)
+BACKUP_UNCHECKED: Final = FindingCode(
+    "BACKUP_UNCHECKED",
+    Severity.UNKNOWN,
+    "backup",
+    "A node runs 0.6.0 or older, and does not check the backup of the partitions that it leads.",
+    "upgrade every node",
+)
+BACKUP_OFF: Final = FindingCode(
+    "BACKUP_OFF",
+    Severity.NOTE,
+    "backup",
+    "The bucket serves only tiered storage. A backup that it still holds is not kept up to date.",
+    "set storage.remote.backup if you want one",
+)
+BACKUP_CURRENT: Final = FindingCode(
+    "BACKUP_CURRENT", Severity.OK, "backup", "The backup is recent, and no check has found damage."
+)
+
+BACKUP_CODES: Final = (
+    BACKUP_DAMAGED,
+    BACKUP_NOT_CURRENT,
+    BACKUP_OMITS_TOPICS,
+    BACKUP_UNCHECKED,
+    BACKUP_OFF,
+    BACKUP_CURRENT,
+)
+
+_SUBJECT: Final = "in the bucket"
+_NAMED: Final = 5
+
+
+def judge_backup(status: RemoteStatus) -> Iterator[Finding]:
+    """Yields whether a restore would succeed, and what the backup leaves out."""
+    if status.get("rehearsal"):
+        return  # The backup is production's, and not this node's.
+    if not status["backup"]:
+        yield backup_is_off()
+        return
+    yield _restore_finding(status)
+    if excluded := status.get("excluded_topics"):
+        text = f"their new records are not backed up: {first_few(excluded, _NAMED)}"
+        yield BACKUP_OMITS_TOPICS.finding(text, subject="topics with remote.log.copy.disable")
+
+
+def backup_is_off() -> Finding:
+    return BACKUP_OFF.finding("the backup is off", subject=_SUBJECT)
+
+
+def bucket_is_unreadable(problem: str) -> Finding:
+    text = f"it cannot be read: {problem}"
+    return BACKUP_NOT_CURRENT.finding(text, subject=_SUBJECT, remedy="check storage.remote")
+
+
+def _restore_finding(status: RemoteStatus) -> Finding:
+    age, interval = status.get("age_seconds"), status.get("interval_seconds")
+    if count := status.get("damaged_objects"):
+        owners = (f"topic {each['topic']}" if each["topic"] else each["key"] for each in status["damage"])
+        named = first_few(list(dict.fromkeys(owners)), _NAMED)
+        text = f"a restore would fail, because {count} of its objects are missing or altered: {named}"
+        return BACKUP_DAMAGED.finding(text, subject=_SUBJECT)
+    if problem := status.get("problem"):
+        return bucket_is_unreadable(problem)
+    if age is None:
+        return BACKUP_NOT_CURRENT.finding("it is not complete, or not checked yet", subject=_SUBJECT)
+    if interval and age > 2 * interval + LATE_SECONDS:
+        return BACKUP_NOT_CURRENT.finding(f"{age:.0f} s old", subject=_SUBJECT)
+    if "checked_ms" not in status:
+        return BACKUP_UNCHECKED.finding("the node's version does not check it", subject=_SUBJECT)
+    if nodes := status.get("nodes_without_check"):
+        text = f"the version of {format_nodes(nodes)} does not check its partitions"
+        return BACKUP_UNCHECKED.finding(text, subject=_SUBJECT, nodes=nodes)
+    if not status["checked_ms"]:  # That follows each election, and each new topic.
+        text = f"{age:.0f} s old, and some partitions are not checked yet"
+        return BACKUP_CURRENT.finding(text, subject=_SUBJECT)
+    return BACKUP_CURRENT.finding(f"{age:.0f} s old, and the last check found it whole", subject=_SUBJECT)

@@ -1,0 +1,92 @@
+"""The backup, in a real S3 server."""
+
+import pytest
+
+from rivven_cli.exits import Exit
+from tests.cli.in_process import QUICK_LOGINS, Terminal
+from tests.conformance.client import Client
+from tests.features.tiered_storage.backups import FEW_PARTITIONS, ORDERS, backed_up, pieces, wait_for_backup
+from tests.features.tiered_storage.seaweed import Seaweed
+from tests.features.tiered_storage.tiered import QUICK, TIERED, alter, produce, segments
+from tests.health.stage import proves
+from tests.shipped.broker import RIVVEN
+from tests.shipped.cluster import ShippedCluster
+from tests.shipped.earlier import SIXTH_RELEASE, program_of
+from tests.shipped.plain_logins import PlainLoginBroker
+
+BACKUP = {"backup": True, "backup_interval": 0.5}
+
+
+def s3_server(directory):
+    pytest.importorskip("boto3")
+    return Seaweed(directory)
+
+
+def broker_with(stage, remote):
+    extra = QUICK_LOGINS | backed_up(remote)
+    return PlainLoginBroker(stage.directory, settings=FEW_PARTITIONS | QUICK, extra=extra)
+
+
+@proves("BACKUP_DAMAGED", "BACKUP_OMITS_TOPICS", "BACKUP_CURRENT")
+def backup_that_lacks_records(stage):
+    seaweed = stage.shared(s3_server)
+    remote = seaweed.settings(**BACKUP)
+    with broker_with(stage, remote) as node, Client(node.connection()) as client:
+        folder = str(client.topic_id(client.create_topic("orders", **TIERED)))
+        client.create_topic("local", remote_storage_enable="true", remote_log_copy_disable="true")
+        produce(node.connection(), "orders", ORDERS)
+        node.until(lambda: segments(node, folder)[0] > 0)
+        wait_for_backup(node)
+        lost = pieces(seaweed, remote, folder)[0]
+        content = seaweed.read(lost)
+        seaweed.delete(lost)
+
+        damaged, omitted = stage.see(node, "BACKUP_DAMAGED", "BACKUP_OMITS_TOPICS")
+        assert "topic orders" in damaged.text and damaged.unhealthy
+        assert "local" in omitted.text and not omitted.unhealthy
+        assert "the cluster: not healthy" in Terminal(node)("doctor", Exit.STORAGE).out
+
+        seaweed.write(lost, content)
+        alter(client, "local", remote_log_copy_disable="false")
+        stage.see_gone(node, "BACKUP_DAMAGED", "BACKUP_OMITS_TOPICS")
+        stage.see(node, "BACKUP_CURRENT")
+
+
+@proves("BACKUP_OFF", "BACKUP_NOT_CURRENT")
+def backup_that_is_not_written(stage):
+    seaweed = stage.shared(s3_server)
+    remote = seaweed.settings(**BACKUP)
+
+    def restart_with(**keys):
+        node.change(**backed_up(remote | keys))
+        node.restart()
+
+    with broker_with(stage, remote) as node:
+        wait_for_backup(node)
+        restart_with(backup=False)
+        stage.see(node, "BACKUP_OFF")
+        assert "backup:         off" in Terminal(node)("remote status").out, "although the bucket has one"
+
+        restart_with(access_key_id=seaweed.settings("reader")["access_key_id"], prefix="never-written/")
+        stage.see_gone(node, "BACKUP_OFF")
+        [finding] = stage.see(node, "BACKUP_NOT_CURRENT")
+        assert not finding.unhealthy
+        restart_with()
+        stage.see_gone(node, "BACKUP_NOT_CURRENT")
+
+
+@proves("BACKUP_UNCHECKED", cluster=True)
+def backup_of_a_node_without_the_check(stage):
+    remote = stage.shared(s3_server).settings(**BACKUP)
+    cluster = ShippedCluster(
+        stage.directory, 2, settings=FEW_PARTITIONS, extra=QUICK_LOGINS | backed_up(remote)
+    )
+    cluster[2].program = program_of(SIXTH_RELEASE, stage.directory)
+    with cluster:
+        [finding] = stage.see(cluster[1])
+        assert finding.nodes == (2,)
+        assert cluster[2].stop() == 0
+        cluster[2].program = RIVVEN
+        cluster.start(2)
+        cluster.wait_whole()
+        stage.see_gone(cluster[1])
