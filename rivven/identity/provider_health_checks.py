@@ -17,8 +17,8 @@ DIRECTORY_REFUSES_BROKER = FindingCode(
     "DIRECTORY_REFUSES_BROKER",
     Severity.ERROR,
     "directory",
-    "The password provider's directory refuses the broker's own account. Its users cannot log in, and those who have left"
-    " keep their sessions and tokens.",
+    "The password provider's directory refuses the broker's own account. Its users cannot log in, and"
+    " those who have left keep their sessions and tokens.",
     "correct `bind_password`; or mend the account in the directory, and run"
     " `rivven auth clear-refusals BIND_DN`",
     exit_code=11,  # Authentication
