@@ -103,9 +103,10 @@ def status(
     click.echo()
     show_rows(output, [_row(node, found["leader"], restarts) for node in found["nodes"]], _COLUMNS)
     for each in advice:
-        click.echo(f"\n{each['severity']} {each['code']}: {advice_text(each['problem'])}")
+        click.echo(f"\n{advice_text(each['problem'])}")
         if each["next"]:
             click.echo(f"  next: {advice_text(each['next'])}")
+        click.echo(f"  code: {each['code']} ({each['severity']})")
 
 
 def _findings_for(

@@ -9,30 +9,11 @@ import pytest
 
 from tests.cluster.workload import SPREAD, Workload, roles, status, three_racks
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.file_systems import failing_ext4, fill, small_ext4
+from tests.shipped.file_systems import SLOW_SYNCS, failing_ext4, fill, small_ext4
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly, pytest.mark.timeout(480)]
 
 ROLES = ("controller", "leader", "follower")
-
-# Each sync waits for as many seconds as the file `delay` says, or until that file is gone.
-SLOW_SYNCS = """
-import os, time
-from contextlib import suppress
-from pathlib import Path
-from rivven.log.files import OsFiles
-
-def slowed(sync):
-    def call(*arguments):
-        began = time.monotonic()
-        with suppress(FileNotFoundError, ValueError):
-            while time.monotonic() < began + float(Path("delay").read_text()):
-                time.sleep(0.05)
-        return sync(*arguments)
-    return call
-
-os.fsync, os.fdatasync, OsFiles.sync_all = map(slowed, (os.fsync, os.fdatasync, OsFiles.sync_all))
-"""
 
 
 @contextmanager

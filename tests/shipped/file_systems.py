@@ -17,6 +17,25 @@ import pytest
 
 _CHUNK_BYTES = 1 << 16
 
+# A patch for a broker. Each sync waits for as many seconds as the file `delay` says, or until it is gone.
+SLOW_SYNCS = """
+import os, time
+from contextlib import suppress
+from pathlib import Path
+from rivven.log.files import OsFiles
+
+def slowed(sync):
+    def call(*arguments):
+        began = time.monotonic()
+        with suppress(FileNotFoundError, ValueError):
+            while time.monotonic() < began + float(Path("delay").read_text()):
+                time.sleep(0.05)
+        return sync(*arguments)
+    return call
+
+os.fsync, os.fdatasync, OsFiles.sync_all = map(slowed, (os.fsync, os.fdatasync, OsFiles.sync_all))
+"""
+
 
 @contextmanager
 def small_ext4(target: Path, mebibytes: int, image: Path | None = None) -> Iterator[Path]:
