@@ -103,6 +103,8 @@ def _runs(checks: Sequence[HealthCheck]) -> str:
     def runs_of(check: HealthCheck) -> str:
         when = "on request" if check.on_request else "regular"
         if check.deepens:
+            when += ", and anew on request"
+        if check.deepens:
             when += ", and afresh on request"
         return f"{when}, on each node" if check.each_node else when
 
