@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
 
-from rivven.app.health.codes import CHECK_FAILED, NODE_TOO_OLD
 from rivven_cli.cluster.configuration import fetch_config_check
 from rivven_cli.cluster.restarts import WAIT_SECONDS, fetch_restart_verdicts, fresh_verdicts
 from rivven_cli.session import CliSession
@@ -23,6 +22,7 @@ from rivven_shared.cluster_findings.judge import judge_cluster
 from rivven_shared.config_findings import ALL_NODES, CONFIG_UNKNOWN, judge_configuration
 from rivven_shared.expiry_findings import judge_expiries
 from rivven_shared.findings import Finding, FindingCode, gravest_first
+from rivven_shared.registry_findings import CHECK_FAILED, NODE_TOO_OLD
 from rivven_shared.restart_findings import (
     RESTART_CODES,
     RESTART_NOT_CHECKED,

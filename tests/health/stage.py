@@ -15,10 +15,10 @@ from pathlib import Path
 
 import pytest
 
-from rivven.app.health.codes import OWN_CODES
 from rivven.app.health.discovery import all_checks
 from rivven_client.admin import rest
 from rivven_shared.findings import Finding, FindingCode, Severity
+from rivven_shared.registry_findings import OWN_CODES
 from tests.cli.in_process import QUICK_LOGINS, quick_broker
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster

@@ -8,10 +8,10 @@ from itertools import groupby
 from pathlib import Path
 from typing import Final
 
-from rivven.app.health.codes import OWN_CODES
 from rivven.app.health.discovery import all_checks
 from rivven.core.health_check import HealthCheck
 from rivven_shared.findings import FindingCode, Severity
+from rivven_shared.registry_findings import OWN_CODES
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 

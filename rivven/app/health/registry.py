@@ -16,7 +16,6 @@ from itertools import chain
 from msgspec.structs import replace
 
 from rivven.api.health_question import Reader, RunChecks
-from rivven.app.health.codes import NODE_NOT_CHECKED, NODE_TOO_OLD
 from rivven.app.health.context import CheckContext, NodeParts, context_for, speaks_for_operator
 from rivven.app.health.counts import LatestCounts
 from rivven.app.health.single_run import CheckResult, run_check
@@ -25,6 +24,7 @@ from rivven.core.health_check import HealthCheck
 from rivven.core.tasks import Tasks
 from rivven.protocol.namespaces import tenant_of
 from rivven_shared.findings import Finding, gravest_first, joined
+from rivven_shared.registry_findings import NODE_NOT_CHECKED, NODE_TOO_OLD
 
 REGULAR_SECONDS = 8.0
 """How long a regular check may take."""

@@ -6,13 +6,13 @@ import asyncio
 import logging
 from dataclasses import replace
 
-from rivven.app.health.codes import CHECK_FAILED
 from rivven.app.health.context import CheckContext
 from rivven.core.health_check import HealthCheck
 from rivven.errors import RivvenError
 from rivven.http.admin.problem_details import Problem
 from rivven.text import truncate_text
 from rivven_shared.findings import Finding
+from rivven_shared.registry_findings import CHECK_FAILED
 
 FINDINGS_MAX = 100
 """Limit (Admin API): findings of one code from one check and node. Refusal: one further finding

@@ -1,4 +1,4 @@
-"""The findings of the registry itself, which say what it could not check."""
+"""The findings by which the registry of health checks, or the command, says what it could not check."""
 
 from __future__ import annotations
 
