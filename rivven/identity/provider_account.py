@@ -18,12 +18,13 @@ from __future__ import annotations
 
 import hashlib
 import threading
-import time
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
 from typing import NamedTuple
 
 from msgspec import Struct
+
+from rivven.clock import SystemClock
 
 FIRST_HOLD_SECS = 120
 """Short, because the directory may get a new password a moment after the broker."""
@@ -57,7 +58,10 @@ class ProviderAccount:
     """The account of one provider. Any thread may call it. `read_password` may raise ValueError."""
 
     def __init__(
-        self, name: str, read_password: Callable[[], str], monotonic: Callable[[], float] = time.monotonic
+        self,
+        name: str,
+        read_password: Callable[[], str],
+        monotonic: Callable[[], float] = SystemClock.monotonic,
     ) -> None:
         self.name = name
         self.extra_hold_secs = 0.0

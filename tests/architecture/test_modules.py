@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from rivven.app.health.discovery import check_modules
 from tests.architecture.source import (
     PACKAGES,
     ROOT,
@@ -89,6 +90,7 @@ def test_every_module_is_imported_by_something() -> None:
     importers = {name for module in modules() for name in modules_imported(module) if name != module.name}
     importers |= {name for path in python_files("tools") for name in file_imports(path)}
     exempt = named_in_strings() | select("rivven.testing", EARLIER_NAMES, *ENTRY_POINTS).keys()
+    exempt |= set(check_modules())  # The registry of health checks imports them by their names.
     dead = [
         module.name for module in modules() if not module.is_package and module.name not in importers | exempt
     ]

@@ -7,6 +7,7 @@ in a file ``*_front.py``. Both are found by these names.
 from __future__ import annotations
 
 import importlib
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -86,7 +87,7 @@ class Site:
     thorough: bool
 
 
-class Front:
+class Front(ABC):
     """One way in which findings reach people. One object serves all cases."""
 
     missing_tool: str | None = None
@@ -99,9 +100,9 @@ class Front:
     def presents(self, code: FindingCode) -> bool:
         return code.severity is not Severity.OK
 
+    @abstractmethod
     def codes(self, site: Site) -> set[str]:
         """The codes that it shows now."""
-        raise NotImplementedError
 
     def close(self) -> None:
         return

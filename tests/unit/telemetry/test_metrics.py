@@ -110,6 +110,8 @@ def test_values_reported_by_components_appear_under_their_metric_names() -> None
     metrics.watch_expiry("certificate", "server.tls.cert_path", lambda: 15.0, lambda: 1)
     metrics.watch_restart(lambda: "would_fail")
     metrics.watch_refused_changes(lambda: 2)
+    metrics.show_findings({("GONE", "note"): 1})
+    metrics.show_findings({("BACKUP_DAMAGED", "error"): 2})
     metrics.watch_expiry("crl", "server.tls.crl_path", lambda: 16.0, lambda: 0)
     metrics.users_file_reloaded(False)
     metrics.followed_file("auth.users_file", refused=True)
@@ -322,6 +324,7 @@ def test_values_reported_by_components_appear_under_their_metric_names() -> None
     metrics.admin_answered("GET /a", 404, 0.1)
     expected |= {
         "rivven_topics_omitted": {(): 5},
+        "rivven_findings": {("BACKUP_DAMAGED", "error"): 2},
         "rivven_metadata_commit_seconds": {(): 1},
         "rivven_metadata_snapshots_total": {(): 1},
         "rivven_metadata_snapshot_bytes": {(): 90},

@@ -125,6 +125,7 @@ NO_GUARDS = {
     "not names.owns(name)": "It tells a topic handle that it reads an import.",
     "if context.names.owns(stored):": "It tells a queue that an import is masked, as its fetch is anyway.",
     "if self._context.names.owns(stored):": "It picks the topics whose masks and regions withhold schemas.",
+    "context.call.owns(queue.group)": "It keeps tenants out of the gauge. The wall is asked about a reader.",
     "own = stored in topics and call.owns(stored)": "It spares an importer a false warning about its alias.",
 }
 """Lines that ask about an owner, but that no isolation depends on alone."""
