@@ -320,7 +320,7 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: A work queue has dead letters that no redrive has passed.
-          # What to do: Find out why the jobs have failed, and [redrive them](docs/use/dead-letters.md#redrive). To give them up,
+          # What to do: Find out why the jobs have failed, and [redrive them](docs/use/dead-letters.md#send-them-back). To give them up,
           # trim the dead-letter topic.
         - alert: RivvenDeadLettersBlocked
           expr: rivven_dead_letters_blocked > 0
