@@ -194,6 +194,8 @@ def test_each_node_counts_its_own_findings_and_judges_the_reader_itself(private_
     with cluster, switched_on(nodes, "own", "for_admins", "costly"):
         with switched_on(nodes, "many"):
             cluster.until(is_counted_once)
+        # The broker's own checks work without a reader too.
+        cluster.until(lambda: not any("CHECK_FAILED" in counts_of(node) for node in nodes))
         assert [runs(node, "costly") for node in nodes] == [0, 0, 0]
 
         def seen_by(account):
