@@ -5,12 +5,15 @@ The broker says when an item is due. This module says what that means for the cl
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from datetime import UTC, datetime
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from rivven_shared.findings import Finding, FindingCode, Severity
 from rivven_shared.listing import format_nodes
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import ExpiryInfo, ExpiryReport
 
 CERTIFICATE_UNUSABLE: Final = FindingCode(
     "CERTIFICATE_UNUSABLE",
@@ -57,14 +60,12 @@ _KINDS: Final = {
 }
 """What each kind is called, and its remedy."""
 
-_Item = Mapping[str, Any]
 
-
-def judge_expiries(report: Mapping[str, Any]) -> Iterator[Finding]:
+def judge_expiries(report: ExpiryReport) -> Iterator[Finding]:
     """Yields what is unusable, due or unknown. If nothing is unusable or due, it names what expires next."""
-    items: list[_Item] = report["items"]
+    items = report["items"]
     unusable = [item for item in items if _why_unusable(item)]
-    due: dict[str, list[_Item]] = {}
+    due: dict[str, list[ExpiryInfo]] = {}
     for item in items:
         if item["state"] != "ok" and not _why_unusable(item):
             due.setdefault(item["kind"], []).append(item)
@@ -78,16 +79,15 @@ def judge_expiries(report: Mapping[str, Any]) -> Iterator[Finding]:
         yield NEXT_EXPIRY.finding(_describe_end(items[0]), subject=subject, nodes=items[0]["node_ids"])
 
 
-def _why_unusable(item: _Item) -> str | None:
+def _why_unusable(item: ExpiryInfo) -> str | None:
     if item["name"].startswith("sources."):
         return None  # It is a runner's file, and whoever may report a source can claim any date.
     if item["kind"] == "certificate" and item["state"] == "ended":
         return "expired"  # A node of 0.7.0 says no more than this.
-    why: str | None = item.get("unusable")
-    return why
+    return item.get("unusable")
 
 
-def _unusable_finding(item: _Item) -> Finding:
+def _unusable_finding(item: ExpiryInfo) -> Finding:
     why = _why_unusable(item)
     if why == "wrong_name":
         text = f"it is not for {', '.join(item['missing_hosts'])}, to which clients are sent"
@@ -103,7 +103,7 @@ def _unusable_finding(item: _Item) -> Finding:
     )
 
 
-def _due_findings(kind: str, items: list[_Item]) -> Iterator[Finding]:
+def _due_findings(kind: str, items: list[ExpiryInfo]) -> Iterator[Finding]:
     what, remedy = _name_and_remedy(kind)
     for item in items[:_SHOWN]:
         text = _describe_end_and_effect(item)
@@ -128,17 +128,17 @@ def _name_and_remedy(kind: str) -> tuple[str, str]:
     return _KINDS.get(kind, (kind, "replace it"))  # A newer broker may know more kinds.
 
 
-def _describe_item(item: _Item) -> str:
+def _describe_item(item: ExpiryInfo) -> str:
     what, _ = _name_and_remedy(item["kind"])
     subject = item["subject"] or item["tenant"]
     where = f"{item['name']} on {format_nodes(item['node_ids'])}"
     return f"{what} {subject}, {where}" if subject else f"{what}, {where}"
 
 
-def _describe_end(item: _Item) -> str:
+def _describe_end(item: ExpiryInfo) -> str:
     moment = datetime.fromtimestamp(item["ends_at_ms"] // 1000, UTC)
     return f"{'expired' if item['state'] == 'ended' else 'expires'} {moment:%Y-%m-%d %H:%M} UTC"
 
 
-def _describe_end_and_effect(item: _Item) -> str:
+def _describe_end_and_effect(item: ExpiryInfo) -> str:
     return f"{_describe_end(item)}; from then on, {item['effect']}"

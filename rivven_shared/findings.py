@@ -5,10 +5,13 @@ A `FindingCode` is a kind of problem, with a stable name. A `Finding` is one occ
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from enum import StrEnum
-from typing import Any
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import HealthFinding
 
 
 class Severity(StrEnum):
@@ -39,7 +42,7 @@ class Finding:
     exit_code: int
 
     @classmethod
-    def from_json(cls, item: Mapping[str, Any]) -> Finding:
+    def from_json(cls, item: HealthFinding) -> Finding:
         """Reads an item of ``GET /v1/findings``. Fields that a newer broker adds are ignored."""
         return cls(
             code=item["code"],

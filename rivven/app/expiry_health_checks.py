@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from typing import TYPE_CHECKING, cast
 
 from rivven.app.health.context import CheckContext
 from rivven.core.health_check import health_check
 from rivven.http.admin.credential_expiries import report_expiries
 from rivven_shared.expiry_findings import EXPIRY_CODES, judge_expiries
 from rivven_shared.findings import Finding
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import ExpiryReport
 
 
 @health_check(*EXPIRY_CODES)
@@ -22,5 +26,5 @@ async def expiries(context: CheckContext) -> AsyncIterator[Finding]:
         # A node may be down only because its certificate has expired. An attempt to connect shows that.
         try_down=cluster is not None and cluster.tls is not None,
     )
-    for finding in judge_expiries(report.model_dump()):
+    for finding in judge_expiries(cast("ExpiryReport", report.model_dump())):
         yield finding

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import Any
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from rivven_cli.output import report_done, show_one, show_rows, warn
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import RemoteStatus
 
 
 def report_rehearsal(output: str, found: dict[str, Any], until: str | None) -> None:
@@ -24,9 +27,10 @@ def report_rehearsal(output: str, found: dict[str, Any], until: str | None) -> N
     )
 
 
-def show_rehearsal_status(found: Mapping[str, Any], time_text: Callable[[int | None], str | None]) -> None:
+def show_rehearsal_status(found: RemoteStatus, time_text: Callable[[int | None], str | None]) -> None:
     """Prints `rivven remote status` of a rehearsal, which has no backup of its own."""
     rehearsal = found["rehearsal"]
+    assert rehearsal is not None
     facts = {
         "cluster_id": found["cluster_id"],
         "rehearsal": f"made at {time_text(rehearsal['made_ms'])}; it only reads the bucket",

@@ -16,12 +16,14 @@ their KEKs still open.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import NodeRestart, RestartReason
 
 GUARD_SECONDS: Final = 200.0
 """How long the guard waits for verdicts. Helm waits 300 s for it, and its pod must start first."""
@@ -49,7 +51,7 @@ _KEYS_DATA_OR_NO_RESULT: Final = (
 )
 
 
-def nodes_that_may_lose(session: CliSession, objecting: list[Any]) -> list[int]:
+def nodes_that_may_lose(session: CliSession, objecting: list[NodeRestart]) -> list[int]:
     """Returns the ids of those objecting nodes whose restart may lose something.
 
     If the brokers cannot tell what is needed for that, it is all of them.
@@ -67,7 +69,7 @@ def nodes_that_may_lose(session: CliSession, objecting: list[Any]) -> list[int]:
     return [node["id"] for node in objecting]
 
 
-def _may_lose(node: Mapping[str, Any], changes: str) -> bool:
+def _may_lose(node: NodeRestart, changes: str) -> bool:
     problems = [problem for problem in node["problems"] if not _lacks_room(problem)]
     if node["verdict"] == "checking" or (node["verdict"] == "unknown" and problems):
         return True
@@ -79,7 +81,7 @@ def _may_lose(node: Mapping[str, Any], changes: str) -> bool:
     )
 
 
-def _lacks_room(problem: Mapping[str, Any]) -> bool:
+def _lacks_room(problem: RestartReason) -> bool:
     return any(words in problem["reason"] for words in _NO_ROOM)
 
 
