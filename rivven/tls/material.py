@@ -131,7 +131,8 @@ class TlsMaterial:
         listeners = self._listeners_of(where)
         with_rustls = self._config.server.tls_engine != "ssl" and bool(listeners)
         hosts = (listener.advertised_address.host for listener in listeners)
-        section = TlsSection(settings, where, hosts=hosts, with_rustls=with_rustls)
+        of_admin = self._hosts_of_admin() if where == _admin_config_key(self._config) else []
+        section = TlsSection(settings, where, hosts=hosts, optional_hosts=of_admin, with_rustls=with_rustls)
         watched = WatchedFiles(
             f"TLS files of {where}",
             lambda: paths_of(settings),
@@ -161,6 +162,12 @@ class TlsMaterial:
         return [
             each for each in self._config.listeners if each.uses_tls and _listener_config_key(each) == where
         ]
+
+    def _hosts_of_admin(self) -> list[str]:
+        """Clients are sent to the Admin API at their listener's host, unless it is behind a proxy."""
+        if self._config.admin_tls is None:
+            return []
+        return [listener.advertised_address.host for listener in self._config.listeners]
 
     def _log_engine(self, listener: str, section: TlsSection) -> None:
         if section.in_force.rustls is not None:

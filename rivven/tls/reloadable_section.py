@@ -80,15 +80,25 @@ class Reload:
 
 class TlsSection:
     """The certificates, keys and revocation lists now in use for the TLS settings at configuration key
-    `where`. Only reading files blocks. `hosts` are those that its listeners advertise.
+    `where`. Only reading files blocks.
+
+    `hosts` are those that its listeners advertise. Its certificate need not be for the `optional_hosts`, but
+    a reload takes none of those away either.
     """
 
     def __init__(
-        self, settings: TlsConfig, where: str, *, hosts: Iterable[str] = (), with_rustls: bool = False
+        self,
+        settings: TlsConfig,
+        where: str,
+        *,
+        hosts: Iterable[str] = (),
+        optional_hosts: Iterable[str] = (),
+        with_rustls: bool = False,
     ) -> None:
         self.settings = settings
         self.where = where
         self._hosts = sorted(set(hosts))
+        self._kept_hosts = sorted({*self._hosts, *optional_hosts})
         self._with_rustls = with_rustls
         self._in_force: InForce | None = None
         self.issuer_shown: Callable[[], object] = lambda: None
@@ -143,7 +153,7 @@ class TlsSection:
     def read_again(self, now_ms: int) -> Reload:
         """Reread the files without applying the result."""
         before = self.in_force
-        reading = _SectionReading(self.settings, self.where, self._hosts, before.files, now_ms)
+        reading = _SectionReading(self.settings, self.where, self._kept_hosts, before.files, now_ms)
         trust, lists = self._trust_after_reload(reading, before, now_ms)
         problems = (*reading.problems, *self._crl_messages(lists))
         if not reading.changed:
