@@ -2,6 +2,7 @@
 
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
+from rivven.shards.sharding import shard_of
 from tests.shipped.cluster import ShippedCluster
 
 SETTINGS = {"offsets.topic.num.partitions": 6, "group.initial.rebalance.delay.ms": 0}
@@ -61,3 +62,21 @@ def move(cluster, name, replicas):
     cluster.until(
         lambda: all(cluster.partitions(name, key)[0].replica_nodes == replicas for key in cluster.running)
     )
+
+
+def move_coordinator(cluster, group):
+    """All nodes keep running, so the old coordinator still answers."""
+    name, move, elect = "__consumer_offsets", m.AlterPartitionReassignmentsRequest, m.ElectLeadersRequest
+    old, index = coordinator(cluster, group), shard_of(group, len(cluster.partitions(name)))
+    target = move.ReassignablePartition(partition_index=index, replicas=[*{1, 2, 3} - {old}, old])
+    with cluster.client(old) as client:
+        moved = move.ReassignableTopic(name=name, partitions=[target])
+        cluster.until(lambda: reassigned(client, moved), "the new order of the replicas")
+        elected = elect.TopicPartitions(topic=name, partitions=[index])
+
+        def replaced():
+            client.call(ApiKey.ELECT_LEADERS, 2, elect(topic_partitions=[elected]))
+            return client.describe_topic(name).partitions[index].leader_id != old
+
+        cluster.until(replaced, "another leader")
+    cluster.until(lambda: coordinator(cluster, group) != old, "another coordinator")

@@ -8,9 +8,8 @@ from confluent_kafka.admin import AdminClient
 from rivven.errors import ErrorCode as E
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven.shards.sharding import shard_of
 from rivven.types import Operation, ResourceType
-from tests.cluster.served import coordinator, reassigned, write
+from tests.cluster.served import coordinator, move_coordinator, write
 from tests.conformance.client import fresh
 from tests.shipped.cluster import ShippedCluster
 
@@ -52,24 +51,6 @@ def test_consumer_group_has_exactly_one_coordinator_node(cluster):
     admin.delete_topics([topic])[topic].result(60)
     with cluster.client(own) as client:
         cluster.until(lambda: client.committed(group, topic).committed_offset == -1, "forgotten offsets")
-
-
-def move_coordinator(cluster, group):
-    """All nodes keep running, so the old coordinator still answers."""
-    name, move, elect = "__consumer_offsets", m.AlterPartitionReassignmentsRequest, m.ElectLeadersRequest
-    old, index = coordinator(cluster, group), shard_of(group, len(cluster.partitions(name)))
-    target = move.ReassignablePartition(partition_index=index, replicas=[*{1, 2, 3} - {old}, old])
-    with cluster.client(old) as client:
-        moved = move.ReassignableTopic(name=name, partitions=[target])
-        cluster.until(lambda: reassigned(client, moved), "the new order of the replicas")
-        elected = elect.TopicPartitions(topic=name, partitions=[index])
-
-        def replaced():
-            client.call(ApiKey.ELECT_LEADERS, 2, elect(topic_partitions=[elected]))
-            return client.describe_topic(name).partitions[index].leader_id != old
-
-        cluster.until(replaced, "another leader")
-    cluster.until(lambda: coordinator(cluster, group) != old, "another coordinator")
 
 
 async def test_aiokafka_finds_its_offset_after_the_coordinator_has_moved(cluster):

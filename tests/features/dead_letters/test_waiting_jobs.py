@@ -18,7 +18,9 @@ from tests.cli.in_process import Terminal
 from tests.conformance.client import Client
 from tests.conformance.sharing import ACCEPT, REJECT, Sharer, ask, configure, reset
 from tests.features.dead_letters.queues import letters, queue
+from tests.health.stage import findings_of
 from tests.shipped.broker import ShippedBroker
+from tests.shipped.tenants import make_tenant
 from tests.shipped.waiting import until
 from tests.shipped.workers import login_of, working
 
@@ -98,6 +100,17 @@ def test_dead_jobs_count_until_a_redrive_has_passed_them(broker, wire):
     until(lambda: job_metrics(broker, name) == {"due": 0, "delayed": 0, "dead": 2})
     Terminal(broker)(f"group redrive {name} --topic {name} --yes")
     assert job_metrics(broker, name) == {"due": 2, "delayed": 0, "dead": 0}
+
+
+def test_dead_jobs_of_a_tenant_are_only_in_the_tenants_metrics(broker):
+    with Client(make_tenant(broker, "owner").connection()) as theirs:
+        name, member = job_queue(theirs)
+        put(theirs, name, (b"bad", None))
+        assert (len(member.wait()), member.acknowledge((1, 1, REJECT))) == (1, 0)
+        series = f'rivven_tenant_jobs_dead{{group="{name}",namespace="prod",tenant="owner"}} 1.0'
+        until(lambda: series in broker.metrics())
+    assert not job_metrics(broker, name)
+    assert name not in str(findings_of(broker))
 
 
 def test_share_group_that_has_not_opted_in_ignores_the_delay_header(wire):

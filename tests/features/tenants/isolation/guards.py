@@ -107,6 +107,7 @@ EVERY_GUARD = {name: guard for name, (guard, _) in GUARDS.items()} | BRIDGE_GUAR
 NO_GUARDS = {
     "def owns(": "It defines the check.",
     "def coverable(": "It defines the check.",
+    "not context.call.owns(queue.group)": "It keeps tenants out of the gauge. A reader meets the wall.",
     "return self._translation.owns(stored)": "It passes the question on.",
     " and request.coverable(name)": "It keeps a shortcut from imports. The wall is asked either way.",
     "return self.owns(name) and ": "It keeps imports out of a listing. The wall is asked about the rest.",
