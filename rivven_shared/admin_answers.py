@@ -1,4 +1,4 @@
-"""The answers of the Admin API. `tools/write_admin_docs.py` makes this file from the OpenAPI document.
+"""The answers of the Admin API. `tools/write_admin_docs.py` makes them from the OpenAPI document.
 
 Import it only under `TYPE_CHECKING`: an answer is a plain dictionary, and nothing checks it at run time.
 A field is `NotRequired` if the document lets a route leave it out, or if the last release lacks it.

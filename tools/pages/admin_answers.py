@@ -11,7 +11,7 @@ Schema = Mapping[str, Any]
 LISTING = "Listing"
 """The model of one page of a list. The document has a copy for each type of item, and we have one class."""
 
-_HEAD = '''"""The answers of the Admin API. `tools/write_admin_docs.py` makes this file from the OpenAPI document.
+_HEAD = '''"""The answers of the Admin API. `tools/write_admin_docs.py` makes them from the OpenAPI document.
 
 Import it only under `TYPE_CHECKING`: an answer is a plain dictionary, and nothing checks it at run time.
 A field is `NotRequired` if the document lets a route leave it out, or if the last release lacks it.
