@@ -31,7 +31,9 @@ QUIET_SECONDS: Final = 1.0
 
 POSTPONED_SECONDS: Final = 60.0
 """While long work never rests, as beside monitors of many partitions, a full collection is due this
-often. It runs when the next long work begins, because that has made few objects yet."""
+often. It runs when the next long work begins, because that has made few objects yet.
+
+A rest stops this clock, and does not reset it: a short rest gives Python no occasion to collect."""
 
 OVERDUE_SECONDS: Final = 240.0
 """A due collection waits no longer than this for new long work."""
@@ -119,6 +121,8 @@ class _PatientCollector:
         self._asked = False
         self._slices = 0
         self._collect_at = 0.0
+        self._seconds_left = POSTPONED_SECONDS
+        """While collections are not suspended: how much of `POSTPONED_SECONDS` earlier work has left."""
 
     def wait(self, loop: asyncio.AbstractEventLoop, *, is_new: bool) -> None:
         """Postpone full collections, because long work is running."""
@@ -130,9 +134,9 @@ class _PatientCollector:
         if self._threshold is None and gc.get_threshold()[2] != NEVER:
             self._threshold = gc.get_threshold()
             gc.set_threshold(*self._threshold[:2], NEVER)
-            self._collect_at = loop.time() + POSTPONED_SECONDS
+            self._collect_at = loop.time() + self._seconds_left
             loop.call_later(QUIET_SECONDS, self._resume_if_quiet, loop)
-        elif self._threshold is not None:
+        if self._threshold is not None:
             self._collect_if_due(loop.time(), 0 if is_new else OVERDUE_SECONDS)
 
     def _collect_if_due(self, now: float, patience: float) -> None:
@@ -147,6 +151,7 @@ class _PatientCollector:
         elif self._threshold is not None:
             gc.set_threshold(*self._threshold)
             self._threshold = None
+            self._seconds_left = self._collect_at - loop.time()
 
 
 def current_time_slice() -> TimeSlice:

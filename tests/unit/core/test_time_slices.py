@@ -123,3 +123,27 @@ async def test_garbage_is_collected_although_long_work_never_rests(monkeypatch, 
     finally:
         working.cancel()
         gc.set_threshold(*before)
+
+
+def test_garbage_is_collected_although_long_work_rests_only_for_moments() -> None:
+    class Cycle:
+        def __init__(self):
+            self.itself = self
+
+    now, timers = 0.0, []
+    loop = SimpleNamespace(time=lambda: now, call_later=lambda _seconds, call, _loop: timers.append(call))
+    before, collector, cycle = gc.get_threshold(), time_slices._PatientCollector(), Cycle()
+    alive = weakref.ref(cycle)
+    gc.set_threshold(0, 10, 10)  # Python itself collects nothing, as in a rest with few allocations.
+    gc.collect(1)
+    del cycle
+    try:
+        while now < 2 * time_slices.POSTPONED_SECONDS:
+            collector.wait(loop, is_new=True)
+            while timers:
+                now += time_slices.QUIET_SECONDS
+                timers.pop()(loop)
+            assert gc.get_threshold()[2] != time_slices.NEVER
+        assert alive() is None
+    finally:
+        gc.set_threshold(*before)
