@@ -108,6 +108,7 @@ class OwnTrails(Protocol):
 
     def event(self, event: AuditEvent) -> None: ...
     def decided(self, subject: Asking, action: Asked, decision: Decided) -> None: ...
+    def release(self, subject: Asking) -> None: ...
     async def changed(self, events: Sequence[AuditEvent]) -> None:
         """Record a change's events, and wait briefly for them to be stored. Never raises."""
         ...
@@ -352,7 +353,10 @@ class AuditTrail:
 
     def release(self, subject: Asking) -> None:
         """Frees what speeds up the counting of a subject's decisions, because its connection has closed."""
-        self._decisions.release(subject)
+        if self.tenants is not None and subject.principal.realm:
+            self.tenants.release(subject)
+        else:
+            self._decisions.release(subject)
 
     @property
     def backlog(self) -> int:

@@ -12,7 +12,7 @@ from tests.shipped.broker import ShippedBroker
 from tests.shipped.census import without_collector
 from tests.shipped.churn import GROUPS, MEMBERS, PARTITIONS, alive, wait_until_freed
 from tests.shipped.kms import ACCESS_KEY, REGION, MotoServer
-from tests.shipped.tenants import api_of
+from tests.shipped.tenants import api_of, make_tenant
 
 pytestmark = pytest.mark.slow
 
@@ -20,10 +20,10 @@ TOPICS = PARTITIONS | {"Partition"}
 ENCRYPTED = {"storage": {"encryption": {"enabled": True}}}
 
 
-def serve(directory, settings=None, extra=None):
+def serve(directory, settings=None, extra=None, patch=""):
     extra = {"auth": {"scram": {"iterations": 4096}}} | (extra or {})
     broker = ShippedBroker(directory, settings=churn.SETTINGS | (settings or {}), extra=extra)
-    with without_collector(broker, "uvloop").unharmed():
+    with without_collector(broker, "uvloop", patch).unharmed():
         site = Site(broker)
         churn.begin_counting(site)
         yield site
@@ -32,6 +32,20 @@ def serve(directory, settings=None, extra=None):
 @pytest.fixture
 def site(tmp_path):
     yield from serve(tmp_path, extra=ENCRYPTED)
+
+
+@pytest.fixture
+def site_with_short_retention(tmp_path):
+    """The offsets of a group without members last a second."""
+    patch = "import rivven.groups.settings as settings\nsettings.MS_PER_MINUTE = 1000"
+    yield from serve(tmp_path, {"offsets.retention.minutes": 1}, patch=patch)
+
+
+@pytest.fixture
+def site_with_long_audit_periods(tmp_path):
+    """The end of a period would free every subject."""
+    patch = "import rivven.audit.trail as trail\ntrail.seconds_to_next_period = lambda _now_ms: 3600"
+    yield from serve(tmp_path, patch=patch)
 
 
 @pytest.fixture
@@ -67,6 +81,24 @@ def test_members_that_leave_and_deleted_groups_of_every_kind_are_freed(site):
         wait_until_freed(site, MEMBERS)
         assert alive(site, GROUPS).keys() == GROUPS
     wait_until_freed(site, GROUPS | TOPICS)
+
+
+def test_groups_that_expire_are_freed(site_with_short_retention):
+    site = site_with_short_retention
+    churn.use_groups(site, "billing")
+    wait_until_freed(site, MEMBERS | {"ConsumerGroup", "StreamsGroup"})
+
+
+def test_tenants_audit_counts_keep_no_subject_for_each_closed_connection(site_with_long_audit_periods):
+    site = site_with_long_audit_periods
+    in_namespace = Site(site.served, make_tenant(site.node, "acme").account())
+    in_namespace.create("orders", 1)
+    connections = 20
+    for _ in range(connections):
+        with churn.connect(in_namespace) as client:
+            assert not client.list_offset("orders", -1).error_code
+    wait_until_freed(site, ["ClientConnection"])
+    assert alive(site, ["Subject"])["Subject"] < connections
 
 
 def test_deleted_namespace_and_tenant_are_freed_with_all_that_they_hold(site):

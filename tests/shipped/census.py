@@ -31,11 +31,14 @@ class Census(NamedTuple):
     """Those of `alive` that only the collector would free."""
 
 
-def without_collector(broker, loop):
-    """Prepare a broker that has not started. Its first census sets aside what exists then."""
+def without_collector(broker, loop, patch=""):
+    """Prepare a broker that has not started. Its first census sets aside what exists then.
+
+    `patch` is further code for `ShippedBroker.patch`.
+    """
     if loop == "uvloop":
         pytest.importorskip("uvloop", reason="uvloop is not installed")
-    return broker.patch(f"import os\nos.environ['RIVVEN_EVENT_LOOP'] = {loop!r}\n{AGENT.read_text()}")
+    return broker.patch(f"import os\nos.environ['RIVVEN_EVENT_LOOP'] = {loop!r}\n{AGENT.read_text()}{patch}")
 
 
 def take_census(broker):

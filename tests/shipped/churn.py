@@ -68,7 +68,7 @@ def _nodes(site):
     return site.served.nodes.values() if isinstance(site.served, ShippedCluster) else [site.served]
 
 
-def _connect(site, node=None):
+def connect(site, node=None):
     return Client((node or site.node).connection(account=site.account))
 
 
@@ -104,7 +104,7 @@ def tiered_topic(site, word):
     """Its records are read back from the bucket."""
     site.create(word, **TIERED)
     _fill(site, word)
-    with _connect(site) as client:
+    with connect(site) as client:
         site.until(lambda: client.list_offset(word, EARLIEST_LOCAL).offset > 0)
     assert site.read(word, 20)
     yield
@@ -123,12 +123,12 @@ def moved_topic(site, word):
 
 def _coordinator(site, key, key_type=0):
     """A connection to the node that coordinates a group, or with `key_type` 1 a transactional id."""
-    with _connect(site) as client:
+    with connect(site) as client:
         node_id = settled(client, 3, m.FindCoordinatorRequest(key=key, key_type=key_type)).node_id
-    return _connect(site, getattr(site.served, "nodes", {}).get(node_id))
+    return connect(site, getattr(site.served, "nodes", {}).get(node_id))
 
 
-def _use_groups(site, word):
+def use_groups(site, word):
     """Makes a group of each kind, whose member reads the topic `word` and leaves."""
     site.create(word, 2)
     _fill(site, word)
@@ -171,7 +171,7 @@ def _delete_groups(site, word):
 
 @contextmanager
 def groups(site, word):
-    _use_groups(site, word)
+    use_groups(site, word)
     _use_transaction(site, word)
     yield
     _delete_groups(site, word)
@@ -182,7 +182,7 @@ def groups(site, word):
 def namespace(site, word):
     """The namespace `word`/prod, with a topic, groups, a role, a rule and a schema. Its tenant stays."""
     made = make_tenant(site.node, word)
-    _use_groups(Site(site.served, made.account()), word)
+    use_groups(Site(site.served, made.account()), word)
     give(made.api(), "readers", f"user:{made.user}", ("topic:*", "consume"))
     patch_rules(made.api(), [mask(word)], [])
     with confluent_client(site.node, made.account()) as registry:

@@ -137,6 +137,9 @@ class TenantTrails:
             if self._decisions.full:
                 self._end_period()
 
+    def release(self, subject: Asking) -> None:
+        self._decisions.release(subject)
+
     async def changed(self, events: Sequence[AuditEvent]) -> None:
         """Queues the events of administrative changes, and waits up to CHANGE_SECONDS_MAX until they are
         stored."""
