@@ -67,8 +67,8 @@ LIMITS = {
     "transactions": "A transaction is a Produce and a marker for each of its partitions, and several requests"
     " to two coordinators. They take the general path, and each step waits for a commit round, which"
     " Kafka does not have. It would take that path in compiled code.",
-    "sends": "Few records share a commit round, and each round wakes a thread and then the loop. That is the"
-    " difference between the sides with and without syncs.",
+    "sends": "A commit round waits for the producers of the round before, but each round still wakes a thread"
+    " and then the loop. That is the difference between the sides with and without syncs.",
     "bulk": "Each batch is decompressed to check its records, as in Kafka. A large one goes to a thread for"
     " that, so that the loop stays free. Rivven also pays for the write-back of what it syncs.",
     "small requests": "A request with one batch shares the cost of its pass and its answer with no other."

@@ -95,7 +95,9 @@ async def freeze_after_growth(lasting_objects: Callable[[], int]) -> None:
     tenths of a second. `lasting_objects` estimates their number, and any thread may call it.
 
     A frozen object is still freed with its last reference. So connections, topics, groups and namespaces
-    leave no cycle when they end. Any other cycle that a freeze has caught is freed within `THAW_SECONDS`.
+    leave no cycle when they end. Any other cycle that this freeze has caught is freed within `THAW_SECONDS`.
+    One that ends later, or that the start has frozen, waits until the long-lived objects change again. Such
+    garbage cannot grow meanwhile, because nothing more is frozen.
     """
     settled = at_last_thaw = lasting_objects()
     has_frozen = False

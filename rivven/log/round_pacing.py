@@ -18,8 +18,8 @@ from __future__ import annotations
 from typing import Final
 
 ROUND_INTERVAL_SECONDS: Final = 0.002
-"""While producers overlap, a commit round waits no longer than this after the last one's start. ADR 0003 has
-the figures of other intervals."""
+"""While producers overlap, a commit round waits until this long after the last one's start. Its timer may end
+up to a millisecond later. ADR 0003 has the figures of other intervals."""
 
 TIMER_SECONDS: Final = 0.001
 """The shortest pause, because uvloop's timers count milliseconds."""
