@@ -90,6 +90,9 @@ class _Outbox(TenantChain):
         self.guard = guard
         self.measured_ms: int | None = None
         """When the size and the first offset of the tenant's audit topic were last requested."""
+        self.stored_bytes = 0
+        self.audit_bytes = 0
+        """The topic's size and the tenant's bound, from which the guard has its budget."""
         self.first_offset = 0
         self.sending: asyncio.Task[None] | None = None
         self.hurry: asyncio.Event | None = None
@@ -165,13 +168,17 @@ class TenantTrails:
 
     def used_fair_shares(self) -> Iterator[FairShareUsage]:
         for outbox in self._outboxes.values():
+            self._follow_bound(outbox)
             yield from outbox.guard.used_fair_shares()
 
     def fair_share_used(self, change: AuditEvent) -> float:
         if not change.tenant or "operator" in change.details:
             return 0.0  # The operator must be able to raise the bound.
         outbox = self._outboxes.get(audit_topic_of(self._s.metadata.image, change.tenant) or "")
-        return 0.0 if outbox is None else outbox.guard.fair_share_used(change)
+        if outbox is None:
+            return 0.0
+        self._follow_bound(outbox)
+        return outbox.guard.fair_share_used(change)
 
     def charges(self) -> dict[str, list[AccountCharge]]:
         image, idle = self._s.metadata.image, self._s.trail.idle_charges
@@ -184,19 +191,26 @@ class TenantTrails:
         outbox = self._outboxes.get(topic)
         if outbox is None:
             guard = FloodGuard(self._s.clock.now_ms, self._s.trail.count_coarse_event)
-            guard.measured(self._event_budget(tenant, 0))
-            guard.restore(self._s.trail.idle_charges.pop(topic, ()))
             outbox = self._outboxes[topic] = _Outbox(tenant, self._s.metadata.node_id, guard)
+            self._set_budget(outbox, 0)
+            guard.restore(self._s.trail.idle_charges.pop(topic, ()))
         return outbox
 
     def _limits(self, tenant: str) -> Tenant:
         return self._s.metadata.image.realms.tenants.get(tenant) or Tenant("")
 
-    def _event_budget(self, tenant: str, stored_bytes: int) -> TrailBudget:
-        limits = self._limits(tenant)
+    def _follow_bound(self, outbox: _Outbox) -> None:
+        """Applies a changed bound at once. The next measurement waits for a line, which may never come."""
+        if self._limits(outbox.tenant).audit_bytes != outbox.audit_bytes:
+            self._set_budget(outbox, outbox.stored_bytes)
+
+    def _set_budget(self, outbox: _Outbox, stored_bytes: int) -> None:
+        limits = self._limits(outbox.tenant)
         writers = max(1, len(self._s.metadata.image.nodes.by_id))
         keep_ms = limits.audit_days * DAY_MS
-        return TrailBudget(limits.audit_bytes // writers, stored_bytes // writers, keep_ms, writers=writers)
+        budget = TrailBudget(limits.audit_bytes // writers, stored_bytes // writers, keep_ms, writers=writers)
+        outbox.guard.measured(budget)
+        outbox.stored_bytes, outbox.audit_bytes = stored_bytes, limits.audit_bytes
 
     def _admit_event(self, event: AuditEvent, topic: str | None) -> _Outbox | None:
         """Queues an audit event for a tenant, if the tenant's rate limit (flood guard) admits it. Returns the
@@ -389,7 +403,7 @@ class TenantTrails:
             return
         span = await self.topics.read(topic, None)
         stored_bytes = span.stored_bytes or (span.end - span.start) * LINE_BYTES
-        outbox.guard.measured(self._event_budget(outbox.tenant, stored_bytes))
+        self._set_budget(outbox, stored_bytes)
         if span.start > outbox.first_offset:
             oldest = self.topics.read_forwards(
                 topic, span.start, min(span.end, span.start + OLDEST_LINES_SEARCHED)
