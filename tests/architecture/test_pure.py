@@ -17,6 +17,7 @@ PURE = (
     "rivven_client.consumer.offset_ledger",
     "rivven_client.payloads.fields",
     "rivven_client.payloads.format",
+    "rivven_shared.backup_findings",
     "rivven_shared.cluster_findings",
     "rivven_shared.config_findings",
     "rivven_shared.durations",

@@ -1,7 +1,9 @@
 """Audit trails that grow too fast, that a user floods, or that hold a valid token."""
 
 import random
+from base64 import b64encode
 
+from rivven.audit.trail_read_jobs import TOKENS_MAX
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from tests.cli.in_process import QUICK_LOGINS, Terminal
@@ -31,6 +33,8 @@ def trail_without_a_bound(stage):
     broker = PlainLoginBroker(stage.directory, extra=QUICK_LOGINS | {"audit": unbounded})
     with broker:
         assert broker.stop() == 0
+        # So many strings that may be secrets end a page of the search, as 32 MiB of lines would.
+        append_unredacted(broker, [b64encode(random.randbytes(32)).decode() for _ in range(TOKENS_MAX)])
         grow(broker, 8, MIB)
         broker.patch(SMALL_VOLUME + TIME_FOR_ONE_PAGE).start()
         filling, _ = stage.see(broker)

@@ -81,12 +81,18 @@ def backup_of_a_node_without_the_check(stage):
     cluster = ShippedCluster(
         stage.directory, 2, settings=FEW_PARTITIONS, extra=QUICK_LOGINS | backed_up(remote)
     )
-    cluster[2].program = program_of(SIXTH_RELEASE, stage.directory)
+
+    def upgrade(node_id):
+        assert cluster[node_id].stop() == 0
+        cluster[node_id].program = RIVVEN
+        cluster.start(node_id)
+        cluster.wait_whole()
+
+    # Both begin with the older version, so that the cluster has a level that it knows.
+    cluster[1].program = cluster[2].program = program_of(SIXTH_RELEASE, stage.directory)
     with cluster:
+        upgrade(1)
         [finding] = stage.see(cluster[1])
         assert finding.nodes == (2,)
-        assert cluster[2].stop() == 0
-        cluster[2].program = RIVVEN
-        cluster.start(2)
-        cluster.wait_whole()
+        upgrade(2)
         stage.see_gone(cluster[1])

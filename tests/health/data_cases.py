@@ -46,31 +46,27 @@ def more_masked_topics_than_a_review_takes(stage):
 @proves("TRANSFORM_SKIPPED_INPUT", "TRANSFORM_LOST_OFFSETS")
 def transform_that_loses_input_and_offsets(stage):
     broker, tenant = stage.shared(broker_with_tenant)
-    runner, group = transform_runner(broker, stage.directory), "transform.copy"
-
-    def run_until_committed(offset):
-        with runner:
-            runner.until(lambda: client.committed(group, source).committed_offset == offset)
-            assert runner.stop() == 0
-
+    group = "transform.copy"
     with Client(broker.connection()) as client, admin_of(broker) as admin:
         source, target = client.create_topic(), client.create_topic()
+        client.produced(source, b"read", b"deleted", b"kept")
         import_module(admin, guests.copy(), "copy", 1)
-        admin.deploy_transform("copy", input=source, outputs=[target])
-        client.produced(source, b"read")
-        run_until_committed(1)
+        deployed = admin.deploy_transform("copy", input=source, outputs=[target])
+        # A stopped runner stays in its group for a while, so the test commits and reports as one does.
+        assert client.commit(group, source, 1) == 0
+        admin.report_transform("copy", deployed["serial"], "runner", "committed")
+        admin.delete_group(group)
+        stage.see(broker, "TRANSFORM_LOST_OFFSETS")
+        admin.reset_group(group, source, 1)
+        stage.see_gone(broker, "TRANSFORM_LOST_OFFSETS")
 
-        client.produced(source, b"deleted", b"kept")
         delete_records(client, source, 2)
         [finding] = stage.see(broker, "TRANSFORM_SKIPPED_INPUT")
         assert finding.subject == "copy" and finding.text.startswith("1 input records")
         assert not found_for(broker, tenant.account(), "TRANSFORM_SKIPPED_INPUT")
-        run_until_committed(3)
-        admin.deploy_transform("copy", input=source, outputs=[target], fuel=20_000_000)
+        with transform_runner(broker, stage.directory) as runner:
+            runner.until(lambda: client.committed(group, source).committed_offset == 3)
+            assert runner.stop() == 0
+        admin.deploy_transform("copy", input=source, outputs=[target])
         stage.see_gone(broker, "TRANSFORM_SKIPPED_INPUT")
-
-        admin.delete_group(group)
-        stage.see(broker, "TRANSFORM_LOST_OFFSETS")
-        admin.reset_group(group, source, 3)
-        stage.see_gone(broker, "TRANSFORM_LOST_OFFSETS")
         admin.delete_transform("copy")
