@@ -9,7 +9,7 @@ from rivven_cli.doctor.acls import acl_findings
 from rivven_cli.doctor.codes import HEALTHY, NOT_HEALTHY, skipped
 from rivven_cli.session import CliSession
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_shared.findings import Finding, is_healthy
+from rivven_shared.findings import Finding, Severity, is_healthy
 
 _AREAS = ("rules", "masks", "tokens", "transform", "expiry", "disk", "audit", "backup", "restart", "config")
 """The order of the lines. Other areas follow, since the first failure decides the exit code."""
@@ -43,5 +43,7 @@ def health_findings(session: CliSession) -> Iterator[Finding]:
         yield NOT_HEALTHY.finding("not healthy", subject=subject)
 
 
-def _place(finding: Finding) -> tuple[int, str]:
-    return (_AREAS.index(finding.area) if finding.area in _AREAS else len(_AREAS), finding.area)
+def _place(finding: Finding) -> tuple[int, str, bool]:
+    """Within an area, what has passed comes first."""
+    rank = _AREAS.index(finding.area) if finding.area in _AREAS else len(_AREAS)
+    return rank, finding.area, finding.severity is not Severity.OK

@@ -84,7 +84,9 @@ def test_doctor_command_names_a_slow_disk_as_the_bottleneck(
     def disks(account: Any = None) -> list[dict[str, str]]:
         done = rivven_as(broker, account, "doctor", "-o", "json")
         assert done.returncode == 0, done.stdout + done.stderr
-        return [each for each in json.loads(done.stdout) if each["check"] == "disk"]
+        # The cluster's status has a row of its own for a disk that is slow just now.
+        rows = [each for each in json.loads(done.stdout) if each["code"] != "DISK_SLOW"]
+        return [each for each in rows if each["check"] == "disk"]
 
     def limits_after_a_write() -> bool:
         for partition in range(20):
