@@ -148,7 +148,7 @@ class AdminApi:
         self._urls = self._pools.orders.setdefault(profile.admin_url, urls)
         """The Admin API's URLs, of which the first is in use.
 
-        A URL that is unreachable or has no quorum moves to the end.
+        A URL that is unreachable, is not trusted or has no quorum moves to the end.
         """
         if not profile.admin_url:
             raise ClientFailed(
@@ -363,7 +363,7 @@ class AdminApi:
                 failures.append(unspent.failure)
             if call.left_s < self._timeout_s / 2:
                 break
-        raise max(reversed(failures), key=lambda failure: isinstance(failure, NoQuorum))
+        raise max(reversed(failures), key=_how_telling)
 
     def _request_from_node(self, url: SplitResult, call: ApiCall) -> Any:
         """Sends a request to one node, and remembers if that node has failed."""
@@ -455,8 +455,10 @@ class AdminApi:
             return self._send(call, is_repeat=True)
         sent = interrupted and not call.is_read
         failure = self._failure(error, sent=sent)
-        final = sent or isinstance(error, ssl.SSLCertVerificationError)
-        raise failure if final else Unspent(failure)
+        if isinstance(error, ssl.SSLCertVerificationError) and call.has_next_node:
+            # It got neither the request nor the login. One node's certificate must not hide the others.
+            _log.warning("%s; trying the next address", failure.reason)
+        raise failure if sent else Unspent(failure)
 
     def _encode_request(self, call: ApiCall) -> tuple[dict[str, str], bytes | None]:
         """Returns a request's headers and body."""
@@ -574,6 +576,12 @@ class AdminApi:
         if token := token_of_scram_login(user, password):  # The Admin API takes only a token's text.
             return {"Authorization": f"Bearer {token}"}
         return {"Authorization": "Basic " + b64encode(f"{user}:{password}".encode()).decode()}
+
+
+def _how_telling(failure: ClientFailed) -> tuple[bool, bool]:
+    """Ranks the failures of all nodes. A node that is down must not hide that the profile's CA is wrong."""
+    is_refused_handshake = failure.kind is FailureKind.TLS and failure.code != FailureCode.TLS_CLOSED
+    return isinstance(failure, NoQuorum), is_refused_handshake
 
 
 def _problem_in(text: bytes) -> dict[str, Any]:

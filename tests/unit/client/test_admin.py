@@ -260,6 +260,21 @@ async def test_admin_api_client_distinguishes_untrusted_from_unreachable_servers
     assert gone.kind is FailureKind.UNREACHABLE
 
 
+async def test_admin_api_client_passes_over_a_node_that_it_does_not_trust(served, pki, tmp_path, caplog):
+    other = make_pki(tmp_path / "other", "other")
+    async with serving(ROWS, other) as untrusted:
+        profile = profile_of(served, pki)
+        first = profile_of(untrusted, other).admin_url
+        both = replace(profile, admin_url=f"{first},{profile.admin_url}")
+        assert await called(AdminApi(both, 10).get, path("things", "a")) == {"name": "a"}
+        assert await called(AdminApi(both, 10).post, path("things"), {"name": "x"}) == {"name": "x by BASIC"}
+        assert f"{first}: " in caplog.text and "trying the next address" in caplog.text
+
+        await served.server.stop()
+        refused = await failure(AdminApi(both, 10).get, path("things", "a"))
+        assert refused.kind is FailureKind.TLS and first in refused.reason
+
+
 def test_admin_api_connection_that_is_cut_in_the_tls_handshake_raises_unavailable() -> None:
     def end_after_the_greeting(server: socket.socket) -> None:
         with server.accept()[0] as connection:
