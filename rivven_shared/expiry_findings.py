@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from rivven_shared.findings import Finding, FindingCode, Severity
 from rivven_shared.listing import format_nodes
+from rivven_shared.registry_findings import NODE_NOT_CHECKED
 
 if TYPE_CHECKING:
     from rivven_shared.admin_answers import ExpiryInfo, ExpiryReport
@@ -44,6 +45,9 @@ EXPIRY_CODES: Final = (CERTIFICATE_UNUSABLE, EXPIRY_DUE, EXPIRY_UNKNOWN, NEXT_EX
 
 PEER_CERTIFICATE_EXPIRED: Final = "the peer's certificate, or its authority, has expired"
 """Why a node cannot connect to another. Nodes of 0.7.0 use these words too."""
+
+NO_ANSWER: Final = "it does not answer"
+"""How the reason begins for a node that has sent no list, also in 0.7.0."""
 
 _SHOWN: Final = 20
 """The most warnings of one kind, so that many tokens hide no certificate."""
@@ -115,7 +119,8 @@ def _due_findings(kind: str, items: list[ExpiryInfo]) -> Iterator[Finding]:
 
 def _unknown_finding(node_id: int, reason: str) -> Finding:
     if PEER_CERTIFICATE_EXPIRED not in reason:
-        return EXPIRY_UNKNOWN.finding(reason, subject=f"node {node_id}", nodes=[node_id])
+        remedy = NODE_NOT_CHECKED.remedy if reason.startswith(NO_ANSWER) else None
+        return EXPIRY_UNKNOWN.finding(reason, subject=f"node {node_id}", nodes=[node_id], remedy=remedy)
     return CERTIFICATE_UNUSABLE.finding(
         "it or its authority has expired, so the node cannot be asked",
         subject=f"certificate, cluster.tls.cert_path on node {node_id}",

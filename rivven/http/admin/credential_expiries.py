@@ -16,6 +16,7 @@ from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import AdminServices
 from rivven.identity.token_service import visible_tokens
 from rivven.types import Operation
+from rivven_shared.expiry_findings import NO_ANSWER
 from rivven_shared.expiry_notice import notice_for
 
 
@@ -59,7 +60,7 @@ async def _expiries_of_nodes(questions: Questions, *, fresh: bool, try_down: boo
         for node_id, answer in replies.answers.items()
     }
     for node_id, absence in replies.missing.items():
-        found[node_id] = Expiries(unknown=[f"it does not answer: {absence.reason}"])
+        found[node_id] = Expiries(unknown=[f"{NO_ANSWER}: {absence.reason}"])
     return dict(sorted(found.items()))
 
 

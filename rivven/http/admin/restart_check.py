@@ -84,7 +84,7 @@ def _verdict_of(node_id: int, outcome: RestartReport | Absence) -> NodeRestart:
         return NodeRestart(id=node_id, verdict="down")
     if outcome.cause == "too_old":
         return NodeRestart(id=node_id, verdict="unsupported")
-    silent = RestartReason(reason="the node does not answer", hint="see `rivven cluster status`")
+    silent = RestartReason(reason="the node does not answer", hint="see whether it runs, and its log")
     return NodeRestart(id=node_id, verdict="unknown", problems=[silent])
 
 

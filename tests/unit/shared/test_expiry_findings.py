@@ -55,3 +55,14 @@ def test_node_that_cannot_be_asked_for_its_expired_certificate_has_an_unusable_o
         ("CERTIFICATE_UNUSABLE", (2,)),
         ("EXPIRY_UNKNOWN", (3,)),
     ]
+
+
+def test_absent_node_is_not_told_to_repair_a_file():
+    absent, unreadable = judged(
+        unknown=[
+            {"node_id": 2, "reason": "it does not answer: node 2 is down"},
+            {"node_id": 3, "reason": "client_metrics.ca_path: no certificate"},
+        ]
+    )
+    assert absent.remedy.startswith("start the node")
+    assert unreadable.remedy.startswith("repair the file")
