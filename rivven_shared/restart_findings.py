@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from rivven_shared.findings import Finding, FindingCode, Severity
@@ -15,7 +16,7 @@ RESTART_WOULD_FAIL: Final = FindingCode(
     Severity.ERROR,
     "restart",
     "A node would not start again. It may hold the last copy of a key or certificate, so do not stop it.",
-    "fix what is named while the node runs",
+    "fix what is named while the node runs; then run `rivven cluster check-restart`",
     exit_code=17,
 )
 RESTART_IN_DOUBT: Final = FindingCode(
@@ -48,7 +49,14 @@ def judge_restarts(nodes: Iterable[NodeRestart]) -> Iterator[Finding]:
         elif node["verdict"] in _NOT_ASKED:
             yield RESTART_NOT_CHECKED.finding(_NOT_ASKED[node["verdict"]], subject=subject, nodes=node_ids)
         else:
-            yield from restart_objections(node)
+            yield from map(_with_next_check, restart_objections(node))
+
+
+def _with_next_check(objection: Finding) -> Finding:
+    """Most fronts show the latest verdict, which outlasts a repair by up to a minute."""
+    if objection.code != RESTART_WOULD_FAIL.name:
+        return objection
+    return replace(objection, remedy=f"{objection.remedy}; then run `rivven cluster check-restart`")
 
 
 def is_still_checking(finding: Finding) -> bool:
@@ -68,5 +76,6 @@ def restart_objections(node: NodeRestart) -> Iterator[Finding]:
             code, opening = RESTART_WOULD_FAIL, f"do not restart {name}, it would not start again"
         else:
             code, opening = RESTART_IN_DOUBT, f"it is unknown whether {name} would start again"
-        text = f"{opening}: {problem['reason']}"
+        reason = problem["reason"].replace("\n", "; ")  # A file's mistakes come one to a line.
+        text = f"{opening}: {reason}"
         yield code.finding(text, subject=name, nodes=node_ids, remedy=problem["hint"])

@@ -32,7 +32,7 @@ This page is made from the code by `python tools/write_docs.py`; a test checks t
 | ok | A check has passed. Only `rivven doctor` prints these. |
 
 A finding that is marked *unhealthy* counts as an error does. *exit* is the exit code of `rivven doctor`, if
-the finding fails it.
+the finding fails it. Without one, `doctor` prints even an error as `warning`.
 
 The column *who* names the right on the cluster that a reader needs. For other readers the check does not run,
 and `healthy` leaves it out. A finding names only what its reader may see, and a tenant's user sees only those
@@ -77,9 +77,16 @@ def _row(code: FindingCode) -> str:
         who, runs = "every reader", "with all checks"
     else:
         who, runs = "the command's user", "in the command"
-    remedy = f"{code.remedy[0].upper()}{code.remedy[1:]}." if code.remedy else ""
-    cells = [f"`{code.name}`", _severity(code), code.meaning, remedy, who, runs]
+    cells = [f"`{code.name}`", _severity(code), code.meaning, _sentence(code.remedy), who, runs]
     return "| " + " | ".join(cell.replace("|", r"\|") for cell in cells) + " |\n"
+
+
+def _sentence(remedy: str) -> str:
+    if not remedy:
+        return ""
+    if remedy.startswith("rivven "):  # A command must keep its spelling.
+        return f"Run: {remedy}."
+    return f"{remedy[0].upper()}{remedy[1:]}."
 
 
 def _severity(code: FindingCode) -> str:
@@ -104,8 +111,6 @@ def _runs(checks: Sequence[HealthCheck]) -> str:
         when = "on request" if check.on_request else "regular"
         if check.deepens:
             when += ", and anew on request"
-        if check.deepens:
-            when += ", and afresh on request"
         return f"{when}, on each node" if check.each_node else when
 
     return "; ".join(dict.fromkeys(map(runs_of, checks)))
