@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Final
 
 from rivven_shared.findings import Finding, FindingCode, Severity
@@ -66,39 +66,47 @@ BACKUP_CODES: Final = (
 
 _SUBJECT: Final = "in the bucket"
 _NAMED: Final = 5
+_HIDDEN: Final = "topics that you may not see"
 
 
-def judge_backup(status: RemoteStatus) -> Iterator[Finding]:
-    """Yields whether a restore would succeed, and what the backup leaves out."""
+def judge_backup(status: RemoteStatus, sees: Callable[[str], bool] = lambda _: True) -> Iterator[Finding]:
+    """Yields whether a restore would succeed, and what the backup leaves out.
+
+    `sees` says whether the reader may see a topic's name.
+    """
     if status.get("rehearsal"):
         return  # The backup is production's, and not this node's.
     if not status["backup"]:
         yield backup_is_off()
         return
-    yield _restore_finding(status)
+    yield backup_is_damaged(status, sees) if status.get("damaged_objects") else _undamaged_finding(status)
     if excluded := status.get("excluded_topics"):
-        text = f"their new records are not backed up: {first_few(excluded, _NAMED)}"
+        names = dict.fromkeys(name if sees(name) else _HIDDEN for name in excluded)
+        text = f"their new records are not backed up: {first_few(list(names), _NAMED)}"
         yield BACKUP_OMITS_TOPICS.finding(text, subject="topics with remote.log.copy.disable")
+
+
+def backup_is_damaged(status: RemoteStatus, sees: Callable[[str], bool]) -> Finding:
+    def owner_of(topic: str, key: str) -> str:
+        if not topic:
+            return key
+        return f"topic {topic}" if sees(topic) else _HIDDEN
+
+    owners = dict.fromkeys(owner_of(each["topic"], each["key"]) for each in status["damage"])
+    count, named = status["damaged_objects"], first_few(list(owners), _NAMED)
+    text = f"a restore would fail, because {count} of its objects are missing or altered: {named}"
+    return BACKUP_DAMAGED.finding(text, subject=_SUBJECT)
 
 
 def backup_is_off() -> Finding:
     return BACKUP_OFF.finding("the backup is off", subject=_SUBJECT)
 
 
-def bucket_is_unreadable(problem: str) -> Finding:
-    text = f"it cannot be read: {problem}"
-    return BACKUP_NOT_CURRENT.finding(text, subject=_SUBJECT, remedy="check storage.remote")
-
-
-def _restore_finding(status: RemoteStatus) -> Finding:
+def _undamaged_finding(status: RemoteStatus) -> Finding:
     age, interval = status.get("age_seconds"), status.get("interval_seconds")
-    if count := status.get("damaged_objects"):
-        owners = (f"topic {each['topic']}" if each["topic"] else each["key"] for each in status["damage"])
-        named = first_few(list(dict.fromkeys(owners)), _NAMED)
-        text = f"a restore would fail, because {count} of its objects are missing or altered: {named}"
-        return BACKUP_DAMAGED.finding(text, subject=_SUBJECT)
     if problem := status.get("problem"):
-        return bucket_is_unreadable(problem)
+        text = f"it cannot be read: {problem}"
+        return BACKUP_NOT_CURRENT.finding(text, subject=_SUBJECT, remedy="check storage.remote")
     if age is None:
         return BACKUP_NOT_CURRENT.finding("it is not complete, or not checked yet", subject=_SUBJECT)
     if interval and age > 2 * interval + LATE_SECONDS:

@@ -30,3 +30,12 @@ def test_backup_is_current_only_if_it_is_recent_checked_and_whole(status, codes)
 def test_partitions_of_a_new_leader_are_called_unchecked_without_a_warning():
     [finding] = judge_backup(GOOD | {"checked_ms": None})
     assert finding.code == "BACKUP_CURRENT" and "not checked yet" in finding.text
+
+
+def test_topics_that_the_reader_may_not_see_are_found_but_not_named():
+    topics = ["orders", "@acme/prod/salaries"]
+    damage = [{"problem": "missing", "key": f"id-of-{name}/0/piece", "topic": name} for name in topics]
+    status = GOOD | {"damaged_objects": 2, "damage": damage, "excluded_topics": topics}
+    damaged, omitted = judge_backup(status, lambda name: name == "orders")
+    assert damaged.text.endswith(": topic orders, topics that you may not see")
+    assert omitted.text.endswith(": orders, topics that you may not see")
