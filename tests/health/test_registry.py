@@ -16,6 +16,7 @@ from tests.health.stage import findings_of
 from tests.shipped import trail
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
+from tests.shipped.registry import user_with
 from tests.shipped.tenants import api_of, make_tenant
 
 pytestmark = pytest.mark.slow
@@ -134,6 +135,17 @@ def test_reader_with_only_describe_sees_less_and_leaves_no_denial_and_no_count(b
 
     last = trail.wait_for(broker, lambda event: is_denial(event) and event["resource"] == f"topic:{shown}")
     assert list(filter(is_denial, trail.events(broker))) == last
+
+
+def test_administrator_without_a_right_to_a_topic_does_not_lower_the_gauge(broker):
+    with Client(broker.connection()) as client:
+        hidden = client.create_topic()
+    administrator = user_with(broker, {"cluster": ["describe", "alter"]})
+    with switched_on([broker], "topics", "costly"):
+        count = len(samples(broker))
+        assert hidden not in {each.subject for each in samples(broker, administrator, thorough=True)}
+    assert sample_counts(broker) == {"TOPIC": count, "COSTLY": 1}
+    findings_of(broker, thorough=True)
 
 
 def test_user_who_may_not_describe_the_cluster_gets_no_verdict(broker):

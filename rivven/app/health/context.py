@@ -80,13 +80,24 @@ def context_for(
 
 
 def speaks_for_operator(parts: NodeParts, reader: Reader | None) -> bool:
-    """Whether the reader's findings may be counted in the gauge: no other reader sees more of them."""
+    """Whether the reader is an administrator, whose runs of the costly checks count in the gauge."""
     if reader is None:
         return True
     subject = reader.subject
     if subject.principal.realm or subject.scope is not None:
         return False
     return Access(subject, parts.services.chain).sees(Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME)
+
+
+def sees_everything(parts: NodeParts, reader: Reader | None) -> bool:
+    """Whether the reader finds all that a regular run finds.
+
+    An administrator may lack the right to a group. Its counts would end that group's alert with each request.
+    """
+    if reader is None:
+        return True
+    is_super_user = parts.services.chain.super_user_grant(reader.subject, Operation.DESCRIBE) is not None
+    return is_super_user and speaks_for_operator(parts, reader)
 
 
 def _request_of_node(parts: NodeParts) -> AdminRequest:

@@ -16,7 +16,13 @@ from itertools import chain
 from msgspec.structs import replace
 
 from rivven.api.health_question import Reader, RunChecks
-from rivven.app.health.context import CheckContext, NodeParts, context_for, speaks_for_operator
+from rivven.app.health.context import (
+    CheckContext,
+    NodeParts,
+    context_for,
+    sees_everything,
+    speaks_for_operator,
+)
 from rivven.app.health.counts import LatestCounts
 from rivven.app.health.single_run import CheckResult, run_check
 from rivven.app.health.turns import Turns
@@ -100,7 +106,8 @@ class HealthRegistry:
         else:
             result = await run_check(check, context)
         is_counted_here = check.each_node or check.on_request or self._counts_for_cluster()
-        if is_counted_here and speaks_for_operator(self._parts, reader):
+        may_count = speaks_for_operator if check.on_request else sees_everything
+        if is_counted_here and may_count(self._parts, reader):
             self.counts.keep(check.name, began, result.counts)
         return result.findings()
 
