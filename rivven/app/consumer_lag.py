@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import zlib
 from collections import defaultdict
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 from itertools import takewhile
 from typing import NamedTuple
 from uuid import UUID
@@ -50,9 +50,9 @@ class ConsumerLag:
             self._measuring = self._s.tasks.spawn(self._measure(), "measure consumer lag")
         await asyncio.wait([self._measuring])
 
-    async def queue_backlogs(self) -> list[QueueBacklog]:
-        """Measures only the work queues."""
-        queues = coordinated_queues(self._s)
+    async def queue_backlogs(self, is_wanted: Callable[[str], bool]) -> list[QueueBacklog]:
+        """Measures only some work queues. `is_wanted` gets the stored name of each group."""
+        queues = [queue for queue in coordinated_queues(self._s) if is_wanted(queue.group_id)]
         bounds = await self._offset_bounds(list(await topic_ids_of(self._s, queues)))
         return await measure_backlogs(self._s, queues, bounds)
 

@@ -42,9 +42,11 @@ async def queue_backlogs(context: CheckContext) -> AsyncIterator[Finding]:
     def sees(kind: ResourceType, name: str) -> bool:
         return context.call.access.sees(Operation.DESCRIBE, kind, name)
 
-    for queue in await ConsumerLag(context.services).queue_backlogs():
-        if not context.call.owns(queue.group) or not sees(ResourceType.GROUP, queue.group):
-            continue
+    def is_wanted(group: str) -> bool:
+        return context.call.owns(group) and sees(ResourceType.GROUP, group)
+
+    # Other queues are not measured. They would cost this reader's requests time, and use up the deadline.
+    for queue in await ConsumerLag(context.services).queue_backlogs(is_wanted):
         subject = f"queue {shell_word(queue.group)}"
         for topic, jobs in queue.topics.items():
             if jobs.due > BACKLOG_JOBS and sees(ResourceType.TOPIC, topic):
