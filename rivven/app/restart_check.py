@@ -71,6 +71,12 @@ class RestartVerdict(NamedTuple):
         found = sorted(self.problems, key=lambda problem: (problem.unreachable, not problem.may_lose))
         return found + [RestartProblem(reason, hint, may_lose=True) for reason in self.unchecked]
 
+    def first_reasons(self, count: int) -> list[RestartProblem]:
+        """Some of the `reasons`, in their order. Mistakes in a file never crowd out a possible loss."""
+        reasons = self.reasons
+        kept = sorted(reasons, key=lambda problem: not problem.may_lose)[:count]
+        return [problem for problem in reasons if problem in kept]
+
 
 Part = Callable[[bool], Awaitable[list[RestartProblem]]]
 """Takes whether to be thorough, and reads the configuration as the next start would.

@@ -179,7 +179,7 @@ class Restarts:
         verdict = check.verdict
         problems = [
             RestartObjection(_truncate_text(reason), _truncate_text(hint), unreachable, may_lose)
-            for reason, hint, unreachable, may_lose in verdict.reasons[:REASONS_SENT]
+            for reason, hint, unreachable, may_lose in verdict.first_reasons(REASONS_SENT)
         ]
         return RestartReport(verdict.state, int(check.age_seconds), problems)
 

@@ -118,3 +118,10 @@ async def test_no_process_is_started_where_the_memory_limit_leaves_no_room(tmp_p
 async def test_process_that_is_late_or_fails_gives_no_result(config, function, seconds, words):
     with pytest.raises(NotChecked, match=words):
         await run_in_fresh_process(function, config, {}, seconds)
+
+
+def test_many_mistakes_in_a_file_crowd_out_no_possible_loss():
+    typos = tuple(RestartProblem(f"typo {number}", "correct it") for number in range(5))
+    silent = SILENT._replace(may_lose=True)
+    verdict = restart_check.RestartVerdict((*typos, silent), unchecked=("it hangs",))
+    assert [each.reason for each in verdict.first_reasons(3)] == ["typo 0", "no answer", "it hangs"]
