@@ -34,7 +34,15 @@ _NO_ENCRYPTION: Final = "HTTP_501"
 
 # How the hints of 0.7.0 begin.
 _INVALID_FILE: Final = "correct the configuration;"
-_CERTIFICATES: Final = "check the files this listener names"
+_EXPLAINED_ONLY_BY: Final = {
+    "check the files this listener names": ("tls", "listeners"),
+    "check the certificate file": ("cluster.tls",),
+    "rivven cluster secret makes one": ("cluster.secret", "cluster.accepted_secret"),
+    "put the secret back": ("cluster.secret", "cluster.accepted_secret"),
+    "check the path and the disk": ("data_dir",),
+    "give the directory to the user": ("data_dir",),
+}
+"""Certificates, secrets and data that are lost, unless one of these keys has changed."""
 _KEYS_DATA_OR_NO_RESULT: Final = (
     "the running broker may hold the only copy",
     "wait until it answers",
@@ -94,8 +102,9 @@ def _old_node_may_lose(hint: str, changes: str) -> bool:
         return False
     if not changes:
         return True
-    if hint.startswith(_CERTIFICATES):
-        return "tls" not in changes and "listeners" not in changes
+    for opening, keys in _EXPLAINED_ONLY_BY.items():
+        if hint.startswith(opening):
+            return not any(key in changes for key in keys)
     return hint.startswith(_KEYS_DATA_OR_NO_RESULT)
 
 
