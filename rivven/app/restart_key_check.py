@@ -3,7 +3,8 @@
 `open_stored_keys` runs in a fresh process, so no cached login, passphrase or key can help it. It calls the
 start's own `open_keys` on a view of the disk that keeps every write in memory, and then unwraps topic keys as
 the start does. A start survives a topic whose keys do not open, but without its records, so that counts too.
-It counts only while this broker has those keys in memory: otherwise a restart loses nothing.
+It counts only while this broker has those keys in memory: otherwise a restart loses nothing. A key file
+counts even then, because the broker has its last copy, which opens once the provider lets it.
 
 The process logs in anew. `keys.login_turns` keeps that from locking the account, and tells the process
 which logins count as refused.
@@ -27,7 +28,7 @@ from msgspec import Struct, convert, structs, to_builtins
 
 from rivven.app.encryption import encrypt_plain_secrets, key_provider_failure, needs_new_keyring, open_keys
 from rivven.app.restart_check import RestartProblem
-from rivven.app.subprocess_call import NotChecked, run_in_fresh_process
+from rivven.app.subprocess_call import NoProcess, NotChecked, run_in_fresh_process
 from rivven.cluster.metadata.key_operations import KeyOrders, kek_claim_id
 from rivven.cluster.node_reports import unreadable_topics_reason
 from rivven.config.models import Config
@@ -119,7 +120,14 @@ class KeyCheck:
         """Returns why a start with this configuration would lack keys. Raises NotChecked."""
         logins = await asyncio.to_thread(lockable_logins, config.storage.encryption)
         changed = [] if self._logins is None else [login for login in logins if login not in self._logins]
-        result = await self._run(config, thorough, logins, changed)
+        try:
+            result = await self._run(config, thorough, logins, changed)
+        except NoProcess:
+            # An upgrade goes on despite a lack of memory, so that must hide no lost file. It is not
+            # returned as a problem, which would outlast its repair for as long as no process starts.
+            if lost := self._problems_from_result(await self._read_key_files()):
+                raise NotChecked(f"{lost[0].reason}; {lost[0].hint}") from None
+            raise
         self._logins = logins
         if not (result.refusal or result.unreachable):
             self._failed = set(result.failed)
@@ -157,14 +165,23 @@ class KeyCheck:
             if not result.refusal or metadata_key == (encryption and encryption.metadata_key.wrapped):
                 break
         if encryption is not None:
-            now = encryption.topic_keys.stored()
-            result.failed = {
-                topic_id: why
-                for topic_id, why in result.failed.items()
-                if before.get(topic_id) == now.get(topic_id)
-            }
+            _forget_changed_topics(result, before, encryption.topic_keys.stored())
             for topic_id in result.opened:
                 encryption.topic_keys.note_opened(topic_id)
+        return result
+
+    async def _read_key_files(self) -> KeyCheckResult:
+        """Reads the topics' files in the running broker's key store, on a thread, and asks no provider."""
+        s, result = self.services, KeyCheckResult()
+        if (encryption := s.storage.encryption) is None:
+            return result
+        before = encryption.topic_keys.stored()
+        order, partitions = self._build_request(before, False), f"{s.config.data_dir}/{PARTITIONS_NAME}"
+        try:
+            await asyncio.to_thread(_read_topics, encryption.store, partitions, order, result)
+        except KeyProviderError as error:
+            return KeyCheckResult(refusal=str(error), remedy=_MEND_FILE)
+        _forget_changed_topics(result, before, encryption.topic_keys.stored())
         return result
 
     async def _ask_process(self, config: Config, order: KeyCheckOrder) -> KeyCheckResult:
@@ -181,9 +198,11 @@ class KeyCheck:
         s = self.services
         if s.storage.encryption is None:
             return KeyCheckOrder(s.storage.cluster_id, has_keys=False)
-        here = {partition.topic_id for partition in s.replicas} & s.storage.encryption.topic_keys.in_memory()
+        with_replica = {partition.topic_id for partition in s.replicas}
+        here = with_replica & s.storage.encryption.topic_keys.in_memory()
         key_ids = {
-            topic_id: list(stored[topic_id].key_ids) if topic_id in stored else [] for topic_id in here
+            topic_id: list(stored[topic_id].key_ids) if topic_id in stored else []
+            for topic_id in here | (with_replica & stored.keys())
         }
         by_age = [
             topic
@@ -220,6 +239,13 @@ class KeyCheck:
                     RestartProblem(str(error), "give each node its own keyring, alias or transit key")
                 )
         return found
+
+
+def _forget_changed_topics(
+    result: KeyCheckResult, before: dict[UUID, StoredTopic], now: dict[UUID, StoredTopic]
+) -> None:
+    """A file that the broker has replaced or removed during the check proves nothing."""
+    result.failed = {key: why for key, why in result.failed.items() if before.get(key) == now.get(key)}
 
 
 def _way_to_keys(config: Config) -> object:

@@ -92,8 +92,12 @@ def test_lack_of_memory_passes_while_the_keks_open(tmp_path, encrypts):
     site = KeySite(tmp_path, at_keyring(), enabled=encrypts)
     (usage := site.broker.patch(LIMITED).directory / "memory.stat").write_text(f"anon {100 << 20}\n")
     with site:
+        if encrypts:
+            site.create("orders")
         usage.write_text(f"anon {127 << 20}\n")
         assert checked(site.broker, Exit.CLUSTER)[1]["verdict"] == "unknown"
         assert "the memory limit leaves" in command(site.broker, GUARD).out
         if encrypts:
+            assert "orders" in guard_without(site, site.key_file("orders"), Exit.CLUSTER)
+            assert "orders" not in command(site.broker, GUARD).out
             guard_without(site, site.store / "keyring", Exit.CLUSTER)

@@ -97,6 +97,12 @@ def test_withdrawn_key_of_a_tenant_blocks_only_the_restart_that_loses_it(bao, tm
         site.assert_survives_a_crash()
         assert checked(site.broker)[1]["verdict"] == "would_start"
 
+        # The tenant may give its key back, and then only this broker has what that key opens.
+        topics = site.keys.web.get("/v1/keys/topics").json["items"]
+        [salaries] = [each["topic"] for each in topics if each["topic"].endswith("salaries")]
+        site.key_file(salaries).unlink()
+        assert "is missing" in reasons(checked(site.broker, Exit.CLUSTER)[1])
+
 
 @pytest.mark.cluster
 @pytest.mark.nightly
