@@ -35,7 +35,7 @@ from rivven.identity.password_provider import (
     UserLookup,
     report_step,
 )
-from rivven.identity.provider_account import ProviderAccount
+from rivven.identity.providers.provider_account import ProviderAccount
 from rivven.rights.acl import AclSource
 from rivven.rights.authorizer import Action, Authorizer, Decision, Subject, Verdict
 from rivven.rights.authorizer_loader import AuthorizerFactory, AuthorizerSettings

@@ -1,6 +1,6 @@
 """Writes the text of an API token, for the broker and for clients that have only its SCRAM credentials. Pure.
 
-`rivven.identity.token_format` describes the format, and parses it.
+`rivven.identity.tokens.token_format` describes the format, and parses it.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ from rivven.api.request_context import RequestContext
 from rivven.cluster.metadata.token_records import Token
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
-from rivven.identity.token_service import TokenService, TokenTerms, may_manage_tokens, visible_tokens
+from rivven.identity.tokens.token_service import TokenService, TokenTerms, may_manage_tokens, visible_tokens
 from rivven.protocol import messages as m
 from rivven.types import Principal
 

@@ -22,10 +22,10 @@ from rivven.core.tasks import Tasks
 from rivven.identity.authenticator import Credential, Deferred, Step
 from rivven.identity.authenticator_services import AuthenticationServices
 from rivven.identity.external_principal_names import ExternalNames
-from rivven.identity.jwt_verifier import Finish
 from rivven.identity.name_lookup import NameLookup
+from rivven.identity.oidc.jwt_verifier import Finish
 from rivven.identity.sessions import Validator
-from rivven.identity.token_service import TokenService
+from rivven.identity.tokens.token_service import TokenService
 from rivven.identity.users import Users
 from rivven.protocol.namespaces import Translation
 from rivven.rights.authorizer_chain import AuthorizerChain

@@ -53,7 +53,7 @@ from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
 from rivven.identity.authentication_setup import Authentication
 from rivven.identity.sessions import Sessions
-from rivven.identity.token_format import TokenHashKeys
+from rivven.identity.tokens.token_format import TokenHashKeys
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.secret_rotation import SigningSecret
 from rivven.keys.secret_sharing import SecretSharing

@@ -17,7 +17,7 @@ from rivven.cluster.metadata.transforms import Transforms
 from rivven.cluster.node_reports import ListExpiries
 from rivven.core.credential_expiries import DAY_MS, Expiries, Expiry
 from rivven.core.time_slices import iterate_with_pauses
-from rivven.identity.token_expiry import token_expiry
+from rivven.identity.tokens.token_expiry import token_expiry
 from rivven.tls.expiry import outgoing_expiries
 from rivven.tls.expiry_entries import certificates_of, dated_certificates
 from rivven_shared.expiry_notice import notice_for

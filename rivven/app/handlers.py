@@ -56,7 +56,7 @@ from rivven.cluster.peer_interfaces import Call
 from rivven.cluster.replicas import Replicas
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
-from rivven.identity.token_service import TokenService
+from rivven.identity.tokens.token_service import TokenService
 from rivven.telemetry import Metrics
 
 if TYPE_CHECKING:

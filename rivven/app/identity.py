@@ -16,10 +16,10 @@ from rivven.cluster.metadata.tokens import Tokens
 from rivven.http.relay.refusal_question import ClearRefusals
 from rivven.identity.authentication_setup import Authentication, load_mechanisms
 from rivven.identity.authenticator import OWN_MECHANISMS, TRANSFORM, AuthenticatorSource, Credential
-from rivven.identity.oidc_service import start_oidc
+from rivven.identity.oidc.oidc_service import start_oidc
 from rivven.identity.session_rechecks import SessionsFollowMetadata
-from rivven.identity.token_format import TokenHashKeys
-from rivven.identity.token_maintenance import open_tokens
+from rivven.identity.tokens.token_format import TokenHashKeys
+from rivven.identity.tokens.token_maintenance import open_tokens
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.secret_rotation import SecretRotation, SigningSecret
 from rivven.keys.secrets import TOKEN_SIGNING

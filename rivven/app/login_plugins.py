@@ -25,11 +25,11 @@ from rivven.identity.installed_mechanisms import (
     identity_problem,
 )
 from rivven.identity.plugin_threads import PluginThreads
-from rivven.identity.provider_account_sharing import AccountSharing
-from rivven.identity.provider_calls import ProviderCalls
-from rivven.identity.provider_loader import load_password_provider, no_lookup_warning
-from rivven.identity.provider_logins import ClusterView, ProviderLogins
-from rivven.identity.provider_rechecks import ProviderRechecks
+from rivven.identity.providers.provider_account_sharing import AccountSharing
+from rivven.identity.providers.provider_calls import ProviderCalls
+from rivven.identity.providers.provider_loader import load_password_provider, no_lookup_warning
+from rivven.identity.providers.provider_logins import ClusterView, ProviderLogins
+from rivven.identity.providers.provider_rechecks import ProviderRechecks
 from rivven.rights.authorizer import Subject
 from rivven.types import Principal
 from rivven_shared.token_text import is_token_id

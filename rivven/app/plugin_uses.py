@@ -16,7 +16,11 @@ from rivven.config.plugin_settings import settings_model_of, validate_settings
 from rivven.core.plugin_lookup import Extensions, InstalledPlugin, UnknownExtension
 from rivven.identity.mechanism_loader import AUTHENTICATORS
 from rivven.identity.password_provider import why_no_lookup
-from rivven.identity.provider_loader import PASSWORD_PROVIDERS, load_password_provider, no_lookup_warning
+from rivven.identity.providers.provider_loader import (
+    PASSWORD_PROVIDERS,
+    load_password_provider,
+    no_lookup_warning,
+)
 from rivven.keys.loader import PROVIDERS, check_providers
 from rivven.rights.authorizer_loader import AUTHORIZERS
 from rivven.telemetry.redaction import redact_settings

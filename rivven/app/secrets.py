@@ -8,7 +8,7 @@ from functools import partial
 from typing import Final
 
 from rivven.core.start_failures import ExitCode, StartFailed
-from rivven.identity.token_format import HASH_KEYS_MAX
+from rivven.identity.tokens.token_format import HASH_KEYS_MAX
 from rivven.keys.secrets import (
     BACKUP_SEALING,
     BRIDGE_SEALING,

@@ -36,8 +36,8 @@ from rivven.groups.service import GroupCoordinator
 from rivven.identity.authentication_setup import Authentication
 from rivven.identity.connection_admission import Admission
 from rivven.identity.sessions import Sessions
-from rivven.identity.token_format import TokenHashKeys
-from rivven.identity.token_service import TokenService
+from rivven.identity.tokens.token_format import TokenHashKeys
+from rivven.identity.tokens.token_service import TokenService
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.secrets import SecretService
 from rivven.log.compaction.compactor import JOB_SECONDS_MAX, NICENESS, Compactor
@@ -56,7 +56,7 @@ if TYPE_CHECKING:
     from rivven.cluster.replication.unclean_elections import UncleanElections
     from rivven.http.relay.in_process_client import Kafka
     from rivven.identity.certificate_service import ClientCertificates
-    from rivven.identity.oidc_service import Oidc
+    from rivven.identity.oidc.oidc_service import Oidc
     from rivven.identity.removed_principal_cleanup import DepartureService
     from rivven.keys.operations import KeyService
     from rivven.keys.secret_rotation import SigningSecret

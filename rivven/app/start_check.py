@@ -140,7 +140,7 @@ def _check_processes(config: Config, clock: AgreedClock) -> None:
 def _check_password_provider(config: Config) -> None:
     if config.auth.password_provider is None:
         return
-    from rivven.identity.provider_loader import load_password_provider
+    from rivven.identity.providers.provider_loader import load_password_provider
 
     try:
         load_password_provider(config.auth.password_provider)
@@ -170,7 +170,7 @@ def _check_users(path: Path, known: _Known, metrics: Metrics) -> None:
 
 
 def _check_issuers(config: Config, metrics: Metrics) -> None:
-    from rivven.identity.oidc_service import issuers_file, load_initial_issuers
+    from rivven.identity.oidc.oidc_service import issuers_file, load_initial_issuers
 
     load_initial_issuers(config, issuers_file(config, metrics))
 

@@ -23,8 +23,8 @@ from rivven.cluster.metadata.topics import Topics
 from rivven.config.oidc import OidcIssuerConfig
 from rivven.core.permission_actions import TYPE_WORDS
 from rivven.identity.authenticator import OWN_MECHANISMS
-from rivven.identity.issuers import TrustedIssuer
 from rivven.identity.lockouts import describe_released_groups
+from rivven.identity.oidc.issuers import TrustedIssuer
 from rivven.rights.cedar.engine import CedarAuthorizer
 from rivven.rights.grants import GrantFinder
 from rivven.rights.ineffective_denials import why_ineffective

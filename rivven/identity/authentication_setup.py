@@ -32,7 +32,7 @@ from rivven.identity.users import Users
 from rivven.telemetry import Metrics
 
 if TYPE_CHECKING:
-    from rivven.identity.provider_logins import ProviderLogins
+    from rivven.identity.providers.provider_logins import ProviderLogins
     from rivven.identity.users_file_watcher import UsersFile
 
 _OF_USERS = (ImageReplaced, ScramUpserted, ScramDeleted, UserSettingsChanged, UserForgotten)

@@ -13,8 +13,8 @@ from rivven.identity.authenticator import Authenticated, Rejected
 from rivven.identity.bearer import BearerAuthentication
 from rivven.identity.certificates import CertificateAuthentication
 from rivven.identity.decoy_credentials import Decoys, VerifierShape, shown_name
-from rivven.identity.issuers import Issuers
-from rivven.identity.tokens import TokenAuthentication
+from rivven.identity.oidc.issuers import Issuers
+from rivven.identity.tokens.token_authentication import TokenAuthentication
 from rivven.identity.users import Users
 from rivven.protocol.scram import ScramMechanism, ScramVerifier
 

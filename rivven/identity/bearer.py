@@ -7,8 +7,8 @@ JWT of an identity provider.
 from __future__ import annotations
 
 from rivven.identity.authenticator import Deferred, Rejected, Step
-from rivven.identity.jwt_verifier import Finish, JwtVerifier, Verdict
-from rivven.identity.tokens import TokenAuthentication
+from rivven.identity.oidc.jwt_verifier import Finish, JwtVerifier, Verdict
+from rivven.identity.tokens.token_authentication import TokenAuthentication
 
 OWN_PREFIX = "rvn_"
 """The prefix of every API token."""

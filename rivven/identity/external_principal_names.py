@@ -18,7 +18,7 @@ from typing import Protocol
 
 from msgspec import Struct
 
-from rivven.identity.jwt_format import quote_untrusted
+from rivven.identity.oidc.jwt_format import quote_untrusted
 from rivven.identity.users import Users
 from rivven.types import ANONYMOUS, GroupSets
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Iterator, Sequence
 
 from rivven.identity.authenticator import PROVIDER
-from rivven.identity.issuers import TrustedIssuer
+from rivven.identity.oidc.issuers import TrustedIssuer
 from rivven.identity.sessions import LiveSession
 from rivven.protocol.namespaces import tenant_of
 from rivven_shared.names.principals import GROUP, USER

@@ -13,7 +13,7 @@ import asyncio
 from collections.abc import Callable, Container, Iterable, Sequence
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
-from rivven.identity.issuers import Issuers
+from rivven.identity.oidc.issuers import Issuers
 from rivven.identity.password_provider import Identity, Refused
 from rivven.identity.users import Users
 from rivven.types import ANONYMOUS, GroupSets, Principal
@@ -21,7 +21,7 @@ from rivven_shared.names.principals import GROUP, USER, split_principal
 from rivven_shared.names.unknown_names import NOT_CHECKED, UnknownName
 
 if TYPE_CHECKING:
-    from rivven.identity.provider_logins import ProviderLogins
+    from rivven.identity.providers.provider_logins import ProviderLogins
 
 _NO_ANSWER = "the password provider does not answer"
 """The provider's own reasons are only for the log."""

@@ -26,7 +26,7 @@ from rivven.identity.authenticator import (
     Step,
 )
 from rivven.identity.bearer import BearerAuthentication
-from rivven.identity.jwt_verifier import Verdict
+from rivven.identity.oidc.jwt_verifier import Verdict
 
 if TYPE_CHECKING:
     from rivven.identity.authenticator_services import AuthenticationServices

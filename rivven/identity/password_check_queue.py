@@ -28,12 +28,12 @@ from rivven.identity.authenticator import Authenticated, Entropy, Rejected
 from rivven.identity.connection_admission import peer_of
 from rivven.identity.decoy_credentials import shown_name
 from rivven.identity.password_verifiers import PasswordVerifier
-from rivven.identity.tokens import TokenAuthentication
+from rivven.identity.tokens.token_authentication import TokenAuthentication
 from rivven.identity.users import Users
 from rivven.text import HIDDEN
 
 if TYPE_CHECKING:
-    from rivven.identity.provider_logins import ProviderLogins
+    from rivven.identity.providers.provider_logins import ProviderLogins
 
 THREADS = 2
 """Threads for key derivation. Each keeps a core busy, and the event loop needs one too."""

@@ -41,7 +41,7 @@ from rivven.identity.removed_principals import (
     View,
     fingerprints,
 )
-from rivven.identity.token_owners import TokenOwners
+from rivven.identity.tokens.token_owners import TokenOwners
 from rivven.identity.users import Users
 from rivven.machine.command import Command
 from rivven.rights.roles import RoleDirectory, member_text

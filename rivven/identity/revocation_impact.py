@@ -29,9 +29,9 @@ from rivven.cluster.metadata.revocations import (
 )
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.identity.authenticator import Credential
-from rivven.identity.issuers import TrustedIssuer
+from rivven.identity.oidc.issuers import TrustedIssuer
 from rivven.identity.sessions import LiveSession
-from rivven.identity.tokens import origin_of
+from rivven.identity.tokens.token_authentication import origin_of
 from rivven.protocol.namespaces import tenant_of
 
 if TYPE_CHECKING:

@@ -24,7 +24,7 @@ from rivven.identity.authenticator import (
 )
 from rivven.identity.authenticator_services import AuthenticationServices
 from rivven.identity.decoy_credentials import NAME_SHOWN_MAX
-from rivven.identity.tokens import TokenAuthentication
+from rivven.identity.tokens.token_authentication import TokenAuthentication
 from rivven.protocol.exceptions import ScramError
 from rivven.protocol.scram import (
     ClientFirst,

@@ -14,7 +14,7 @@ from rivven.clock import Clock
 from rivven.cluster.metadata.token_records import Token
 from rivven.errors import ErrorCode, RivvenError
 from rivven.identity.decoy_credentials import Decoys
-from rivven.identity.token_format import HASH_KEYS_MAX, TokenHashKeys
+from rivven.identity.tokens.token_format import HASH_KEYS_MAX, TokenHashKeys
 from rivven.keys.secrets import (
     SCRAM_DECOY,
     TOKEN_HASH,

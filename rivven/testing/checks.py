@@ -36,7 +36,7 @@ from rivven.identity.password_provider import (
     Unavailable,
     why_no_lookup,
 )
-from rivven.identity.provider_calls import ProviderCalls
+from rivven.identity.providers.provider_calls import ProviderCalls
 from rivven.rights.authorizer import Action, Authorizer, Decision, Subject
 from rivven.text import HIDDEN
 from rivven.types import Operation, Principal, ResourceType

@@ -26,7 +26,7 @@ from rivven.config.models import Config
 from rivven.errors import RivvenError
 from rivven.groups.commands import DescribeGroup, GroupDescription, JoinGroup, LeaveGroup, Reshuffle
 from rivven.groups.group import GroupState
-from rivven.identity.token_service import TokenTerms
+from rivven.identity.tokens.token_service import TokenTerms
 from rivven.protocol.scram import ITERATIONS_MIN, ScramMechanism, derive_verifier
 from rivven.testing.active_faults import FaultInForce, FaultKind, FaultsInForce
 from rivven.testing.broker_reset import Resetting

@@ -74,7 +74,7 @@ def try_login(name: str, file: Path, password_file: Path | None, look_up: bool, 
 
 def _refuse_local_login(name: str, password: str, local: _ConfiguredNames) -> None:
     from rivven.identity.external_principal_names import fold_name
-    from rivven.identity.provider_logins import why_login_is_local
+    from rivven.identity.providers.provider_logins import why_login_is_local
 
     folded = frozenset(map(fold_name, local.users | local.super_users))
     if reason := why_login_is_local(name, password, folded, has_token=lambda _: False):
@@ -87,8 +87,8 @@ def _ask_provider(
     import asyncio
 
     from rivven.core.plugin_lookup import UnknownExtension
-    from rivven.identity.provider_calls import ProviderCalls
-    from rivven.identity.provider_loader import load_password_provider
+    from rivven.identity.providers.provider_calls import ProviderCalls
+    from rivven.identity.providers.provider_loader import load_password_provider
 
     try:
         provider = load_password_provider(section)

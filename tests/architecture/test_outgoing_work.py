@@ -22,7 +22,7 @@ CONNECTING = {
     "rivven.config.development": "it only tries whether the machine has IPv6",
     "rivven.features.bridges.connection": "Work.BRIDGES",
     "rivven.http.base_listener": "it only listens",
-    "rivven.identity.oidc_fetch": "kept: it only reads, and logins need it",
+    "rivven.identity.oidc.oidc_fetch": "kept: it only reads, and logins need it",
     "rivven.ldap": "kept: it only reads, and logins need it",
     "rivven.peers.outgoing_connections": "taken out of the configuration",
     "rivven.remote.s3_worker": "Work.BUCKET_WRITES",

@@ -68,24 +68,24 @@ PURE = (
     "rivven.transactions.st*",
     "rivven.identity*",
     "!rivven.identity.*_loader",  # read the secrets of plug-ins
-    "!rivven.identity.jwks",  # waits for fetches and keeps keys fresh
+    "!rivven.identity.oidc.jwks",  # waits for fetches and keeps keys fresh
     "!rivven.identity.name_lookup",  # waits for the password provider
-    "!rivven.identity.oidc_fetch",  # fetches them
+    "!rivven.identity.oidc.oidc_fetch",  # fetches them
     "!rivven.identity.password_check_queue",  # derives keys on threads
     "!rivven.identity.*service",  # joins the mechanisms to files, tasks and the metadata
     "!rivven.identity.authentication_setup",  # starts the users file's watcher and the password checks
     "!rivven.identity.removed_principal_cleanup",  # ends grants in a task
-    "!rivven.identity.service_accounts",  # reads the broker's token, and ends former issuers in tasks
+    "!rivven.identity.oidc.service_accounts",  # reads the broker's token, and ends former issuers in tasks
     "!rivven.identity.installed_mechanisms",  # runs plug-ins in tasks
     "!rivven.identity.plugin_threads",  # runs plug-ins on threads
-    "!rivven.identity.provider_*",  # load and call the password provider
-    "!rivven.identity.stored_issuers",  # reads and writes a file
+    "!rivven.identity.providers.provider_*",  # load and call the password provider
+    "!rivven.identity.oidc.stored_issuers",  # reads and writes a file
     "!rivven.identity.session*",  # ends live sessions
     "!rivven.identity.first_admin",  # names files
     "!rivven.identity.dev_profile",  # writes client files
-    "!rivven.identity.token_expiry",  # makes entries of a list that runs tasks
-    "!rivven.identity.token_owners",  # stores in a task
-    "!rivven.identity.token_maintenance",  # runs in a task
+    "!rivven.identity.tokens.token_expiry",  # makes entries of a list that runs tasks
+    "!rivven.identity.tokens.token_owners",  # stores in a task
+    "!rivven.identity.tokens.token_maintenance",  # runs in a task
     "!rivven.identity.users_file_watcher",  # follows the users file
     "rivven.rights*",
     "!rivven.rights.authorizer_loader",  # reads the secrets of plug-ins

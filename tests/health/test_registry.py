@@ -187,7 +187,7 @@ def test_checks_are_not_imported_before_their_first_use(private_path):
         broker.metrics()
         assert imported() == []
         findings_of(broker)
-        assert "rivven/identity/provider_health_checks.py" in imported()
+        assert "rivven/identity/providers/provider_health_checks.py" in imported()
 
 
 @pytest.mark.cluster

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from rivven.features.bridges.connection import SourceConnection, SourceFailed
 from rivven.features.bridges.properties import SourceSettings
-from rivven.identity.oidc_fetch import FetchFailed, KeySource, client_token
+from rivven.identity.oidc.oidc_fetch import FetchFailed, KeySource, client_token
 from rivven.protocol import scram
 from rivven.protocol.exceptions import ScramError
 from rivven.protocol.messages import SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest

@@ -12,8 +12,8 @@ from typing import Any
 
 from rivven.features.tenants.signing_keys import ALGORITHM, TenantKey, TenantKeySet, base64url
 from rivven.identity.authenticator import Authenticated, Credential
-from rivven.identity.jwt_claims import ClaimRefused
-from rivven.identity.jwt_format import MalformedJwt, UnverifiedJwt, parse_jwt, quote_untrusted
+from rivven.identity.oidc.jwt_claims import ClaimRefused
+from rivven.identity.oidc.jwt_format import MalformedJwt, UnverifiedJwt, parse_jwt, quote_untrusted
 from rivven.types import Principal
 
 EXCHANGED = "exchanged"

@@ -12,10 +12,10 @@ from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 
-from rivven.identity.jwk_set import JwkSet
-from rivven.identity.jwks import Fetch
-from rivven.identity.jwt_format import quote_untrusted
-from rivven.identity.oidc_fetch import FETCH_SECONDS_MAX, FetchFailed, KeySource, fetch_keys
+from rivven.identity.oidc.jwk_set import JwkSet
+from rivven.identity.oidc.jwks import Fetch
+from rivven.identity.oidc.jwt_format import quote_untrusted
+from rivven.identity.oidc.oidc_fetch import FETCH_SECONDS_MAX, FetchFailed, KeySource, fetch_keys
 from rivven.rights.allowed_networks import parse_network
 
 TENANT_FETCHES_MAX = 32

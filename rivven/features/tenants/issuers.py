@@ -17,11 +17,11 @@ from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.features.tenants.issuer_guard import IssuerGuard
 from rivven.identity.authenticator import Credential, Deferred, Step
 from rivven.identity.external_principal_names import ExternalNames
-from rivven.identity.issuers import Issuers
-from rivven.identity.jwks import Jwks
-from rivven.identity.jwt_verifier import Finish, JwtVerifier
-from rivven.identity.oidc_fetch import KeySource
-from rivven.identity.oidc_service import key_source, missing_modules, trusted_issuer
+from rivven.identity.oidc.issuers import Issuers
+from rivven.identity.oidc.jwks import Jwks
+from rivven.identity.oidc.jwt_verifier import Finish, JwtVerifier
+from rivven.identity.oidc.oidc_fetch import KeySource
+from rivven.identity.oidc.oidc_service import key_source, missing_modules, trusted_issuer
 from rivven.rights.authorizer import Subject
 from rivven.rights.roles import RoleBinding
 from rivven_shared.extras import how_to_install

@@ -35,12 +35,12 @@ from rivven.features.tenants.issuers import TenantIssuers
 from rivven.features.tenants.signing_keys import TenantKeySet, base64url
 from rivven.identity.authenticator import Authenticated, Credential, Deferred, Entropy, Rejected, Step
 from rivven.identity.external_principal_names import ExternalNames
-from rivven.identity.jwks import Jwks
-from rivven.identity.jwt_claims import ClaimRefused
-from rivven.identity.jwt_format import MalformedJwt, UnverifiedJwt, parse_jwt, quote_untrusted
-from rivven.identity.jwt_verifier import Finish, Verdict
+from rivven.identity.oidc.jwks import Jwks
+from rivven.identity.oidc.jwt_claims import ClaimRefused
+from rivven.identity.oidc.jwt_format import MalformedJwt, UnverifiedJwt, parse_jwt, quote_untrusted
+from rivven.identity.oidc.jwt_verifier import Finish, Verdict
 from rivven.identity.sessions import Sessions
-from rivven.identity.tokens import in_ranges
+from rivven.identity.tokens.token_authentication import in_ranges
 from rivven.keys.secret_rotation import SigningSecret
 from rivven.protocol.namespaces import tenant_of
 from rivven.rights.authorizer import Subject

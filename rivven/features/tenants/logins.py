@@ -30,10 +30,10 @@ from rivven.identity.authenticator_services import AuthenticationServices, Resul
 from rivven.identity.bearer import OWN_PREFIX, BearerAuthentication
 from rivven.identity.certificates import CertificateAuthentication
 from rivven.identity.decoy_credentials import VerifierShape, shown_name
-from rivven.identity.jwt_verifier import Finish, Verdict
+from rivven.identity.oidc.jwt_verifier import Finish, Verdict
 from rivven.identity.principal_rules import Unmapped
-from rivven.identity.token_format import MalformedToken, parse_token
-from rivven.identity.tokens import TokenAuthentication, in_ranges
+from rivven.identity.tokens.token_authentication import TokenAuthentication, in_ranges
+from rivven.identity.tokens.token_format import MalformedToken, parse_token
 from rivven.identity.users import Users
 from rivven.protocol.namespaces import tenant_of
 from rivven.protocol.scram import ScramMechanism, ScramVerifier

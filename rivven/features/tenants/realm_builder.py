@@ -59,8 +59,8 @@ from rivven.identity.authenticator_services import AuthenticationServices
 from rivven.identity.external_principal_names import ExternalNames, OwnNames
 from rivven.identity.name_lookup import NameLookup
 from rivven.identity.sessions import Sessions
-from rivven.identity.token_maintenance import ApiTokens
-from rivven.identity.tokens import StoredToken
+from rivven.identity.tokens.token_authentication import StoredToken
+from rivven.identity.tokens.token_maintenance import ApiTokens
 from rivven.identity.users import Users
 from rivven.protocol.namespaces import ROOT_TRANSLATION, Translation, prefix_for, realm_of, tenant_of
 from rivven.rights.authorizer import Action, Authorizer, Decision, Subject

@@ -27,7 +27,7 @@ from rivven.cluster.metadata.transforms import (
 from rivven.core.permission_actions import Grant, Pattern
 from rivven.identity.authenticator import TRANSFORM, Credential
 from rivven.identity.authenticator_services import AuthenticationServices
-from rivven.identity.token_service import TokenService
+from rivven.identity.tokens.token_service import TokenService
 from rivven.rights.authorizer import Action, Subject
 from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.roles import RoleDirectory

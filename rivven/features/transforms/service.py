@@ -66,7 +66,7 @@ from rivven.http.admin.services import AdminServices
 from rivven.http.console.consumers import Consumers
 from rivven.http.relay.in_process_client import partitions_of
 from rivven.identity.authenticator import TRANSFORM
-from rivven.identity.token_service import TokenTerms
+from rivven.identity.tokens.token_service import TokenTerms
 from rivven.rights import cluster_right_shortcuts
 from rivven.text import truncate_text
 from rivven.types import ANONYMOUS, Operation, Principal, ResourceType

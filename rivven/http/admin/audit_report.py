@@ -23,7 +23,7 @@ from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import AdminServices
 from rivven.http.relay.audit_questions import CatchUpTrail, ReadAudit
 from rivven.identity.session_audit import oldest_connection_times
-from rivven.identity.token_service import visible_tokens
+from rivven.identity.tokens.token_service import visible_tokens
 from rivven.rights.acl import describe_rule
 from rivven.rights.cedar.engine import CedarAuthorizer
 from rivven.rights.roles import member_text, rules_of

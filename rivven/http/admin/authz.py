@@ -46,7 +46,7 @@ from rivven.http.admin.routes import (
 )
 from rivven.identity.authenticator import Credential
 from rivven.identity.name_lookup import NameLookup, Who
-from rivven.identity.tokens import in_ranges
+from rivven.identity.tokens.token_authentication import in_ranges
 from rivven.protocol.namespaces import tenant_of
 from rivven.rights.authorizer import Action, Decision, Subject, Verdict, canonical_host
 from rivven.rights.explain import Account, Effect, Explainer, parse_question

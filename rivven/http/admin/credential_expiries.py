@@ -14,7 +14,7 @@ from rivven.core.credential_expiries import DAY_MS, Expiries, Expiry, ExpiryKind
 from rivven.http.admin.audit import sees_only_root
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import AdminServices
-from rivven.identity.token_service import visible_tokens
+from rivven.identity.tokens.token_service import visible_tokens
 from rivven.types import Operation
 from rivven_shared.expiry_findings import NO_ANSWER
 from rivven_shared.expiry_notice import notice_for

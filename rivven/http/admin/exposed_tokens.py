@@ -18,7 +18,7 @@ from rivven.core.time_slices import current_time_slice
 from rivven.http.admin.routes import Input
 from rivven.http.admin.services import AuditServices, TenantTrailAccess
 from rivven.http.relay.audit_questions import FindTokens
-from rivven.identity.token_format import extract_secret
+from rivven.identity.tokens.token_format import extract_secret
 from rivven.text import token_id_in
 from rivven_shared.token_text import PREFIX
 

@@ -19,7 +19,7 @@ from rivven.identity.authenticator import Entropy
 from rivven.identity.authenticator_services import AuthenticationServices
 from rivven.identity.name_lookup import NameLookup
 from rivven.identity.sessions import Sessions
-from rivven.identity.token_service import TokenService
+from rivven.identity.tokens.token_service import TokenService
 from rivven.keys.secrets import SecretService
 from rivven.log.sync_times import SyncDelay
 from rivven.rights.authorizer_chain import AuthorizerChain

@@ -11,7 +11,7 @@ from rivven.core.health_check import health_check
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.http.admin.findings import AdminCheckContext
 from rivven.http.admin.resource_name_listing import names_visible_to_caller
-from rivven.identity.token_service import visible_tokens
+from rivven.identity.tokens.token_service import visible_tokens
 from rivven.rights.grants import GrantFinder
 from rivven_shared.findings import Finding, FindingCode, Severity
 from rivven_shared.names.resources import why_scope_never_matches

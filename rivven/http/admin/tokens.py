@@ -29,9 +29,9 @@ from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route, forbidden_problem, tenant_only_field
 from rivven.identity.authenticator import NO_CREDENTIAL
 from rivven.identity.name_lookup import Who
-from rivven.identity.token_format import NewToken
-from rivven.identity.token_service import TokenService, TokenTerms, may_manage_tokens, visible_tokens
-from rivven.identity.tokens import canonical_range
+from rivven.identity.tokens.token_authentication import canonical_range
+from rivven.identity.tokens.token_format import NewToken
+from rivven.identity.tokens.token_service import TokenService, TokenTerms, may_manage_tokens, visible_tokens
 from rivven.rights.rbac import parse_scope
 from rivven.rights.roles import RoleDirectory
 from rivven.text import token_id_in

@@ -29,8 +29,8 @@ from rivven.http.admin.authentication import RequestAuthentication
 from rivven.http.admin.problem_details import Problem
 from rivven.http.remote_endpoint import HttpPeer
 from rivven.identity.authenticator import Authenticated, Deferred, Entropy, Rejected, Step
-from rivven.identity.jwt_format import MalformedJwt, parse_jwt, quote_untrusted
-from rivven.identity.oidc_fetch import (
+from rivven.identity.oidc.jwt_format import MalformedJwt, parse_jwt, quote_untrusted
+from rivven.identity.oidc.oidc_fetch import (
     CodeRefused,
     FetchFailed,
     KeySource,
@@ -40,7 +40,7 @@ from rivven.identity.oidc_fetch import (
 )
 
 if TYPE_CHECKING:
-    from rivven.identity.oidc_service import Oidc
+    from rivven.identity.oidc.oidc_service import Oidc
 
 TICKET_SECONDS = 600
 USED_TICKETS_MAX = 4_096

@@ -25,7 +25,7 @@ from rivven.cluster.metadata.tenants.realms import (
 )
 from rivven.config.load import load
 from rivven.identity.authenticator import Authenticated
-from rivven.identity.token_service import TokenTerms
+from rivven.identity.tokens.token_service import TokenTerms
 from rivven.protocol.scram import ScramMechanism, derive_verifier
 from rivven.rights.authorizer import Subject
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType

@@ -13,9 +13,9 @@ from rivven.cluster.metadata.token_records import HashedSecret, Token, TokenOrig
 from rivven.core.tasks import Tasks
 from rivven.core.time_slices import Scheduler
 from rivven.errors import ErrorCode, RivvenError
-from rivven.identity import token_service as tokens
 from rivven.identity.authenticator import Credential
-from rivven.identity.token_service import TOKENS_A_TURN
+from rivven.identity.tokens import token_service as tokens
+from rivven.identity.tokens.token_service import TOKENS_A_TURN
 from rivven.protocol import messages as m
 from rivven.types import Operation, Principal, ResourceType
 from tests.unit.api.token_world import ALICE, BOB, HOUR, TokenWorld

@@ -16,11 +16,11 @@ from rivven.cluster.metadata.tokens import Tokens
 from rivven.config.broker_settings import broker_defaults
 from rivven.core.tasks import Tasks
 from rivven.identity.authenticator import Authenticated, Credential
-from rivven.identity.token_format import TokenHashKeys
-from rivven.identity.token_last_use import TokenUses
-from rivven.identity.token_owners import TokenOwners
-from rivven.identity.token_service import TokenService, TokenTerms
-from rivven.identity.tokens import TokenAuthentication
+from rivven.identity.tokens.token_authentication import TokenAuthentication
+from rivven.identity.tokens.token_format import TokenHashKeys
+from rivven.identity.tokens.token_last_use import TokenUses
+from rivven.identity.tokens.token_owners import TokenOwners
+from rivven.identity.tokens.token_service import TokenService, TokenTerms
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.request_access import Access

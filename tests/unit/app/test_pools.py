@@ -42,8 +42,8 @@ POOL_WORDS = re.compile(r"WAITING|QUEUE|PENDING|SESSIONS|CONNECTIONS|LOGINS|PROC
 NO_POOLS = {
     "features.bridges.serving.share_groups:COPIED_WAITING_MAX": "it bounds one group, and nobody shares it",
     "groups.share.job_delivery:WAITING_MAX": "of one group; they are charged to group.offsets.max.bytes",
-    "identity.jwks:WAITING_MAX": "logins that wait for an issuer's keys; an address has a fixed part",
-    "identity.jwks:WAITING_PER_HOST_MAX": "that part",
+    "identity.oidc.jwks:WAITING_MAX": "logins that wait for an issuer's keys; an address has a fixed part",
+    "identity.oidc.jwks:WAITING_PER_HOST_MAX": "that part",
     "identity.password_check_queue:WAITING_PER_ADDRESS_MAX": "one address's part of the waiting checks",
     "machine.local_journal:PENDING_BYTES_MAX": "changes that wait for one sync; a connection has one request",
     "peers.outgoing_connections:QUEUED_BYTES_MAX": "messages of the node itself",

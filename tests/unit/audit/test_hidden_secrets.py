@@ -10,7 +10,7 @@ import pytest
 from rivven.audit.events import TEXT_CHARS_MAX, AuditEvent, encode
 from rivven.identity.decoy_credentials import Decoys
 from rivven.identity.passwords import generate_password
-from rivven.identity.token_format import new_token
+from rivven.identity.tokens.token_format import new_token
 from rivven.telemetry.redaction import redact_text
 from rivven.text import hide_secrets, hide_tokens, label_text, truncate_text
 

@@ -9,9 +9,9 @@ from typing import Any
 
 from rivven.identity.authenticator import Authenticated, Credential, Deferred, Rejected, Step
 from rivven.identity.external_principal_names import ExternalNames
-from rivven.identity.issuers import Issuers, TrustedIssuer
-from rivven.identity.jwk_set import JwkSet, VerificationKey, parse_jwk_set
-from rivven.identity.jwt_verifier import JwtVerifier, Verdict
+from rivven.identity.oidc.issuers import Issuers, TrustedIssuer
+from rivven.identity.oidc.jwk_set import JwkSet, VerificationKey, parse_jwk_set
+from rivven.identity.oidc.jwt_verifier import JwtVerifier, Verdict
 from rivven.types import Principal
 from tests.shipped.issuer import AUDIENCE, SigningKey, claims
 from tests.unit.identity.own_names import NAMES

@@ -14,8 +14,8 @@ from ipaddress import ip_address
 import pytest
 
 from rivven.features.tenants.issuer_guard import FETCHES_OF_A_TENANT_MAX, IssuerGuard, is_public
-from rivven.identity.jwk_set import DOCUMENT_BYTES_MAX
-from rivven.identity.oidc_fetch import FetchFailed, KeySource
+from rivven.identity.oidc.jwk_set import DOCUMENT_BYTES_MAX
+from rivven.identity.oidc.oidc_fetch import FetchFailed, KeySource
 from tests.shipped.issuer import ScriptedIssuer, answer
 from tests.unit.waiting import until
 

@@ -10,8 +10,14 @@ from msgspec.structs import replace
 
 from rivven.cluster.metadata.token_records import HashedSecret, Token
 from rivven.identity.authenticator import Authenticated, Rejected
-from rivven.identity.token_format import NewToken, TokenHashKey, TokenHashKeys, new_token, token_verifiers
-from rivven.identity.tokens import TokenAuthentication
+from rivven.identity.tokens.token_authentication import TokenAuthentication
+from rivven.identity.tokens.token_format import (
+    NewToken,
+    TokenHashKey,
+    TokenHashKeys,
+    new_token,
+    token_verifiers,
+)
 from rivven.types import Principal
 
 NOW = 1_700_000_000_000

@@ -12,7 +12,7 @@ import pytest
 
 from rivven.errors import RivvenError
 from rivven.identity.decoy_credentials import Decoys
-from rivven.identity.token_format import HASH_KEYS_MAX, TokenHashKeys
+from rivven.identity.tokens.token_format import HASH_KEYS_MAX, TokenHashKeys
 from rivven.keys.secret_rotation import SecretRotation
 from rivven.keys.secrets import SCRAM_DECOY, TOKEN_HASH, Secrets
 from rivven.protocol.scram import ScramMechanism

@@ -16,7 +16,7 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
-from rivven.identity.token_service import TokenService, TokenTerms, may_manage_tokens
+from rivven.identity.tokens.token_service import TokenService, TokenTerms, may_manage_tokens
 from rivven.rights.token_scope_narrowing import is_cluster_admin
 from rivven.types import Consent, Operation, ResourceType
 

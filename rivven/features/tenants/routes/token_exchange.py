@@ -22,7 +22,7 @@ from rivven.http.admin.oauth import ACCESS_TOKEN, OAuthProblem, TokenForm
 from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.http.admin.services import AdminServices
-from rivven.identity.jwt_format import TOKEN_CHARACTERS_MAX
+from rivven.identity.oidc.jwt_format import TOKEN_CHARACTERS_MAX
 from rivven.types import Operation
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from rivven.cluster.metadata.revocations import Revocations
 from rivven.http.admin import revocations
 from rivven.http.admin.routes import AdminRequest
 from rivven.identity.authenticator import Authenticated
-from rivven.identity.issuers import Issuers
+from rivven.identity.oidc.issuers import Issuers
 from rivven.identity.sessions import Sessions
 from rivven.rights.authorizer import Subject
 from rivven.rights.authorizer_chain import AuthorizerChain

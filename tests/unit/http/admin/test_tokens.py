@@ -13,7 +13,7 @@ from rivven.http.admin import tokens
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, Route
 from rivven.identity.authenticator import Authenticated, Credential
-from rivven.identity.token_format import parse_token
+from rivven.identity.tokens.token_format import parse_token
 from rivven.rights.authorizer import Subject
 from rivven.rights.request_access import Access
 from rivven.rights.roles import RoleDirectory

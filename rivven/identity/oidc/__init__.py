@@ -1,0 +1,1 @@
+"""Logins with the JWTs of identity providers: the trusted issuers, their keys, and the verification."""

@@ -1,0 +1,1 @@
+"""Logins through a password provider, such as LDAP. `identity.password_provider` is its interface."""

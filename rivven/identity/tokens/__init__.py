@@ -1,0 +1,1 @@
+"""API tokens: their format, their authentication, their owners and their management."""
