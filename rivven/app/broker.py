@@ -8,10 +8,9 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from rivven.app.accepted_secrets_report import SecretReporter
 from rivven.app.admin_api import Administration
 from rivven.app.advertised_addresses import warn_of_shared_addresses
-from rivven.app.audit_signing import AuditSigning
+from rivven.app.audit.audit_signing import AuditSigning
 from rivven.app.authorization import build_chain, follow_denials
 from rivven.app.client_limits import build_admission, follow_connection_limits
 from rivven.app.clock_skew_monitor import ClockWatch
@@ -22,6 +21,7 @@ from rivven.app.first_start import ensure_credentials, ensure_dev_certificates
 from rivven.app.groups import start_groups, start_transactions
 from rivven.app.handlers import serve_kafka
 from rivven.app.identity import open_realms, open_users, start_logins, start_tokens
+from rivven.app.keys.accepted_secrets_report import SecretReporter
 from rivven.app.log_maintenance import (
     start_compaction,
     start_log_checks,
@@ -33,7 +33,7 @@ from rivven.app.process_tuning import freeze_after_growth
 from rivven.app.processes.process_role import ProcessRole
 from rivven.app.raft_engine import require_engine
 from rivven.app.regions import claim_region
-from rivven.app.restart_check_setup import Restarts
+from rivven.app.restart.restart_check_setup import Restarts
 from rivven.app.reused_user_names import watch_reused_names
 from rivven.app.services import Services, Stage
 from rivven.app.unknown_name_warnings import NameLog
@@ -49,7 +49,7 @@ from rivven.identity.session_audit import audit_sessions
 from rivven.rights.role_loader import open_roles
 
 if TYPE_CHECKING:
-    from rivven.app.cluster_key_setup import NodeKeys
+    from rivven.app.keys.cluster_key_setup import NodeKeys
 
 
 class Broker:
@@ -83,7 +83,7 @@ class Broker:
         node_keys = await self._open_partitions()
         s.audit_signing = AuditSigning(s.auditing, s.storage.secrets)
         if s.storage.encryption is not None:
-            from rivven.app.key_management_setup import start_key_operations  # Only encryption needs these.
+            from rivven.app.keys.key_management_setup import start_key_operations  # Only for encryption.
 
             await start_key_operations(s, s.storage.encryption, node_keys)
         f.tiered_storage.start()

@@ -16,7 +16,7 @@ from uuid import UUID
 
 from rivven import __version__
 from rivven.api.admin_api_discovery import mark_as_configured
-from rivven.app.audit_relay import AuditRelay
+from rivven.app.audit.audit_relay import AuditRelay
 from rivven.app.cluster_setup import bootstrap_cluster
 from rivven.app.first_start import require_bootstrap_user
 from rivven.app.metadata import configured_location, make_metadata, new_state_machine
@@ -62,7 +62,7 @@ from rivven.peers.network import PeerNetwork
 from rivven.telemetry import Metrics
 
 if TYPE_CHECKING:
-    from rivven.app.cluster_key_setup import NodeKeys
+    from rivven.app.keys.cluster_key_setup import NodeKeys
 
 _log = logging.getLogger("rivven.cluster")
 
@@ -331,7 +331,7 @@ class Cluster:
             raise_if_final(error, node_id)
         if encryption is None:
             return None
-        from rivven.app.cluster_key_setup import NodeKeys  # Only encryption needs these.
+        from rivven.app.keys.cluster_key_setup import NodeKeys  # Only encryption needs these.
 
         assert self._log is not None
         keys = NodeKeys(encryption, metadata, replicas, self.links, self._log.runner.wait_applied)

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 
 from rivven import __version__
 from rivven.app.first_start import require_bootstrap_user
+from rivven.app.keys.secrets import decoy_key, optional_secret, token_key
 from rivven.app.metadata import make_metadata, new_state_machine, offline_storage, open_metadata
-from rivven.app.secrets import decoy_key, optional_secret, token_key
 from rivven.app.storage import Storage
 from rivven.clock import Clock, SystemClock
 from rivven.cluster.membership.member_file import MemberFile, MemberState

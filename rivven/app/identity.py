@@ -8,8 +8,8 @@ from functools import partial
 
 from rivven.api.authentication import CertificateIdentities
 from rivven.api.realm_security import LiveRealms, Realm, RealmSource
+from rivven.app.keys.secrets import decoy_key, optional_secret, token_key
 from rivven.app.network import asks_for_certificates
-from rivven.app.secrets import decoy_key, optional_secret, token_key
 from rivven.app.services import Services, Stage
 from rivven.cluster.metadata.token_records import Token
 from rivven.cluster.metadata.tokens import Tokens

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from rivven.app.auditing import AUDIT_SINKS
+from rivven.app.audit.auditing import AUDIT_SINKS
 from rivven.config.models import Config
 from rivven.config.plugin_settings import settings_model_of, validate_settings
 from rivven.core.plugin_lookup import Extensions, InstalledPlugin, UnknownExtension

@@ -26,8 +26,13 @@ from uuid import UUID
 
 from msgspec import Struct, convert, structs, to_builtins
 
-from rivven.app.encryption import encrypt_plain_secrets, key_provider_failure, needs_new_keyring, open_keys
-from rivven.app.restart_check import RestartProblem
+from rivven.app.keys.encryption import (
+    encrypt_plain_secrets,
+    key_provider_failure,
+    needs_new_keyring,
+    open_keys,
+)
+from rivven.app.restart.restart_check import RestartProblem
 from rivven.app.subprocess_call import NoProcess, NotChecked, run_in_fresh_process
 from rivven.cluster.metadata.key_operations import KeyOrders, kek_claim_id
 from rivven.cluster.node_reports import unreadable_topics_reason

@@ -14,15 +14,15 @@ from rivven.api.dispatch import Dispatch
 from rivven.api.handler_catalogue import HandlerSet
 from rivven.api.realm_security import LiveRealms
 from rivven.api.topic_log_access import TopicHandles
-from rivven.app.audit_signing import AuditSigning
-from rivven.app.auditing import Auditing
+from rivven.app.audit.audit_signing import AuditSigning
+from rivven.app.audit.auditing import Auditing
 from rivven.app.client_metrics import build_sink
 from rivven.app.config_source import ConfigOrigin, config_of_process
 from rivven.app.console_workers import build_console_workers
+from rivven.app.keys.secrets import optional_secret
 from rivven.app.network import Network
 from rivven.app.outgoing_work import OutgoingWork
-from rivven.app.restart_check import RestartCheck
-from rivven.app.secrets import optional_secret
+from rivven.app.restart.restart_check import RestartCheck
 from rivven.app.storage import Storage
 from rivven.app.tracing import Tracing
 from rivven.cluster.metadata.service import MetadataService

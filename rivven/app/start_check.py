@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from rivven.app.auditing import Auditing
+from rivven.app.audit.auditing import Auditing
 from rivven.app.client_metrics import build_sink
 from rivven.app.missing_data_check import require_data
 from rivven.app.network import asks_for_certificates

@@ -49,7 +49,7 @@ from rivven_keys.files import path_exists
 from rivven_shared.file_owners import why_failed
 
 if TYPE_CHECKING:  # only an encrypted broker or a dry run needs them
-    from rivven.app.encryption import Encryption
+    from rivven.app.keys.encryption import Encryption
     from rivven.keys.topic_keys import TopicKeys
     from rivven.log.offline.overlay_files import DryRun
 
@@ -64,7 +64,7 @@ RESTORING_NAME = "restoring"
 """The name of the file that marks the data directory until `rivven cluster restore` has finished."""
 
 SEALED_MARK = "secrets/metadata-journal"
-"""The key store file that `app.encryption` writes once the metadata is encrypted."""
+"""The key store file that `app.keys.encryption` writes once the metadata is encrypted."""
 
 OPEN_FILES_MIN, OPEN_FILES_MAX = 64, 4096
 """Bounds on the log's open files. The minimum suits a descriptor limit of 1,024. The maximum keeps a large
@@ -174,7 +174,7 @@ class Storage:
         if not wanted and not files.exists(f"{data_dir}/{BOOTSTRAP_NAME}"):
             await asyncio.to_thread(self._refuse_if_sealed_before)
             return
-        from rivven.app.encryption import open_encryption  # only an encrypted broker needs it
+        from rivven.app.keys.encryption import open_encryption  # only an encrypted broker needs it
 
         self.encryption = await open_encryption(
             self._config, files, self.cluster_id, journal_sealed=sealed, clock=self._clock, tasks=tasks

@@ -39,7 +39,7 @@ def unreadable_topics_in(reason: str) -> list[str]:
 
 
 class RestartReport(Struct, frozen=True):
-    """Whether one node would start again. See `app.restart_check`."""
+    """Whether one node would start again. See `app.restart.restart_check`."""
 
     verdict: Literal["would_start", "would_fail", "unreachable", "unknown", "checking"]
     age_secs: int | None = None

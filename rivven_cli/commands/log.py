@@ -52,7 +52,7 @@ def verify(path: Path, output: str) -> int:
     reported. For the metadata it checks the checksums and the length. Only starting the broker shows whether
     the metadata is an older copy, or whether the keys can decrypt it.
     """
-    from rivven.app.metadata_check import metadata_damage
+    from rivven.app.offline.metadata_check import metadata_damage
     from rivven.log.files import OsFiles
     from rivven.log.identity import DirectoryLocked, DirectoryRefused
     from rivven.log.offline.verify import process_directories
@@ -230,7 +230,7 @@ class _Remaining(NamedTuple):
 
 
 def _unrepairable_damage(found: Repair, path: Path) -> list[_Remaining]:
-    from rivven.app.metadata_check import metadata_damage
+    from rivven.app.offline.metadata_check import metadata_damage
     from rivven.log.files import OsFiles
 
     if found.is_member:

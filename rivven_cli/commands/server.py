@@ -227,7 +227,7 @@ def reset_password(config_path: Path | None, data_dir: Path | None, user: str, o
     """
     gc.disable()
     config = _configuration(config_path, config_path is None, data_dir)
-    from rivven.app.password_reset import reset_password as reset
+    from rivven.app.offline.password_reset import reset_password as reset
 
     with start_failures():
         made = reset(config, user)

@@ -115,7 +115,7 @@ def init(config_path: Path, data_dir: Path | None, output: str) -> None:
     the same by itself.
     """
     config = load_config_and_data_dir(config_path, data_dir)
-    from rivven.app.first_key_setup import make_keys
+    from rivven.app.offline.first_key_setup import make_keys
     from rivven.core.start_failures import StartFailed
 
     try:

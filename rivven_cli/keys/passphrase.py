@@ -85,7 +85,7 @@ def _seal_stopped_broker(
     config = load_config_and_data_dir(config_path, data_dir)
     from dataclasses import asdict
 
-    from rivven.app.offline_passphrase import seal_keyrings
+    from rivven.app.offline.offline_passphrase import seal_keyrings
     from rivven.core.start_failures import StartFailed
 
     try:

@@ -18,7 +18,7 @@ READ_THE_MACHINE = {
     "report the machine's clock, or warn of it": """
         app.clock_skew_monitor app.host_checks app.serve cluster.membership.heartbeats""",
     "run without a broker, and delete nothing by age": """
-        app.cluster_setup app.container app.dev_cluster app.metadata app.password_reset
+        app.cluster_setup app.container app.dev_cluster app.metadata app.offline.password_reset
         app.processes.supervisor
         features.tiered_storage.backup.restore features.tiered_storage.backup.restored_directory
         features.tiered_storage.rehearsal.preparation testing.*""",
@@ -57,7 +57,7 @@ JUDGE_BY_THE_DATE = {
         app.credential_expiry core.credential_expiries http.admin.credential_expiries""",
     "pauses between early counts; too early does no harm": "audit.decision_counts",
     "date counts, estimate growth, or repeat a look or a warning; too early does no harm": """
-        app.audit_retention audit.flood_guard audit.repeated_change_counts audit.disk_space
+        app.audit.audit_retention audit.flood_guard audit.repeated_change_counts audit.disk_space
         features.tenants.audit.writer""",
     "renews copied offsets by their stored date; too early does no harm": "features.bridges.node_calls",
     "notice that the machine has slept": "audit.trail cluster.membership.heartbeats",

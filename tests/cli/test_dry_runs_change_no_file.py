@@ -232,7 +232,7 @@ def test_every_destructive_command_has_a_dry_run_with_a_test_case():
 RESTLESS = ("audit", "durable-ends", "log-checkpoint")
 """What changes in a running broker's data directory anyway: the audit trail, and the checkpoints of logs."""
 
-NO_PERIODIC_AUDIT_HEAD = "import rivven.app.auditing\nrivven.app.auditing.PERIOD_SECONDS = 3600"
+NO_PERIODIC_AUDIT_HEAD = "import rivven.app.audit.auditing\nrivven.app.audit.auditing.PERIOD_SECONDS = 3600"
 """Otherwise a broker stores its audit trail's head in the metadata every minute, perhaps during a dry run."""
 
 

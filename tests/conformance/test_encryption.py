@@ -1,6 +1,6 @@
 """Encryption at rest over the shipped command: clients notice nothing, and the disk tells nothing.
 
-What is missing or wrong at a start is looked at in more variety by tests/unit/app/test_encryption.py.
+What is missing or wrong at a start is looked at in more variety by tests/unit/app/keys/test_encryption.py.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from itertools import count
 
-from rivven.app.encryption import Encryption
+from rivven.app.keys.encryption import Encryption
 from rivven.cluster.metadata.service import MetadataService
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.keys.operations import KeyService

@@ -113,7 +113,7 @@ NO_WAYS = {
         " rivven.cluster.replication.leader, rivven.cluster.replication.follower_truncation,"
         " rivven.cluster.replication.replica"
     ),
-    "No rule covers the broker's own topics.": "rivven.app.audit_relay, rivven.app.auditing,"
+    "No rule covers the broker's own topics.": "rivven.app.audit.audit_relay, rivven.app.audit.auditing,"
     " rivven.features.tenants.audit.topics,"
     " rivven.audit.topic_sink, rivven.shards.index_writer, rivven.shards.journal, rivven.shards.loader,"
     " rivven.shards.leader_term",

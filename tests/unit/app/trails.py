@@ -6,7 +6,7 @@ import os
 from pathlib import Path
 from typing import Any
 
-from rivven.app.auditing import Auditing
+from rivven.app.audit.auditing import Auditing
 from rivven.clock import SystemClock
 from rivven.config.load import validate
 from rivven.config.models import Config

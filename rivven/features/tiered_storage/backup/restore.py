@@ -13,9 +13,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from rivven.app.encryption import key_provider_failure
+from rivven.app.keys.encryption import key_provider_failure
 from rivven.app.metadata import configured_location
-from rivven.app.password_reset import with_audit_file
+from rivven.app.offline.password_reset import with_audit_file
 from rivven.audit.events import Fact, timestamp
 from rivven.clock import SystemClock
 from rivven.cluster.metadata.effective_broker_configs import BrokerValues

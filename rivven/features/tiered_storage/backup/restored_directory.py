@@ -17,10 +17,10 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from rivven.app.auditing import Auditing
-from rivven.app.encryption import Encryption
+from rivven.app.audit.auditing import Auditing
+from rivven.app.keys.encryption import Encryption
 from rivven.app.metadata import configured_location, offline_storage
-from rivven.app.password_reset import system_user
+from rivven.app.offline.password_reset import system_user
 from rivven.app.storage import RESTORING_NAME, Storage
 from rivven.audit.events import INTENT, SUCCESS, AuditEvent, Fact
 from rivven.clock import SystemClock

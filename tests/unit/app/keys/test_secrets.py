@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven.app.secrets import decoy_key, token_key
+from rivven.app.keys.secrets import decoy_key, token_key
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.keys.key_file import PrivateOsFiles
 from rivven.keys.secrets import Secrets

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven.app import auditing
+from rivven.app.audit import auditing
 from rivven.audit.chain import Line
 from rivven.audit.events import AuditEvent
 from rivven.audit.signing import public_keys

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from rivven.app.auditing import Auditing
+from rivven.app.audit.auditing import Auditing
 from rivven.audit.signing import load_signer, new_secret
 from rivven.audit.sinks import SinkFailed
 from rivven.errors import StorageFailed

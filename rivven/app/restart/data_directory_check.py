@@ -11,10 +11,10 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
+from rivven.app.keys.secrets import check_secrets
 from rivven.app.metadata_journal import unmounted_volume_failure
 from rivven.app.missing_data_check import require_data
 from rivven.app.reused_user_names import FILE_NAMES
-from rivven.app.secrets import check_secrets
 from rivven.app.services import Services
 from rivven.app.storage import (
     member_alone_failure,

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from pydantic import BaseModel
 
-from rivven.app.restart_check import RestartProblem
+from rivven.app.restart.restart_check import RestartProblem
 from rivven.app.services import Services
 from rivven.cluster.node_reports import (
     CheckRestart,
@@ -29,8 +29,8 @@ from rivven_keys.logins import LOGINS
 
 if TYPE_CHECKING:
     from rivven.app.config_report import ConfigReporter
+    from rivven.app.restart.start_dry_run import NextStart
     from rivven.app.restart_key_check import KeyCheck
-    from rivven.app.start_dry_run import NextStart
 
 REUSE_SECONDS: Final = 60.0
 """For how long files that have passed, and are unchanged since, need not be read again."""
@@ -87,7 +87,7 @@ class Restarts:
         Raises NotChecked and ConfigError.
         """
         if not self._s.accepting:
-            from rivven.app.start_dry_run import failures_in_files
+            from rivven.app.restart.start_dry_run import failures_in_files
 
             # A broker that still starts has no data to compare the configuration with.
             return await failures_in_files(await self._s.read_config())
@@ -110,7 +110,8 @@ class Restarts:
         return [RestartProblem(each.reason, each.hint, may_lose=True) for each in losses] + others
 
     def _dry_run(self) -> NextStart:
-        from rivven.app.start_dry_run import NextStart  # Most brokers of tests end before their first check.
+        # Most brokers of tests end before their first check.
+        from rivven.app.restart.start_dry_run import NextStart
 
         self._next_start = self._next_start or NextStart(self._s, self._bound)
         return self._next_start
@@ -141,7 +142,7 @@ class Restarts:
         """Why the next start would not reach records that this broker can read from a bucket."""
         if (running := self._s.config.storage.remote) is None:
             return []
-        from rivven.app.restart_bucket_check import bucket_problems  # Only a bucket needs it.
+        from rivven.app.restart.restart_bucket_check import bucket_problems  # Only a bucket needs it.
 
         return await bucket_problems(self._s, running, (await self._next_config()).storage.remote)
 

@@ -12,8 +12,8 @@ from uuid import uuid4
 
 import pytest
 
-from rivven.app import encryption
-from rivven.app.encryption import Encryption
+from rivven.app.keys import encryption
+from rivven.app.keys.encryption import Encryption
 from rivven.app.storage import METADATA_JOURNAL, Storage
 from rivven.clock import SystemClock
 from rivven.config.models import Config

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final
 
-from rivven.app.restart_check import RestartProblem
+from rivven.app.restart.restart_check import RestartProblem
 from rivven.app.subprocess_call import MEMORY_BYTES, require_free_memory
 from rivven.config.storage import RemoteConfig
 from rivven.core.start_failures import StartFailed

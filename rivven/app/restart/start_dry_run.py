@@ -16,15 +16,15 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any, Final
 
-from rivven.app.auditing import require_internal
-from rivven.app.bind_check import require_free_addresses
+from rivven.app.audit.auditing import require_internal
 from rivven.app.config_source import may_have_processes
 from rivven.app.container_data_marker import container_marker_path
-from rivven.app.data_directory_check import data_checks, data_directory_checks
 from rivven.app.first_start import require_user
 from rivven.app.processes.per_process_config import needs_supervisor
 from rivven.app.processes.process_role import ProcessRole
 from rivven.app.regions import region_refusal
+from rivven.app.restart.bind_check import require_free_addresses
+from rivven.app.restart.data_directory_check import data_checks, data_directory_checks
 from rivven.app.services import Services
 from rivven.app.subprocess_call import NoProcess, NotChecked, require_free_memory, run_in_fresh_process
 from rivven.cluster.metadata.users import DynamicUsers
@@ -92,7 +92,7 @@ class NextStart:
         failures = await asyncio.to_thread(failures_of, blocking)
         failures += failures_of(self._metadata_checks(own))
         if s.cluster is not None and own.cluster is not None:
-            from rivven.app.rejoin_check import rejoin_failures  # Only a cluster needs it.
+            from rivven.app.restart.rejoin_check import rejoin_failures  # Only a cluster needs it.
 
             failures += await rejoin_failures(s, own)
         if s.cluster is not None and s.position == 0 and s.config_source is not None:
@@ -118,7 +118,7 @@ class NextStart:
                 partial(load_at_start, section, s.clock) for section in sections_in_use(config).values()
             ]
         if s.cluster is not None:
-            from rivven.app.rejoin_check import credential_checks  # Only a cluster needs it.
+            from rivven.app.restart.rejoin_check import credential_checks  # Only a cluster needs it.
 
             checks += credential_checks(s)
         return await asyncio.to_thread(failures_of, checks) + await self._journal_losses()

@@ -13,7 +13,7 @@ import contextlib
 import getpass
 import os
 
-from rivven.app.auditing import Auditing
+from rivven.app.audit.auditing import Auditing
 from rivven.app.metadata import offline_metadata, offline_storage
 from rivven.app.missing_data_check import require_data
 from rivven.app.processes.per_process_config import as_only_process, use_new_secret

@@ -16,7 +16,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from rivven.app.audit_retention import KEY_DIRECTORY, SHARES_NOT_STORED, AuditUpkeep
+from rivven.app.audit.audit_retention import KEY_DIRECTORY, SHARES_NOT_STORED, AuditUpkeep
 from rivven.app.storage import Storage
 from rivven.audit.decision_counts import COUNT_SECONDS
 from rivven.audit.disk_space import TrailSpace
@@ -60,7 +60,7 @@ from rivven.workers.threads import LoopThreads, Threads
 from rivven_shared.file_owners import why_failed
 
 if TYPE_CHECKING:
-    from rivven.app.audit_relay import AuditRelay
+    from rivven.app.audit.audit_relay import AuditRelay
 
 _log = logging.getLogger("rivven.audit")
 
@@ -71,8 +71,8 @@ AUDIT_SINKS = Extensions(
     {
         "file": "rivven.audit.file_sink:FileSink",
         "topic": "rivven.audit.topic_sink:TopicDelivery",
-        "stream": "rivven.app.audit_outputs:stream_sink",
-        "syslog": "rivven.app.audit_outputs:syslog_sink",
+        "stream": "rivven.app.audit.audit_outputs:stream_sink",
+        "syslog": "rivven.app.audit.audit_outputs:syslog_sink",
     },
 )
 """The types of audit outputs. `file` and `topic` are built directly, and are here to reserve their names.
@@ -344,7 +344,7 @@ class Auditing:
         kept, paths = heads.head(self._member), self.paths
         if paths is None or metadata.image.nodes.level < SAVED_TRAILS_LEVEL or (kept and kept.since_ms):
             return 0, 0
-        from rivven.app.audit_trail_list_sync import trail_origin
+        from rivven.app.audit.audit_trail_list_sync import trail_origin
 
         former = heads.newest_of(metadata.node_id) if kept is None else None
         return await self._on_thread("origin", partial(trail_origin, self._files, paths[0], former))
@@ -352,7 +352,7 @@ class Auditing:
     async def maintain_roster(self, metadata: MetadataService) -> None:
         """In a cluster, warn of trails that leave it, and list all beside the log, until cancelled."""
         if self._member:
-            from rivven.app.audit_trail_list_sync import RosterKeeper
+            from rivven.app.audit.audit_trail_list_sync import RosterKeeper
 
             keeper = RosterKeeper(metadata, self._files, partial(self._on_thread, "roster"))
             if self.paths is not None:

@@ -6,9 +6,10 @@ import asyncio
 
 import pytest
 
-from rivven.app import restart_check, subprocess_call
+from rivven.app import subprocess_call
 from rivven.app.host_checks import available_memory
-from rivven.app.restart_check import RestartCheck, RestartProblem
+from rivven.app.restart import restart_check
+from rivven.app.restart.restart_check import RestartCheck, RestartProblem
 from rivven.app.subprocess_call import NotChecked, run_in_fresh_process
 from rivven.clock import SystemClock
 from rivven.config.load import validate

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven.app.audit_signing import AuditSigning
+from rivven.app.audit.audit_signing import AuditSigning
 from rivven.audit.signing import public_keys
 from rivven.audit.verify import Verifier
 from rivven.errors import StorageFailed

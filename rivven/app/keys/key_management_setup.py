@@ -6,7 +6,7 @@ import logging
 from functools import partial
 from typing import TYPE_CHECKING
 
-from rivven.app.encryption import Encryption
+from rivven.app.keys.encryption import Encryption
 from rivven.app.outgoing_work import Work
 from rivven.app.services import Services
 from rivven.cluster.metadata.nodes import ENCRYPTED
@@ -26,7 +26,7 @@ from rivven.log.partition_log import PartitionLog
 from rivven_shared.listing import first_few
 
 if TYPE_CHECKING:
-    from rivven.app.cluster_key_setup import NodeKeys
+    from rivven.app.keys.cluster_key_setup import NodeKeys
 
 _NAMES_SHOWN = 10
 """The most topics that the warning about unencrypted writes names."""

@@ -11,7 +11,7 @@ import asyncio
 import os
 from collections.abc import Awaitable, Callable
 
-from rivven.app.encryption import Encryption
+from rivven.app.keys.encryption import Encryption
 from rivven.audit.trail import AuditTrail
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.peer_interfaces import Links

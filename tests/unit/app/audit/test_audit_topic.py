@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from rivven.app import audit_relay, auditing
+from rivven.app.audit import audit_relay, auditing
 from tests.unit.log.harness import batch_of, broker
 from tests.unit.log.offline.repairing import KINDS
 

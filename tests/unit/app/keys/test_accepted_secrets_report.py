@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from rivven.app.accepted_secrets_report import SecretReporter
+from rivven.app.keys.accepted_secrets_report import SecretReporter
 from rivven.config.secrets import SecretReference
 from rivven.peers.secret import new_secret
 

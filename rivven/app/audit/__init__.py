@@ -1,0 +1,1 @@
+"""Connects the audit trail to a broker: its outputs, its signing key, its retention and its relay."""

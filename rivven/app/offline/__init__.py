@@ -1,0 +1,1 @@
+"""What commands do with the data directory and the keys of a stopped broker."""
