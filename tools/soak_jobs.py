@@ -226,6 +226,8 @@ NIGHTLY_BY_FIXTURE = ("tests/conformance/test_kafkas_answers.py", "tests/conform
 def areas_of(words: str, *tests: str) -> tuple[str, ...]:
     """A plain word is a part of the package `rivven`."""
     named = words.split()
+    if "app" in named:
+        named.append("background")  # Only `app` starts that work.
     named += sorted({FEATURES_IN[word] for word in named if word in FEATURES_IN})
     paths = (word if word.endswith("/") or word[0].isupper() else f"rivven/{word}" for word in named)
     return (*paths, *tests)

@@ -164,7 +164,7 @@ class Broker:
 
         @cache
         def start() -> None:
-            from rivven.app.topic_purge import GracePeriods
+            from rivven.background.topic_purge import GracePeriods
 
             s.tasks.spawn(GracePeriods(s).run(), "purge soft-deleted topics")
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from rivven.app.credential_expiry import follow_sources
 from rivven.app.process_tuning import freeze_late_imports
 from rivven.app.services import Services
-from rivven.app.usage_history import Recorder
+from rivven.background.usage_history import Recorder
 from rivven.cluster.node_reports import ReadHistory
 from rivven.cluster.peer_interfaces import Buffers, Call
 from rivven.errors import ErrorCode, RivvenError

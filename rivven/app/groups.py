@@ -24,7 +24,7 @@ from rivven.transactions.service import AbortOngoing, Transactions
 from rivven.transactions.state import AbortTransaction
 
 if TYPE_CHECKING:
-    from rivven.app.consumer_lag import ConsumerLag
+    from rivven.background.consumer_lag import ConsumerLag
 
 GROUP_TOPIC_CONFIGS = {"cleanup.policy": "compact", "segment.bytes": "104857600"}
 """The settings of `__consumer_offsets`, which are Kafka's: compacted, in segments small enough to be
@@ -39,7 +39,7 @@ async def start_groups(s: Services) -> None:
 
     @cache
     def lag() -> ConsumerLag:
-        from rivven.app.consumer_lag import ConsumerLag  # Only a scrape needs this.
+        from rivven.background.consumer_lag import ConsumerLag  # Only a scrape needs this.
 
         return ConsumerLag(s)
 
@@ -53,17 +53,17 @@ def _answer_lag_questions(s: Services) -> None:
     """The handlers are imported with the first question, because only an explanation needs them."""
 
     async def group(asked: InspectGroup) -> GroupEvidence:
-        from rivven.app.lag_evidence import inspect_group
+        from rivven.background.lag_evidence import inspect_group
 
         return await inspect_group(s, asked.group_id)
 
     async def records(asked: FindWaitingRecords) -> list[WaitingRecord | None]:
-        from rivven.app.lag_evidence import find_waiting_records
+        from rivven.background.lag_evidence import find_waiting_records
 
         return await find_waiting_records(s, asked.positions)
 
     async def throttles(asked: ListThrottles) -> list[Throttle]:
-        from rivven.app.lag_evidence import list_throttles
+        from rivven.background.lag_evidence import list_throttles
 
         return await list_throttles(s, asked.prefix, asked.principals, asked.topics)
 

@@ -17,7 +17,7 @@ from rivven.telemetry.storage_metrics import COMPACTION_TOTALS
 from rivven_shared.names import CACHE_PREFIX
 
 if TYPE_CHECKING:
-    from rivven.app.topic_usage import TopicUsage
+    from rivven.background.topic_usage import TopicUsage
 
 
 def start_retention(s: Services) -> None:
@@ -115,7 +115,7 @@ def watch_storage_metrics(s: Services) -> None:
 
     @cache
     def usage() -> TopicUsage:
-        from rivven.app.topic_usage import TopicUsage  # Only a scrape needs this.
+        from rivven.background.topic_usage import TopicUsage  # Only a scrape needs this.
 
         return TopicUsage(s)
 

@@ -45,7 +45,7 @@ JUDGE_BY_THE_DATE = {
         features.caches.index http.admin.transactions records.job_delays records.validation
         rights.cedar.engine""",
     "show an age or a period": """
-        api.quorum app.usage_history features.tenants.usage.audit_events
+        api.quorum background.usage_history features.tenants.usage.audit_events
         features.tiered_storage.backup.bucket_check
         features.tiered_storage.backup.writer http.admin.source_connectors http.console.transactions
         http.console.lag_explanation http.metrics_exposition telemetry.usage_history transactions.service""",

@@ -2,7 +2,7 @@
 
 from contextlib import contextmanager
 
-from rivven.app.queue_health_checks import BACKLOG_JOBS
+from rivven.background.queue_health_checks import BACKLOG_JOBS
 from rivven.records.batch import build_batch
 from rivven.records.job_delays import NOT_BEFORE_HEADER
 from rivven.records.record import Record

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from rivven.app.topic_purge import GracePeriods
+from rivven.background.topic_purge import GracePeriods
 from rivven.cluster.metadata.commands import DeleteTopic, RestoreTopic
 from rivven.cluster.metadata.nodes import LEVELS, PURGED_REPLICAS_LEVEL, UpgradeCluster
 from rivven.cluster.metadata.partition_state import NO_LEADER, pack_rows, unpack_rows

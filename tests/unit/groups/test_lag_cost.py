@@ -7,7 +7,7 @@ from types import SimpleNamespace as Fake
 from uuid import uuid4
 
 from rivven.api.offsets import EARLIEST
-from rivven.app.consumer_lag import ConsumerLag
+from rivven.background.consumer_lag import ConsumerLag
 from rivven.groups.events import CommittedOffset
 from rivven.http.console.consumers import Consumers
 from rivven.http.console.groups import GroupRoutes, GroupsQuery

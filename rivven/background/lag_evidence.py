@@ -8,7 +8,7 @@ from typing import Final
 
 from rivven.api.connection_session import Session
 from rivven.api.topic_log_access import find_waiting_record
-from rivven.app.services import Services
+from rivven.background.node import Node
 from rivven.core.time_slices import current_time_slice, iterate_with_pauses
 from rivven.errors import RivvenError
 from rivven.groups.group import Group
@@ -25,7 +25,7 @@ THROTTLED_SECONDS: Final = WAIT_MAX_S + 5
 """A client counts as throttled for this long after a throttled fetch. By then it has sent the next one."""
 
 
-async def inspect_group(s: Services, group_id: str) -> GroupEvidence:
+async def inspect_group(s: Node, group_id: str) -> GroupEvidence:
     """Returns what this coordinator knows of a group, which need not exist. Raises coordinator errors."""
     groups, image = s.groups, s.metadata.image
     machine = await groups.current(groups.shard_of(group_id), s.clock.monotonic())
@@ -53,7 +53,7 @@ async def inspect_group(s: Services, group_id: str) -> GroupEvidence:
     )
 
 
-async def find_waiting_records(s: Services, positions: list[Position]) -> list[WaitingRecord | None]:
+async def find_waiting_records(s: Node, positions: list[Position]) -> list[WaitingRecord | None]:
     """Returns the first waiting record at each position, or None where this node cannot tell."""
     found: list[WaitingRecord | None] = [None] * len(positions)
     with suppress(TimeoutError):
@@ -64,7 +64,7 @@ async def find_waiting_records(s: Services, positions: list[Position]) -> list[W
     return found
 
 
-async def _find_waiting_record(s: Services, position: Position) -> WaitingRecord | None:
+async def _find_waiting_record(s: Node, position: Position) -> WaitingRecord | None:
     if (topic := s.metadata.image.topics_by_id.get(position.topic_id)) is None:
         return None
     partition = s.replicas.leader(topic.name, position.partition)
@@ -74,9 +74,7 @@ async def _find_waiting_record(s: Services, position: Position) -> WaitingRecord
     return WaitingRecord(offset, at_ms, partition.last_stable_offset, producer_id)
 
 
-async def list_throttles(
-    s: Services, prefix: str, principals: list[str], topics: list[str]
-) -> list[Throttle]:
+async def list_throttles(s: Node, prefix: str, principals: list[str], topics: list[str]) -> list[Throttle]:
     """Returns the clients of a namespace's principals whose fetches of these topics are throttled here."""
     since = s.clock.monotonic() - THROTTLED_SECONDS
     wanted_principals, wanted_topics = set(principals), set(topics)

@@ -13,8 +13,8 @@ from collections import Counter
 from contextlib import suppress
 from uuid import UUID
 
-from rivven.app.services import Services
 from rivven.audit.events import AuditEvent, by_operator
+from rivven.background.node import Node
 from rivven.cluster.metadata.commands import PurgeTopic
 from rivven.cluster.metadata.nodes import PURGED_REPLICAS_LEVEL, SOFT_DELETE_LEVEL
 from rivven.cluster.metadata.placement import PurgeReplicas
@@ -48,7 +48,7 @@ _log = logging.getLogger("rivven.log")
 class GracePeriods:
     """The background task that purges deleted topics after their grace period. Runs on the event loop."""
 
-    def __init__(self, s: Services) -> None:
+    def __init__(self, s: Node) -> None:
         self._s = s
         self._ages = Ages(s.clock)
         self._version: object = None

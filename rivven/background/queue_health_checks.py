@@ -6,13 +6,16 @@ The queues of tenants are left out, because the operator can do nothing about th
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from typing import Final
+from typing import TYPE_CHECKING, Final, Protocol
 
-from rivven.app.health.context import CheckContext
 from rivven.core.health_check import health_check
 from rivven.text import shell_word
 from rivven.types import Operation, ResourceType
 from rivven_shared.findings import Finding, FindingCode, Severity
+
+if TYPE_CHECKING:
+    from rivven.background.node import Node
+    from rivven.http.admin.routes import AdminRequest
 
 BACKLOG_JOBS: Final = 10_000
 """The alert RivvenConsumerLagging has the same threshold."""
@@ -33,11 +36,18 @@ JOBS_DEAD: Final = FindingCode(
 )
 
 
+class _Context(Protocol):
+    """What the check needs of `rivven.app.health.context.CheckContext`."""
+
+    services: Node
+    call: AdminRequest
+
+
 @health_check(JOBS_BACKLOG, JOBS_DEAD, each_node=True)
-async def queue_backlogs(context: CheckContext) -> AsyncIterator[Finding]:
+async def queue_backlogs(context: _Context) -> AsyncIterator[Finding]:
     if not any(context.services.groups.share_groups()):
         return
-    from rivven.app.consumer_lag import ConsumerLag  # Only a node with share groups needs it.
+    from rivven.background.consumer_lag import ConsumerLag  # Only a node with share groups needs it.
 
     def sees(kind: ResourceType, name: str) -> bool:
         return context.call.access.sees(Operation.DESCRIBE, kind, name)

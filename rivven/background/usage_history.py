@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 
-from rivven.app.services import Services
+from rivven.background.node import Node
 from rivven.core.time_slices import current_time_slice
 from rivven.telemetry.usage_history import NODE, STEP_MS, Charts, History
 
@@ -13,7 +13,7 @@ from rivven.telemetry.usage_history import NODE, STEP_MS, Charts, History
 class Recorder:
     """Periodically samples the usage of the node and of each namespace, for the console's charts."""
 
-    def __init__(self, s: Services) -> None:
+    def __init__(self, s: Node) -> None:
         self._s = s
         self._history = History(s.clock.now_ms())
 

@@ -12,8 +12,8 @@ from uuid import UUID
 
 from msgspec import msgpack
 
-from rivven.app.queue_backlogs import QueueBacklog, coordinated_queues, measure_backlogs, topic_ids_of
-from rivven.app.services import Services
+from rivven.background.node import Node
+from rivven.background.queue_backlogs import QueueBacklog, coordinated_queues, measure_backlogs, topic_ids_of
 from rivven.cluster.metadata.partition_state import NO_LEADER
 from rivven.cluster.peer_interfaces import Buffers, Call, Peer, decoded
 from rivven.core.time_slices import current_time_slice
@@ -41,7 +41,7 @@ class _TopicProgress(NamedTuple):
 class ConsumerLag:
     """Measures consumer lag on the event loop at each scrape. Overlapping scrapes share a measurement."""
 
-    def __init__(self, s: Services) -> None:
+    def __init__(self, s: Node) -> None:
         self._s = s
         self._measuring: asyncio.Task[None] | None = None
 

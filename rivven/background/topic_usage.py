@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from rivven.app.services import Services
+from rivven.background.node import Node
 from rivven.core.time_slices import current_time_slice, iterate_with_pauses
 from rivven.protocol.namespaces import realm_of, strip_namespace_prefix
 from rivven.telemetry.tenant_metrics import OTHERS
@@ -18,7 +18,7 @@ DELETED, TENANTS = "(deleted)", "(tenants)"
 class TopicUsage:
     """Fills the metrics by topic on the event loop. Overlapping scrapes share a measurement."""
 
-    def __init__(self, s: Services) -> None:
+    def __init__(self, s: Node) -> None:
         self._s = s
         self._root = TopicRanking(s.metrics.topics, (OTHERS,))
         self._tenants = TopicRanking(TopicMetrics(of_tenants=True), (OTHERS,) * 3)

@@ -13,7 +13,7 @@ from uuid import UUID
 
 from msgspec import convert
 
-from rivven.app.services import Services
+from rivven.background.node import Node
 from rivven.cluster.metadata.group_configs import DEAD_LETTER_TOPIC, GroupConfigs
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.cluster.metadata.topic_state import Topic
@@ -50,7 +50,7 @@ class QueueBacklog(NamedTuple):
     """The dead letters that no redrive has passed. None without a dead-letter topic, or if it is unknown."""
 
 
-def coordinated_queues(s: Services) -> list[ShareGroup]:
+def coordinated_queues(s: Node) -> list[ShareGroup]:
     """The share groups with jobs that this node reports."""
     if s.membership is not None and not s.membership.leased:
         return []  # Other nodes may coordinate them by now.
@@ -58,7 +58,7 @@ def coordinated_queues(s: Services) -> list[ShareGroup]:
     return [group for group in groups if has_jobs(s.metadata.image, group.group_id)]
 
 
-async def topic_ids_of(s: Services, queues: Iterable[ShareGroup]) -> set[UUID]:
+async def topic_ids_of(s: Node, queues: Iterable[ShareGroup]) -> set[UUID]:
     """The topics whose offsets `measure_backlogs` needs."""
     found: set[UUID] = set()
     async for (queue,) in current_time_slice().slices(list(queues), 1):
@@ -69,7 +69,7 @@ async def topic_ids_of(s: Services, queues: Iterable[ShareGroup]) -> set[UUID]:
 
 
 async def measure_backlogs(
-    s: Services, queues: Iterable[ShareGroup], bounds: Mapping[UUID, _PartitionBounds]
+    s: Node, queues: Iterable[ShareGroup], bounds: Mapping[UUID, _PartitionBounds]
 ) -> list[QueueBacklog]:
     """`bounds` has the start offsets and high watermarks. A partition without them is left out."""
     found = [
@@ -83,7 +83,7 @@ async def measure_backlogs(
 
 
 async def _count_unfinished(
-    s: Services, queue: ShareGroup, bounds: Mapping[UUID, _PartitionBounds]
+    s: Node, queue: ShareGroup, bounds: Mapping[UUID, _PartitionBounds]
 ) -> dict[str, TopicJobs]:
     found: dict[str, TopicJobs] = {}
     for name, partitions in queue.windows_by_topic(s.metadata.image, s.groups.steady_ms()):
@@ -113,7 +113,7 @@ async def _count_in_topic(
 
 
 async def _count_dead(
-    s: Services, queue: QueueBacklog, bounds: Mapping[UUID, _PartitionBounds], deadline: float
+    s: Node, queue: QueueBacklog, bounds: Mapping[UUID, _PartitionBounds], deadline: float
 ) -> int | None:
     """A letter counts until the redrives of all of the queue's topics have passed it."""
     if (letters := _letter_topic(s, queue.group)) is None or not (known := bounds.get(letters.topic_id)):
@@ -136,7 +136,7 @@ async def _count_dead(
 
 
 async def _redrive_position(
-    s: Services, group: str, topic: str, letters: Topic, stored: Mapping[int, range]
+    s: Node, group: str, topic: str, letters: Topic, stored: Mapping[int, range]
 ) -> dict[int, PartitionJobs]:
     """How far a redrive has come in the partitions in which it has begun. Raises RivvenError."""
     from rivven_client.jobs.dead_letters import position_group_of  # Only a queue with letters needs it.
@@ -152,17 +152,17 @@ async def _redrive_position(
     }
 
 
-def _coordinator_of(s: Services, group: str) -> int:
+def _coordinator_of(s: Node, group: str) -> int:
     topic = s.metadata.image.topics.get(GROUP_TOPIC)
     if topic is None or not topic.rows:
         return s.metadata.node_id
     return topic.rows[shard_of(group, len(topic.rows))].leader
 
 
-def _letter_name(s: Services, group: str) -> str:
+def _letter_name(s: Node, group: str) -> str:
     return s.metadata.image.of(GroupConfigs).text(group, DEAD_LETTER_TOPIC)
 
 
-def _letter_topic(s: Services, group: str) -> Topic | None:
+def _letter_topic(s: Node, group: str) -> Topic | None:
     name = _letter_name(s, group)
     return s.metadata.image.topics.get(prefix_of(group) + name) if name else None
