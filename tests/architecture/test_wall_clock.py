@@ -48,7 +48,7 @@ JUDGE_BY_THE_DATE = {
         api.quorum background.usage_history features.tenants.usage.audit_events
         features.tiered_storage.backup.bucket_check
         features.tiered_storage.backup.writer http.admin.source_connectors http.console.transactions
-        http.console.lag_explanation http.metrics_exposition telemetry.usage_history transactions.service""",
+        http.views.lag_explanation http.metrics_exposition telemetry.usage_history transactions.service""",
     "notice a wrong clock, or a date that one has written": """
         audit.file_sink core.timestamp_ages core.agreed_clock features.bridges.partition_mirror groups.offsets
         groups.share.groups log.compaction.compactor log.retention records.cache_entries

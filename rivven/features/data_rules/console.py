@@ -18,8 +18,8 @@ from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, Route
 from rivven.http.admin.services import AdminServices
 from rivven.http.console.data_rules import ReaderView
-from rivven.http.console.responses import answer
 from rivven.http.relay.in_process_client import stored_topic
+from rivven.http.views.responses import answer
 from rivven.rights.authorizer import Action
 from rivven.rights.explain import Explainer
 from rivven.rules.rule_parser import document_of

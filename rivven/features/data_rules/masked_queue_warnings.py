@@ -16,8 +16,8 @@ from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import RivvenError
 from rivven.features.data_rules.topic_rules import masks_on_write
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.console.consumers import Consumers
 from rivven.http.relay.in_process_client import Kafka
+from rivven.http.views.consumers import Consumers
 from rivven.protocol.namespaces import prefix_of, strip_namespace_prefix
 from rivven.rules.rule import DataRule, MaskField
 from rivven.types import Operation, ResourceType

@@ -26,7 +26,7 @@ from rivven.features.registry.imported_schemas import PARTS
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Input, Query, Raw, Route
-from rivven.http.console.responses import TEXT_LENGTH_MAX, ListQuery, answer, paginate
+from rivven.http.views.responses import TEXT_LENGTH_MAX, ListQuery, answer, paginate
 from rivven.types import Operation
 from rivven_shared.encryption_rules import find_refusal
 

@@ -19,7 +19,7 @@ from rivven.features.registry.request import RegistryRequest
 from rivven.features.registry.route_table import RegistryRoute
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
-from rivven.http.console.responses import TEXT_LENGTH_MAX, Name, answer
+from rivven.http.views.responses import TEXT_LENGTH_MAX, Name, answer
 from rivven.schemas.schema import REFERENCES_MAX, SCHEMA_BYTES_MAX
 from rivven.types import Operation
 

@@ -10,8 +10,8 @@ from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.transforms import Transform, group_of
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.console.consumers import Consumers, Offsets
 from rivven.http.relay.in_process_client import stored_topic
+from rivven.http.views.consumers import Consumers, Offsets
 from rivven.types import Operation, ResourceType
 from rivven_shared.lag import lag_of
 from rivven_shared.transform_positions import has_lost_offsets

@@ -63,8 +63,8 @@ from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, forbidden_problem
 from rivven.http.admin.services import AdminServices
-from rivven.http.console.consumers import Consumers
 from rivven.http.relay.in_process_client import partitions_of
+from rivven.http.views.consumers import Consumers
 from rivven.identity.authenticator import TRANSFORM
 from rivven.identity.tokens.token_service import TokenTerms
 from rivven.rights import cluster_right_shortcuts

@@ -19,8 +19,8 @@ from rivven.types import Operation, ResourceType
 from rivven_shared.lag_causes import CauseKind, total_lag
 
 if TYPE_CHECKING:
-    from rivven.http.console.consumers import Consumers
     from rivven.http.relay.in_process_client import Kafka
+    from rivven.http.views.consumers import Consumers
 
 
 class KindsQuery(PageQuery):
@@ -106,7 +106,7 @@ class StartOffsets(Input):
 
 
 async def _list_groups(consumers: Consumers, call: AdminRequest[object, KindsQuery]) -> Listing[ListedGroup]:
-    from rivven.http.console.consumers import topics_of_members
+    from rivven.http.views.consumers import topics_of_members
 
     call.access.filter(Operation.DESCRIBE, ResourceType.GROUP, ())  # The coordinators filter the names.
     groups, incomplete = await consumers.list_on_all_nodes(call)
@@ -133,8 +133,8 @@ async def _list_groups(consumers: Consumers, call: AdminRequest[object, KindsQue
 
 
 async def _describe_group(kafka: Kafka, call: AdminRequest) -> GroupDetails:
-    from rivven.http.console.consumers import Consumers, is_share, topics_of_members
-    from rivven.http.console.job_states import JobStates
+    from rivven.http.views.consumers import Consumers, is_share, topics_of_members
+    from rivven.http.views.job_states import JobStates
 
     name, consumers = call.path["id"], Consumers(kafka)
     group = await consumers.require_group(call, name)
@@ -168,8 +168,8 @@ async def _describe_group(kafka: Kafka, call: AdminRequest) -> GroupDetails:
 
 
 async def _explain_lag(services: AdminServices, explainer: Explainer, call: AdminRequest) -> GroupLag:
-    from rivven.http.console.consumers import Consumers, is_share
-    from rivven.http.console.lag_explanation import LagExplanation
+    from rivven.http.views.consumers import Consumers, is_share
+    from rivven.http.views.lag_explanation import LagExplanation
 
     name = call.path["id"]
     group = await Consumers(services.kafka()).find(call, name)
@@ -193,7 +193,7 @@ def routes(services: AdminServices, explainer: Explainer) -> list[AnyRoute]:
     relay = services.kafka
 
     def consumers() -> Consumers:
-        from rivven.http.console.consumers import Consumers
+        from rivven.http.views.consumers import Consumers
 
         return Consumers(relay())
 

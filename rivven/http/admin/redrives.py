@@ -13,8 +13,8 @@ from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.types import Operation, ResourceType
 
 if TYPE_CHECKING:
-    from rivven.http.console.redrive_state import RedriveFacts
     from rivven.http.relay.in_process_client import Kafka
+    from rivven.http.views.redrive_state import RedriveFacts
 
 _Index = Annotated[int, Field(ge=0, lt=2**31)]
 _Offset = Annotated[int, Field(ge=0, lt=2**63)]
@@ -52,7 +52,7 @@ class HeldLetters(BaseModel):
 def routes(relay: Callable[[], Kafka]) -> list[AnyRoute]:
     @cache
     def facts() -> RedriveFacts:
-        from rivven.http.console.redrive_state import RedriveFacts
+        from rivven.http.views.redrive_state import RedriveFacts
 
         return RedriveFacts(relay())
 

@@ -8,8 +8,8 @@ from rivven.cluster.metadata.config_entries import ConfigSource
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, Route
 from rivven.http.console.node_routes import NodeQuery
-from rivven.http.console.responses import answer
 from rivven.http.relay.in_process_client import Kafka, raise_on_error
+from rivven.http.views.responses import answer
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation

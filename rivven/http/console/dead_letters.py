@@ -25,14 +25,14 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.problem_details import Problem, from_error
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route, missing_right_problem
-from rivven.http.console.consumers import Consumers, is_share
 from rivven.http.console.data_rules import ConsoleRules
-from rivven.http.console.job_states import JobStates
 from rivven.http.console.messages import FETCH_BYTES
 from rivven.http.console.records import TIMEOUT_MS
-from rivven.http.console.redrive_state import RedriveFacts
-from rivven.http.console.responses import ROWS_MAX, TEXT_LENGTH_MAX, Index, Name, Number, answer
 from rivven.http.relay.in_process_client import Kafka, partitions_of, raise_on_error
+from rivven.http.views.consumers import Consumers, is_share
+from rivven.http.views.job_states import JobStates
+from rivven.http.views.redrive_state import RedriveFacts
+from rivven.http.views.responses import ROWS_MAX, TEXT_LENGTH_MAX, Index, Name, Number, answer
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.records.batch import build_batch

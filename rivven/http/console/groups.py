@@ -20,10 +20,18 @@ from rivven.http.admin.large_responses import JSON, json_with_items
 from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.admin.services import AdminServices
-from rivven.http.console.consumers import Consumers, SeenMember, is_share
-from rivven.http.console.job_states import JobStates
-from rivven.http.console.lag_explanation import LagExplanation
-from rivven.http.console.responses import (
+from rivven.http.relay.in_process_client import (
+    PARTITIONS_PER_REQUEST,
+    RELAYED,
+    Kafka,
+    partitions_of,
+    raise_on_error,
+    stored_topic,
+)
+from rivven.http.views.consumers import Consumers, SeenMember, is_share
+from rivven.http.views.job_states import JobStates
+from rivven.http.views.lag_explanation import LagExplanation
+from rivven.http.views.responses import (
     INT64_MAX,
     Index,
     Name,
@@ -35,14 +43,6 @@ from rivven.http.console.responses import (
     paginate_by_value,
     partition_key,
     rights,
-)
-from rivven.http.relay.in_process_client import (
-    PARTITIONS_PER_REQUEST,
-    RELAYED,
-    Kafka,
-    partitions_of,
-    raise_on_error,
-    stored_topic,
 )
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey

@@ -18,14 +18,13 @@ from rivven.core.fair_share import Ledger
 from rivven.http.admin.authentication import protect_from_eviction
 from rivven.http.admin.dispatch import LISTENER
 from rivven.http.admin.problem_details import Problem
+from rivven.http.relay.in_process_client import CLIENT_ID, logged_out
 from rivven.http.remote_endpoint import HttpPeer
 from rivven.identity.authenticator import Authenticated, Entropy
 from rivven.identity.sessions import Sessions
 from rivven.rights.authorizer import Subject
 from rivven.text import CONSOLE_PREFIX
 from rivven.types import Principal
-
-CLIENT_ID = "rivven-console"
 
 IDLE_SECONDS = 30 * 60
 LIFETIME_SECONDS = 8 * 3600
@@ -137,12 +136,6 @@ class Logins:
         if login.timer is not None:
             login.timer.cancel()
         self._sessions.remove(login.session)
-
-
-def logged_out() -> Problem:
-    """The 401 problem. It has no challenge, because a browser would show its own dialog and keep the
-    password."""
-    return Problem(401, "log in to the console")
 
 
 def _cookie_digest(cookie: str) -> bytes:

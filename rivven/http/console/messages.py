@@ -27,9 +27,9 @@ from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.problem_details import Problem, from_error, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.console.data_rules import ConsoleRules
-from rivven.http.console.responses import INT64_MAX, ROWS_MAX, TEXT_LENGTH_MAX, Name, Number, answer
 from rivven.http.console.schemas import ConsoleSchemas
 from rivven.http.relay.in_process_client import Kafka, partitions_of, raise_on_error, stored_topic
+from rivven.http.views.responses import INT64_MAX, ROWS_MAX, TEXT_LENGTH_MAX, Name, Number, answer
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.records.field_conditions import FieldCondition

@@ -16,9 +16,9 @@ from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.admin.services import TenantTrailAccess
-from rivven.http.console.responses import ROWS_MAX, ListQuery, answer
 from rivven.http.relay.audit_questions import SearchAudit, VerifyAudit
 from rivven.http.relay.session_questions import EndSession, ListSessions
+from rivven.http.views.responses import ROWS_MAX, ListQuery, answer
 from rivven.types import Operation
 
 

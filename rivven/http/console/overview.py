@@ -7,8 +7,8 @@ from rivven.cluster.node_reports import ReadHistory
 from rivven.core.time_slices import current_time_slice
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, Route
-from rivven.http.console.responses import answer
 from rivven.http.relay.in_process_client import Kafka, raise_on_error
+from rivven.http.views.responses import answer
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.telemetry.usage_history import FIGURES, NODE, STEP_MS, STEPS, Charts, chart_start_ms

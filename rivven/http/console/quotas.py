@@ -12,8 +12,8 @@ from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.resource_name_listing import NameSource, names_visible_to_caller
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
-from rivven.http.console.responses import ListQuery, Name, answer, paginate
 from rivven.http.relay.in_process_client import RELAYED, Kafka, raise_on_error
+from rivven.http.views.responses import ListQuery, Name, answer, paginate
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 

@@ -14,7 +14,6 @@ from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.request_checks import BODY_BYTES_MAX
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.console.key_partition import find_key_partition
-from rivven.http.console.responses import INT64_MAX, Index, Name, Number, answer
 from rivven.http.console.schemas import ConsoleSchemas
 from rivven.http.console.topic_effects import preview_trim
 from rivven.http.relay.in_process_client import (
@@ -24,6 +23,7 @@ from rivven.http.relay.in_process_client import (
     raise_on_error,
     stored_topic,
 )
+from rivven.http.views.responses import INT64_MAX, Index, Name, Number, answer
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.records.batch import build_batch

@@ -27,9 +27,9 @@ from rivven.http.console import (
     transactions,
 )
 from rivven.http.console.data_rules import ConsoleRules
-from rivven.http.console.responses import ROWS_MAX, answer, rights
 from rivven.http.console.schemas import ConsoleSchemas
 from rivven.http.relay.in_process_client import Kafka
+from rivven.http.views.responses import ROWS_MAX, answer, rights
 from rivven.identity.tokens.token_service import may_manage_tokens
 from rivven.rights.explain import Explainer
 from rivven.types import CLUSTER_NAME, Operation, ResourceType

@@ -20,11 +20,11 @@ from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.admin.services import AdminServices
 from rivven.http.admin.topics import find_visible_exports
-from rivven.http.console.consumers import Consumers, topics_of_members
-from rivven.http.console.responses import Name, answer
 from rivven.http.relay.in_process_client import Kafka
 from rivven.http.relay.topic_changes import TopicChanges
 from rivven.http.relay.topic_contents import measure_contents, read_held_offsets
+from rivven.http.views.consumers import Consumers, topics_of_members
+from rivven.http.views.responses import Name, answer
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, ResourceType

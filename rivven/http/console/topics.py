@@ -18,8 +18,11 @@ from rivven.config.settings import SettingKind
 from rivven.core.time_slices import current_time_slice
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
-from rivven.http.console.consumers import Consumers
-from rivven.http.console.responses import (
+from rivven.http.console.topic_rates import SHORTEST_SECONDS, TopicRates
+from rivven.http.relay.in_process_client import RELAYED, Kafka, partitions_of, stored_topic
+from rivven.http.relay.topic_changes import TopicChanges
+from rivven.http.views.consumers import Consumers
+from rivven.http.views.responses import (
     ROWS_MAX,
     Name,
     SortedQuery,
@@ -30,9 +33,6 @@ from rivven.http.console.responses import (
     partition_key,
     rights,
 )
-from rivven.http.console.topic_rates import SHORTEST_SECONDS, TopicRates
-from rivven.http.relay.in_process_client import RELAYED, Kafka, partitions_of, stored_topic
-from rivven.http.relay.topic_changes import TopicChanges
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, PartitionByName, ResourceType

@@ -10,8 +10,8 @@ from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
-from rivven.http.console.responses import ListQuery, Name, answer, paginate
 from rivven.http.relay.in_process_client import Kafka, raise_on_error
+from rivven.http.views.responses import ListQuery, Name, answer, paginate
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.shards.sharding import shard_of

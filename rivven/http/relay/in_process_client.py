@@ -21,8 +21,8 @@ from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.questions import Questions
 from rivven.core.time_slices import current_time_slice, iterate_with_pauses
 from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
+from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.console.logins import CLIENT_ID, logged_out
 from rivven.http.relay.relayed_requests import NOT_RELAYED, VERSIONS, KafkaCall
 from rivven.protocol import codec
 from rivven.protocol import messages as m
@@ -34,8 +34,17 @@ from rivven_shared.effects.offsets import OffsetMove, find_wanted_offset
 
 RELAYED = Self_("the gate decides about the Kafka requests that the route makes")
 
+CLIENT_ID = "rivven-console"
+"""That of a browser's session, and of the requests that are made for it."""
+
 PARTITIONS_PER_REQUEST = 500
 """A request for this many partitions is encoded in a millisecond."""
+
+
+def logged_out() -> Problem:
+    """The 401 problem for a browser. It has no challenge, because the browser would show its own dialog and
+    keep the password."""
+    return Problem(401, "log in to the console")
 
 
 class OnBehalf(NamedTuple):

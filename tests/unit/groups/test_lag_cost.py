@@ -9,8 +9,8 @@ from uuid import uuid4
 from rivven.api.offsets import EARLIEST
 from rivven.background.consumer_lag import ConsumerLag
 from rivven.groups.events import CommittedOffset
-from rivven.http.console.consumers import Consumers
 from rivven.http.console.groups import GroupRoutes, GroupsQuery
+from rivven.http.views.consumers import Consumers
 from rivven_shared.lag import lag_of
 
 GROUPS = [f"g{number}" for number in range(40)]

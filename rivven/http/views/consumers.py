@@ -1,4 +1,4 @@
-"""Collects the members, offsets and lag of groups of all kinds from their coordinators, for the console."""
+"""Collects the members, offsets and lag of groups of all kinds from their coordinators."""
 
 from __future__ import annotations
 

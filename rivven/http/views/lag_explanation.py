@@ -36,9 +36,9 @@ from rivven.http.admin.access_denials import (
 )
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.admin.services import AdminServices
-from rivven.http.console.consumers import Consumers, SeenMember
 from rivven.http.relay.in_process_client import Kafka
 from rivven.http.relay.lag_questions import ASK_SECONDS, FindWaitingRecords, InspectGroup, ListThrottles
+from rivven.http.views.consumers import Consumers, SeenMember
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.namespaces import strip_namespace_prefix

@@ -14,9 +14,9 @@ from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import UnknownTopicOrPartition
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, missing_right_problem
-from rivven.http.console.consumers import Consumers
 from rivven.http.relay.in_process_client import Kafka
 from rivven.http.relay.job_questions import HoldLetters, ListHeldLetters
+from rivven.http.views.consumers import Consumers
 from rivven.types import Operation, ResourceType
 from rivven_client.jobs.dead_letters import RedrivePosition
 
