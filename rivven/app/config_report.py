@@ -1,4 +1,6 @@
-"""A node's report on whether it runs what the operator gave it. `http.admin.config_check` compares them.
+"""A node's report on whether it runs what the operator gave it.
+
+`http.admin.cluster.config_check` compares them.
 
 The report holds no secret. Only keys of `config.node_consistency` are in it, and none of those is a secret or
 names a secret's file. Lists and the content of files travel as digests, which no route passes on.
@@ -21,7 +23,7 @@ from rivven.config.load import ConfigError
 from rivven.config.node_consistency import provider_values, shared_values
 from rivven.core.watched_files import FILE_BYTES_MAX, Signature, check_all, refused_changes, signature_of
 from rivven.errors import ErrorCode, RivvenError
-from rivven.http.admin.config_problems import DIGEST
+from rivven.http.admin.cluster.config_problems import DIGEST
 from rivven.telemetry.redaction import redact_text
 from rivven.text import truncate_text
 from rivven_shared.listing import first_lines

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, cast
 
 from rivven.app.health.context import CheckContext
 from rivven.core.health_check import health_check
-from rivven.http.admin.credential_expiries import report_expiries
+from rivven.http.admin.cluster.credential_expiries import report_expiries
 from rivven_shared.expiry_findings import EXPIRY_CODES, judge_expiries
 from rivven_shared.findings import Finding
 

@@ -29,45 +29,44 @@ from rivven.features.tenants.routes import (
 from rivven.features.tiered_storage import routes as tiers
 from rivven.features.tiered_storage.backup import routes as remote
 from rivven.features.transforms.routes import transforms, wasm
-from rivven.http.admin import (
+from rivven.http.admin import resource_name_listing
+from rivven.http.admin.access import (
     access_denials,
-    audit,
-    audit_report,
-    audit_trails,
     authz,
-    broker,
-    broker_settings,
     cedar_policies,
     client_sessions,
-    cluster,
-    cluster_secret,
+    quotas,
+    refused_passwords,
+    revocations,
+    roles,
+    tokens,
+    users,
+)
+from rivven.http.admin.audit import audit_report, audit_search, audit_trails
+from rivven.http.admin.cluster import (
+    broker,
+    broker_settings,
+    cluster_changes,
     cluster_status,
     config_check,
     credential_expiries,
     debug,
-    deleted_topics,
-    encryption_keys,
     findings,
-    groups,
     metadata,
     node_urls,
-    ownership_labels,
-    quotas,
-    redrives,
-    refused_passwords,
-    resource_name_listing,
     restart_check,
-    revocations,
-    roles,
-    secret_rotation,
-    shared_secrets,
+    trust_clock_route,
+)
+from rivven.http.admin.keys import cluster_secret, encryption_keys, secret_rotation, shared_secrets
+from rivven.http.admin.messaging import (
+    deleted_topics,
+    groups,
+    ownership_labels,
+    redrives,
     source_connectors,
     streams_groups,
-    tokens,
     topics,
     transactions,
-    trust_clock_route,
-    users,
 )
 from rivven.http.admin.openapi_route import OpenApiDocument
 from rivven.http.admin.realm_routing import in_each_realm
@@ -84,7 +83,7 @@ def all_routes(services: AdminServices, features: Features, document: OpenApiDoc
         *broker.routes(services.broker),
         *cluster_status.routes(services.broker, services.metadata, services.membership),
         *node_urls.routes(services.broker, services.metadata, services.membership),
-        *cluster.routes(services.metadata, services.membership, services.unclean_elections),
+        *cluster_changes.routes(services.metadata, services.membership, services.unclean_elections),
         *trust_clock_route.routes(services),
         *credential_expiries.routes(services),
         *restart_check.routes(services),
@@ -103,7 +102,7 @@ def all_routes(services: AdminServices, features: Features, document: OpenApiDoc
         *_security_routes(services),
         *refused_passwords.routes(services),
         *revocations.routes(services),
-        *audit.routes(services.audit, features.tenants.trails),
+        *audit_search.routes(services.audit, features.tenants.trails),
         *audit_report.routes(services),
         *audit_trails.routes(services.metadata),
         *authz.routes(explainer, services.lookup, services.realms),

@@ -43,7 +43,9 @@ class SourceKey(NamedTuple):
 
 
 class SourceFacts(Struct, frozen=True):
-    """A source connector's status report, with the fields of `http.admin.source_connectors.SourceReport`."""
+    """A source connector's status report, with the fields of
+    `http.admin.messaging.source_connectors.SourceReport`.
+    """
 
     runner: str
     state: str

@@ -38,23 +38,23 @@ JUDGE_BY_THE_DATE = {
         api.connection_session cluster.metadata.tenants.realms cluster.metadata.token_records
         cluster.metadata.tokens
         features.tenants.exchanged_tokens features.tenants.routes.token_exchange features.transforms.service
-        http.admin.authentication http.admin.exposed_tokens http.admin.tokens http.console.logins identity.*
-        server.listener tls.*""",
+        http.admin.authentication http.admin.audit.exposed_tokens http.admin.access.tokens http.console.logins
+        identity.* server.listener tls.*""",
     "apply dates that clients, policies or operators have given; a mistake is undone with the clock": """
         api.share.partition_reader api.topic_log_access api.transaction_admin api.invalid_timestamps
-        features.caches.index http.admin.transactions records.job_delays records.validation
+        features.caches.index http.admin.messaging.transactions records.job_delays records.validation
         rights.cedar.engine""",
     "show an age or a period": """
         api.quorum background.usage_history features.tenants.usage.audit_events
         features.tiered_storage.backup.bucket_check
-        features.tiered_storage.backup.writer http.admin.source_connectors http.console.transactions
+        features.tiered_storage.backup.writer http.admin.messaging.source_connectors http.console.transactions
         http.views.lag_explanation http.metrics_exposition telemetry.usage_history transactions.service""",
     "notice a wrong clock, or a date that one has written": """
         audit.file_sink core.timestamp_ages core.agreed_clock features.bridges.partition_mirror groups.offsets
         groups.share.groups log.compaction.compactor log.retention records.cache_entries
         transactions.markers""",
     "announce ends, which are dates": """
-        app.credential_expiry core.credential_expiries http.admin.credential_expiries""",
+        app.credential_expiry core.credential_expiries http.admin.cluster.credential_expiries""",
     "pauses between early counts; too early does no harm": "audit.decision_counts",
     "date counts, estimate growth, or repeat a look or a warning; too early does no harm": """
         app.audit.audit_retention audit.flood_guard audit.repeated_change_counts audit.disk_space

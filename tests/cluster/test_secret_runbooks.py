@@ -151,7 +151,7 @@ def test_shared_secrets_are_rotated_only_once_every_member_refuses_the_leaked_se
 @pytest.mark.nightly
 def test_node_that_cannot_save_a_new_secret_is_named_and_the_command_fails(tmp_path):
     cluster = ShippedCluster(tmp_path)
-    cluster.patch(1, "import rivven.http.admin.shared_secrets as route\nroute.CONFIRM_SECONDS = 3")
+    cluster.patch(1, "import rivven.http.admin.keys.shared_secrets as route\nroute.CONFIRM_SECONDS = 3")
     with cluster:
         cluster.until(lambda: stored(cluster[3]) == stored(cluster[1]))
         (blocked := cluster[3].data / "scram-decoy.key").unlink()

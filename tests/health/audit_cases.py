@@ -22,7 +22,7 @@ from rivven.log.files import OsFiles
 OsFiles.free_bytes = lambda files, path: 600 << 20
 """
 TIME_FOR_ONE_PAGE = """
-from rivven.http.admin import audit_health_checks
+from rivven.http.admin.audit import audit_health_checks
 audit_health_checks._SPARE_SHARE = 1
 """
 

@@ -13,7 +13,7 @@ from rivven.features.data_rules.rule_validation import is_imported
 from rivven.features.data_rules.start import CONFIGURED_RULE
 from rivven.features.data_rules.topic_rules import TopicRules
 from rivven.features.data_rules.unmatched_mask_warnings import MaskReview
-from rivven.http.admin.authz import explainer_for_realm, is_disabled, look_up_member
+from rivven.http.admin.access.authz import explainer_for_realm, is_disabled, look_up_member
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, Route
 from rivven.http.admin.services import AdminServices

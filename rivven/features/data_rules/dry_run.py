@@ -24,7 +24,7 @@ from rivven.features.data_rules.routes.models import (
 from rivven.features.data_rules.rule_validation import is_imported
 from rivven.features.data_rules.topic_rules import TopicRules
 from rivven.features.data_rules.unmatched_mask_warnings import MaskReview, RulesFor
-from rivven.http.admin.authz import look_up_member
+from rivven.http.admin.access.authz import look_up_member
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.in_process_client import Kafka, stored_topic

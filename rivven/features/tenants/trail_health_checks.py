@@ -8,8 +8,8 @@ from functools import partial
 from rivven.app.health.context import CheckContext
 from rivven.core.health_check import health_check
 from rivven.features.tenants.start import TenantsFeature
-from rivven.http.admin.audit_health_checks import SEARCH_CODES, search_for_tokens
-from rivven.http.admin.exposed_tokens import exposed_in_tenant_trail
+from rivven.http.admin.audit.audit_health_checks import SEARCH_CODES, search_for_tokens
+from rivven.http.admin.audit.exposed_tokens import exposed_in_tenant_trail
 from rivven.types import Operation
 from rivven_shared.findings import Finding
 

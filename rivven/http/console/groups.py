@@ -15,7 +15,6 @@ from rivven.api.offsets import LATEST
 from rivven.api.permissions import Filter, Reach
 from rivven.core.time_slices import current_time_slice, iterate_with_pauses
 from rivven.errors import ErrorCode
-from rivven.http.admin.job_counts import JobCounts
 from rivven.http.admin.large_responses import JSON, json_with_items
 from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
@@ -29,6 +28,7 @@ from rivven.http.relay.in_process_client import (
     stored_topic,
 )
 from rivven.http.views.consumers import Consumers, SeenMember, is_share
+from rivven.http.views.job_counts import JobCounts
 from rivven.http.views.job_states import JobStates
 from rivven.http.views.lag_explanation import LagExplanation
 from rivven.http.views.responses import (

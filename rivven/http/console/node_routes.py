@@ -11,7 +11,7 @@ from rivven.api.permissions import Permission, Reach
 from rivven.audit.event_reader import EventFilter, is_notable
 from rivven.cluster.node_reports import ListExpiries
 from rivven.cluster.questions import Questions
-from rivven.http.admin.audit import PATTERN_LENGTH_MAX, managed_tenant, sees_only_root
+from rivven.http.admin.audit.audit_search import PATTERN_LENGTH_MAX, managed_tenant, sees_only_root
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route

@@ -17,9 +17,9 @@ from rivven.config.units import to_plain_number
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import InvalidRequest
 from rivven.http.admin.large_responses import JSON
+from rivven.http.admin.messaging.topics import find_visible_exports
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.admin.services import AdminServices
-from rivven.http.admin.topics import find_visible_exports
 from rivven.http.relay.in_process_client import Kafka
 from rivven.http.relay.topic_changes import TopicChanges
 from rivven.http.relay.topic_contents import measure_contents, read_held_offsets

@@ -33,7 +33,7 @@ class EndSession(Question[bool], tag="end"):
 
 
 async def list_sessions(sessions: Sessions, asked: ListSessions) -> SessionPage:
-    from rivven.http.admin.client_sessions import session_info  # Only the console needs these.
+    from rivven.http.admin.access.client_sessions import session_info  # Only the console needs these.
     from rivven.http.views.responses import ListQuery, paginate
 
     shown = (each for each in sessions.all() if not (asked.root_only and _belongs_to_tenant(each)))

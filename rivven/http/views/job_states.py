@@ -13,11 +13,11 @@ from rivven.cluster.metadata.group_configs import DEAD_LETTER_TOPIC, JOBS_LEVEL,
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import RivvenError
 from rivven.groups.share.job_counts import PartitionJobs
-from rivven.http.admin.job_counts import JobCounts
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.in_process_client import Kafka, partitions_of
 from rivven.http.relay.job_questions import CountJobs
 from rivven.http.views.consumers import Consumers
+from rivven.http.views.job_counts import JobCounts
 from rivven.types import Operation, PartitionByName, ResourceType
 from rivven_client.jobs.dead_letters import position_group_of
 

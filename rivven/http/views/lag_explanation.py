@@ -29,7 +29,7 @@ from rivven.core.time_slices import current_time_slice, iterate_with_pauses
 from rivven.errors import RivvenError
 from rivven.groups.lag_evidence import GroupEvidence, Position
 from rivven.groups.rebalance_history import REBALANCES_KEPT
-from rivven.http.admin.access_denials import (
+from rivven.http.admin.access.access_denials import (
     DenialInfo,
     DenialRoutes,
     DenialsQuery,

@@ -1,8 +1,8 @@
 """What a redrive needs beyond Kafka's requests: whether a record is listed, and its held letters.
 
-The console's redrive calls this directly, and the command through `http.admin.redrives`. Both have checked
-the caller's right on the group of the redrive's position. Every method needs Read on the topic, and may raise
-RivvenError.
+The console's redrive calls this directly, and the command through `http.admin.messaging.redrives`. Both have
+checked the caller's right on the group of the redrive's position. Every method needs Read on the topic, and
+may raise RivvenError.
 """
 
 from __future__ import annotations

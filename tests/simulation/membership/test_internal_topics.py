@@ -16,7 +16,7 @@ from rivven.cluster.metadata.placement import (
     SyncedChange,
 )
 from rivven.cluster.metadata.topics import MINIMUM
-from rivven.http.admin import cluster_status
+from rivven.http.admin.cluster import cluster_status
 from rivven.log.sync_times import SyncDelay
 from rivven.telemetry import Metrics
 from tests.simulation.membership.world import World, simulated

@@ -23,7 +23,7 @@ from rivven.cluster.metadata.topics import Placed
 from rivven.cluster.replication import post_crash_elections, unclean_elections
 from rivven.cluster.replication.post_crash_elections import ABSENT_SECONDS
 from rivven.errors import ErrorCode
-from rivven.http.admin.election_plans import election_info
+from rivven.http.admin.cluster.election_plans import election_info
 from rivven.log.retention import delete_records_before
 from rivven.testing.files import CrashFiles, Fault
 from tests.seeds import seeds

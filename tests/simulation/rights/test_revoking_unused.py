@@ -11,7 +11,7 @@ import textwrap
 
 import pytest
 
-from rivven.http.admin.audit_implicit_rights import NeedSurvey
+from rivven.http.admin.audit.audit_implicit_rights import NeedSurvey
 from rivven_client.audit.access_verdicts import AccessJudge
 from rivven_client.audit.needed_access import Objections
 from rivven_client.audit.usage import TrailUses

@@ -30,7 +30,8 @@ from rivven.config.broker_settings import broker_defaults
 from rivven.errors import RivvenError
 from rivven.features.tenants.isolation import TenantIsolation
 from rivven.features.tenants.namespace_acls import NamespaceAcls
-from rivven.http.admin import audit_report, tokens
+from rivven.http.admin.access import tokens
+from rivven.http.admin.audit import audit_report
 from rivven.http.admin.pagination import PageQuery
 from rivven.identity.authenticator_services import AuthenticationServices
 from rivven.identity.users import Users

@@ -9,7 +9,7 @@ from rivven.app.config_report import ConfigReporter
 from rivven.cluster.node_reports import NodeReport
 from rivven.config.load import validate
 from rivven.core.tasks import Tasks
-from rivven.http.admin.config_problems import differing_listeners, differing_settings
+from rivven.http.admin.cluster.config_problems import differing_listeners, differing_settings
 from rivven_shared.identity_keys import decides_users_or_groups
 
 LISTENER = {"name": "clients", "protocol": "sasl_ssl", "bind": "127.0.0.1:9093"}

@@ -12,7 +12,7 @@ import rivven_cli
 from rivven.config.timestamps import parse_timestamp
 from rivven.config.units import parse_duration, to_plain_number
 from rivven.errors import InvalidRequest
-from rivven.http.admin.audit import _format_time_bound
+from rivven.http.admin.audit.audit_search import _format_time_bound
 from rivven_cli.main import cli
 from rivven_cli.unit_options import AuditMoment, Instant, Time, print_parsed_time, warn_of_empty_range
 

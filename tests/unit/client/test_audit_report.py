@@ -18,7 +18,7 @@ from rivven.audit.events import EVENT_TYPES, AuditEvent, in_realm, timestamp
 from rivven.audit.flood_guard import TOGETHER, FloodGuard, TrailBudget
 from rivven.audit.verify import LOST_LINES
 from rivven.core.permission_actions import Permit
-from rivven.http.admin.audit_report import _Given, _grant_info
+from rivven.http.admin.audit.audit_report import _Given, _grant_info
 from rivven.protocol import messages as m
 from rivven.rights.acl import describe_rule
 from rivven.rights.authorizer import Action

@@ -1,8 +1,8 @@
 """The list of shared secrets is complete, and other lists agree with it."""
 
 from rivven.cluster.node_reports import SecretReport
-from rivven.http.admin.cluster_secret import judge_member_secrets
-from rivven.http.admin.shared_secrets import rotation_obstacles
+from rivven.http.admin.keys.cluster_secret import judge_member_secrets
+from rivven.http.admin.keys.shared_secrets import rotation_obstacles
 from rivven.keys.secret_list import OF_ONE_NODE, SHARED
 from rivven.keys.secrets import PLAIN_FILES
 from rivven_cli.keys.commands import SECRETS

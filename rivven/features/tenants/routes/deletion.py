@@ -7,7 +7,7 @@ from rivven.audit.events import principal_text
 from rivven.cluster.metadata.service import MetadataService
 from rivven.features.tenants.routes.namespaces import AUDITED
 from rivven.features.tenants.start import TenantsFeature
-from rivven.http.admin.erasures import JSON
+from rivven.http.admin.keys.erasures import JSON
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, Route
 from rivven.types import Operation
 

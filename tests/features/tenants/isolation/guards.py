@@ -65,12 +65,12 @@ GUARDS = {
     "the wall around internal topics": (Guard(_WALL, "if internal and ", "if False and "), "readonly"),
     "the wall around imports": (Guard(_WALL, " if operation in _ON_IMPORTS else None", ""), "tenants"),
     "owning listed transactions": (
-        Guard("http/admin/transactions.py", " if call.owns(each.transactional_id)", ""),
+        Guard("http/admin/messaging/transactions.py", " if call.owns(each.transactional_id)", ""),
         "root beside tenant",
     ),
     "owning a fetch session": (Guard("api/fetch_sessions.py", "session.owner != owner", "False"), "tenants"),
     "owning a connection": (
-        Guard("http/admin/client_sessions.py", "call.chosen in (realm, tenant_of(realm))", "True"),
+        Guard("http/admin/access/client_sessions.py", "call.chosen in (realm, tenant_of(realm))", "True"),
         "tenants",
     ),
     "the check of producer ids": (Guard("transactions/service.py", "if not shared and ", "if "), "tenants"),

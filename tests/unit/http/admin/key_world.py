@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 from uuid import UUID
 
-from rivven.http.admin import encryption_keys as module
+from rivven.http.admin.keys import encryption_keys as module
 from rivven.http.admin.routes import AdminRequest, Raw, Route
 from rivven.identity.authenticator import Authenticated
 from rivven.keys.inventory import KeyInventory, KnownKek, Stored, TopicKeyUse, take_inventory

@@ -7,7 +7,7 @@ import pytest
 from rivven.audit.event_reader import search_page
 from rivven.audit.events import AuditEvent, timestamp
 from rivven.errors import InvalidRequest
-from rivven.http.admin import audit
+from rivven.http.admin.audit import audit_search as audit
 from tests.unit.audit.trails import START_MS, Written, empty_disk
 from tests.unit.audit.world import LOG
 

@@ -1,0 +1,1 @@
+"""Routes about keys and secrets: their rotation, their providers, and shredding."""

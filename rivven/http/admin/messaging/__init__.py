@@ -1,0 +1,1 @@
+"""Routes about topics, groups, transactions and source connectors."""
