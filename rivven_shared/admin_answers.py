@@ -1085,13 +1085,6 @@ class PiiFindings(TypedDict):
     unavailable: list[int]
 
 
-class PlannedMove(TypedDict):
-    topic: str
-    partition: int
-    before: list[int]
-    after: list[int]
-
-
 class PolicyInfo(TypedDict):
     id: str
     effect: str
@@ -1145,12 +1138,6 @@ class QuotaInfo(TypedDict):
 
 class Readiness(TypedDict):
     ready: bool
-
-
-class RebalancePlan(TypedDict):
-    bytes: NotRequired[list[int]]
-    reasons: NotRequired[list[str]]
-    items: list[PlannedMove]
 
 
 class RecordErasure(TypedDict):
@@ -1231,10 +1218,6 @@ class RemoteVerified(TypedDict):
     unauthenticated: int
     findings: list[RemoteFinding]
     next: RemotePlace | None
-
-
-class ReplicaMoves(TypedDict):
-    items: list[PlannedMove]
 
 
 class RestartReason(TypedDict):

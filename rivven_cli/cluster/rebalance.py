@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NotRequired, TypedDict, cast
 
 import click
 
@@ -19,7 +19,21 @@ from rivven_client.failures import ClientFailed, FailureKind
 from rivven_shared.cluster_findings.partitions import format_count
 
 if TYPE_CHECKING:
-    from rivven_shared.admin_answers import ClusterInfo, PlannedMove, RebalancePlan
+    from rivven_shared.admin_answers import ClusterInfo
+
+    class PlannedMove(TypedDict):
+        topic: str
+        partition: int
+        before: list[int]
+        after: list[int]
+
+    class RebalancePlan(TypedDict):
+        """The route sends this in pieces, so the OpenAPI document has no model of it."""
+
+        items: list[PlannedMove]
+        bytes: NotRequired[list[int]]
+        reasons: NotRequired[list[str]]
+
 
 PLAN_ATTEMPTS = 3
 CHECKED_AT_ONCE = 100
@@ -103,11 +117,11 @@ def _plan(session: CliSession) -> RebalancePlan:
     admin = session.admin_with_timeout(120)
     for _ in range(PLAN_ATTEMPTS - 1):
         try:
-            return rest.plan_rebalance(admin)
+            return cast("RebalancePlan", rest.plan_rebalance(admin))
         except ClientFailed as failure:
             if failure.kind is not FailureKind.TIMEOUT:
                 raise
-    return rest.plan_rebalance(admin)
+    return cast("RebalancePlan", rest.plan_rebalance(admin))
 
 
 def _partition_name(move: PlannedMove) -> str:

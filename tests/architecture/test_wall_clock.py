@@ -25,7 +25,8 @@ READ_THE_MACHINE = {
     "judges a certificate, as OpenSSL does": "peers.tls_setup",
     "judges the end of an account, which is a date in the directory": "ldap.provider",
     "date a figure": "http.metrics_exposition telemetry.loop_stalls",
-    "use only the monotonic clock": "api.advertised_topology features.registry.record_codec",
+    "use only the monotonic clock": """
+        api.advertised_topology features.registry.record_codec identity.providers.provider_account""",
     "notices that a file has changed": "core.watched_files",
     "keep or judge a segment's time, which `set_segment_mtime` has taken from the broker's clock": """
         log.compaction.swap log.truncated_data log.files log.retention log.wal_replay""",

@@ -33,9 +33,9 @@ from rivven.cluster.metadata.topics import Topics
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import InvalidRequest
 from rivven.http.admin.cluster.election_plans import PartitionElection, election_info
-from rivven.http.admin.large_responses import json_with_items, require_on_topic, require_on_topics
+from rivven.http.admin.large_responses import JSON, json_with_items, require_on_topic, require_on_topics
 from rivven.http.admin.problem_details import not_found
-from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Input, Raw, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Input, Media, Raw, Route
 from rivven.machine.command import Command, Reply
 from rivven.protocol.namespaces import realm_of
 from rivven.types import Operation, PartitionById, ResourceType
@@ -98,20 +98,6 @@ class Moves(ThrottledTrial):
     """Reassignments to begin now. Without any, all moves that are under way get the throttle."""
 
     items: list[PlannedMove] = Field(max_length=PARTITIONS_PER_COMMAND)
-
-
-class ReplicaMoves(BaseModel):
-    """The reassignments by which a topic gets its new number of replicas."""
-
-    items: list[PlannedMove]
-
-
-class RebalancePlan(BaseModel):
-    """The reassignments that would balance the nodes. Without any, only `items` is there."""
-
-    bytes: list[int] = Field(default=[], description="How much each of the items has to copy.")
-    reasons: list[str] = Field(default=[], description="Why each of the items is planned.")
-    items: list[PlannedMove]
 
 
 class Copies(Trial):
@@ -403,7 +389,7 @@ def routes(
             planning,
             changes.plan,
             "Plan moves that balance the nodes",
-            RebalancePlan,
+            JSON,
         ),
         _change_route("rebalance", changes.move, "Start some moves of a plan", Moves, None),
         _change_route("elections", changes.elect, "Elect leaders of partitions", Election, Elected),
@@ -412,7 +398,7 @@ def routes(
             changes.copies,
             "Change the number of replicas",
             Copies,
-            ReplicaMoves,
+            JSON,
             "topic:{topic}",
         ),
     ]
@@ -426,7 +412,7 @@ def _change_route(
     handler: Handler[_Change, object],
     summary: str,
     body: type[_Change],
-    response: type[BaseModel] | None,
+    response: type[BaseModel] | Media | None,
     target: str = "cluster",
 ) -> AnyRoute:
     return Route(
