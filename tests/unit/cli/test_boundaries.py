@@ -22,7 +22,6 @@ MAY_IMPORT_THE_BROKER = {
     "auth/try_login.py",
     "authz/commands.py",
     "authz/dry_run.py",
-    "cluster/clocks.py",
     "cluster/local_commands.py",
     "cluster/secrets.py",
     "commands/cache.py",
