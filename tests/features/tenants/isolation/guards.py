@@ -107,7 +107,6 @@ EVERY_GUARD = {name: guard for name, (guard, _) in GUARDS.items()} | BRIDGE_GUAR
 NO_GUARDS = {
     "def owns(": "It defines the check.",
     "def coverable(": "It defines the check.",
-    "not context.call.owns(queue.group)": "It keeps tenants out of the gauge. A reader meets the wall.",
     "return self._translation.owns(stored)": "It passes the question on.",
     " and request.coverable(name)": "It keeps a shortcut from imports. The wall is asked either way.",
     "return self.owns(name) and ": "It keeps imports out of a listing. The wall is asked about the rest.",
@@ -126,7 +125,7 @@ NO_GUARDS = {
     "not names.owns(name)": "It tells a topic handle that it reads an import.",
     "if context.names.owns(stored):": "It tells a queue that an import is masked, as its fetch is anyway.",
     "if self._context.names.owns(stored):": "It picks the topics whose masks and regions withhold schemas.",
-    "context.call.owns(queue.group)": "It keeps tenants out of the gauge. The wall is asked about a reader.",
+    "context.call.owns(group) and ": "It keeps tenants out of the gauge. The wall is asked about a reader.",
     "own = stored in topics and call.owns(stored)": "It spares an importer a false warning about its alias.",
 }
 """Lines that ask about an owner, but that no isolation depends on alone."""
