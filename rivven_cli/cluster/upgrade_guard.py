@@ -6,7 +6,7 @@ may object to the very mistake that the upgrade corrects. Only what the running 
 | the objection                          | stops the upgrade                                        |
 |----------------------------------------|----------------------------------------------------------|
 | says `may_lose`                        | if that is true                                          |
-| comes from 0.7.0, which does not say   | unless a changed configuration explains it               |
+| comes from 0.7.0, which does not say   | unless a changed or invalid file explains it             |
 | is that the check lacks memory         | no, or the limit could never be raised                   |
 | is that the node gives no other result | yes                                                      |
 
@@ -33,7 +33,7 @@ _LOST_STATES: Final = ("missing", "destroyed", "disabled", "pending-destruction"
 _NO_ENCRYPTION: Final = "HTTP_501"
 
 # How the hints of 0.7.0 begin.
-_INVALID_FILE: Final = "correct the configuration;"
+_INVALID_FILE: Final = ("correct the configuration;", "correct the users file", "correct the roles file")
 _EXPLAINED_ONLY_BY: Final = {
     "check the files this listener names": ("tls", "listeners"),
     "check the certificate file": ("cluster.tls",),

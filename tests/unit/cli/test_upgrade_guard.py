@@ -28,3 +28,17 @@ def test_change_of_another_key_excuses_no_lost_certificate_secret_or_data(monkey
 
     assert blocked_after_change_of("broker.num.partitions") == [1]
     assert blocked_after_change_of(key) == []
+
+
+@pytest.mark.parametrize("hint", ["correct the users file", "correct the roles file, or name another"])
+def test_wrong_users_or_roles_file_is_no_loss_and_excuses_none(monkeypatch, hint):
+    monkeypatch.setattr(upgrade_guard.rest, "key_status", lambda _: {"keys": []})
+    monkeypatch.setattr(upgrade_guard.rest, "config_check", lambda _: {"problems": []})
+
+    def blocked(*hints):
+        problems = [{"reason": "it is wrong", "hint": each} for each in hints]
+        node = {"id": 1, "verdict": "would_fail", "problems": problems}
+        return upgrade_guard.nodes_that_may_lose(SimpleNamespace(admin=None), [node])
+
+    assert blocked(hint) == []
+    assert blocked(hint, "check the files this listener names") == [1]
