@@ -20,6 +20,8 @@ from rivven.testing.unsynced import PAGE_BYTES, Directory, Inode
 from rivven_keys.files import FileStatus
 from rivven_shared.symlinks import DanglingLink
 
+SECTOR_BYTES = 512
+
 
 class PowerCut(BaseException):
     """A simulated power failure at a file operation.
@@ -310,6 +312,8 @@ class CrashFiles:
             raise PowerCut
         fault = self._fault("write", path)
         length = len(data) if fault is None else min(fault.written, len(data))
+        if length < len(data) and position + length < SECTOR_BYTES <= len(node.content):
+            length = 0  # No system overwrites a part of a sector, on which the headers of files rely.
         growth = max(0, position + length - len(node.content))
         full = growth > self.free_bytes(path)
         if full:

@@ -73,3 +73,8 @@ def test_simulation_detects_a_pause_that_never_ends(monkeypatch):
     monkeypatch.setattr(Committer, "_cancel_pause", lambda self: None)
     with pytest.raises(AssertionError, match=r"never begins|never ended"):
         simulate(range(SEEDS_PER_TEST))
+
+
+@pytest.mark.medium
+def test_full_disk_while_the_write_ahead_log_gets_a_new_header_leaves_the_old_one():
+    simulate([360801196])
