@@ -19,5 +19,5 @@ def frequent_indexes(seed):
         patch.setattr(loader, "LOAD_BYTES", 1_000)
         patch.setattr(time_slices.TimeSlice, "over", lambda _: slices.random() < 0.1)
         # It would outlive the simulation's loop, with the whole process's collections suspended.
-        patch.setattr(time_slices._PatientCollector, "wait", lambda *_: None)
+        patch.setattr(time_slices._PatientCollector, "wait", lambda *_, is_new: None)
         yield

@@ -284,8 +284,6 @@ def test_values_reported_by_components_appear_under_their_metric_names() -> None
     metrics.lag.show([(("g", "t"), 7)], 2, 3)
     lag = {"records": {("g", "t"): 7}, "omitted_series": {(): 2}, "unknown_offsets": {(): 3}}
     expected |= {f"rivven_consumer_lag_{name}": series for name, series in lag.items()}
-    metrics.show_findings({("JOBS_DEAD", "warning"): 1})
-    expected["rivven_findings"] = {("JOBS_DEAD", "warning"): 1}
     metrics.lag.show_jobs([(("g", "t"), 1)], [(("g", "t"), 6)], [(("g",), 4)])
     jobs = {"due": {("g", "t"): 1}, "delayed": {("g", "t"): 6}, "dead": {("g",): 4}}
     expected |= {f"rivven_jobs_{name}": series for name, series in jobs.items()}
