@@ -65,6 +65,11 @@ def backup_that_lacks_records(stage):
         texts = {each.code: each.text for each in findings_of(node, reader)}
         assert "orders" not in texts["BACKUP_DAMAGED"] and folder not in texts["BACKUP_DAMAGED"]
         assert texts["BACKUP_OMITS_TOPICS"] == omitted.text
+        released = rest.remote_status(api_of(node, reader))
+        assert {each["topic"] for each in released["damage"]} == {""}
+        assert released["excluded_topics"] == ["local"]
+        stranger = user_with(node, {"cluster": ["describe"]})
+        assert rest.remote_status(api_of(node, stranger))["excluded_topics"] == []
 
         (slow := node.directory / "slow").touch()
 

@@ -9,7 +9,9 @@ from uuid import UUID
 from pydantic import BaseModel, ConfigDict, Field
 
 from rivven.api.permissions import Permission, Reach
+from rivven.http.admin.large_responses import operators_topics
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
+from rivven.rights.request_access import Access
 from rivven.types import Operation
 
 if TYPE_CHECKING:
@@ -41,7 +43,9 @@ class DamagedObject(BaseModel):
 
     problem: Literal["missing", "altered"]
     key: str = Field(description="Its name below the prefix.")
-    topic: str = Field(description="Empty for the metadata, a key store or a heartbeat.")
+    topic: str = Field(
+        description="Empty for the metadata, a key store or a heartbeat, and if the caller may not see it."
+    )
 
 
 class GoneOffsets(BaseModel):
@@ -89,7 +93,9 @@ class RemoteStatus(BaseModel):
     damaged_objects: int = Field(default=0, description="A restore would fail unless this is 0.")
     damage: list[DamagedObject] = Field(default=[], description="Up to 20 of those objects for each node.")
     excluded_topics: list[str] = Field(
-        default=[], description="Those with remote.log.copy.disable. The times do not hold for them."
+        default=[],
+        description="Those with remote.log.copy.disable that the caller may describe."
+        " The times do not hold for them.",
     )
     metadata_ms: int | None = Field(default=None, description="When the metadata was last uploaded.")
     keks: list[str] = Field(default=[], description="With these KEKs, a restore opens everything.")
@@ -146,10 +152,22 @@ class RemoteVerified(BaseModel):
     next: RemotePlace | None = Field(description="Null at the end.")
 
 
+def _hide_topics(status: RemoteStatus, access: Access) -> None:
+    """Removes the names of the topics that the caller may not describe. Their damage is still listed."""
+    named = {*status.excluded_topics, *(each.topic for each in status.damage if each.topic)}
+    visible = operators_topics(access, Operation.DESCRIBE, named)
+    status.excluded_topics = [topic for topic in status.excluded_topics if topic in visible]
+    for each in status.damage:
+        if each.topic not in visible:
+            each.topic = ""
+
+
 def routes(inspection: Callable[[], RemoteInspection | Rehearsal]) -> list[AnyRoute]:
 
-    async def status(_call: AdminRequest) -> RemoteStatus:
-        return RemoteStatus(**await inspection().status())
+    async def status(call: AdminRequest) -> RemoteStatus:
+        found = RemoteStatus(**await inspection().status())
+        _hide_topics(found, call.access)
+        return found
 
     async def verify(call: AdminRequest[RemoteVerifyRequest | None]) -> RemoteVerified:
         asked: RemoteVerifyRequest = call.body or RemoteVerifyRequest()
