@@ -237,6 +237,8 @@ def test_console_login_lands_on_charts_that_are_keyboard_accessible(console, bro
     console.sees("The last hour", "Stored")
     console.until("/^[0-9]+%$/.test(document.querySelector('.figures > :last-child dd')?.textContent)")
     console.press("Tab")
+    assert console.run("document.activeElement.textContent") == "Run all checks"
+    console.press("Tab")
     moment = "document.activeElement.ariaValueText"
     assert console.run("document.activeElement.ariaLabel") == "Messages in"
     assert re.fullmatch(r"[0-9,.]+/s, now", console.run(moment))
