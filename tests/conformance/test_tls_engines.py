@@ -140,7 +140,8 @@ def test_certificate_reload_switches_the_tls_engine_for_the_key_and_drops_no_cli
         return served(broker, "renewed", client())[0]
 
     port, log, usual = port_of(broker, "renewed"), LogTail(broker), ROOT.issue()
-    openssl(tmp_path, "req -x509 -newkey rsa-pss -nodes -subj /CN=localhost -keyout odd.key -out odd.crt")
+    names = "-subj /CN=localhost -addext subjectAltName=DNS:localhost,IP:127.0.0.1"
+    openssl(tmp_path, f"req -x509 -newkey rsa-pss -nodes {names} -keyout odd.key -out odd.crt")
     connection = replace(broker.connection(), bootstrap=f"localhost:{port}", ca=broker.directory / "root.crt")
     with Client(connection) as staying:
         assert renew((tmp_path / "odd.crt").read_bytes(), (tmp_path / "odd.key").read_bytes()) == "ssl"
