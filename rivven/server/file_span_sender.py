@@ -80,6 +80,9 @@ class SpanSender:
         for pending in (self._timer, self._loading):
             if pending is not None:
                 pending.cancel()
+        # A task that is cancelled before its first step never runs its `finally`, and its error refers to us.
+        self._timer = None
+        self._loading = None
 
     def send(self, buffers: deque[memoryview]) -> int:
         """Send from the front of the queue, whether buffers or file ranges.

@@ -35,12 +35,18 @@ async def not_yet_started(wired):
     wired.connection._on_readable()
 
 
+async def about_to_load_an_answer(wired):
+    wired.connection._start_span_sender()
+    wired.connection._spans._begin_loading()
+
+
 async def malformed_behind_a_request(wired):
     await wired.send(METADATA + b"\xff" * 4)
 
 
 @pytest.mark.parametrize(
-    "before", [answered, muted, still_running, not_yet_started, malformed_behind_a_request]
+    "before",
+    [answered, muted, still_running, not_yet_started, about_to_load_an_answer, malformed_behind_a_request],
 )
 async def test_closed_connection_is_freed_although_its_session_is_kept(before):
     wired = Wired()
