@@ -33,7 +33,7 @@ status_and_verify.read_backup_status = read_slowly
 
 
 def s3_server(directory):
-    pytest.importorskip("boto3")
+    pytest.importorskip("boto3", reason="boto3 is not installed")
     return Seaweed(directory)
 
 
