@@ -74,6 +74,7 @@ nav:
   - Operate:
       - operate/operations.md
       - operate/upgrade.md
+      - operate/upgrade-older.md
       - operate/cluster.md
       - operate/cluster-runbooks.md
       - operate/cluster-certificates.md
@@ -137,58 +138,67 @@ nav:
       - reference/tenant-fairness.md
       - secure/tenant-erasure.md
   - Reference:
-      - reference/configuration.md
-      - reference/cli.md
-      - reference/commands.md
-      - reference/admin-api.md
-      - reference/registry.md
-      - reference/metrics.md
-      - reference/limits.md
-      - reference/alerts.md
-      - reference/findings.md
-      - reference/cluster.md
-      - reference/cluster-levels.md
-      - reference/helm-chart.md
-      - reference/proxies.md
-      - reference/bridges.md
-      - reference/bucket.md
-      - reference/rehearsal.md
-      - reference/apply.md
-      - reference/repair.md
-      - reference/processes.md
-      - reference/performance.md
-      - reference/clocks.md
-      - reference/expiry.md
-      - reference/console.md
-      - reference/tenants.md
-      - reference/clients.md
-      - reference/interop.md
-      - reference/tool-rights.md
-      - reference/authentication.md
-      - reference/users-and-tokens.md
-      - reference/ldap.md
-      - reference/authorization.md
-      - reference/plugins.md
-      - reference/quotas.md
-      - reference/erasure.md
-      - reference/audit.md
-      - reference/audit-report.md
-      - reference/audit-size.md
-      - reference/tls.md
-      - reference/encryption.md
-      - reference/data-rules.md
-      - reference/deleting-topics.md
-      - reference/restoring-files.md
-      - reference/setup.md
-      - reference/packages.md
-      - reference/restart-check.md
-      - reference/cluster-status.md
-      - reference/consumer-lag.md
-      - reference/transforms.md
-      - reference/postgres.md
-      - reference/python-client.md
-      - reference/work-queue.md
-      - reference/dead-letters.md
-      - reference/django.md
-      - reference/query.md
-      - reference/schema-formats.md
+      - Look-up tables:
+          - reference/configuration.md
+          - reference/cli.md
+          - reference/commands.md
+          - reference/admin-api.md
+          - reference/metrics.md
+          - reference/limits.md
+          - reference/alerts.md
+          - reference/findings.md
+          - reference/apply.md
+      - Clients:
+          - reference/clients.md
+          - reference/interop.md
+          - reference/tool-rights.md
+          - reference/python-client.md
+          - reference/schema-formats.md
+          - reference/consumer-lag.md
+          - reference/work-queue.md
+          - reference/dead-letters.md
+          - reference/django.md
+          - reference/query.md
+      - Cluster:
+          - reference/cluster.md
+          - reference/cluster-status.md
+          - reference/cluster-levels.md
+          - reference/restart-check.md
+          - reference/clocks.md
+          - reference/bridges.md
+      - Storage and backup:
+          - reference/bucket.md
+          - reference/bucket-backup.md
+          - reference/bucket-restore.md
+          - reference/rehearsal.md
+          - reference/restoring-files.md
+          - reference/repair.md
+          - reference/deleting-topics.md
+      - Security:
+          - reference/authentication.md
+          - reference/users-and-tokens.md
+          - reference/ldap.md
+          - reference/authorization.md
+          - reference/tls.md
+          - reference/expiry.md
+          - reference/encryption.md
+          - reference/audit.md
+          - reference/audit-report.md
+          - reference/audit-size.md
+          - reference/quotas.md
+          - reference/tenants.md
+          - reference/plugins.md
+      - Data:
+          - reference/registry.md
+          - reference/data-rules.md
+          - reference/erasure.md
+          - reference/transforms.md
+          - reference/postgres.md
+      - Deployment:
+          - reference/setup.md
+          - reference/packages.md
+          - reference/helm-chart.md
+          - reference/proxies.md
+          - reference/processes.md
+          - reference/performance.md
+          - reference/console.md

@@ -27,9 +27,11 @@ def book_of(page: Path, docs: Path) -> str:
 
 
 def anchors(page: Path) -> set[str]:
-    """The anchors of a page's headings, without `#`."""
-    headings = re.findall(r"^#+ (.+)$", page.read_text(encoding="utf-8"), re.MULTILINE)
-    return {re.sub(r"[^\w -]", "", title).strip().lower().replace(" ", "-") for title in headings}
+    """The anchors of a page, without `#`: those of its headings, and those that moved sections have left."""
+    text = page.read_text(encoding="utf-8")
+    headings = re.findall(r"^#+ (.+)$", text, re.MULTILINE)
+    of_headings = {re.sub(r"[^\w -]", "", title).strip().lower().replace(" ", "-") for title in headings}
+    return of_headings | set(re.findall(r'<a id="([^"]+)">', text))
 
 
 def for_site(markdown: str, page: Path, docs: Path) -> str:

@@ -236,7 +236,7 @@ FEATURES: Final = (
     ),
     Feature(
         "SAVED_KEKS_LEVEL",
-        "every controller records that a [saved keyring](bucket.md#saved-keyrings) is retired",
+        "every controller records that a [saved keyring](bucket-backup.md#saved-keyrings) is retired",
         "a controller of 0.6.0 or earlier does not",
     ),
 )

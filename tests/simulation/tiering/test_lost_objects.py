@@ -376,4 +376,4 @@ def test_manual_states_the_requests_that_the_check_makes():
     requests = 1000 * checks * of_a_partition + nodes * (looks * of_a_look + checks * of_the_rest)
     listings = 1000 * checks + nodes * (looks + checks)
     stated = f"**{requests:,.0f} requests a day**, of which {listings:,.0f} are listings"
-    assert stated in (ROOT / "docs/reference/bucket.md").read_text()
+    assert stated in (ROOT / "docs/reference/bucket-backup.md").read_text()
