@@ -1,4 +1,4 @@
-"""Confines this process as systemd would for a unit: its system calls, its address families and its /proc.
+"""Confines this process as systemd would for a unit: its system calls, address families, /proc and mounts.
 
 It imports only the standard library, because it runs between the start of a process and its `exec`.
 """
@@ -11,9 +11,11 @@ import os
 import re
 import socket
 import subprocess
+from pathlib import Path
 
 _ALLOW, _ERRNO, _EQUAL = 0x7FFF0000, 0x00050000, 4
 _NEW_MOUNTS, _PRIVATE_BELOW = 0x20000, 0x44000
+_FOLLOWING_BELOW, _BIND_BELOW, _REMOUNT_READ_ONLY = 0x84000, 0x5000, 0x1021
 
 
 def values(unit, key):
@@ -56,6 +58,28 @@ def confine(unit):
         )
         assert added == 0
     assert seccomp.seccomp_load(rules) == 0
+
+
+def protect_system(writable):
+    """As `ProtectSystem=strict`, for the folders that a host of the root sandbox may write. It needs root."""
+    libc = ctypes.CDLL(None, use_errno=True)
+
+    def mount(source, target, flags):
+        if libc.mount(os.fsencode(source), os.fsencode(target), None, flags, None):
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), target)
+
+    assert libc.unshare(_NEW_MOUNTS) == 0
+    mount("", "/", _FOLLOWING_BELOW)
+    for folder in writable:
+        mount(folder, folder, _BIND_BELOW)
+    for folder in ("/", "/etc", "/var/lib", "/srv", "/mnt", "/mnt/backup"):
+        allowed = any(Path(folder).is_relative_to(each) for each in writable)
+        if not allowed and _is_mounted(folder):
+            mount("", folder, _REMOUNT_READ_ONLY)
+
+
+def _is_mounted(folder):
+    return any(line.split()[1] == folder for line in Path("/proc/mounts").read_text().splitlines())
 
 
 def _hide_most_of_proc():

@@ -10,9 +10,9 @@ import pytest
 
 from tests.architecture.source import ROOT
 from tests.deployment.programs import required
-from tests.deployment.root_sandbox import HOSTS, as_root, install_lines, needs_root
+from tests.deployment.root_sandbox import HOSTS, SERVER, Sandbox, install_lines, needs_root
 from tests.dev.runbook import blocks
-from tests.dev.transcript import parse_steps, run_transcript
+from tests.dev.transcript import parse_steps
 
 PAGE = ROOT / "docs/start/production.md"
 ONE_NODE, THREE_NODES = "Set up one node", "Set up three nodes"
@@ -50,11 +50,11 @@ def signs_in_to_console(address):
 
 def follow(directory, *transcripts):
     """Installs the package, and runs the blocks in one shell."""
-    required("setpriv")
-    prepare = f"{install_lines()}\nmkdir /mnt/data-backup /mnt/key-backup /mnt/keyring-backup\n"
-    return run_transcript(
-        "".join(transcripts), lambda script: as_root(directory, prepare + script, trace=False)[0]
-    )
+    with Sandbox(directory) as sandbox:
+        sandbox.run(SERVER, install_lines())
+        for host in (SERVER, HOSTS[2]):
+            sandbox.run(host, "mkdir /mnt/data-backup /mnt/key-backup /mnt/keyring-backup")
+        sandbox.types(SERVER, *transcripts)
 
 
 def files_with(folder, text):
@@ -99,9 +99,8 @@ def test_production_page_sets_up_one_node_whose_backup_restores(tmp_path):
         "$ systemctl start rivven\n",
         READ_BACK,
     )
-    assert_encrypted_and_private(
-        tmp_path / "var-lib", tmp_path / "etc", tmp_path / "srv/rivven-setup/pki/ca.key"
-    )
+    server = tmp_path / "hosts" / SERVER
+    assert_encrypted_and_private(server / "var/lib", server / "etc", server / "srv/rivven-setup/pki/ca.key")
 
 
 @pytest.mark.slow
@@ -121,14 +120,15 @@ def test_production_page_sets_up_three_nodes_that_tolerate_a_failure(tmp_path):
         f"$ {doctor.command}\n...\nok metadata cluster: 3 brokers, 2 topics\nok record ...\n...\n",
         *other_checks,
         section(CONSOLE),
-        signs_in_to_console("broker-2.example.com:2094"),
+        signs_in_to_console("broker-2.example.com:9094"),
         f"$ ssh root@broker-3.example.com {backup}\n",
         "$ rivven cluster status --wait\n",
         "$ ssh root@broker-1.example.com systemctl stop rivven\n",
         READ_BACK,
     )
-    for host in (tmp_path / "mnt" / name for name in HOSTS):
-        assert_encrypted_and_private(host / "var/lib", host / "etc", tmp_path / "srv/rivven-setup/pki/ca.key")
+    ca_key = tmp_path / "hosts" / SERVER / "srv/rivven-setup/pki/ca.key"
+    for host in (tmp_path / "hosts" / name for name in HOSTS[:3]):
+        assert_encrypted_and_private(host / "var/lib", host / "etc", ca_key)
 
 
 @pytest.mark.slow
