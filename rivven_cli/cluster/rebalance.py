@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, NotRequired, TypedDict, cast
 import click
 
 from rivven_cli.cluster.status import is_retriable, poll_status, within_option
-from rivven_cli.exits import Exit
+from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import confirm, dry_run_option, output_option, report_done, show_rows, warn, yes_option
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
@@ -33,6 +33,7 @@ if TYPE_CHECKING:
         items: list[PlannedMove]
         bytes: NotRequired[list[int]]
         reasons: NotRequired[list[str]]
+        min_replicas: NotRequired[int]
 
 
 PLAN_ATTEMPTS = 3
@@ -52,6 +53,13 @@ throttle_option = click.option(
 
 @click.command()
 @click.option(
+    "--min-replicas",
+    type=click.IntRange(1, 100),
+    default=1,
+    metavar="N",
+    help="Also raise topics with fewer replicas to N, tenants' too. Internal topics follow the voters.",
+)
+@click.option(
     "--at-once",
     type=click.IntRange(1, 100),
     default=8,
@@ -66,6 +74,7 @@ throttle_option = click.option(
 @pass_session
 def rebalance(
     session: CliSession,
+    min_replicas: int,
     at_once: int,
     throttle: int | None,
     within: float | None,
@@ -78,7 +87,7 @@ def rebalance(
     After Ctrl-C, a new run continues the work. It also waits for the moves in progress, and applies
     --throttle to them.
     """
-    answer = _plan(session)
+    answer = _plan(session, min_replicas)
     plan, left = answer["items"], []
     details = zip(plan, answer.get("bytes", ()), answer.get("reasons", ()), strict=False)
     explained = [{**move, "bytes": size, "reason": reason} for move, size, reason in details]
@@ -113,15 +122,26 @@ def _describe_outcome(plan: list[PlannedMove], running: int, left: list[str], *,
     return "; ".join(parts) or "no replica has to move"
 
 
-def _plan(session: CliSession) -> RebalancePlan:
+def _plan(session: CliSession, min_replicas: int) -> RebalancePlan:
+    plan = _fetch_plan(session, {"min_replicas": min_replicas} if min_replicas > 1 else None)
+    if plan.get("min_replicas", 1) != min_replicas:
+        raise CommandFailed(
+            "the version of the node that answers does not support --min-replicas",
+            "upgrade it, or run for each topic: rivven topic alter NAME --replication-factor N",
+            Exit.REFUSED,
+        )
+    return plan
+
+
+def _fetch_plan(session: CliSession, query: Mapping[str, int] | None) -> RebalancePlan:
     admin = session.admin_with_timeout(120)
     for _ in range(PLAN_ATTEMPTS - 1):
         try:
-            return cast("RebalancePlan", rest.plan_rebalance(admin))
+            return cast("RebalancePlan", rest.plan_rebalance(admin, query=query))
         except ClientFailed as failure:
             if failure.kind is not FailureKind.TIMEOUT:
                 raise
-    return cast("RebalancePlan", rest.plan_rebalance(admin))
+    return cast("RebalancePlan", rest.plan_rebalance(admin, query=query))
 
 
 def _partition_name(move: PlannedMove) -> str:

@@ -55,7 +55,8 @@ TOO_FEW_REPLICAS: Final = FindingCode(
     Severity.NOTE,
     "cluster",
     "Topics have fewer than three replicas, or tolerate the loss of fewer nodes than the cluster does.",
-    "with three machines: rivven topic alter NAME --replication-factor 3",
+    "with three machines: rivven cluster rebalance --min-replicas 3; or for one topic:"
+    " rivven topic alter NAME --replication-factor 3",
 )
 
 CODES: Final = (
@@ -103,6 +104,7 @@ def _remedy_for_weak_topics(status: ClusterInfo) -> str:
     voters = len(status.get("voters", ()))
     remedy = (
         "wait for their replicas, lower their min.insync.replicas, or:"
+        f" rivven cluster rebalance --min-replicas {voters}; or for one topic:"
         f" rivven topic alter NAME --replication-factor {voters}"
     )
     if status["level"] < FOLLOWING_LEVEL and voters > 3:

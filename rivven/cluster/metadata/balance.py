@@ -10,7 +10,8 @@ Terms
   leader.
 
 The goals, by priority, and the steps that pursue them:
-1. No replica on a lost node: `_repair`, only in an automatic plan.
+1. No replica on a lost node: `_repair`, only in an automatic plan. Or the number of replicas that the
+   operator has asked for: `_add_replicas`.
 2. No full disk: `_relieve_full_disks`.
 3. The replicas of a partition in different racks: `_balance_counts`.
 4. Even bytes: `_balance_bytes`.
@@ -53,6 +54,7 @@ Only twice that distance starts a move, so that fluctuating sizes move nothing.
 
 REASONS = {
     "down": "node {} stays down",
+    "replicas": "it has fewer than {} replicas",
     "no_room": "node {} has run out of room",
     "full": "the disk of node {} is full",
     "racks": "node {} shares its rack with another replica",
@@ -71,7 +73,7 @@ class Move(NamedTuple):
     after: Replicas
     size: int = 0
     cause: tuple[str, int] = ("", 0)
-    """Why the partition moves: a key of REASONS, and the node that this reason is about."""
+    """Why the partition moves: a key of REASONS, and the node or number that this reason is about."""
 
     @property
     def reason(self) -> str:
@@ -115,6 +117,7 @@ class _Planned:
     target: Replicas
     size: int
     counts: _Counts
+    internal: bool
     weight: int = 0
     """The size that counts for evening out bytes: 0 for a partition much smaller than the mean.
 
@@ -151,8 +154,9 @@ def unusable_nodes(row: PartitionRow, lost: frozenset[int], exhausted: frozenset
 class _Planner:
     """The state of one plan: the targets chosen so far, and the counts and bytes that would result."""
 
-    def __init__(self, nodes: Nodes, disks: Disks, scope: Scope | None) -> None:
+    def __init__(self, nodes: Nodes, disks: Disks, scope: Scope | None, min_replicas: int) -> None:
         self._scope = scope
+        self._min_replicas = min_replicas
         self._lost = scope.lost if scope else frozenset()
         self._exhausted = disks.exhausted
         self._disks = DiskRoom(nodes.by_id, disks)
@@ -178,6 +182,9 @@ class _Planner:
         everything = yield from self._count_current_load(topics)
         broken, movable = [], []
         for part in everything:
+            if not part.internal:  # The controller gives those their replicas.
+                self._add_replicas(part)
+                yield
             row = part.row
             if row.leader == NO_LEADER:
                 continue
@@ -212,7 +219,7 @@ class _Planner:
                     row, unusable_nodes(row, self._lost, self._exhausted)
                 )
                 size = self._disks.count(topic.topic_id, index, row, stuck)
-                parts.append(_Planned(topic.name, index, row, row.target, size, counts))
+                parts.append(_Planned(topic.name, index, row, row.target, size, counts, topic.internal))
                 yield
         least = max(SMALL_BYTES, sum(part.size for part in parts) // (10 * len(parts) or 1))
         for part in parts:
@@ -271,9 +278,11 @@ class _Planner:
 
     # -- scoring a placement ---------------------------------------------------------------------------------
 
-    def _other_replica_domains(self, part: _Planned, source: int) -> tuple[list[int], list[str | None]]:
+    def _other_replica_domains(
+        self, part: _Planned, source: int | None
+    ) -> tuple[list[int], list[str | None]]:
         """Returns the machines and the racks of the partition's replicas other than `source`."""
-        others = exclude_nodes(part.target, (source,))
+        others = part.target if source is None else exclude_nodes(part.target, (source,))
         return [self._machine[node] for node in others], [self._rack[node] for node in others]
 
     def _load(self, part: _Planned, machine: int, less: int = 0) -> tuple[int, int]:
@@ -304,15 +313,16 @@ class _Planner:
         off = self._bytes[machine] - self._mean
         return max(0, abs(off + more) - self._slack) ** 2 - max(0, abs(off) - self._slack) ** 2
 
-    def _best_destination(self, part: _Planned, source: int) -> tuple[int, int] | None:
-        """Returns the best machine to move a partition's replica on `source` to, as (number of the
-        partition's other replicas in its rack, machine).
+    def _best_destination(self, part: _Planned, source: int | None) -> tuple[int, int] | None:
+        """Returns the best machine for a partition's replica on `source`, or without one for a further
+        replica, as (number of the partition's other replicas in its rack, machine).
         """
+        home = None if source is None else self._machine[source]
         taken, racks = self._other_replica_domains(part, source)
         candidates = [
             (
                 _count_in_rack(self._rack[machine], racks),
-                machine != self._machine[source],
+                machine != home,
                 self._unevenness(machine, part.weight),
                 self._load(part, machine),
                 machine,
@@ -331,6 +341,24 @@ class _Planner:
         return [node for node in row.target if node in unfit]
 
     # -- steps -----------------------------------------------------------------------------------------------
+
+    def _add_replicas(self, part: _Planned) -> None:
+        """Raises the partition to the wanted number of replicas. Raises RivvenError if that is impossible."""
+        wanted = self._min_replicas
+        while len(part.target) < wanted:
+            best = self._best_destination(part, None)
+            if best is None:
+                machines = {*self._processes, *(self._machine[node] for node in part.target)}
+                if len(machines) < wanted:
+                    raise too_few_machines(wanted, len(machines))
+                raise RivvenError(
+                    f"too few disks have room for {wanted} replicas of {part.topic}-{part.index}",
+                    ErrorCode.INVALID_REPLICATION_FACTOR,
+                )
+            _, machine = best
+            self._set_target(part, (*part.target, self._choose_process(part, machine)), "replicas", wanted)
+            self._disks.excess[machine] += part.size
+            self._disks.take(machine, part.size)
 
     def _repair(self, part: _Planned) -> None:
         """Replaces the partition's replicas on lost nodes, and those that a stalled move waits for."""
@@ -448,14 +476,27 @@ def _repeat_until_stable(step: Callable[[_Planned], bool], parts: list[_Planned]
 
 
 def plan_rebalance(
-    nodes: Nodes, topics: list[Topic], disks: Disks | None = None, scope: Scope | None = None
+    nodes: Nodes,
+    topics: list[Topic],
+    disks: Disks | None = None,
+    scope: Scope | None = None,
+    *,
+    min_replicas: int = 1,
 ) -> Planning:
     """Plans a rebalance. It skips partitions that are moving, have no leader, or use a down or drained node.
 
     With a `scope`, replicas on lost nodes are rebuilt elsewhere, and stalled automatic moves get a new
-    target.
+    target. Every partition outside internal topics gets at least `min_replicas`, or RivvenError is raised.
     """
-    return _Planner(nodes, disks or Disks(), scope).plan(topics)
+    return _Planner(nodes, disks or Disks(), scope, min_replicas).plan(topics)
+
+
+def too_few_machines(copies: int, machines: int) -> RivvenError:
+    return RivvenError(
+        f"a replication factor of {copies} needs as many live machines that are not drained; there"
+        f" are {machines}",
+        ErrorCode.INVALID_REPLICATION_FACTOR,
+    )
 
 
 def reduce_replicas(nodes: Nodes, row: PartitionRow, copies: int, kept: Counter[int]) -> Replicas:
@@ -491,11 +532,7 @@ def plan_replication_factor(nodes: Nodes, topics: Topics, topic: Topic, copies: 
             reduce_replicas(nodes, row, copies, kept) if more else assigner.fill_replicas(row.target, copies)
         )
         if len(target) < copies:
-            raise RivvenError(
-                f"a replication factor of {copies} needs as many live machines that are not drained; there"
-                f" are {len(target)}",
-                ErrorCode.INVALID_REPLICATION_FACTOR,
-            )
+            raise too_few_machines(copies, len(target))
         if target != row.target:
             moves.append(Move(topic.name, index, row.target, target))
         yield

@@ -100,6 +100,17 @@ class Moves(ThrottledTrial):
     items: list[PlannedMove] = Field(max_length=PARTITIONS_PER_COMMAND)
 
 
+class PlanQuery(Input):
+    """What a rebalance should reach, apart from an even spread."""
+
+    min_replicas: int = Field(
+        default=1,
+        ge=1,
+        le=NODES_MAX,
+        description="Also add replicas to partitions that have fewer, except in internal topics.",
+    )
+
+
 class Copies(Trial):
     """A topic's new replication factor."""
 
@@ -209,21 +220,28 @@ class _Changes:
             before=self._metadata.image.nodes.level, after=await self._submit(call, UpgradeCluster())
         )
 
-    async def plan(self, call: AdminRequest) -> Raw:
+    async def plan(self, call: AdminRequest[object, PlanQuery]) -> Raw:
         call.require(Operation.DESCRIBE, ResourceType.CLUSTER)
-        disks = None
+        disks, min_replicas = None, call.query.min_replicas
+        if min_replicas > 1:
+            self._require_cluster()
         if self._membership is not None:
             await self._catch_up()
             disks = await self._membership.disks()
         image = self._metadata.image
-        planning = plan_rebalance(image.nodes, list(image.topics_by_id.values()), disks)
+        planning = plan_rebalance(
+            image.nodes, list(image.topics_by_id.values()), disks, min_replicas=min_replicas
+        )
         await require_on_topics(
             call, [each.original_name for each in image.topics_by_id.values()], Operation.DESCRIBE
         )
         moves = await current_time_slice().through(planning)
         # Sizes and reasons stay outside the items, because a client may send an item to an older node.
         details = {"bytes": [move.size for move in moves], "reasons": [move.reason for move in moves]}
-        return await _moves_response(moves, details if moves else {})
+        head: dict[str, Any] = details if moves else {}
+        if min_replicas > 1:
+            head["min_replicas"] = min_replicas  # An older node ignores the query, and so lacks this.
+        return await _moves_response(moves, head)
 
     async def move(self, call: AdminRequest[Moves]) -> None:
         self._require_cluster()
@@ -234,7 +252,11 @@ class _Changes:
         await require_on_topics(call, {move.topic for move in moves}, Operation.DESCRIBE)
         check_replicas(self._metadata.image.nodes, (move.after for move in moves))
         if moves:
-            await self._reassign(call, moves, call.body.throttle)
+            # Those that keep their number of replicas go apart, because their command insists on that.
+            resizing = [move for move in moves if len(move.before) != len(move.after)]
+            keeping = [move for move in moves if len(move.before) == len(move.after)]
+            await self._reassign(call, keeping, call.body.throttle)
+            await self._reassign(call, resizing, call.body.throttle)
         elif call.body.throttle is None:
             raise InvalidRequest(
                 "the request must name partition moves, or a throttle for the moves that are under way"
@@ -390,6 +412,7 @@ def routes(
             changes.plan,
             "Plan moves that balance the nodes",
             JSON,
+            query=PlanQuery,
         ),
         _change_route("rebalance", changes.move, "Start some moves of a plan", Moves, None),
         _change_route("elections", changes.elect, "Elect leaders of partitions", Election, Elected),

@@ -21,8 +21,9 @@ from tests.unit.cluster.metadata.controller import Controller, finished
 MIB = 1 << 20
 
 
-def plan(controller, disks=None):
-    return finished(plan_rebalance(controller.image.nodes, list(controller.image.topics.values()), disks))
+def plan(controller, disks=None, **options):
+    image = controller.image
+    return finished(plan_rebalance(image.nodes, list(image.topics.values()), disks, **options))
 
 
 def carry_out(controller, moves):
@@ -58,6 +59,35 @@ def test_rebalance_evens_out_every_topic_and_the_cluster_and_is_then_stable(seed
     for rows in (*topics, sum(topics, ())):
         assert spread(controller, (node for row in rows for node in row.replicas)) <= 1
     assert plan(controller) == []
+
+
+@pytest.mark.parametrize("racks", ["bc", "abc", "abbcc"])
+def test_one_plan_raises_the_replicas_and_spreads_them_and_lowers_none(racks):
+    controller = Controller(1, racks="a")
+    controller.topic(12, 1)
+    grow(controller, racks)
+    wide = controller.partition(*controller.image.nodes.by_id)
+    moves = plan(controller, min_replicas=3)
+    assert sum(move.reason == "it has fewer than 3 replicas" for move in moves) == 12
+    carry_out(controller, moves)
+    nodes = controller.image.nodes.by_id
+    assert len(controller.row(wide).replicas) == len(nodes)
+    rows = [row for topic in controller.image.topics.values() for row in topic.rows]
+    assert all({nodes[node].rack for node in row.replicas} == set("abc") for row in rows)
+    assert spread(controller, (row.replicas[0] for row in rows)) <= 2
+    assert plan(controller, min_replicas=3) == []
+
+
+def test_raising_the_replicas_is_refused_without_enough_machines_or_room():
+    controller = Controller(3)
+    sizes = {controller.partition(1): 100}
+    with pytest.raises(RivvenError, match="factor of 4 needs"):
+        plan(controller, min_replicas=4)
+    with pytest.raises(RivvenError, match="too few disks have room"):
+        plan(controller, disks_of(controller, sizes, free={3: 50}), min_replicas=3)
+    assert [
+        move.after for move in plan(controller, disks_of(controller, sizes, {3: 50}), min_replicas=2)
+    ] == [(1, 2)]
 
 
 def test_rebalance_gives_a_new_node_its_share_and_moves_nothing_else():
