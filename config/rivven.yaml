@@ -15,6 +15,9 @@ node:
   id: 1
   # The rack or zone of this node. Replicas of a partition go to different racks.
   rack: null
+  # A file outside the data directory, in which the node records its cluster's id. While it exists, an
+  # empty data directory founds no new cluster.
+  # cluster_id_file: /etc/rivven/cluster-id
 
 # Addresses clients connect to.
 listeners:

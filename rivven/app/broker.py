@@ -18,6 +18,7 @@ from rivven.app.coordinator_handover import hand_over_groups
 from rivven.app.credential_expiry import follow_expiries
 from rivven.app.dynamic_settings import follow_dynamic_settings
 from rivven.app.first_start import ensure_credentials, ensure_dev_certificates
+from rivven.app.founding import record_cluster
 from rivven.app.groups import start_groups, start_transactions
 from rivven.app.handlers import serve_kafka
 from rivven.app.identity import open_realms, open_users, start_logins, start_tokens
@@ -217,6 +218,7 @@ class Broker:
             s.metadata = make_metadata(s.config, s.storage, s.clock, s.tasks)
             s.on_stop(Stage.DATA, s.metadata.close)
             await open_metadata(s.metadata, s.storage)
+            record_cluster(s.config, s.storage.cluster_id)
         else:
             s.metadata = await s.cluster.open_metadata()
             self.role.check_additional_processes(s.metadata.image.nodes, s.config.node.id)

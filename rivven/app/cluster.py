@@ -19,6 +19,7 @@ from rivven.api.admin_api_discovery import mark_as_configured
 from rivven.app.audit.audit_relay import AuditRelay
 from rivven.app.cluster_setup import bootstrap_cluster
 from rivven.app.first_start import require_bootstrap_user
+from rivven.app.founding import Founds, is_founder, record_cluster, recorded_cluster, when_empty
 from rivven.app.metadata import configured_location, make_metadata, new_state_machine
 from rivven.app.processes.process_role import ProcessRole
 from rivven.app.storage import METADATA_JOURNAL, QUORUM_JOURNAL, Storage, single_joining_failure
@@ -125,8 +126,8 @@ class Cluster:
         )
         self.links.serve(Call.GREET, self.handshaker.answer_as_empty)
         self.unclean_elections: UncleanElections | None = None
-        self._founds = not settings.join
-        self._is_first = settings.join[:1] == [self.links.address]
+        self._when_empty = when_empty(config)
+        self._founds = self._when_empty is Founds.AT_ONCE
         self._listening = False
         self._synced = False
         self._next_sync_check = 0.0
@@ -141,7 +142,8 @@ class Cluster:
     async def open_storage(self) -> None:
         """Open the data directory. A joining node first enrols, because it needs the cluster's id."""
         storage, roster = self._storage, self._roster
-        if self._settings.join and storage.is_new:
+        if storage.is_new and not self._founds:
+            self._expect_recorded_cluster()
             with storage.locked():
                 await self._join_or_bootstrap()
             if self._founds:
@@ -164,10 +166,23 @@ class Cluster:
         else:
             storage.open()
 
+    def _expect_recorded_cluster(self) -> None:
+        """With that id in its logins, this node enters no other cluster, and no founder takes it for new."""
+        if (recorded := recorded_cluster(self._config)) is None:
+            return
+        self._roster.cluster_id = recorded
+        _log.warning(
+            "the data directory is empty, and %s says that this node belongs to cluster %s: it joins only"
+            " that cluster. If no node has data, stop all and restore a backup with `rivven cluster restore`;"
+            " to begin a new, empty cluster instead, stop all and delete that file on each",
+            self._config.node.cluster_id_file,
+            recorded,
+        )
+
     async def _join_or_bootstrap(self) -> None:
         """Enrol in the existing cluster, or learn that this node has to found it."""
         self._listen()
-        may_found = self._settings.found and self._is_first
+        may_found = self._when_empty is Founds.IF_ALL_ARE_EMPTY
         self._roster.use(MemberState(await self.handshaker.enrol(may_found=may_found)))
         self._founds = not self._roster.state.member
         if self._founds and self._storage.is_new:
@@ -188,6 +203,7 @@ class Cluster:
         self._roster.cluster_id = self._storage.cluster_id
         try:
             file = await self._open_member_file()
+            record_cluster(self._config, self._storage.cluster_id)
             log = await self._open_member_log(file)
             await self._storage.metadata_opened()
             self._storage.remove_metadata_journal()
@@ -211,7 +227,7 @@ class Cluster:
         if not storage.is_member:
             has_own = storage.files.exists(f"{config.data_dir}/{METADATA_JOURNAL}")
             if has_own:
-                self._founds |= self._is_first
+                self._founds = is_founder(self._settings)
             elif self._settings.found and not self._founds:
                 await (
                     self._join_or_bootstrap()

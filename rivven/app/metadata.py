@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator
 from uuid import UUID
 
 from rivven.app.client_limits import topic_name_rule
+from rivven.app.founding import refuse_to_found_again
 from rivven.app.metadata_journal import OLD_JOURNAL_WARNING
 from rivven.app.missing_data_check import require_data
 from rivven.app.storage import Storage
@@ -119,6 +120,7 @@ async def offline_storage(
 
     if restoring is None:
         require_data(config)
+        refuse_to_found_again(config)  # Unlike a start, a tool cannot join.
     tasks, workers = Tasks(), WorkerPool()
     storage = Storage(config, SystemClock(), Metrics(), workers, DryRun() if dry_run else None)
     try:

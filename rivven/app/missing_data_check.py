@@ -2,7 +2,7 @@
 
 It may be empty beside a used key store, most often because its volume is not mounted. Or its `identity.json`
 is missing, or older than its membership. A start would write a new identity or found a new cluster, and a
-node with `cluster.lost_disk: replace` would give up its old disk.
+node with `cluster.lost_disk: replace` would give up its old disk. `founding` judges `node.cluster_id_file`.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+from rivven.app.founding import check_record
 from rivven.app.storage import (
     BOOTSTRAP_NAME,
     METADATA_JOURNAL,
@@ -33,6 +34,7 @@ def require_data(config: Config, exit_code: ExitCode = ExitCode.KEYS) -> None:
     """
     _require_files(config, exit_code)
     _require_identity(config.data_dir)
+    check_record(config)
 
 
 def _require_identity(data_dir: Path) -> None:

@@ -21,6 +21,7 @@ _HEAD = (
     "broker.num.partitions. Paths are relative to the directory the broker is started in."
 )
 _EXAMPLES: dict[str, str] = {
+    "node.cluster_id_file": "/etc/rivven/cluster-id",
     "listeners.name": "main",
     "listeners.bind": "127.0.0.1:9092",
     "listeners.protocol": "sasl_ssl",

@@ -60,6 +60,11 @@ class NodeConfig(Strict):
         coerce_numbers_to_str=True,
         description="The rack or zone of this node. Replicas of a partition go to different racks.",
     )
+    cluster_id_file: FilePath | None = Field(
+        default=None,
+        description="A file outside the data directory, in which the node records its cluster's id. While"
+        " it exists, an empty data directory founds no new cluster.",
+    )
 
     @field_validator("rack", mode="before")
     @classmethod

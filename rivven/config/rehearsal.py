@@ -59,6 +59,7 @@ def _run_alone(settings: Settings) -> None:
     if regions := {key: cluster[key] for key in RegionConfig.model_fields if key in cluster}:
         settings["cluster"] = regions
     settings.pop("processes", None)
+    settings.get("node", {}).pop("cluster_id_file", None)  # It is the record of production's node.
     settings.get("broker", {}).pop("default.replication.factor", None)
 
 

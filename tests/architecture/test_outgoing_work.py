@@ -40,13 +40,13 @@ ISOLATED = {
     " security_protocol transport username",
     "cluster": "accepted_secret found join listener lost_disk secret tls",
     "listeners.*": "advertised bind",
-    "": "client_metrics metrics processes schema_registry tracing",
+    "": "client_metrics metrics node processes schema_registry tracing",
     "storage.encryption": "file key_directory previous",
 }
 """The keys about one machine that `config.rehearsal` changes or removes."""
 
 KEPT = {
-    "": "data_dir logging node restart_check_interval_secs shutdown_timeout_secs",
+    "": "data_dir logging restart_check_interval_secs shutdown_timeout_secs",
     "admin": "allowed_cidrs enabled forwarded_header names tls_ends_at_proxy trusted_proxies",
     "audit": "fsync_interval_ms queue_events retention.max_bytes retention.max_files rotation",
     "auth": "mechanism_settings",

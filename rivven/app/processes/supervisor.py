@@ -18,6 +18,7 @@ from rivven.app import serve
 from rivven.app.broker import Broker
 from rivven.app.config_changes import ConfigChanges, ReloadReporter
 from rivven.app.first_start import require_bootstrap_user
+from rivven.app.founding import Founds, when_empty
 from rivven.app.missing_data_check import require_data
 from rivven.app.processes import per_process_config
 from rivven.app.processes.child_handle import Process
@@ -116,7 +117,7 @@ class ProcessSupervisor:
         self._try_addresses()
         config = self._config
         require_data(config)
-        if config.cluster and not config.cluster.join and is_new(config):
+        if config.cluster and is_new(config) and when_empty(config) is Founds.AT_ONCE:
             require_bootstrap_user(
                 config, self._config_path, has_user=False
             )  # Before the lock leaves its file.

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
+from rivven.app.founding import is_founder
 from rivven.app.keys.secrets import check_secrets
 from rivven.app.metadata_journal import unmounted_volume_failure
 from rivven.app.missing_data_check import require_data
@@ -63,10 +64,8 @@ def _check_data_directory(s: Services, config: Config, identity: DirectoryIdenti
         _check_journal(Path(s.storage.journal.path))
     if identity.member and config.cluster is None:
         raise member_alone_failure(path)
-    if not identity.member and config.cluster is not None and config.cluster.join:
-        own_address = config.cluster.listener.advertised or config.cluster.listener.bind
-        if config.cluster.join[0] != own_address:
-            raise single_joining_failure(path)
+    if not identity.member and not is_founder(config.cluster):
+        raise single_joining_failure(path)
     check_secrets(s.storage.secrets)
     stored_file_names(path / FILE_NAMES, s.storage.secrets)
 

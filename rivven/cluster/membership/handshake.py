@@ -324,7 +324,7 @@ class Handshaker:
     async def answer_as_empty(self, _peer: Peer, _request: memoryview) -> Buffers:
         """Answers a handshake before this node has a metadata log. The login has sent the cluster id."""
         if self._roster.cluster_id:
-            raise Unreachable(f"node {self._node_id} is still starting")
+            raise Unreachable(f"node {self._node_id} is still starting, in cluster {self._roster.cluster_id}")
         return [msgpack.encode(HandshakeResponse(Standing.UNKNOWN))]
 
     async def answer(

@@ -9,6 +9,7 @@ from functools import partial
 import pytest
 
 from rivven.features.tiered_storage.backup.status_and_verify import LISTED_MAX
+from rivven.peers.certificates import node_key
 from rivven.protocol import messages as m
 from rivven.shards.live_records import INDEX_AFTER_MIN
 from rivven.shards.sharding import shard_of
@@ -69,6 +70,24 @@ def create_topics(node):
     with admin_of(node) as admin:
         for name, policy in POLICIES.items():
             admin.create_topic(name, partitions=1, settings={"cleanup.policy": policy})
+
+
+def test_restore_needs_the_recorded_cluster_and_accepts_what_a_waiting_node_has_left(node, tmp_path):
+    cluster_id, record = node.ready["cluster_id"], tmp_path / "cluster-id"
+    create_topics(node)
+    produce(node.connection(), "orders", ORDERS)
+    wait_for_backup(node)
+    node.kill()
+    node.change(node={"cluster_id_file": str(record)})
+    options = "--force", "--keyring", lose_disks(node, tmp_path / "kept")
+    node.data.mkdir(mode=0o700)
+    node_key(node.data)
+
+    record.write_text("B" * 22)
+    assert f"the backup belongs to cluster {cluster_id}" in refused(restore(node, *options), 5)
+    record.write_text(cluster_id)
+    assert restore(node, *options).facts["restored"]
+    assert consume(node.start().connection(), "orders") == ROWS
 
 
 def come_back(node, tmp_path, *arguments):

@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from rivven.app.founding import is_founder, require_own_cluster
 from rivven.app.keys.encryption import key_provider_failure
 from rivven.app.metadata import configured_location
 from rivven.app.offline.password_reset import with_audit_file
@@ -114,6 +115,7 @@ async def _restore(config: Config, options: RestoreOptions) -> dict[str, Any]:
             raise StartFailed(
                 "there is no backup under this prefix: it has no metadata", hint, ExitCode.STORAGE
             )
+        require_own_cluster(config, snapshot.cluster_id, "the backup")
         await store.check_owner(snapshot.cluster_id, owner.generation if owner else 0)
         if not (options.force or config.rehearsal):
             await _require_no_writers(store, contents, snapshot.generation)
@@ -175,8 +177,7 @@ def _check_node(config: Config, options: RestoreOptions) -> list[str]:
 
 
 def _check_founder(config: Config) -> None:
-    cluster = config.cluster
-    if cluster and cluster.join and cluster.join[0] != (cluster.listener.advertised or cluster.listener.bind):
+    if not is_founder(config.cluster):
         hint = "restore the first node of that list, or remove cluster.join here"
         raise StartFailed(
             "a restore needs a node that founds a cluster, but cluster.join makes this one join another",

@@ -50,6 +50,7 @@ from rivven.keys.secrets import AUDIT_SIGNING, ERASURE_SIGNING, PLAIN_FILES
 from rivven.log.files import OsFiles
 from rivven.log.identity import LOCK_NAME, lock_directory
 from rivven.machine.journal_frames import chunk_records
+from rivven.peers.certificates import KEY_FILE
 from rivven.remote.store import OwnerMark
 from rivven.telemetry import Metrics
 from rivven_keys.files import path_exists
@@ -78,7 +79,8 @@ def check_empty(config: Config) -> None:
 
 def _directory_entries(directory: Path) -> list[str]:
     """The names in the directory, apart from those that even an empty data directory may have."""
-    return sorted(set(os.listdir(directory)) - {"lost+found", LOCK_NAME}) if path_exists(directory) else []
+    unused = {"lost+found", LOCK_NAME, KEY_FILE}  # A node that waits to join has made its key.
+    return sorted(set(os.listdir(directory)) - unused) if path_exists(directory) else []
 
 
 def _clear_for_restore(config: Config, cluster_id: str, now_ms: int) -> None:
