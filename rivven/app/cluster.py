@@ -514,7 +514,7 @@ def registered_defaults(config: Config) -> dict[str, str]:
 
 def bucket_location(config: Config) -> str:
     remote = config.storage.remote
-    return "" if remote is None else f"{remote.bucket}/{remote.prefix}"
+    return "" if remote is None else remote.location.removeprefix("s3://")
 
 
 def _watch_membership_metrics(

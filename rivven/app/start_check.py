@@ -101,7 +101,7 @@ def _config_checks(
     yield partial(Tracing, config)
     yield partial(build_sink, config.client_metrics, metrics)
     yield partial(_check_key_provider, config)
-    if config.storage.remote is not None:
+    if config.storage.remote is not None and config.storage.remote.bucket is not None:
         from rivven.remote.s3 import require_setup  # only a broker with a bucket needs it
 
         yield partial(require_setup, config.storage.remote)

@@ -346,8 +346,21 @@ class Config(Strict):
         problem = self.storage.problem(self.data_dir)
         if problem is not None:
             raise ValueError(f"storage.{problem}")
+        self._check_folder()
         self._check_settings()
         return self
+
+    def _check_folder(self) -> None:
+        """Refuse a backup folder on a node that names other machines. Joining nodes are checked again."""
+        if self.cluster is None or self.storage.remote is None or self.storage.remote.folder is None:
+            return
+        own = self.cluster.listener.advertised or self.cluster.listener.bind
+        for address in self.cluster.join:
+            if parse_bind(address).host != parse_bind(own).host:
+                raise ValueError(
+                    f"storage.remote.folder: a folder serves one machine, but cluster.join names {address};"
+                    " nodes on several machines need storage.remote.bucket"
+                )
 
     def _check_listeners(self) -> None:
         """Refuse listeners that are inconsistent or unsafe, and fill in their default SASL mechanisms."""

@@ -52,7 +52,7 @@ EQUAL: Final = {
     "audit": "enabled format events allowed overflow retention.max_age_days",
     "audit.output": "type required topic",
     "storage": "encryption.enabled encryption.algorithm encryption.key_rotation_days",
-    "storage.remote": "bucket prefix backup backup_interval",
+    "storage.remote": "bucket folder prefix backup backup_interval",
     "limits": "max_batch_size max_key_size",
     "rate_limiting": "enabled per_client per_topic",
     "validation": "topic_name key headers",

@@ -343,15 +343,32 @@ class EncryptionConfig(Strict):
         return self
 
 
-class RemoteConfig(Strict):
-    """A bucket of S3, or of a server that speaks its protocol."""
+_S3_FIELDS = (
+    "prefix",
+    "endpoint_url",
+    "allow_http",
+    "role_arn",
+    "external_id",
+    "access_key_id",
+    "secret_access_key",
+    "ca_path",
+)
 
-    bucket: str = Field(description="The bucket's name. It must exist.")
+
+class RemoteConfig(Strict):
+    """A bucket of S3 or of a server that speaks its protocol, or a folder that serves as one."""
+
+    bucket: str | None = Field(default=None, description="The bucket's name. It must exist.")
+    folder: FilePath | None = Field(
+        default=None,
+        description="Instead of bucket, on one machine: a directory that `rivven remote init-folder` has "
+        "prepared.",
+    )
     prefix: str = Field(
         default="", max_length=512, description="The folder of this cluster in the bucket, such as prod/."
     )
     region: Text | None = Field(
-        default=None, description="The bucket's region; the environment's by default."
+        default=None, description="The bucket's region, by default the environment's; or the folder's."
     )
     endpoint_url: Text | None = Field(
         default=None, description="A custom S3 endpoint: a VPC endpoint, or your own server."
@@ -384,10 +401,17 @@ class RemoteConfig(Strict):
 
     @field_validator("bucket")
     @classmethod
-    def _is_bucket(cls, name: str) -> str:
-        if re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9._-]{1,253}[A-Za-z0-9]", name) is None:
+    def _is_bucket(cls, name: str | None) -> str | None:
+        if name is not None and re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9._-]{1,253}[A-Za-z0-9]", name) is None:
             raise ValueError("the value must be the name of a bucket, without s3:// and without a path")
         return name
+
+    @field_validator("folder")
+    @classmethod
+    def _is_absolute(cls, folder: Path | None) -> Path | None:
+        if folder is not None and (not folder.is_absolute() or ".." in folder.parts):
+            raise ValueError("the value must be an absolute path without .., such as /mnt/backup")
+        return folder
 
     @field_validator("prefix")
     @classmethod
@@ -399,6 +423,11 @@ class RemoteConfig(Strict):
 
     @model_validator(mode="after")
     def _check_consistency(self) -> RemoteConfig:
+        if (self.bucket is None) is (self.folder is None):
+            raise ValueError("exactly one of bucket and folder must be given")
+        for name in _S3_FIELDS if self.folder is not None else ():
+            if getattr(self, name) != RemoteConfig.model_fields[name].default:
+                raise ValueError(f"{name}: the setting applies to a bucket, and not to a folder")
         _check_credentials(self)
         if self.endpoint_url is not None:
             try:
@@ -408,6 +437,15 @@ class RemoteConfig(Strict):
                 raise ValueError(f"endpoint_url: {error}{hint}") from None
         return self
 
+    @property
+    def kind(self) -> str:
+        """What messages call it."""
+        return "bucket" if self.folder is None else "folder"
+
+    @property
+    def location(self) -> str:
+        return f"s3://{self.bucket}/{self.prefix}" if self.folder is None else str(self.folder)
+
 
 class StorageConfig(Strict):
     """The section `storage`: how data is stored on the disk and in the object storage bucket."""
@@ -416,7 +454,7 @@ class StorageConfig(Strict):
         default=EncryptionConfig(), description="Encryption at rest and the keys for it."
     )
     remote: RemoteConfig | None = Field(
-        default=None, description="The bucket for tiered storage and backups."
+        default=None, description="The bucket or folder for tiered storage and backups."
     )
     erasure_bytes_per_second: int = Field(
         default=50_000_000,
@@ -440,10 +478,23 @@ class StorageConfig(Strict):
         description="Time between the starts of background checksum passes; a week by default.",
     )
 
+    def own_paths(self, data_dir: Path) -> dict[str, Path]:
+        """Returns where the data and the keys are, by what they are. A backup folder is apart from all."""
+        paths = {
+            "data_dir": data_dir,
+            "the key store": self.encryption.key_directory_of(data_dir),
+            "the keyring": self.encryption.file.path,
+        }
+        return {name: _absolute(path) for name, path in paths.items() if path is not None}
+
     def problem(self, data_dir: Path) -> str | None:
         """Returns why this section is invalid for a data directory, as ``key: reason``, or None."""
         if self.remote is not None and self.remote.backup and not self.encryption.enabled:
             return "remote.backup: needs storage.encryption.enabled, because a backup holds users and secrets"
+        if self.remote is not None and (folder := self.remote.folder) is not None:
+            for name, path in self.own_paths(data_dir).items():
+                if folder.is_relative_to(path) or path.is_relative_to(folder):
+                    return f"remote.folder: must be apart from {name}, {path}; neither may lie in the other"
         if "encryption" not in self.model_fields_set:
             return None
         key_store = _absolute(self.encryption.key_directory_of(data_dir))

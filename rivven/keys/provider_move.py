@@ -257,7 +257,7 @@ class ProviderMove:
             previous=target.previous.location,
             moved=moved,
             unchanged=unchanged,
-            bucket="" if bucket is None else f"s3://{bucket.bucket}/{bucket.prefix}",
+            bucket="" if bucket is None else bucket.location,
             bucket_problem=bucket_problem,
             former_nodes=bool(self._metadata.image.of(RemoteKeys).former_keks),
             erasures=erasures,

@@ -95,7 +95,9 @@ class Bucket(Protocol):
         """Writes an object atomically and returns its ETag. A body in several parts is not concatenated."""
 
     async def get(self, key: str, start: int = 0, length: int | None = None) -> Got:
-        """Reads an object or a byte range. A range beyond the object's end returns fewer bytes, or none."""
+        """Reads an object or a byte range. A range beyond the object's end returns fewer bytes, or none.
+        Only a read from the start is sure to have the ETag.
+        """
 
     async def read_into(self, key: str, start: int, buffer: memoryview) -> int:
         """Reads up to `len(buffer)` bytes of an object into `buffer`. Returns the number of bytes read."""

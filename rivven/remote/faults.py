@@ -24,6 +24,11 @@ REASONS: Final = {
     "denied": "Check the credentials, and the rights to get, put, delete and list under the prefix",
     "no_bucket": "Check storage.remote.bucket, region and endpoint_url",
     "wrong_region": "Nothing is uploaded; take a bucket in the region that storage.remote.region names",
+    "no_folder": "Mount the folder's volume, or prepare a new folder with `rivven remote init-folder`",
+    "other_folder": "Mount the right volume, or restart the broker to go on with this one",
+    "folder_denied": "Give the folder and its files to the broker's user, and remove links from it",
+    "folder_read_only": "Mount the folder's volume for writing; under systemd, name it in ReadWritePaths=",
+    "folder_full": "Enlarge the folder's volume, or keep fewer records; local segments stay until then",
     "conditions_ignored": "Nothing is uploaded to a server that ignores If-Match or If-None-Match",
     "conflict": "Another writer uses the prefix",
     "diverged": "Nothing of the partition is uploaded or deleted; was its disk put back from an older copy?",
@@ -44,7 +49,17 @@ REASONS: Final = {
 }
 """Every label of `rivven_remote_faults`, with what it means for the operator."""
 
-OF_THE_WHOLE_BUCKET: Final = ("unreachable", "denied", "no_bucket", "wrong_region")
+OF_THE_WHOLE_BUCKET: Final = (
+    "unreachable",
+    "denied",
+    "no_bucket",
+    "wrong_region",
+    "no_folder",
+    "other_folder",
+    "folder_denied",
+    "folder_read_only",
+    "folder_full",
+)
 """The faults that affect every request of the node. Each is logged as an error only for the first object or
 partition that it hits, and its end only for the last.
 """

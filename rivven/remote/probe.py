@@ -96,6 +96,10 @@ class BucketProbe:
         self._passed.set()
         return True
 
+    async def test_once(self) -> None:
+        """Probes the bucket for a command, which keeps no faults. Raises BucketError."""
+        await self._test_operations(FOLDER + self._entropy(8).hex())
+
     async def _test_operations(self, key: str) -> None:
         bucket = self._bucket
         if self.check_location is not None and (location := await bucket.location()):

@@ -6,8 +6,8 @@ threads only copy bytes to and from a socket, without holding the interpreter lo
 A process for each call would take gigabytes. A stop kills both processes without waiting.
 
 A *lane* is a thread pool together with the process that it calls. A call travels over a socket pair of its
-own (`s3_frames`), and `s3_worker` answers it with a value, or with the name of a `BucketError` class. A call
-whose process dies raises `NoVerdict`, because its write may or may not have been applied.
+own (`worker_frames`), and `s3_worker` answers it with a value, or with the name of a `BucketError` class. A
+call whose process dies raises `NoVerdict`, because its write may or may not have been applied.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.time_slices import time_slice_owner
 from rivven.remote import bucket as seam
 from rivven.remote.bucket import Body, Denied, Got, Listed
-from rivven.remote.s3_frames import receive, send
+from rivven.remote.worker_frames import receive, send
 from rivven.workers.pool import worker_environment
 from rivven.workers.threads import LoopThreads, run_on_worker
 

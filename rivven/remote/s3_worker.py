@@ -26,7 +26,7 @@ from botocore.exceptions import BotoCoreError, ClientError, NoCredentialsError, 
 from botocore.exceptions import ConnectionError as NoConnection
 from botocore.parsers import ResponseParserError
 
-from rivven.remote.s3_frames import receive, send
+from rivven.remote.worker_frames import receive, send
 from rivven_keys.kms_session import EXPIRED, credentials_version, open_session, shared_files
 from rivven_keys.secret_reference import SecretReference
 from rivven_keys.settings import KmsSettings

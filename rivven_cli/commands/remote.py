@@ -12,7 +12,13 @@ import click
 
 from rivven_cli.cluster.rehearsal import report_rehearsal, show_rehearsal_status
 from rivven_cli.commands.server import start_failures
-from rivven_cli.data_directory import data_dir_option, load_config, load_config_and_data_dir
+from rivven_cli.data_directory import (
+    UNIT_DATA,
+    data_dir_option,
+    load_config,
+    load_config_and_data_dir,
+    with_found_data_dir,
+)
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.moved_positions import describe_moved_positions
 from rivven_cli.output import dry_run_option, output_option, report_done, show_one, show_rows, warn
@@ -25,7 +31,7 @@ if TYPE_CHECKING:
     from rivven_shared.admin_answers import RemoteStatus
 
 _FILE = click.Path(path_type=Path, dir_okay=False)
-"""The fields about the answering node alone, with their labels. It may lead none of the partitions."""
+_FOLDER = click.Path(path_type=Path, file_okay=False, readable=False)
 
 TOPICS_NAMED = 5
 
@@ -54,7 +60,7 @@ def _needing_a_bucket() -> Iterator[None]:
 
 @click.group()
 def remote() -> None:
-    """Show and verify tiered storage and the backup."""
+    """Show and verify tiered storage and the backup, and prepare or move a backup folder."""
 
 
 @remote.command()
@@ -188,6 +194,65 @@ def verify(session: CliSession, topic: str | None, quick: bool, output: str) -> 
         raise CommandFailed(
             f"{damaged} objects in remote storage are missing or altered", "put them back", Exit.STORAGE
         )
+
+
+@remote.command("init-folder")
+@click.argument("folder", type=_FOLDER, metavar="DIR")
+@click.option(
+    "--config",
+    "path",
+    type=_FILE,
+    metavar="FILE",
+    help="The broker's configuration, if its data directory is not that of the systemd unit.",
+)
+@data_dir_option
+@click.option("--same-disk", is_flag=True, help="Accept a directory on the root's or the data's file system.")
+@output_option
+def init_folder(folder: Path, path: Path | None, data_dir: Path | None, same_disk: bool, output: str) -> None:
+    """Prepare an empty directory, such as a mounted volume, as the folder of a backup."""
+    from rivven.config.storage import EncryptionConfig
+    from rivven.remote.folder.preparation import prepare_folder
+
+    encryption = EncryptionConfig()
+    if path is not None:
+        config = with_found_data_dir(load_config(path, False), path)
+        encryption = config.storage.encryption
+        data_dir = data_dir or config.data_dir
+    data_dir = data_dir or UNIT_DATA
+    folder = folder.absolute()
+    with start_failures():
+        is_new = prepare_folder(folder, data_dir, encryption.key_directory_of(data_dir), same_disk=same_disk)
+    message = f"{folder} is now a backup folder" if is_new else f"{folder} is a backup folder already"
+    report_done(output, message, {"folder": str(folder), "created": is_new})
+
+
+@remote.command("import-folder")
+@click.argument("folder", type=_FOLDER, metavar="DIR")
+@click.option(
+    "--config",
+    "path",
+    type=_FILE,
+    metavar="FILE",
+    required=True,
+    help="The broker's new configuration, which names the bucket.",
+)
+@data_dir_option
+@output_option
+def import_folder(folder: Path, path: Path, data_dir: Path | None, output: str) -> None:
+    """Copy the backup folder of a stopped broker into a bucket, and verify the copy."""
+    from rivven.features.tiered_storage.backup import folder_import
+
+    config = load_config_and_data_dir(path, data_dir)
+    with start_failures():
+        found = folder_import.import_folder(folder, config)
+    assert config.storage.remote is not None
+    bucket = config.storage.remote.location
+    if found.in_use:
+        message = f"{folder} was imported before, and the broker has gone on in {bucket}; nothing was copied"
+    else:
+        message = f"{found.objects} objects with {found.bytes} bytes are in {bucket}, and were read back"
+    warn(f"later erasures do not reach {folder}; delete it once `rivven remote verify` passes on the bucket")
+    report_done(output, message, {"folder": str(folder), "bucket": bucket, **found._asdict()})
 
 
 def _warn_of_defaults(changed: list[dict[str, Any]]) -> None:

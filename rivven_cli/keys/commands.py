@@ -393,7 +393,8 @@ def verify_certificate(file: Path, public_key: Path, output: str) -> None:
         facts["segments"] = sum(partition["segment_count"] for partition in partitions)
         facts["bytes"] = sum(partition["stored_bytes"] for partition in partitions)
     if "remote" in fields:
-        facts |= {"bucket": fields["remote"]["bucket"], "prefix": fields["remote"]["prefix"]}
+        place = ("folder",) if "folder" in fields["remote"] else ("bucket", "prefix")
+        facts |= {name: fields["remote"][name] for name in place}
     facts["keys destroyed"] = [
         key["key_id"] if key["destroyed"] else f"{key['key_id']} (from {key['destroyed_from']})"
         for part in parts

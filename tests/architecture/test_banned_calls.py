@@ -53,6 +53,7 @@ RULES = (
         {
             "rivven.core.tasks": "is the place",
             "rivven.features.tiered_storage.backup.bucket_check": "a TaskGroup holds them",
+            "rivven.features.tiered_storage.backup.folder_import": "a TaskGroup holds them",
             "rivven_client.job_worker": "holds each job's task, which reports its own error",
             "rivven_client.taskiq": "holds its worker, and reads its error",
             "rivven_client.taskiq.worker": "holds each task's run, and reads its error",
@@ -108,6 +109,7 @@ RULES = (
         {
             "rivven.log.files": "is the place",
             "rivven.keys.key_file": "is the place for key files",
+            "rivven.remote.folder.files": "is the place for a backup folder, outside the data directory",
             "rivven.app.storage": "wraps them in SyncGuardedFiles",
             "rivven.log.compaction.jobs": "wraps them with `watched`",
             "rivven.log.encryption.reencryption_jobs": "wraps them with `watched`",
@@ -156,6 +158,7 @@ RULES = (
             "rivven.app.subprocess_call": "runs the checks of a start, one at a time",
             "rivven.workers.pool": "is the place",
             "rivven.remote.s3": "starts the workers that run boto3",
+            "rivven.remote.folder.bucket": "starts the worker that may hang with a backup folder",
             "rivven.app.processes.child_handle": "starts the brokers of a machine",
             "rivven.schemas.protobuf.compiler": "a compiler in C++, which may abort or take all memory",
             "rivven.testing.processes": "starts the brokers of tests",

@@ -16,7 +16,7 @@ from rivven.config.storage import RemoteConfig
 from rivven.core.start_failures import StartFailed
 from rivven.remote.bucket import BucketError
 from rivven.remote.manifest import topic_folder
-from rivven.remote.s3 import S3Bucket
+from rivven.remote.opening import open_remote
 
 if TYPE_CHECKING:
     from rivven.app.services import Services
@@ -58,9 +58,9 @@ async def bucket_problems(
 
 async def _why_not_found(settings: RemoteConfig, folders: list[str]) -> str:
     """Returns an empty text if the bucket has objects in all these folders. It only lists."""
-    where = f"s3://{settings.bucket}/{settings.prefix}"
+    where = settings.location
     try:
-        bucket = S3Bucket(settings)
+        bucket = open_remote(settings)
     except StartFailed as failure:
         return failure.reason
     try:

@@ -144,7 +144,11 @@ class Node(Struct, frozen=True, omit_defaults=True):
     throttle: int = 0
     """The throttle, in bytes per second, of the moves that drain the node, or 0 for none."""
     bucket: str = ""
-    """The bucket and prefix of the node's `storage.remote`, or empty."""
+    """The bucket and prefix of the node's `storage.remote`, the absolute path of its folder, or empty."""
+
+    @property
+    def has_folder(self) -> bool:
+        return self.bucket.startswith("/")
 
     @property
     def machine(self) -> int:
@@ -351,6 +355,7 @@ class Nodes:
 
     def check_bucket(self, node: Node) -> None:
         """Refuses a node with a different bucket: as a leader it would not find earlier leaders' uploads."""
+        self._check_folder(node)
         if node.bucket:
             for other in self.by_id.values():
                 if other.alive and other.machine != node.machine and other.bucket not in ("", node.bucket):
@@ -358,6 +363,22 @@ class Nodes:
                         f"storage.remote is {node.bucket} on node {node.node_id} and {other.bucket} on node"
                         f" {other.node_id}"
                     )
+
+    def _check_folder(self, node: Node) -> None:
+        """Refuses a second machine beside one with a backup folder, whichever of the two comes later.
+
+        Members count while they are down. A machine's first process speaks for it, because the others may
+        still be registered with the old file.
+        """
+        for other in self.by_id.values():
+            if other.software and other.beside is None and other.machine != node.machine:
+                for each, beside in ((node, other), (other, node)):
+                    if each.has_folder:
+                        raise InvalidConfig(
+                            f"node {each.node_id} has storage.remote.folder, which serves one machine, so it"
+                            f" cannot be in a cluster with node {beside.node_id}: use storage.remote.bucket,"
+                            " and move the folder there with `rivven remote import-folder`"
+                        )
 
     def check_levels(self, node_id: int, levels: tuple[int, int]) -> None:
         if not levels[0] <= self.level <= levels[1]:

@@ -11,9 +11,9 @@ from rivven.app.services import Services, Stage
 from rivven.remote.bucket import Bucket, WrongRegion
 from rivven.remote.cache import ReadCache
 from rivven.remote.faults import REASONS, BucketFaults
+from rivven.remote.opening import open_remote
 from rivven.remote.probe import BucketProbe
 from rivven.remote.read_only import ReadOnlyBucket
-from rivven.remote.s3 import S3Bucket
 
 
 class OpenedBucket(NamedTuple):
@@ -26,7 +26,7 @@ class OpenedBucket(NamedTuple):
 def connect_bucket(s: Services) -> Bucket:
     """Creates the bucket client without I/O, so that an outage cannot block the start."""
     assert s.config.storage.remote is not None
-    bucket = S3Bucket(s.config.storage.remote)
+    bucket = open_remote(s.config.storage.remote, [*s.config.storage.own_paths(s.config.data_dir).values()])
     s.on_stop(Stage.DATA, bucket.close)
     for reason in REASONS:
         s.metrics.remote_faults(reason, 0)
@@ -39,7 +39,7 @@ def open_bucket(s: Services) -> OpenedBucket:
     assert config is not None
     bucket = connect_bucket(s)
     faults = BucketFaults(s.metrics.remote_faults)
-    probe = BucketProbe(bucket, f"s3://{config.bucket}/{config.prefix}", faults, s.clock, os.urandom)
+    probe = BucketProbe(bucket, config.location, faults, s.clock, os.urandom)
     if s.config.region is not None and config.region is not None:
         probe.check_location = partial(_check_location, s, config.region.lower())
     s.tasks.spawn(probe.run(), "probe of the bucket")

@@ -174,9 +174,13 @@ def with_remote(fields: dict[str, Any], remote: dict[str, Any] | None) -> dict[s
     if remote is None:
         return fields
     where = f"s3://{remote['bucket']}/{remote['prefix']}" if remote["bucket"] else "the former bucket"
+    earlier = "the earlier versions that a bucket keeps"
+    if folder := remote.get("folder"):
+        where = f"the folder {folder}"
+        earlier = "the snapshots and copies of its volume"
     limits = [
         f"the deletion of the objects in {where}: it follows in the background, is not confirmed here, and"
-        " leaves the earlier versions that a bucket keeps"
+        f" leaves {earlier}"
     ]
     if remote["plain_objects"]:
         limits.append(f"records that were uploaded unencrypted: {where} may have them, or earlier versions")

@@ -294,6 +294,8 @@ class TopicShredding:
                 "plain_objects": False,
                 "other_keks": sorted({kek for kek in former if former[kek] in meant} - erasure.old_ids),
             }
+            if bucket is not None and bucket.folder is not None:
+                remote["folder"] = bucket.location
             erasure = replace(erasure, remote=remote | (erasure.remote or {}))
         await self._shredder.begin(erasure)
 

@@ -38,7 +38,7 @@ from rivven.features.tiered_storage.backup.saved_keyrings import choose_saved_ke
 from rivven.features.tiered_storage.rehearsal.preparation import HeldWrites, check_rehearsal
 from rivven.keys.keyring_file import KEYRING_NAME
 from rivven.keys.loader import load_provider
-from rivven.remote.s3 import S3Bucket
+from rivven.remote.opening import OpenBucket, open_remote
 from rivven.remote.store import OwnerMark, RemoteStore, read_owner
 from rivven_keys.keyring_file import keyring_at
 from rivven_keys.provider import BuiltInProvider, KeyProvider, KeyProviderError
@@ -93,17 +93,17 @@ def restore(config: Config, options: RestoreOptions) -> dict[str, Any]:
         raise StartFailed(f"the cluster was not restored: {error}", hint, ExitCode.STORAGE) from None
 
 
-def _bucket(config: Config) -> S3Bucket:
+def _bucket(config: Config) -> OpenBucket:
     if config.storage.remote is None:
         raise StartFailed("the configuration has no storage.remote", "name the bucket there", ExitCode.CONFIG)
-    return S3Bucket(config.storage.remote)
+    return open_remote(config.storage.remote)
 
 
 async def _restore(config: Config, options: RestoreOptions) -> dict[str, Any]:
     async with AsyncExitStack() as stack:
-        s3 = _bucket(config)
-        stack.push_async_callback(s3.close)
-        bucket = HeldWrites(s3) if check_rehearsal(config, options.rehearsed) else s3
+        opened = _bucket(config)
+        stack.push_async_callback(opened.close)
+        bucket = HeldWrites(opened) if check_rehearsal(config, options.rehearsed) else opened
         node_problems = _check_node(config, options)
         store = RemoteStore(bucket, Unreported(), SystemClock())
         owner, etag = await read_owner(bucket)

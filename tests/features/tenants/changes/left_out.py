@@ -44,6 +44,7 @@ ONLY_LOCAL_FILES = {
     "profile": "create delete list use",
     "config": "check defaults describe sample unit",
     "log": "dump repair verify",
+    "remote": "import-folder init-folder",
     "transform": "test",
     "wasm": "keygen sign",
     "auth": "hash-password try-login",

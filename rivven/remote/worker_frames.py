@@ -1,4 +1,4 @@
-"""The framing of requests and responses between the broker and an S3 worker process: JSON, then bytes.
+"""The framing of requests and responses between the broker and a bucket's worker process: JSON, then bytes.
 
 A frame is the size of the JSON (4 bytes), the size of the body (8 bytes), the JSON and the body. The body is
 an object's content, which is thus never encoded. Both sides use blocking sockets, each call on its own
@@ -33,7 +33,7 @@ def receive(link: socket.socket, into: memoryview | None = None) -> tuple[Any, A
     rest = into[:body_size]
     while rest:
         if not (count := link.recv_into(rest, 0, socket.MSG_WAITALL)):
-            raise ConnectionError("the connection between the broker and its S3 worker process has ended")
+            raise ConnectionError("the connection between the broker and its worker process has ended")
         rest = rest[count:]
     return fields, into[:body_size]
 
@@ -43,6 +43,6 @@ def _receive_exactly(link: socket.socket, size: int) -> bytes:
     data = b""
     while len(data) < size:
         if not (more := link.recv(size - len(data), socket.MSG_WAITALL)):
-            raise ConnectionError("the connection between the broker and its S3 worker process has ended")
+            raise ConnectionError("the connection between the broker and its worker process has ended")
         data += more
     return data

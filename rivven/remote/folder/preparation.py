@@ -1,0 +1,132 @@
+"""Makes a directory a backup folder, for `rivven remote init-folder`. The broker never does.
+
+The marker is written last, so an interrupted preparation leaves no backup folder, and can be repeated.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from rivven.core.start_failures import ExitCode, StartFailed
+from rivven.remote.folder.errors import NoFolder
+from rivven.remote.folder.files import FolderFiles, open_folder
+from rivven.remote.folder.objects import LOST_AND_FOUND, MARKER, WORK, marker_content, read_marker
+
+ROOT = Path("/")
+_OF_FILE_SYSTEMS = {LOST_AND_FOUND, ".snapshot", ".snapshots", ".zfs"}
+
+
+def prepare_folder(folder: Path, data_dir: Path, key_store: Path, *, same_disk: bool) -> bool:
+    """Creates the folder in an existing directory if need be, and gives it its marker. Returns False if it
+    had one already. Raises StartFailed.
+    """
+    try:
+        _check_apart(folder, (data_dir, key_store))
+        is_new = not os.path.lexists(folder / MARKER)
+        if is_new:
+            _check_empty(folder)
+            if not same_disk:
+                _check_disk(folder, data_dir)
+            _create(folder)
+        with open_folder(str(folder)) as files:
+            if not is_new:
+                read_marker(files)
+            _make_private(folder, data_dir)
+            if is_new:
+                write_marker(files, os.urandom(16).hex())
+    except NoFolder as error:
+        hint = "put the marker back from a copy of the folder, or use the version that wrote it"
+        raise StartFailed(f"the folder {folder}: {error.message}", hint, ExitCode.STORAGE) from None
+    except OSError as error:
+        reason = f"{folder} cannot be prepared: {error.strerror}"
+        raise StartFailed(reason, "mount its volume, and run this as root", ExitCode.STORAGE) from None
+    return is_new
+
+
+def write_marker(files: FolderFiles, folder_id: str) -> None:
+    with suppress(FileExistsError):
+        files.make_directory(WORK)
+    draft = files.open(f"{WORK}/marker", "create")
+    content = marker_content(folder_id)
+    position = 0
+    while position < len(content):
+        position += draft.write([content[position:]], position)
+    draft.truncate(len(content))
+    draft.sync()
+    # This also shows that the file system has locks, which every write needs.
+    with files.locked(f"{WORK}/lock", wait=True):
+        files.rename(f"{WORK}/marker", MARKER)
+        files.sync_directory("")
+
+
+def _check_apart(folder: Path, others: Sequence[Path]) -> None:
+    real = Path(os.path.realpath(folder))
+    for other in others:
+        own = Path(os.path.realpath(other))
+        if real.is_relative_to(own) or own.is_relative_to(real):
+            reason = f"the folder {folder} must be apart from {other}, which has the broker's data or keys"
+            raise StartFailed(reason, "name a directory on another volume", ExitCode.CONFIG)
+
+
+def _check_empty(folder: Path) -> None:
+    if not folder.exists():
+        if not folder.parent.is_dir():
+            raise StartFailed(f"{folder.parent} does not exist", "mount the volume first", ExitCode.STORAGE)
+    elif foreign := sorted(set(os.listdir(folder)) - _OF_FILE_SYSTEMS - {WORK}):
+        reason = f"{folder} is no backup folder, and is not empty: it holds {foreign[0]}"
+        raise StartFailed(reason, f"name an empty directory, such as {folder / 'rivven'}", ExitCode.STORAGE)
+
+
+def _check_disk(folder: Path, data_dir: Path) -> None:
+    disk = _nearest(folder).st_dev
+    for other, whose in ((ROOT, "the root"), (data_dir, f"the data directory {data_dir}")):
+        if disk == _nearest(other).st_dev:
+            raise StartFailed(
+                f"{folder} is on the file system of {whose}, which the backup could fill, and be lost with",
+                "mount another volume there, or accept that with --same-disk",
+                ExitCode.STORAGE,
+            )
+
+
+def _nearest(path: Path) -> os.stat_result:
+    """Describes `path`, or the closest directory above it that exists and can be seen."""
+    path = path.absolute()
+    return next(each for each in (path, *path.parents) if os.path.exists(each)).stat()
+
+
+def _create(folder: Path) -> None:
+    if not folder.exists():
+        folder.mkdir(0o700)
+        with open_folder(str(folder.parent)) as above:
+            above.sync_directory("")
+
+
+def _make_private(folder: Path, data_dir: Path) -> None:
+    """Closes the folder to others. Root also gives it to the service's user, who owns the data directory."""
+    service = _nearest(data_dir)
+    if os.geteuid() == 0 and service.st_uid != 0:
+        for _, directories, names, directory in os.fwalk(os.path.realpath(folder)):
+            directories[:] = set(directories) - _OF_FILE_SYSTEMS
+            for name in (".", *names):
+                _give(name, directory, service)
+    if folder.stat().st_mode & 0o077:
+        folder.chmod(0o700)
+    if folder.stat().st_mode & 0o077:
+        hint = "mount its volume so that only the service's user has access, as with dir_mode=0700"
+        raise StartFailed(f"{folder} stays open to other users", hint, ExitCode.STORAGE)
+
+
+def _give(name: str, directory: int, owner: os.stat_result) -> None:
+    # The folder's owner can swap its entries for links, so only an open file is trusted.
+    with suppress(FileNotFoundError):
+        opened = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=directory)
+        try:
+            found = os.fstat(opened)
+            if found.st_uid != owner.st_uid and (stat.S_ISDIR(found.st_mode) or found.st_nlink == 1):
+                os.fchown(opened, owner.st_uid, owner.st_gid)
+        finally:
+            os.close(opened)
