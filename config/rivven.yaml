@@ -426,37 +426,7 @@ storage:
     # The provider that still decrypts older keys, until `rivven keys move` is done.
     # previous: {key_source: ...}
   # The bucket or folder for tiered storage and backups.
-  remote:
-    # The bucket's name. It must exist.
-    bucket: null
-    # Instead of bucket, on one machine: a directory that `rivven remote init-folder` has prepared.
-    folder: null
-    # The folder of this cluster in the bucket, such as prod/.
-    prefix: ""
-    # The bucket's region, by default the environment's; or the folder's.
-    region: null
-    # A custom S3 endpoint: a VPC endpoint, or your own server.
-    endpoint_url: null
-    # Whether endpoint_url may be plain HTTP although it is not on loopback.
-    allow_http: false
-    # A role to assume before every use.
-    role_arn: null
-    # The external id that the role asks for, as file:PATH or env:NAME.
-    external_id: null
-    # An access key id, as file:PATH or env:NAME; the SDK's credential chain by default.
-    access_key_id: null
-    # The access key's secret.
-    secret_access_key: null
-    # CAs trusted for the S3 endpoint; the AWS SDK's by default.
-    ca_path: null
-    # Timeout of a stalled bucket request.
-    timeout_secs: 10
-    # Memory for caching bucket reads.
-    cache_bytes: 268435456
-    # Whether the cluster is backed up to the bucket. Needs encryption.
-    backup: false
-    # With backup, how long a record waits for its upload: seconds, or as 10m.
-    backup_interval: 600
+  # remote: {bucket: ...}
   # Speed at which an erasure reads and rewrites segments, and objects in the bucket.
   erasure_bytes_per_second: 50000000
   # Speed at which all logs are read again in the background and compared with their checksums; 0 for

@@ -21,6 +21,7 @@ _HEAD = (
     "broker.num.partitions. Paths are relative to the directory the broker is started in."
 )
 _EXAMPLES: dict[str, str] = {
+    "storage.remote": "{bucket: ...}",
     "node.cluster_id_file": "/etc/rivven/cluster-id",
     "listeners.name": "main",
     "listeners.bind": "127.0.0.1:9092",
@@ -114,12 +115,12 @@ def _field_lines(model: type[BaseModel], path: str, indent: int, first: str = ""
 
 
 def _is_commented_out(model: type[BaseModel], info: FieldInfo, where: str) -> bool:
-    """Whether to comment a section out: it is absent by default and has required keys without examples."""
+    """Whether to comment a section out: it is absent by default, and needs keys that have no examples."""
     if info.is_required() or info.get_default(call_default_factory=True) is not None:
         return False
     if any(example.startswith(f"{where}.") for example in _EXAMPLES):
         return False
-    return any(inside.is_required() for inside in model.model_fields.values())
+    return where in _EXAMPLES or any(inside.is_required() for inside in model.model_fields.values())
 
 
 def _required_keys_yaml(model: type[BaseModel]) -> str:
