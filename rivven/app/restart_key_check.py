@@ -314,7 +314,7 @@ def _open_at_provider(config: Config, order: KeyCheckOrder) -> KeyCheckResult:
         if login is not None and isinstance(error, KeyRefused):
             LOGINS.note(login, refused=True)
         return KeyCheckResult(refusal=f"storage.encryption.key_source: {error}", remedy=_MEND_ACCESS)
-    provider.node_id = None if config.cluster is None else config.node.id
+    provider.use_for(config.node.id, runs_alone=config.cluster is None)
     try:
         _open_and_check_keys(config, provider, order, result)
     except ProviderUnavailable as error:

@@ -14,6 +14,7 @@ import hmac
 import threading
 from collections import Counter
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Final, TypeVar
 
 from rivven_keys.keyring_file import KeyringFile
@@ -64,7 +65,8 @@ class ObservedProvider:
         self._calls: Counter[tuple[str, str]] = Counter()
         self._lock = threading.Lock()
         self.node_id: int | None = None
-        """In a cluster this id replaces {node} in key names, because nodes share no KEK."""
+        """This id replaces {node} in key names, because nodes share no KEK."""
+        self.runs_alone = False
         self.refusal = ""
         """Why this node may not rotate or destroy the provider's keys; empty if it may."""
 
@@ -82,10 +84,27 @@ class ObservedProvider:
         alone.previous = None
         return alone
 
+    def use_for(self, node_id: int | None, *, runs_alone: bool) -> None:
+        """Says which node calls the provider."""
+        self.node_id, self.runs_alone = node_id, runs_alone
+
     def named(self, key: str) -> str:
         """The provider's name for a key that a topic or tenant names."""
         key = self._key_names.get(key, key)
         return key if self.node_id is None else key.replace("{node}", str(self.node_id))
+
+    def _name_to_call(self, key: str) -> str:
+        """Like `named`, but it may block.
+
+        A single node of 0.7.0 passed {node} on as it stands. If the provider has a key of that very name, it
+        stays in use: a key with the node's id may not exist, and a shredding must destroy the one that wraps.
+        """
+        literal = self._key_names.get(key, key)
+        if self.runs_alone and "{node}" in literal:
+            with suppress(KeyGone, KeyRefused):
+                self._provider.current_id(literal)
+                return literal
+        return self.named(key)
 
     @property
     def name(self) -> str:
@@ -101,14 +120,14 @@ class ObservedProvider:
         return self._calls[operation, outcome]
 
     def current_id(self, key: str) -> str:
-        return self._counted_call("current_id", lambda: self._provider.current_id(self.named(key)))
+        return self._counted_call("current_id", lambda: self._provider.current_id(self._name_to_call(key)))
 
     def wrap(self, key: str, plain: bytes, context: Mapping[str, str]) -> WrappedKey:
         """Wraps a key, and checks that it unwraps again. Every key that the broker stores passes here."""
 
         def checked() -> WrappedKey:
             present = self.present()
-            wrapped = present._provider.wrap(present.named(key), plain, context)
+            wrapped = present._provider.wrap(present._name_to_call(key), plain, context)
             check_opens(present, wrapped, plain, context)
             return wrapped
 
@@ -151,7 +170,7 @@ class ObservedProvider:
 
     def rotate(self, key: str) -> str:
         self._require_changes_allowed()
-        return self._counted_call("rotate", lambda: self._provider.rotate(self.named(key)))
+        return self._counted_call("rotate", lambda: self._provider.rotate(self._name_to_call(key)))
 
     def destroy(self, key_id: str) -> Destruction:
         self._require_changes_allowed()
@@ -165,7 +184,7 @@ class ObservedProvider:
         return self._counted_call("state", lambda: self._provider.state(key_id))
 
     def describe(self, key: str) -> list[KekInfo]:
-        return self._counted_call("describe", lambda: self._provider.describe(self.named(key)))
+        return self._counted_call("describe", lambda: self._provider.describe(self._name_to_call(key)))
 
     def login_end(self) -> LoginEnd | None:
         provider = self._provider

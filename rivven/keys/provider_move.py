@@ -109,7 +109,7 @@ class ProviderMove:
             wanted = await asyncio.to_thread(load_provider, settings, self._data_dir, read_only=dry_run)
         except UnknownExtension as error:
             raise KeyOperationRefused(str(error)) from None
-        wanted.node_id = self._provider.node_id
+        wanted.use_for(self._provider.node_id, runs_alone=self._provider.runs_alone)
         try:
             test_keys = await asyncio.to_thread(self._check, wanted, settings, self._names(), dry_run)
             self._check_tenant_keks_differ(test_keys)

@@ -202,8 +202,7 @@ async def open_encryption(
         raise error.as_start_failure("storage.encryption.key_source", hint) from None
     except KeyProviderError as error:
         raise key_provider_failure(settings, error) from None
-    # A rehearsal runs alone, but may have the key names of a cluster.
-    provider.node_id = config.node.id if config.cluster is not None or config.rehearsal else None
+    provider.use_for(config.node.id, runs_alone=config.cluster is None)
     if provider.keyring is None and not OutgoingWork(config).allows(Work.KEY_CHANGES):
         # Only a keyring is the node's own. The keys at a service are production's.
         provider.refusal = refusal_of(Work.KEY_CHANGES).message

@@ -39,7 +39,7 @@ class TenantKeys:
         if not asked:
             raise InvalidRequest(
                 f"a tenant needs a key of its own: make one at {encryption.provider.name}, and name it with"
-                " --key; in a cluster {node} in the name stands for each node's id"
+                " --key; {node} in the name stands for each node's id"
             )
         await encryption.key_names.check(asked)
         kek = await asyncio.to_thread(encryption.provider.current_id, asked)

@@ -1,14 +1,14 @@
 """`rivven cluster restore`: fills a data directory from the bucket. Its first start founds the cluster.
 
-Steps: check the directory, open the backup, check every manifest and the defaults (a dry run ends here), mark
-the directory, fence the old cluster, restore keys, metadata and logs, and remove the marker file.
+Steps: check the directory, open the backup, check every manifest, the defaults and this node's keys (a dry
+run ends here), and fill the directory, which fences the old cluster.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Sequence
-from contextlib import AsyncExitStack
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import AsyncExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -35,6 +35,7 @@ from rivven.features.tiered_storage.backup.restore_preparation import Restoratio
 from rivven.features.tiered_storage.backup.restored_defaults import ChangedDefault, compare_defaults
 from rivven.features.tiered_storage.backup.restored_directory import check_empty, fill_directory
 from rivven.features.tiered_storage.backup.saved_keyrings import choose_saved_keks
+from rivven.features.tiered_storage.backup.wrap_trial import try_wraps
 from rivven.features.tiered_storage.rehearsal.preparation import HeldWrites, check_rehearsal
 from rivven.keys.keyring_file import KEYRING_NAME
 from rivven.keys.loader import load_provider
@@ -78,8 +79,14 @@ def offline_status(config: Config) -> dict[str, Any]:
 
 def restore(config: Config, options: RestoreOptions) -> dict[str, Any]:
     """Runs a restore or its dry run, and returns a summary of what it restores. Raises StartFailed."""
-    try:
+    with _as_start_failures(config):
         return asyncio.run(_restore(with_audit_file(config), options))
+
+
+@contextmanager
+def _as_start_failures(config: Config) -> Iterator[None]:
+    try:
+        yield
     except UnknownExtension as error:
         raise StartFailed(
             f"storage.encryption.key_source: {error}", "install the extra", ExitCode.CONFIG
@@ -125,6 +132,7 @@ async def _restore(config: Config, options: RestoreOptions) -> dict[str, Any]:
         await backup.open(snapshot)
         restoration = await _check_backup(config, store, backup, options.without)
         changed = await _check_defaults(config, snapshot, restoration, options.accept_shorter_defaults)
+        await asyncio.to_thread(try_wraps, config, restoration)
         restoration.saved_keks = await asyncio.to_thread(choose_saved_keks, config, backup)
         generation = max(owner.generation if owner else 0, snapshot.generation) + 1
         facts = _restore_summary(config, restoration, backup, generation) | {"metadata_ms": snapshot.taken_ms}
@@ -141,10 +149,26 @@ async def _restore(config: Config, options: RestoreOptions) -> dict[str, Any]:
                 "without": sorted(options.without),
                 "shorter_defaults": [each.name for each in changed if each.shorter],
             }
-            positions = await fill_directory(
-                config, restoration, OwnerMark(snapshot.cluster_id, generation), etag, details
-            )
+            new_owner = OwnerMark(snapshot.cluster_id, generation)
+            with _admitting_takeover(config, restoration):
+                positions = await fill_directory(config, restoration, new_owner, etag, details)
         return facts | positions.summary() | {"restored": not options.dry_run}
+
+
+@contextmanager
+def _admitting_takeover(config: Config, restoration: Restoration) -> Iterator[None]:
+    """Gives a failure after the fence a hint that says so. Its own may claim that nothing was changed."""
+    try:
+        with _as_start_failures(config):
+            yield
+    except StartFailed as failure:
+        if config.rehearsal or not restoration.may_have_fenced:
+            raise
+        hint = (
+            "the restore has begun to take over the prefix, so the old cluster may be fenced from it:"
+            " mend that and run the command again"
+        )
+        raise StartFailed(failure.reason, hint, failure.exit_code) from None
 
 
 async def _require_no_writers(store: RemoteStore, contents: object_format.Contents, generation: int) -> None:

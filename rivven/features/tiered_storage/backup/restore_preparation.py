@@ -87,6 +87,8 @@ class Restoration:
         """By topic name: a description of the KEKs that are missing to decrypt it."""
         self.saved_keks: list[SavedKek] = []
         """The KEKs of saved keyrings that are to open the restored cluster's backup too."""
+        self.may_have_fenced = False
+        """Whether the prefix may have been taken over. A write that has failed may still have arrived."""
 
     def config_of(self, topic: Topic) -> TopicConfig:
         return running_config(topic.configs, self._defaults)
@@ -158,9 +160,11 @@ class Restoration:
         """Takes over the bucket's prefix for the restored cluster, so that the old cluster can upload no
         more. The partitions' end offsets are final from then on.
         """
+        self.may_have_fenced = True
         try:
             await self._store.put_if(OWNER_KEY, json.encode(owner), etag)
         except Conflict:
+            self.may_have_fenced = False
             raise Conflict(
                 "another restore has taken the bucket's prefix meanwhile; run only one restore at a time"
             ) from None

@@ -4,8 +4,9 @@ A marker file (`RESTORING_NAME`) is made durable before anything else changes, a
 does not start on a directory that has it, and another restore empties such a directory and begins again. So
 an interrupted restore never passes for a complete one.
 
-In between, the order is: audit the intent, fence the old cluster, and restore the keys, the metadata and the
-logs. Each step needs those before it. A key store outside the data directory is moved aside, never deleted.
+In between, the order is: audit the intent, restore the keys, fence the old cluster, and restore the metadata
+and the logs. The keys come first, so that a key provider that refuses them leaves the old cluster its prefix.
+A key store outside the data directory is moved aside, never deleted.
 """
 
 from __future__ import annotations
@@ -130,10 +131,10 @@ async def fill_directory(
         await auditing.trail.intent(intent)
         async with offline_storage(config, restoring=owner.cluster_id) as (storage, _):
             assert storage.encryption is not None
-            await restoration.fence(owner, etag)
             await asyncio.to_thread(
                 _restore_keys, config, storage.encryption, restoration, restoration.backup
             )
+            await restoration.fence(owner, etag)
             await _restore_metadata(config, storage, restoration, owner.generation)
         # Reopen the storage, because topic keys are loaded only when the directory is opened.
         async with offline_storage(config, restoring=owner.cluster_id) as (storage, _):
