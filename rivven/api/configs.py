@@ -433,6 +433,7 @@ class ConfigHandlers:
             await self._encryption.check(
                 (change.name, change.value) for change in changes if change.operation == ConfigOperation.SET
             )
+            self._check_compaction_reaches_all(name, changes)
             await self._submit_reviewed(context, AlterTopicConfigs(name, changes, replace, validate_only))
             topic = self._metadata.image.topics.get(name)
             if topic is not None and not validate_only and self._replicas.partitions_of(name):
@@ -465,6 +466,27 @@ class ConfigHandlers:
         await self._metadata.submit(command)
         for warning in [] if command.validate_only else warnings:
             logging.getLogger("rivven.rules").warning("%s", warning)
+
+    def _check_compaction_reaches_all(self, name: str, changes: Sequence[ConfigChange]) -> None:
+        """Refuses compaction for a restored topic whose oldest records are only in the bucket. They would
+        outlive their tombstones. Only this node's replicas can tell.
+        """
+        adds_compaction = any(
+            change.name == "cleanup.policy"
+            and change.operation in (ConfigOperation.SET, ConfigOperation.APPEND)
+            and "compact" in (change.value or "")
+            for change in changes
+        )
+        for partition in self._replicas.partitions_of(name) if adds_compaction else ():
+            log, remote = partition.log, partition.remote
+            if remote is None or log.config.compacted or log.config.remote_storage_enable:
+                continue  # A tiered topic must give up its records in the bucket to be compacted.
+            if remote.start < log.log_start_offset:
+                raise InvalidConfig(
+                    f"cleanup.policy: partition {partition.index} has its records below offset"
+                    f" {log.log_start_offset} only in the backup, where compaction never reaches them;"
+                    " trim them, or copy them into a new compacted topic"
+                )
 
     def _check_for_tenant(self, name: str, changes: Sequence[ConfigChange]) -> None:
         topic = self._metadata.image.topics.get(name)
