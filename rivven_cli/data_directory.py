@@ -83,6 +83,8 @@ def load_config_and_data_dir(
     rehearsal, and the configuration is already that of one.
     """
     config = _resolve_data_dir(path, data_dir, dev, dev_port, serves)
+    if config.rehearsal:
+        _check_rehearsal(config.data_dir)
     if rehearses:
         from rivven.config.rehearsal import isolate
 
@@ -96,6 +98,16 @@ def load_config_and_data_dir(
             others.append(trail.parent)
         restore_ownership_at_exit(config.data_dir, *filter(None, others))
     return config
+
+
+def _check_rehearsal(data_dir: Path) -> None:
+    from rivven.app.rehearsed_copy import check_rehearsed_copy
+    from rivven.core.start_failures import StartFailed
+
+    try:
+        check_rehearsed_copy(data_dir)
+    except StartFailed as failure:
+        raise CommandFailed(failure.reason, failure.hint, failure.exit_code) from None
 
 
 def with_found_data_dir(config: Config, path: Path | None) -> Config:

@@ -7,6 +7,7 @@ Only a rehearsal does not. It has production's metadata, and so production's bri
 | peers, audit outputs, traces, clients' metrics | `config.rehearsal` takes them out of the configuration |
 | each `Work` below                              | whoever starts it asks `OutgoingWork`                  |
 | changes through the Admin API                  | `rehearsal_routes` refuses all but those it knows      |
+| writes through a link in a copy of the disks   | `rehearsed_copy` refuses such a copy                   |
 
 A rehearsal still reads the bucket, wraps and unwraps at a key service, and asks identity providers, because
 records and logins need that. `tests/architecture/test_outgoing_work.py` fails for a new module that connects

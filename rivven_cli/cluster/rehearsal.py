@@ -21,6 +21,20 @@ def report_rehearsal(output: str, found: dict[str, Any], until: str | None) -> N
         report_done(output, f"{subject} can be rehearsed, {extent}; nothing was changed", found)
         return
     report_done(output, f"{subject} is restored as a rehearsal, {extent}; start this node", found)
+    _warn_of_copy(found)
+
+
+def report_disk_copy(output: str, found: dict[str, Any], *, dry_run: bool) -> None:
+    """Says what `cluster restore --rehearse --disk-copy` has prepared."""
+    if dry_run:
+        report_done(output, f"{found['data_dir']} can become a rehearsal; nothing was changed", found)
+        return
+    steps = f"unpack the data there, and any key store and keyring in {found['key_store']}"
+    report_done(output, f"{found['data_dir']} is a rehearsal: {steps}; then start this node", found)
+    _warn_of_copy(found)
+
+
+def _warn_of_copy(found: dict[str, Any]) -> None:
     warn(
         f"later erasures do not reach this copy; after use, delete {found['data_dir']}"
         f" and {found['key_store']}"

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import click
 
-from rivven_cli.cluster.rehearsal import report_rehearsal, show_rehearsal_status
+from rivven_cli.cluster.rehearsal import report_disk_copy, report_rehearsal, show_rehearsal_status
 from rivven_cli.commands.server import start_failures
 from rivven_cli.data_directory import (
     UNIT_DATA,
@@ -28,6 +28,7 @@ from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed
 
 if TYPE_CHECKING:
+    from rivven.config.models import Config
     from rivven_shared.admin_answers import RemoteStatus
 
 _FILE = click.Path(path_type=Path, dir_okay=False)
@@ -299,6 +300,11 @@ def _warn_of_defaults(changed: list[dict[str, Any]]) -> None:
     is_flag=True,
     help="Make a copy that runs beside the cluster. It only reads the bucket, and starts no outgoing work.",
 )
+@click.option(
+    "--disk-copy",
+    is_flag=True,
+    help="With --rehearse: prepare empty directories, into which you unpack a copy of a single node's disks.",
+)
 @dry_run_option
 @output_option
 def restore(
@@ -309,14 +315,20 @@ def restore(
     force: bool,
     accept_shorter_defaults: bool,
     rehearse: bool,
+    disk_copy: bool,
     dry_run: bool,
     output: str,
 ) -> None:
     """Fill an empty data directory from the backup in the bucket, to recreate the cluster."""
-    from rivven.features.tiered_storage.backup import restore
-
     if rehearse and force:
         raise click.UsageError("--force cannot be used with --rehearse, which fences nothing.")
+    if disk_copy:
+        if not rehearse or keyrings or without or accept_shorter_defaults:
+            raise click.UsageError("--disk-copy needs --rehearse, and takes no option about the backup.")
+        _prepare_disk_copy(path, data_dir, output, dry_run=dry_run)
+        return
+    from rivven.features.tiered_storage.backup import restore
+
     config = load_config_and_data_dir(path, data_dir, rehearses=rehearse)
     production = load_config(path, False) if rehearse else None
     options = restore.RestoreOptions(dry_run, force, keyrings, without, accept_shorter_defaults, production)
@@ -355,11 +367,24 @@ def restore(
     for line in describe_moved_positions(found, dry_run=dry_run):
         warn(line)
     if rehearse:
-        places = {"data_dir": str(config.data_dir), "key_store": str(config.storage.encryption.key_directory)}
-        report_rehearsal(output, found | places | {"rehearsal": True}, until)
+        report_rehearsal(output, found | _rehearsal_facts(config), until)
         return
     verb = "can be" if dry_run else "is"
     message = f"cluster {found['cluster_id']} with {found['topics']} topics {verb} restored"
     message += f", complete until {until}" if until else ", from a backup that was never complete"
     steps = f"start this node, then let nodes {others} join or remove them" if others else "start this node"
     report_done(output, f"{message}; {'nothing was changed' if dry_run else steps}", found)
+
+
+def _prepare_disk_copy(path: Path, data_dir: Path | None, output: str, *, dry_run: bool) -> None:
+    from rivven.features.tiered_storage.rehearsal.disk_copy import prepare_for_disk_copy
+
+    config = load_config_and_data_dir(path, data_dir, rehearses=True)
+    with start_failures():
+        prepare_for_disk_copy(config, load_config(path, False), dry_run=dry_run)
+    report_disk_copy(output, _rehearsal_facts(config), dry_run=dry_run)
+
+
+def _rehearsal_facts(config: Config) -> dict[str, Any]:
+    key_store = config.storage.encryption.key_directory
+    return {"data_dir": str(config.data_dir), "key_store": str(key_store), "rehearsal": True}

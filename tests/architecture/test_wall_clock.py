@@ -21,7 +21,8 @@ READ_THE_MACHINE = {
         app.cluster_setup app.container app.dev_cluster app.metadata app.offline.password_reset
         app.processes.supervisor
         features.tiered_storage.backup.restore features.tiered_storage.backup.restored_directory
-        features.tiered_storage.rehearsal.preparation testing.*""",
+        features.tiered_storage.rehearsal.disk_copy features.tiered_storage.rehearsal.preparation
+        testing.*""",
     "judges a certificate, as OpenSSL does": "peers.tls_setup",
     "judges the end of an account, which is a date in the directory": "ldap.provider",
     "date a figure": "http.metrics_exposition telemetry.loop_stalls",

@@ -67,15 +67,17 @@ class ReadOnlyProxy:
 
 
 class Rehearsal(ShippedBroker):
-    """A rehearsal with the very configuration file of `production`. `endpoint_url` leads to the bucket."""
+    """A rehearsal with the very configuration file of `production`. `endpoint_url` replaces the file's."""
 
-    def __init__(self, production, directory, endpoint_url):
+    def __init__(self, production, directory, endpoint_url=None):
         super().__init__(directory)
         self._production, self.pki, self.config_path = production, production.pki, production.config_path
         self.key_store = self.data.with_name(f"{self.data.name}-rehearsal-keys")
         self._endpoint_url = endpoint_url
 
     def _environment(self):
+        if self._endpoint_url is None:
+            return super()._environment()
         return super()._environment() | {"RIVVEN_STORAGE__REMOTE__ENDPOINT_URL": self._endpoint_url}
 
     def offline(self, *words):
