@@ -152,6 +152,7 @@ nav:
           - reference/clients.md
           - reference/interop.md
           - reference/tool-rights.md
+          - reference/python-api.md
           - reference/python-client.md
           - reference/schema-formats.md
           - reference/consumer-lag.md

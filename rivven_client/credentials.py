@@ -57,6 +57,7 @@ class Login(TypedDict, total=False):
     token_file: str | Path
     """A file with a JWT that another program renews, such as the token of a pod's service account."""
     oidc: OIDC | JwtSource
+    """The settings of an identity provider, or a function that returns a JWT and its expiry."""
     tls: TLS | bool
     """The CA and client certificate files, or False for unencrypted connections."""
     profile: str

@@ -78,6 +78,7 @@ class Query:
 
     @property
     def schema(self) -> pa.Schema:
+        """The names and types of the result's columns, as Arrow has them."""
         return self._engine.schema
 
     @property

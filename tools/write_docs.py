@@ -1,6 +1,6 @@
 """Write the files that are made from the code: config/rivven.yaml, the pages of settings, limits,
-metrics, commands, findings and alerts, the tables of cluster levels, shared secrets and keys that must be
-equal, and the chart's schema of `config` and copy of the alerts.
+metrics, commands, findings, alerts and the Python API, the tables of cluster levels, shared secrets and keys
+that must be equal, and the chart's schema of `config` and copy of the alerts.
 
 `python tools/write_docs.py` rewrites them; tests/unit/config/test_documentation.py fails while one is out
 of date.
@@ -27,6 +27,7 @@ def generated() -> dict[str, str]:
     from tools.pages.levels import between_marks, with_levels
     from tools.pages.limits import limits_page
     from tools.pages.metrics import metrics_page
+    from tools.pages.python_api import python_api_page
     from tools.pages.shared_secrets import exposed_table, shared_secrets_table
 
     alerts = (ROOT / "k8s/monitoring/alerts.yaml").read_text("utf-8")
@@ -44,6 +45,7 @@ def generated() -> dict[str, str]:
         "docs/reference/findings.md": findings_page(),
         "docs/reference/limits.md": limits_page(),
         "docs/reference/metrics.md": metrics_page(),
+        "docs/reference/python-api.md": python_api_page(),
         "docs/secure/leaks.md": between_marks(
             (ROOT / "docs/secure/leaks.md").read_text("utf-8"), exposed_table()
         ),

@@ -54,6 +54,7 @@ class RivvenBackend(BaseTaskBackend):
 
     @property
     def clients(self) -> BackendClients:
+        """The connections of this backend, which the threads of a process share."""
         return clients_of(self.alias, self.valid_options)
 
     def check(self, **kwargs: Any) -> list[checks.CheckMessage]:
@@ -65,6 +66,7 @@ class RivvenBackend(BaseTaskBackend):
         return []
 
     def validate_task(self, task: Task) -> None:
+        """Makes Django's checks of a task, and also refuses a generator. Raises InvalidTask."""
         super().validate_task(task)
         if isgeneratorfunction(task.func) or isasyncgenfunction(task.func):
             raise InvalidTask(f"{task.module_path} must not yield: calling it would not run its body")

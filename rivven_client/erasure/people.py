@@ -241,9 +241,11 @@ class People:
 
     @cached_property
     def index(self) -> IdentifierIndex:
+        """The identifiers, prepared for searching."""
         return IdentifierIndex(self.identifiers)
 
     def is_identifier(self, content: bytes) -> bool:
+        """Whether these bytes are one of the identifiers, in any of the places."""
         return any(place.named_by(content) is not None for place in self.places)
 
     def found_in(self, place: SoughtPlace, value: Any) -> list[str]:

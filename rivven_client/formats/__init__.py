@@ -98,5 +98,8 @@ def _wrong_type_error(value: object, requirement: str) -> WrongArgument:
 
 
 BYTES: Format[bytes] = _Bytes()
+"""The format that leaves values as they are. It is the default."""
 TEXT: Format[str] = _Text()
+"""The format of texts, which are stored as UTF-8."""
 JSON: Format[Any] = _Json()
+"""The format of whatever `json.dumps` takes, which is stored as compact JSON in UTF-8."""

@@ -69,6 +69,7 @@ class RegistryFormat(ABC, Generic[Value]):
     """A format whose records name their schema in the registry."""
 
     TYPE: ClassVar[str]
+    """The registry's name for this kind of schema."""
     FETCHED_AS: ClassVar[str] = ""
     """The `format` query parameter with which writers' schemas are fetched from the registry for `reader`."""
 
@@ -103,11 +104,13 @@ class RegistryFormat(ABC, Generic[Value]):
     def for_profile(
         self, topic: str, profile: Profile, timeout_s: float, part: str = "value"
     ) -> Format[Value]:
+        """Does what `for_topic` does, with a profile for the login. `part` is "key" or "value"."""
         if self.options.get("id_in") == "header":
             raise WrongArgument('this value is stored without headers: leave out id_in="header"')
         return _OfTopic(SchemaCodec(self, profile, timeout_s, part), topic)
 
     def codec(self, profile: Profile) -> SchemaCodec[Value]:
+        """Returns the codec with which a client writes and reads this format, by the profile's registry."""
         return SchemaCodec(self, profile)
 
     def dump(self, value: Value) -> bytes:

@@ -96,14 +96,14 @@ def _rows(parent: click.Group, path: list[str]) -> Iterator[str]:
     name = " ".join(path)
     if not isinstance(command, click.Group) or command.invoke_without_command:
         parameters = " ".join(f"`{parameter}`" for parameter in _parameters(command, name))
-        cells = [f"`rivven {name}`", _as_markdown(command.help or ""), parameters]
+        cells = [f"`rivven {name}`", as_markdown(command.help or ""), parameters]
         yield "| " + " | ".join(cells) + " |"
     if isinstance(command, click.Group):
         for subcommand in command.list_commands(click.Context(command)):
             yield from _rows(command, [*path, subcommand])
 
 
-def _as_markdown(help_text: str) -> str:
+def as_markdown(help_text: str) -> str:
     """Puts a help text on one line, and escapes what Markdown would interpret outside backquotes."""
     line = " ".join(help_text.split())
     return _MARKDOWN_SIGNS.sub(lambda found: found[1] or _escaped(found[2]), line)

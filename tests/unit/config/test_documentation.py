@@ -44,6 +44,7 @@ def generated_files() -> dict[str, str]:
         "docs/reference/findings.md",
         "docs/reference/limits.md",
         "docs/reference/metrics.md",
+        "docs/reference/python-api.md",
     ],
 )
 def test_generated_configuration_docs_are_up_to_date(name: str) -> None:
