@@ -1,5 +1,5 @@
 # Builds the wheels and the images for x86-64 and ARM. For a tag that passes CI, it attaches them to a draft release.
-# With the repository variable PUBLISH it also publishes them: see docs/internals/releases.md, "Publish".
+# With the repository variable PUBLISH it also publishes them, and the Helm chart: see docs/internals/releases.md.
 name: release
 
 on:
@@ -121,9 +121,43 @@ jobs:
           python-version: "3.13"
       - run: make test
 
+  # No cluster has run with these wheels. So the draft calls them untested, PyPI does not get them, and their failure
+  # stops nothing.
+  macos-engine:
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - machine: arm64
+            runner: macos-15
+          - machine: x86_64
+            runner: macos-15-intel
+    runs-on: ${{ matrix.runner }}
+    continue-on-error: true
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@e797f83bcb11b83ae66e0230d6156d7c80228e7c # v6.0.0
+        with:
+          python-version: "3.13"
+      - name: Build the engine's wheel, and load it
+        timeout-minutes: 45 # The job's own limit would cancel it, and with it the draft.
+        run: |
+          python3 -m pip install --require-hashes --no-deps --only-binary=:all: --requirement requirements/engine.lock
+          python3 -m maturin build --release --locked --manifest-path native/Cargo.toml --out dist
+          python3 -m pip install --no-index dist/rivven_raft-*.whl
+          python3 -I -c "from rivven_raft import Node, founded; assert Node(1, founded(1, b''), 10).commit"
+      - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
+        with:
+          name: untested-macos-${{ matrix.machine }}
+          path: dist
+          if-no-files-found: error
+
   draft:
     if: github.ref_type == 'tag'
-    needs: [ci, build]
+    needs: [ci, build, macos-engine]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
@@ -140,6 +174,12 @@ jobs:
           sh tools/join_images.sh x86_64/rivven-image-slim.tar "$image-slim" x86_64/slim-x86_64.tar aarch64/slim-aarch64.tar
           rm {x86_64,aarch64}/{full,slim}-*.tar
 
+      - name: Pack the chart, with the published image as its default
+        if: vars.PUBLISH == 'true'
+        env:
+          REGISTRY: ${{ vars.IMAGE_REGISTRY }}
+        run: python3 tools/package_chart.py "$REGISTRY/${GITHUB_REPOSITORY,,}" x86_64
+
       # Both machines have built the files that serve every platform. Those of x86-64 are kept.
       - name: Attach the files to a draft release
         env:
@@ -148,6 +188,13 @@ jobs:
           RELEASE_KEY: ${{ secrets.RELEASE_KEY }}
         run: |
           cp x86_64/* aarch64/
+          notes="See CHANGELOG.md."
+          if compgen -G 'untested-macos-*/*.whl' > /dev/null; then
+            cp untested-macos-*/*.whl aarch64/
+            notes+=" The wheels for macOS are untested: no cluster has run with them."
+          else
+            echo "::warning::The draft has no wheel of the engine for macOS, because none was built."
+          fi
           cd aarch64
           sha256sum rivven* > SHA256SUMS
           if [ -n "$RELEASE_KEY" ]; then
@@ -156,7 +203,7 @@ jobs:
           else
             echo "::warning::The draft is not signed, because the secret RELEASE_KEY is not set."
           fi
-          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md." ./*
+          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "$notes" ./*
 
       - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
         with:
@@ -164,11 +211,14 @@ jobs:
           path: |
             aarch64/*.whl
             aarch64/*.tar.gz
+            !aarch64/*macosx*
           if-no-files-found: error
       - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
         with:
           name: images
-          path: aarch64/rivven-image*.tar
+          path: |
+            aarch64/rivven-image*.tar
+            aarch64/rivven-*.tgz
           if-no-files-found: error
 
   # PyPI trusts this job by its workflow and environment, so no password is stored. It runs no code of the checkout.
@@ -199,6 +249,7 @@ jobs:
           mv packages/"${PACKAGE//-/_}"-* dist/
       - uses: pypa/gh-action-pypi-publish@dc37677b2e1c63e2034f94d8a5b11f265b73ba33 # v1.14.2
 
+  # The chart follows its image. One job pushes both, so that their owner makes both public at once.
   publish-images:
     needs: publish-packages
     runs-on: ubuntu-24.04
@@ -209,16 +260,23 @@ jobs:
       - uses: actions/download-artifact@37930b1c2abaa49bbe596cd826c3c89aef350131 # v7.0.0
         with:
           name: images
-      - name: Push the images, and check that anybody can pull them
+      - name: Push the images and the chart, and check that anybody can pull them
         env:
           TOKEN: ${{ github.token }}
           REGISTRY: ${{ vars.IMAGE_REGISTRY }}
         run: |
-          image="$REGISTRY/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}"
+          version=${GITHUB_REF_NAME#v}
+          image="$REGISTRY/${GITHUB_REPOSITORY,,}:$version"
+          charts="$REGISTRY/${GITHUB_REPOSITORY,,}/charts"
           printenv TOKEN | skopeo login --username "$GITHUB_ACTOR" --password-stdin "$REGISTRY"
           skopeo copy --all oci-archive:rivven-image.tar "docker://$image"
           skopeo copy --all oci-archive:rivven-image-slim.tar "docker://$image-slim"
-          if ! skopeo inspect --no-creds --raw "docker://$image" > /dev/null; then
-            echo "::error::$image is pushed, but cannot be pulled without a login. Make the package public, and run this job again."
-            exit 1
-          fi
+          printenv TOKEN | helm registry login --username "$GITHUB_ACTOR" --password-stdin "$REGISTRY"
+          helm push "rivven-$version.tgz" "oci://$charts"
+          for pushed in "$image" "$charts/rivven:$version"; do
+            if ! skopeo inspect --no-creds --raw "docker://$pushed" > /dev/null; then
+              echo "::error::$pushed is pushed, but cannot be pulled without a login." \
+                "Make the packages of the image and of the chart public, and run this job again."
+              exit 1
+            fi
+          done

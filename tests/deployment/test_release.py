@@ -8,14 +8,17 @@ import subprocess
 import sys
 import tarfile
 import tomllib
+from fnmatch import fnmatch
 
 import pytest
 import yaml
 from packaging.requirements import Requirement
 
+from rivven import __version__
 from rivven.app.raft_engine import ENGINE_VERSION
 from tests.architecture.source import ROOT
 from tests.deployment.programs import program, required, run
+from tools.package_chart import package_chart
 from tools.require_engine import require_engine
 
 WORKFLOW = ROOT / ".github/workflows/release.yml"
@@ -25,6 +28,7 @@ TAGGED = {
     "GITHUB_REF_NAME": "v1.2.3",
     "TOKEN": "token-of-the-run",
 }
+MAC_WHEEL = "rivven_raft-0.1.0-cp311-abi3-macosx_11_0_arm64.whl"
 
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="the steps need the bash of GitHub's Linux")
 
@@ -90,15 +94,21 @@ def test_only_a_published_broker_requires_its_engine_and_only_where_that_has_a_w
         assert not engine.marker.evaluate({"sys_platform": system, "platform_machine": machine})
 
 
-def run_step(job, directory, **variables):
-    """Run the job's only script. Its `skopeo` only notes its arguments, and fails for the verb `$FAILING`."""
+def run_step(job, directory, containing="", **variables):
+    """Run the job's only script with these words.
+
+    What would reach a registry or GitHub only notes its arguments, and fails for the verb `$FAILING`.
+    """
     steps = yaml.safe_load(WORKFLOW.read_text())["jobs"][job]["steps"]
-    [script] = [step["run"] for step in steps if "run" in step]
+    [script] = [step["run"] for step in steps if "run" in step and containing in step["run"]]
     programs = directory / "bin"
     programs.mkdir()
-    (programs / "skopeo").write_text('#!/bin/sh\necho "$*" >> skopeo.log\n[ "$1" != "$FAILING" ]\n')
-    (programs / "skopeo").chmod(0o755)
-    for name in ("bash", "mkdir", "mv", "printenv"):
+    for name in ("skopeo", "helm", "gh"):
+        (programs / name).write_text(
+            f'#!/bin/sh\necho "$*" >> {directory}/calls.log\n[ "$1" != "$FAILING" ]\n'
+        )
+        (programs / name).chmod(0o755)
+    for name in ("bash", "cp", "mkdir", "mv", "printenv", "sha256sum"):
         (programs / name).symlink_to(shutil.which(name))
     environment = {"PATH": str(programs), **variables}
     command = ["bash", "-ec", script]
@@ -176,7 +186,7 @@ def test_each_package_is_published_with_only_its_own_files(tmp_path):
 @on_linux
 def test_images_are_pushed_for_all_architectures_under_a_lower_case_name(tmp_path):
     assert run_step("publish-images", tmp_path, **TAGGED).returncode == 0
-    calls = (tmp_path / "skopeo.log").read_text()
+    calls = (tmp_path / "calls.log").read_text()
     assert re.findall("copy --all oci-archive:(.*) docker://registry.example/(.*)", calls) == [
         ("rivven-image.tar", "acme/rivven:1.2.3"),
         ("rivven-image-slim.tar", "acme/rivven:1.2.3-slim"),
@@ -185,10 +195,69 @@ def test_images_are_pushed_for_all_architectures_under_a_lower_case_name(tmp_pat
 
 
 @on_linux
-@pytest.mark.parametrize("failing", ["login", "copy", "inspect"])
+@pytest.mark.parametrize("failing", ["login", "copy", "registry", "push", "inspect"])
 def test_image_that_is_refused_or_stays_private_fails_the_release(tmp_path, failing):
     assert run_step("publish-images", tmp_path, FAILING=failing, **TAGGED).returncode == 1
-    assert (tmp_path / "skopeo.log").read_text().splitlines()[-1].startswith(failing)
+    assert (tmp_path / "calls.log").read_text().splitlines()[-1].startswith(failing)
+
+
+@on_linux
+def test_chart_is_pushed_after_the_images_and_both_must_be_public(tmp_path):
+    assert run_step("publish-images", tmp_path, **TAGGED).returncode == 0
+    assert (tmp_path / "calls.log").read_text().splitlines()[-3:] == [
+        "push rivven-1.2.3.tgz oci://registry.example/acme/rivven/charts",
+        "inspect --no-creds --raw docker://registry.example/acme/rivven:1.2.3",
+        "inspect --no-creds --raw docker://registry.example/acme/rivven/charts/rivven:1.2.3",
+    ]
+
+
+@on_linux
+@pytest.mark.slow
+def test_published_chart_runs_the_published_image_in_every_pod(tmp_path):
+    steps = yaml.safe_load(WORKFLOW.read_text())["jobs"]["draft"]["steps"]
+    [script] = [step["run"] for step in steps if "package_chart" in step.get("run", "")]
+    (tmp_path / "tools").symlink_to(ROOT / "tools")
+    helm = program("helm")
+    path = os.pathsep.join([os.path.dirname(helm), os.path.dirname(sys.executable), os.environ["PATH"]])
+    run("bash", "-ec", script, cwd=tmp_path, env=os.environ | TAGGED | {"PATH": path})
+
+    def images(chart):
+        return set(re.findall(r'\bimage: "(.*)"', run(helm, "template", "rivven", chart)))
+
+    published = tmp_path / f"x86_64/rivven-{__version__}.tgz"
+    assert images(published) == {f"registry.example/acme/rivven:{__version__}"}
+    assert images(ROOT / "k8s/chart") == {f"rivven:{__version__}"}
+
+
+@pytest.mark.parametrize("repository", ["/acme/rivven", "registry.example/Acme", "registry.example/acme:1"])
+def test_chart_is_not_packed_for_an_image_that_cannot_be_pulled(tmp_path, repository):
+    with pytest.raises(SystemExit, match="REGISTRY/PATH"):
+        package_chart(repository, tmp_path)
+    assert not os.listdir(tmp_path)
+
+
+@on_linux
+@pytest.mark.parametrize("built", [True, False])
+def test_draft_calls_the_wheels_for_macos_untested_and_does_not_need_them(tmp_path, built):
+    files = ["x86_64/rivven-1.2.3.tgz", "aarch64/rivven_raft.whl"]
+    if built:
+        files.append(f"untested-macos-arm64/{MAC_WHEEL}")
+    for file in files:
+        (tmp_path / file).parent.mkdir()
+        (tmp_path / file).touch()
+    assert run_step("draft", tmp_path, containing="gh release create", **TAGGED).returncode == 0
+    created, sums = (tmp_path / "calls.log").read_text(), (tmp_path / "aarch64/SHA256SUMS").read_text()
+    assert "rivven-1.2.3.tgz" in sums
+    assert [MAC_WHEEL in sums, MAC_WHEEL in created, "untested" in created] == [built] * 3
+
+
+def test_untested_wheels_for_macos_stop_no_release_and_do_not_reach_the_package_index():
+    jobs = yaml.safe_load(WORKFLOW.read_text())["jobs"]
+    assert "macos-engine" in jobs["draft"]["needs"]
+    assert jobs["macos-engine"]["continue-on-error"] is True
+    uploads = {step["with"].get("name"): step["with"] for step in jobs["draft"]["steps"] if "with" in step}
+    excluded = [line[1:] for line in uploads["packages"]["path"].split() if line.startswith("!")]
+    assert any(fnmatch(f"aarch64/{MAC_WHEEL}", pattern) for pattern in excluded)
 
 
 def test_slim_image_omits_the_query_dependencies():
