@@ -336,7 +336,11 @@ class Config(Strict):
         self._check_sso()
         self._check_certificates()
         if self.metrics.enabled and not parse_bind(self.metrics.bind).loopback and not self.insecure:
-            raise ValueError("metrics.bind: must be a loopback address unless insecure: true")
+            raise ValueError(
+                "metrics.bind: must be a loopback address, because it has no authentication; "
+                "let Prometheus scrape /metrics of the Admin API, "
+                "as in docs/operate/monitoring.md#scrape-with-prometheus"
+            )
         if self.admin and self.admin.enabled and not self.admin_callers_use_tls and not self.insecure:
             raise ValueError("admin: needs server.tls or admin.tls, or insecure: true at the top")
         if self.schema_registry.bind and not self.admin_callers_use_tls and not self.insecure:

@@ -1,9 +1,10 @@
-"""A real Prometheus that scrapes the pods of a site as its ServiceMonitor says."""
+"""A real Prometheus, with a given configuration or as the ServiceMonitor of a site says."""
 
 from __future__ import annotations
 
 import json
 import subprocess
+import tempfile
 import urllib.request
 from contextlib import contextmanager
 from urllib.parse import urlencode
@@ -36,24 +37,29 @@ def _job(site):
     }
 
 
-@contextmanager
 def prometheus(site):
-    """Gives a function that asks its HTTP API."""
     config = {
         "global": {"scrape_interval": "2s", "evaluation_interval": "1s"},
         "rule_files": ["rivven-rules.yaml"],
         "scrape_configs": [_job(site)],
     }
-    (site.directory / "prometheus.json").write_text(json.dumps(config))
-    address, log = f"127.0.0.1:{free_port()}", site.directory / "prometheus.log"
-    command = [program("prometheus"), "--config.file=prometheus.json", "--storage.tsdb.path=series"]
+    return prometheus_in(site.directory, json.dumps(config))
+
+
+@contextmanager
+def prometheus_in(directory, config):
+    """Gives a function that asks its HTTP API. `config` is the text of its file."""
+    (directory / "prometheus.yml").write_text(config)
+    address, log = f"127.0.0.1:{free_port()}", directory / "prometheus.log"
+    series = tempfile.mkdtemp(prefix="series-", dir=directory)
+    command = [program("prometheus"), "--config.file=prometheus.yml", f"--storage.tsdb.path={series}"]
     command.append(f"--web.listen-address={address}")
 
     def ask(path, **query):
         with urllib.request.urlopen(f"http://{address}/api/v1/{path}?{urlencode(query)}") as answer:
             return json.load(answer)["data"]
 
-    with log.open("w") as output, subprocess.Popen(command, cwd=site.directory, stderr=output) as process:
+    with log.open("w") as output, subprocess.Popen(command, cwd=directory, stderr=output) as process:
         try:
             until(lambda: process.poll() is not None or "Server is ready" in log.read_text())
             assert process.poll() is None, log.read_text()

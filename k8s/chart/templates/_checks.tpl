@@ -168,7 +168,7 @@ It takes other values only once `layout` is set. So does a release that cannot b
     {{- end }}
   {{- end }}
   {{- if and (eq (toString ($config.metrics).enabled) "true") (regexMatch `^(0\.0\.0\.0|\*|\[::\])?:` (toString ($config.metrics).bind)) (not $config.insecure) }}
-    {{- fail "config.metrics.bind must be a loopback address unless config.insecure is true. Use serviceMonitor.enabled." }}
+    {{- fail "config.metrics.bind must be a loopback address, because it has no authentication. Use serviceMonitor.enabled, which scrapes the Admin API." }}
   {{- end }}
   {{- if and (gt (get ($config.broker | default dict) "default.replication.factor" | int) 1) (not .r.cluster) (not $config.cluster) }}
     {{- fail "config.broker: a default.replication.factor above 1 needs layout: cluster." }}

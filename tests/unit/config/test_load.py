@@ -81,6 +81,7 @@ def test_required_client_certificates_count_as_authentication(tmp_path: Path) ->
         (GOOD + "data_dir: [a]\n", "data_dir", "path"),
         (GOOD + "dev: true\n", "dev", "rivven server --dev"),
         (GOOD + "metrics: {bind: '0.0.0.0:9644'}\n", "metrics.bind", "loopback"),
+        (GOOD + "metrics: {bind: ':9644'}\n", "metrics.bind", "monitoring.md#scrape-with-prometheus"),
         (GOOD + "metrics: {bind: localhost}\n", "metrics.bind", "host:port"),
         (GOOD + "authorization: {super_users: [admin]}\n", "authorization.super_users", "User:name"),
         (GOOD + "auth: {scram: {iterations: 100}}\n", "auth.scram.iterations", "4096"),
