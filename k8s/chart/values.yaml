@@ -138,6 +138,7 @@ sidecars: [] # Containers beside the broker. Without a securityContext, they get
 initContainers: []
 
 # Keys of docs/reference/configuration.md. They are merged into the chart's rivven.yaml; a list replaces the whole list.
+# Encryption and the other safeguards of `rivven setup` are off until you set them here, as docs/operate/kubernetes.md does.
 # For example, `cluster: {region: eu-central-1}` names the region, also of a standalone broker.
 config: {}
 configCheck:

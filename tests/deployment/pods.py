@@ -67,7 +67,8 @@ class Pod:
     @property
     def claims(self):
         """The directories of the volumes that outlast the pod."""
-        return {"data": self.volume}
+        names = [claim["metadata"]["name"] for claim in self.site.stateful_set["volumeClaimTemplates"]]
+        return {name: self.volume.with_name(f"{name}-{self.name}") for name in names} | {"data": self.volume}
 
     @property
     def container(self):

@@ -166,12 +166,7 @@ class Release:
                 raise HookFailed(job.log.read_text())
 
     def store(self, item):
-        name = item["metadata"]["name"]
-        if item["kind"] == "ConfigMap":
-            self.data[name] = item["data"]
-        elif item["kind"] == "Secret" and not (item.get("immutable") and name in self.data):
-            decoded = {key: base64.b64decode(value).decode() for key, value in item.get("data", {}).items()}
-            self.data[name] = decoded | item.get("stringData", {})
+        store(self.data, item)
 
     # -- the StatefulSet -------------------------------------------------------------------------------------
 
@@ -296,6 +291,16 @@ def release_in(directory):
         release = Release(directory, network)
         stack.callback(release.close)
         yield release
+
+
+def store(data, item):
+    """Keep the content of a ConfigMap or a Secret by its name, as Kubernetes would."""
+    name = item["metadata"]["name"]
+    if item["kind"] == "ConfigMap":
+        data[name] = item["data"]
+    elif item["kind"] == "Secret" and not (item.get("immutable") and name in data):
+        decoded = {key: base64.b64decode(value).decode() for key, value in item.get("data", {}).items()}
+        data[name] = decoded | item.get("stringData", {})
 
 
 def _events(item):

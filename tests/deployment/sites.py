@@ -25,12 +25,13 @@ def section(heading, page="kustomize.md"):
 
 
 OVERLAY, SECRETS, FIRST_START, PROFILE = section("Deploy on Kubernetes")
+WITHOUT_SAFEGUARDS = OVERLAY.replace(", ../k8s/safeguards", "")
 
 
 class Site:
     """A namespace, and the folder of its operator. `data` has the content of Secrets and ConfigMaps."""
 
-    def __init__(self, directory, resource="three-nodes", image=CHECKOUT):
+    def __init__(self, directory, resource="three-nodes", image=CHECKOUT, overlay=OVERLAY):
         self.directory, self.image = directory, image
         self.pods, self.data = {}, {}
         self.while_down = lambda pod: None
@@ -38,16 +39,19 @@ class Site:
         shutil.copytree(ROOT / "k8s", directory / "k8s")
         self.overlay = directory / "site/kustomization.yaml"
         self.overlay.parent.mkdir()
-        self.overlay.write_text(OVERLAY.replace("three-nodes", resource))
+        self.overlay.write_text(overlay.replace("three-nodes", resource))
         self.manifests = kustomize(self.overlay.parent)
 
     def __enter__(self):
         if os.geteuid():
             pytest.skip("running a pod as another user takes root")
+        self.create_secrets()
+        return self
+
+    def create_secrets(self):
         self.types(SECRETS)
         execute([RIVVEN, "tls", "init-ca", "--cn", "Test"], cwd=self.directory, check=True)
         self.issue_certificate()
-        return self
 
     def __exit__(self, *_):
         for pod in self.pods.values():
@@ -85,6 +89,9 @@ class Site:
     def apply(self):
         self.manifests = kustomize(self.overlay.parent)
         self.data |= {item["metadata"]["name"]: item["data"] for item in self.of_kind("ConfigMap")}
+        self.create_pods()
+
+    def create_pods(self):
         first = self.stateful_set.get("ordinals", {}).get("start", 0)
         for index in range(first, first + self.stateful_set["replicas"]):
             self.pods.setdefault(f"rivven-{index}", Pod(self, index))
@@ -123,9 +130,12 @@ class Site:
                 }
             case ["delete", "configmap", name]:
                 del self.data[name]
-            case ["delete", claim, pod]:
+            case ["delete", "statefulset", "rivven", "--cascade=orphan"]:
+                del self.manifests["StatefulSet/rivven"]
+            case ["delete", *claims, pod]:
                 stop(self.pods[pod.removeprefix("pod/")])
-                shutil.rmtree(self.directory / claim.removeprefix("pvc/"))
+                for claim in claims:
+                    shutil.rmtree(self.directory / claim.removeprefix("pvc/"))
             case ["apply", "-k", "site"] | ["scale", "statefulset/rivven", "--replicas=3"]:
                 self.apply()
             case ["rollout", "status", "statefulset/rivven"]:

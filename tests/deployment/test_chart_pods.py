@@ -29,7 +29,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.nightly, pytest.mark.no_fork, pyt
 PAGE = "kubernetes.md"
 VALUES, INSTALL, CREDENTIALS = section("Install with Helm", PAGE)
 EXTERNAL, UPGRADE, FROM_OUTSIDE = section("Clients outside Kubernetes", PAGE)
-GROW, SHRINK = section("Grow and shrink", PAGE)
+GROW, _, SHRINK = section("Grow and shrink", PAGE)
 TOPICS = "apply: {resources: {topics: [{name: ledger, partitions: 6}]}}"
 
 WRITER = """
@@ -121,13 +121,14 @@ def three(release):
 
 def test_following_the_helm_guide_an_external_clients_record_survives_losing_the_first_pods_volume(three):
     assert three.types(FROM_OUTSIDE) == "from outside\n"
+    three.types("rivven topic create plain --set encryption.enabled=false\nrivven produce plain readable")
     with ledger(three):
         lose_volumes(three, 0)
         three.roll_out()
     assert read(three, "orders") == ["from", "outside"]
-    assert any(
-        b"from outside" in file.read_bytes() for file in three.directory.glob("data-rivven-0/**/*.log")
-    )
+    logs = [file.read_bytes() for file in three.directory.glob("data-rivven-0/data/partitions/*/*.log")]
+    assert any(b"readable" in log for log in logs)
+    assert not any(b"from outside" in log for log in logs)
 
 
 def test_helm_cluster_rotates_its_secret_twice_and_restarts_pods_only_the_first_time(three):
@@ -238,8 +239,7 @@ def test_helm_release_grows_from_one_node_into_three_racks(release):
 
 
 def test_helm_release_on_openshift_starts_under_any_uid_and_keeps_its_data_when_the_uid_changes(release):
-    encrypted = "config: {storage: {encryption: {enabled: true}}}"
-    release.write_values(VALUES, EXTERNAL, TOPICS, encrypted, "{replicaCount: 1, openshift: true}")
+    release.write_values(VALUES, EXTERNAL, TOPICS, "{replicaCount: 1, openshift: true}")
     release.ids = openshift_ids()
     release.types(INSTALL + CREDENTIALS + FROM_OUTSIDE)
     assert (release.directory / "keys-rivven-0/keys").stat().st_uid == release.ids["runAsUser"]

@@ -14,7 +14,7 @@ from tests.architecture.source import ROOT
 from tests.deployment.images import ON_THE_BASE, SHIPPED_DEBIAN, buildah_with_base, prebuilt_wheels
 from tests.deployment.pods import openshift_ids, stop
 from tests.deployment.programs import run
-from tests.deployment.sites import Site
+from tests.deployment.sites import WITHOUT_SAFEGUARDS, Site
 from tests.shipped.delayed_link import delayed_link
 from tests.shipped.issuer import ScriptedIssuer
 from tests.shipped.openbao import OpenBao, openbao_program
@@ -118,7 +118,7 @@ def check_cluster(directory, image, slim):
     compiled = "from rivven.rules.engine import COMPILED; assert COMPILED"
     imports = ["python", "-c", f"import rivven.records.native, {OPTIONAL}; {compiled}"]
     query = ["rivven", "query", "select count(*) as n from orders", "-o", "csv"]
-    with Site(directory, image=image) as site:
+    with Site(directory, image=image, overlay=WITHOUT_SAFEGUARDS) as site:
         site.apply()
         pod = site.pods["rivven-1"]
         assert image["Cmd"] == pod.container["args"]
@@ -149,7 +149,7 @@ def check_cedar_vault_and_oidc(directory, image):
     with (
         OpenBao(program or pytest.skip(reason), directory) as vault,
         ScriptedIssuer(make_pki(directory / "idp")) as issuer,
-        Site(directory, "base", image) as site,
+        Site(directory, "base", image, WITHOUT_SAFEGUARDS) as site,
     ):
         site.apply()
         [files] = [data for data in site.data.values() if "rivven.yaml" in data]
@@ -185,7 +185,7 @@ def check_ldap(directory, image):
             slapd = running.enter_context(Slapd(directory / "slapd"))
         ldaps, starttls = urlsplit(slapd.ldaps).port, urlsplit(slapd.starttls).port
         link.leads_to(ldaps, starttls)
-        site = running.enter_context(Site(directory, "base", image))
+        site = running.enter_context(Site(directory, "base", image, WITHOUT_SAFEGUARDS))
         site.apply()
         [files] = [data for data in site.data.values() if "rivven.yaml" in data]
         config = yaml.safe_load(files["rivven.yaml"])

@@ -28,8 +28,8 @@ def site(tmp_path_factory):
         yield site
 
 
-def write(pod, topic):
-    pod.execute(f"rivven topic create {topic} --partitions 3")
+def write(pod, topic, options=""):
+    pod.execute(f"rivven topic create {topic} --partitions 3 {options}")
     pod.execute(f"rivven produce {topic} first")
 
 
@@ -38,7 +38,9 @@ def read(pod, topic):
 
 
 def test_prometheus_evaluates_the_shipped_dashboard_and_alerts_on_a_drained_node(site):
-    site.types("".join(section("What to watch", "monitoring.md")))
+    [permission] = section("Scrape on Kubernetes", "monitoring.md")
+    _, _, rule_file, _ = section("Scrape with Prometheus", "monitoring.md")
+    site.types(permission + rule_file)
     pod = site.pods["rivven-2"]
     write(pod, "watched")
     pod.execute("rivven --timeout 60 consume watched --group watchers --from-beginning --exit-at-end")
@@ -101,7 +103,8 @@ def test_broker_pod_is_not_ready_until_it_has_caught_up(site):
 
 
 def test_documented_kubernetes_backup_restores_the_cluster(site, tmp_path):
-    pod, volumes = site.pods["rivven-2"], [pod.volume for pod in site.pods.values()]
+    pod = site.pods["rivven-2"]
+    volumes = [volume for each in site.pods.values() for volume in each.claims.values()]
     write(pod, "saved")
     site.types(STOP_ALL)
     run("cp", "-a", *volumes, tmp_path)
@@ -126,7 +129,7 @@ def test_kubernetes_cluster_recovers_its_records_after_all_pods_are_killed(site)
 
 def test_first_pod_that_lost_its_volume_does_not_bootstrap_a_second_cluster(site):
     founder = site.pods["rivven-1"]
-    write(site.pods["rivven-2"], "copied")
+    write(site.pods["rivven-2"], "copied", "--set encryption.enabled=false")  # The test reads the disk.
     lose, _, replace = section("A lost volume")[0].partition("\n")
     site.types(lose)
     founder.start()
@@ -140,7 +143,8 @@ def test_kustomize_deployment_grows_from_one_broker_into_three(tmp_path):
         site.types(*section("Upgrade"))
         write(site.logged_in("rivven-0"), "grown")
         site.types(STOP_ALL)
-        run("cp", "-a", site.pods.pop("rivven-0").volume, tmp_path / "data-rivven-1")
+        for claim, volume in site.pods.pop("rivven-0").claims.items():
+            run("cp", "-a", volume, tmp_path / f"{claim}-rivven-1")
         site.overlay.write_text(OVERLAY)
         site.types(section("Upgrade")[0] + PROFILE)
         assert read(site.pods["rivven-2"], "grown") == ["first"]

@@ -13,7 +13,7 @@ import pytest
 from rivven_keys.keyring_file import keyring_at
 from tests.cluster.machines import until
 from tests.deployment.pods import CHECKOUT, stop
-from tests.deployment.sites import Site
+from tests.deployment.sites import WITHOUT_SAFEGUARDS, Site
 from tests.shipped.file_systems import fill, small_ext4
 
 pytestmark = [pytest.mark.interop, pytest.mark.slow, pytest.mark.timeout(600)]
@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.interop, pytest.mark.slow, pytest.mark.timeout(600)]
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
-    with Site(tmp_path_factory.mktemp("site"), "base") as site:
+    with Site(tmp_path_factory.mktemp("site"), "base", overlay=WITHOUT_SAFEGUARDS) as site:
         yield site
 
 
