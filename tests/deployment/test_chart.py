@@ -458,6 +458,7 @@ def test_helm_chart_takes_bucket_credentials_from_a_secret():
     assert "/etc/rivven-remote" in [each["mountPath"] for each in pod(made)["containers"][0]["volumeMounts"]]
     with refused("extraEgress"):
         render(**values | {"networkPolicy": {}})
+    render(config={"storage": {"remote": {"folder": "/mnt/backup"}}})  # A folder needs no egress.
     with refused("needs config.storage.remote"):
         render(remote=values["remote"])
 

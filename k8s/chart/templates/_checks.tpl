@@ -104,7 +104,7 @@ It takes other values only once `layout` is set. So does a release that cannot b
   "listeners.external needs a type: NodePort or LoadBalancer." (and (not $external.type) (include "rivven.isSet" $external))
   "listeners.external.sourceRanges needs the type LoadBalancer: a node port hides where a client comes from." (and $external.sourceRanges (ne (toString $external.type) "LoadBalancer"))
   "remote.existingSecret needs config.storage.remote, without access_key_id and secret_access_key." (and $r.secrets.remote (or (not $remote) $remote.access_key_id $remote.secret_access_key))
-  "The network policy keeps the brokers from the bucket of config.storage.remote. Let them reach it in networkPolicy.extraEgress." (and $remote $r.policy (not $v.networkPolicy.extraEgress))
+  "The network policy keeps the brokers from the bucket of config.storage.remote. Let them reach it in networkPolicy.extraEgress." (and $remote (not $remote.folder) $r.policy (not $v.networkPolicy.extraEgress))
   "Set podDisruptionBudget.minAvailable or maxUnavailable, not both." (and (include "rivven.text" $budget.minAvailable) (include "rivven.text" $budget.maxUnavailable))
   "With a users file of your own, apply needs the password of admin in admin.existingSecret." (and (include "rivven.isSet" $v.apply.resources) (not $r.secrets.admin))
   "In a cluster the chart sets config.node.id, config.cluster.join and config.cluster.listener, and a pod is one process." (and $r.cluster (or ($v.config.node).id ($v.config.cluster).join ($v.config.cluster).listener ($v.config.cluster).found $v.config.processes))
