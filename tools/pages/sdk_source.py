@@ -144,7 +144,7 @@ def _top_level(module: str) -> dict[str, Definition]:
 @cache
 def _imports(module: str) -> dict[str, str]:
     """The full dotted name of everything that a module imports, also for type checkers only."""
-    found = {}
+    found: dict[str, str] = {}
     for node in ast.walk(_tree(module)):
         if isinstance(node, ast.ImportFrom):
             found |= {each.asname or each.name: f"{node.module}.{each.name}" for each in node.names}
