@@ -14,6 +14,7 @@ from rivven_cli.applying.resources import (
     PlannedChange,
     ResourceKey,
 )
+from rivven_cli.output import warn
 from rivven_client.admin import bridges, rest
 from rivven_client.profile import ProfileError
 
@@ -106,8 +107,10 @@ class BridgeHandler(Handler):
         [change] = changes
         if change.wanted is None:
             bridges.delete(self.site.api, change.key.name, self.site.session.timeout_s)
-        else:
-            self._send(change, validate_only=False)
+        elif (note := self._send(change, validate_only=False)) and note != change.note:
+            warn(
+                f"the bridge {change.key.name}: {note}"
+            )  # The plan could not try the source, or it has changed.
 
     def _send(self, change: PlannedChange, *, validate_only: bool) -> str:
         """Creates or updates the bridge through the Admin API, and returns the broker's warning."""

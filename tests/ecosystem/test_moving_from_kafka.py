@@ -10,7 +10,16 @@ from pathlib import Path
 import pytest
 import yaml
 from confluent_kafka import Consumer, Producer, TopicPartition
-from confluent_kafka.admin import AclBinding, AclBindingFilter, AlterConfigOpType, ConfigEntry, ConfigResource
+from confluent_kafka.admin import (
+    AclBinding,
+    AclBindingFilter,
+    AlterConfigOpType,
+    ConfigEntry,
+    ConfigResource,
+    ScramCredentialInfo,
+    ScramMechanism,
+    UserScramCredentialUpsertion,
+)
 
 from rivven.protocol.api import ApiKey
 from rivven.protocol.messages.quotas import AlterClientQuotasRequest as Alter
@@ -20,7 +29,7 @@ from tests.ecosystem.installing import java_command
 from tests.ecosystem.manual import Topics
 from tests.features.bridges.sites import Site, share_until
 from tests.shipped.apache_kafka import ACCOUNT, ApacheKafka
-from tests.shipped.connection import Connection
+from tests.shipped.connection import Account, Connection
 from tests.shipped.pki import make_pki
 from tests.shipped.ports import free_port
 from tests.shipped.tenants import rivven_as
@@ -170,6 +179,39 @@ def test_acls_and_quotas_exported_from_apache_kafka_can_be_applied(manual, sourc
     assert {each for each in here if each.principal in {acl.principal for acl in acls}} <= {*acls}
     exported = yaml.safe_load(rivven_as(manual.broker, None, "export").stdout)["quotas"]
     assert sorted(exported, key=str) == sorted(quotas, key=str)
+
+
+def test_patterns_that_kafkas_acls_hide_in_part_are_named_or_said_to_be_unknown(manual, source):
+    user, site = Account("copier", "another-password"), Site(manual.broker)
+    scram = ScramCredentialInfo(ScramMechanism.SCRAM_SHA_256, 4096)
+    upsertion = UserScramCredentialUpsertion(user.user, scram, user.password.encode())
+    source.admin.alter_user_scram_credentials([upsertion])[user.user].result()
+    connection = Connection(source.connection.bootstrap, source.connection.ca, user)
+    file = connection.librdkafka_file(manual.directory / "copier.properties")
+
+    def add_acls(*acls):
+        bindings = [AclBinding(*each[:3], "User:copier", "*", *each[3:]) for each in acls]
+        for created in source.admin.create_acls(bindings).values():
+            created.result()
+
+    def warnings():
+        words = "--from", file, "--topics", "hr-*,open*,wages*", "--groups", "hr-*", "--dry-run"
+        return rivven_as(site.node, None, "bridge", "create", "b", *words).stderr
+
+    add_acls(
+        ("TOPIC", "hr-", "PREFIXED", "ALL", "ALLOW"),
+        ("TOPIC", "open", "PREFIXED", "ALL", "ALLOW"),
+        ("TOPIC", "hr-secret", "LITERAL", "ALL", "DENY"),
+        ("GROUP", "hr-secret", "PREFIXED", "ALL", "DENY"),
+        ("GROUP", "hr-", "PREFIXED", "DESCRIBE", "ALLOW"),
+    )
+    unknown = r"--topics\): wages\*; it is unknown .*: hr-\* .*, open\* .*; it is unknown .* groups .*: hr-\*"
+    until(lambda: re.search(unknown, warnings()), 60, warnings)
+    add_acls(("BROKER", "kafka-cluster", "LITERAL", "DESCRIBE", "ALLOW"))
+    until(lambda: "unknown" not in warnings(), 60, warnings)
+    told = warnings()
+    assert "--topics): hr-*, wages*;" in told and "--groups): hr-*" in told
+    assert "open" not in told and "secret" not in told
 
 
 def bridged(manual, source, topic):

@@ -319,7 +319,8 @@ class BridgeFetching:
                 continue
             copy, position = found
             if entry.error_code:
-                copy.record_failure(f"the source answers {error_name(entry.error_code)}")
+                withheld = entry.error_code == ErrorCode.POLICY_VIOLATION
+                copy.record_failure(f"the source answers {error_name(entry.error_code)}", withheld=withheld)
             elif await self._store_partition(copy, position, entry):
                 moved.append(copy)
                 # Move it to the end, so that the others come first in a response of limited size.

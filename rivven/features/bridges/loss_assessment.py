@@ -2,7 +2,7 @@
 
 The list has two parts:
 
-- What only the source can tell: its topics, settings and groups, and its end offsets. Whoever has asked the
+- What only the source can tell: its topics, settings, groups, registry and end offsets. Whoever has asked the
   source calls `learn`, be it the controller in a round or any node for a request. The node keeps the result,
   and the controller also stores it in the metadata, because a fail-over often finds the source gone.
 - What this cluster can tell: the mirrors' ends, stops, gaps, open transactions and schemas. `list_losses`
@@ -18,14 +18,24 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 from uuid import UUID
 
+from msgspec import MsgspecError, json
+
 from rivven.clock import Clock
 from rivven.cluster.metadata.mirrors.bridges import WHOLE_TOPIC, Bridge
 from rivven.cluster.metadata.service import MetadataService
 from rivven.config.timestamps import format_timestamp
+from rivven.errors import InvalidRequest
+from rivven.features.bridges.hidden_names import (
+    find_hidden,
+    is_still_selected,
+    list_hidden_groups,
+    list_unchecked,
+    selection_of,
+)
 from rivven.features.bridges.loss_rules import (
     NO_MIRROR,
+    list_deleted_groups,
     list_group_losses,
-    list_hidden_groups,
     list_local_group_losses,
     list_topic_losses,
 )
@@ -40,11 +50,16 @@ from rivven.features.bridges.mirror_lag import (
 from rivven.features.bridges.missing_schemas import find_missing_schemas
 from rivven.features.bridges.node_calls import (
     HAS_MEMBERS,
+    NO_COORDINATOR,
     BridgeFindings,
     BridgeNodes,
     LocalGroup,
     SourceKnowledge,
 )
+from rivven.features.bridges.registry_differences import list_registry_differences
+from rivven.features.bridges.schema_samples import registry_of, source_name
+from rivven.features.bridges.serving.hidden_names import Selection
+from rivven.features.bridges.serving.schemas import SCHEMAS_KEY, SchemaListing, listing_digest, owning_topic
 from rivven.features.bridges.share_group_sync import QueuePlan
 from rivven.features.bridges.source_metadata import SourceGroups, Survey
 from rivven.types import PartitionByName
@@ -55,11 +70,7 @@ search for schemas reads records.
 """
 
 _ONLY_IF_FORCED: Final = (Cause.QUEUES_FORCED, Cause.POSITIONS_FORCED)
-
-
-class HiddenNames(NamedTuple):
-    topics: Collection[str] = ()
-    groups: Collection[str] = ()
+_HIDDEN_TOPICS: Final = (Cause.TOPICS_HIDDEN, Cause.TOPIC_PATTERNS_HIDDEN, Cause.TOPICS_UNCHECKED)
 
 
 @dataclass
@@ -71,7 +82,9 @@ class SourceView:
     groups: SourceGroups = field(default_factory=SourceGroups)
     queues: QueuePlan = field(default_factory=QueuePlan)
     local_groups: Mapping[str, LocalGroup] = field(default_factory=dict)
-    hidden: HiddenNames = field(default_factory=HiddenNames)
+    hidden: Collection[Loss] | None = None
+    """What the login may not see. None until the source has been asked."""
+    registry: Collection[Loss] = ()
     failure: str = ""
     """The reason why the look is not complete, or ""."""
 
@@ -87,8 +100,8 @@ class SourceState(NamedTuple):
 class _Probe(NamedTuple):
     at: float
     login: Mapping[str, bytes]
-    asked: HiddenNames
-    hidden: HiddenNames
+    asked: Selection
+    hidden: list[Loss]
 
 
 class LossAssessor:
@@ -98,65 +111,104 @@ class LossAssessor:
         self._metadata, self._nodes, self._clock = metadata, nodes, clock
         self._probes: dict[UUID, _Probe] = {}
         self._schemas: dict[UUID, tuple[float, list[Loss]]] = {}
+        self._listings: dict[UUID, tuple[str, SchemaListing]] = {}
+        """The source's last listing of schemas with its digest, so that it sends only a changed one."""
 
     def keep(self, bridges: Collection[Bridge]) -> None:
         """Forgets all about other bridges."""
         ids = {each.bridge_id for each in bridges}
         self._probes = {key: each for key, each in self._probes.items() if key in ids}
         self._schemas = {key: each for key, each in self._schemas.items() if key in ids}
+        self._listings = {key: each for key, each in self._listings.items() if key in ids}
         self._nodes.known = {name: each for name, each in self._nodes.known.items() if each.bridge_id in ids}
 
     async def complete_view(
         self, bridge: Bridge, view: SourceView, known: SourceKnowledge | None, *, fresh: bool
     ) -> None:
-        """Adds what the selected groups have here, and what the login may not see. Raises RivvenError."""
-        view.local_groups = await self._nodes.read_local_groups(bridge, view.groups.selected)
+        """Adds what the selected groups have here, what the login may not see, and how the registries differ.
+
+        Raises RivvenError.
+        """
+        names = view.groups.selected | _known_groups(bridge, known)
+        if bridge.groups:
+            names |= await self._nodes.list_local_groups(bridge)
+        view.local_groups = await self._nodes.read_local_groups(bridge, names)
         asked, now = self._unseen_names(bridge, view, known), self._clock.monotonic()
         last = None if fresh else self._probes.get(bridge.bridge_id)
-        if last and (last.login, last.asked) == (bridge.sealed, asked) and now - last.at < _REUSE_SECONDS:
-            view.hidden = last.hidden
-            return
-        topics = await view.survey.hidden_topics(asked.topics)
-        view.hidden = HiddenNames(topics, await view.survey.hidden_groups(asked.groups))
-        self._probes[bridge.bridge_id] = _Probe(now, bridge.sealed, asked, view.hidden)
+        if not last or (last.login, last.asked) != (bridge.sealed, asked) or now - last.at >= _REUSE_SECONDS:
+            last = _Probe(now, bridge.sealed, asked, await find_hidden(bridge, view.survey, asked))
+            self._probes[bridge.bridge_id] = last
+        view.hidden = last.hidden
+        view.registry = await self._compare_registries(bridge, view.survey)
 
-    def _unseen_names(self, bridge: Bridge, view: SourceView, known: SourceKnowledge | None) -> HiddenNames:
-        """Returns the selected names that the source does not list. They are either missing or hidden.
-
-        A pattern of groups is asked about as if it were a name. Only a permission for all that it matches
-        covers that name.
+    def _unseen_names(self, bridge: Bridge, view: SourceView, known: SourceKnowledge | None) -> Selection:
+        """Returns the patterns, and the selected names that the source does not list. Those are either
+        missing or hidden.
         """
         mirrors = mirrors_by_name(bridge, self._metadata.image)
-        named = {name for name in bridge.topics if "*" not in name and bridge.takes_topic(name)}
         ended = {name for name, mirror in mirrors.items() if mirror.has_ended(WHOLE_TOPIC)}
-        topics = ((named - mirrors.keys()) | ended) - view.survey.topics.keys()
-        earlier = {each.name for each in _last_losses(bridge, known) if each.cause is Cause.GROUPS_HIDDEN}
-        earlier.update(known.groups if known else ())
-        groups = {*(bridge.groups or ["*"]), *(name for name in earlier if name and bridge.takes_group(name))}
-        return HiddenNames(topics, groups - view.groups.listed)
+        topics = selection_of(bridge).topics.difference(mirrors).union(ended)
+        copied = (name for name, group in view.local_groups.items() if group.has_copies)
+        groups = frozenset({*(bridge.groups or ["*"]), *_known_groups(bridge, known), *copied})
+        return Selection(topics.difference(view.survey.topics), groups - view.groups.listed)
+
+    async def _compare_registries(self, bridge: Bridge, survey: Survey) -> list[Loss]:
+        if (registry := registry_of(bridge, self._metadata.image)) is None:
+            return []
+        # A version that is copied while the source answers would look as if the source had deleted it.
+        live = [version for subject in registry.subjects for version in registry.live(subject)]
+        digest, listing = self._listings.get(bridge.bridge_id, ("", SchemaListing()))
+        _, text = await survey.source.read_bridge_key(f"{SCHEMAS_KEY}={digest}")
+        mirrors = mirrors_by_name(bridge, self._metadata.image)
+        topics = survey.all_topics | mirrors.keys()
+
+        def is_selected(subject: str) -> bool:
+            topic = owning_topic(subject, topics.__contains__)
+            return not topic or topic in mirrors or topic in survey.topics
+
+        try:
+            if text is None:
+                listing = SchemaListing()
+            elif text:
+                listing = json.decode(text, type=SchemaListing)
+                self._listings[bridge.bridge_id] = listing_digest(text), listing
+            return list(list_registry_differences(listing, registry, live, source_name(bridge), is_selected))
+        except (MsgspecError, ValueError, TypeError, RecursionError):  # The settings are JSON within JSON.
+            raise InvalidRequest("the source's description of its schemas does not parse") from None
 
     def learn(self, bridge: Bridge, view: SourceView, findings: BridgeFindings) -> SourceState:
         """Returns the losses that a look at the source shows, and keeps them as the last known."""
         image, survey = self._metadata.image, view.survey
         mirrors = mirrors_by_name(bridge, image)
-        hidden_groups = {*view.hidden.groups, *view.groups.denied}
+        followed = survey.followed_topics(image)
+        hidden = [*(view.hidden or ()), *list_hidden_groups(bridge, view.groups.denied)]
+        hidden_groups = {each.name for each in hidden if each.cause is Cause.GROUPS_HIDDEN}
         losses = [
             *list_topic_losses(bridge, survey.topics, image, self._metadata.topic_defaults, findings.topics),
-            *(Loss(Cause.TOPICS_HIDDEN, name) for name in view.hidden.topics),
+            *hidden,
+            *view.registry,
             *(Loss(Cause.TOPICS_NOT_COPIED, name) for name in survey.all_topics - survey.topics.keys()),
-            *list_hidden_groups(bridge, hidden_groups),
             *list_group_losses(view.groups, view.local_groups, mirrors),
             *(_refused_group(name, text) for name, text in findings.groups.items()),
             *(Loss(Cause.GROUPS_NOT_COPIED, name) for name in view.queues.left),
             *view.queues.losses,
         ]
         groups = hidden_groups.union(view.groups.offsets)
+        if view.hidden is not None and not view.groups.failure:
+            visible = {name: each for name, each in view.local_groups.items() if name not in hidden_groups}
+            deleted = list(list_deleted_groups(view.groups, visible, followed))
+            # The source does not list a deleted group, so its name is kept until this cluster has answered.
+            unread = _known_groups(bridge, findings.known).difference(view.local_groups, view.groups.listed)
+            losses += deleted
+            losses += [Loss(Cause.GROUPS_REFUSED, name, NO_COORDINATOR) for name in unread - hidden_groups]
+            groups.update(unread, (each.name for each in deleted))
         if failure := view.failure or view.groups.failure or view.queues.failure:
             earlier = _last_losses(bridge, findings.known)
             losses += [each for each in earlier if _needs_full_answer(each) and not each.more]
             losses.append(Loss(Cause.SOURCE_PARTLY_SILENT, bridge.address, failure))
             groups.update(findings.known.groups if findings.known else ())
-        followed = survey.followed_topics(image)
+        if view.hidden is None:
+            losses += self._list_unasked(bridge, findings.known, losses)
         ends = {partition: end for partition, end in view.ends.items() if partition[0] in followed}
         # A source that goes away during the look tells no ends, and the earlier ones are needed just then.
         last_ends = _last_ends(findings.known) | ends
@@ -189,7 +241,17 @@ class LossAssessor:
             losses = [each for each in losses if each.cause is not Cause.SOURCE_PARTLY_SILENT]
             losses += [Loss(Cause.SOURCE_SILENT, bridge.address, when), Loss(Cause.STALE_QUEUES)]
             losses += await self._find_local_group_losses(bridge, known, losses)
+            losses += self._list_unasked(bridge, known, losses)
         return SourceState(losses, ends, answers)
+
+    def _list_unasked(
+        self, bridge: Bridge, known: SourceKnowledge | None, listed: Collection[Loss]
+    ) -> list[Loss]:
+        """Returns the patterns, and the names without a copy, about which the source could not be asked."""
+        selected, mirrors = selection_of(bridge), mirrors_by_name(bridge, self._metadata.image)
+        topics = selected.topics.difference(mirrors, (each.name for each in listed if each.kind == "topic"))
+        groups = selected.groups.difference(each.name for each in listed if each.kind == "group")
+        return list_unchecked(Selection(topics, groups - _known_groups(bridge, known)))
 
     async def _find_local_group_losses(
         self, bridge: Bridge, known: SourceKnowledge | None, earlier: Collection[Loss]
@@ -231,7 +293,16 @@ class LossAssessor:
 
 
 def _last_losses(bridge: Bridge, known: SourceKnowledge | None) -> list[Loss]:
-    return unpack_losses(known.losses if known else bridge.losses or ())
+    losses = unpack_losses(known.losses if known else bridge.losses or ())
+    return [each for each in losses if is_still_selected(bridge, each)]
+
+
+def _known_groups(bridge: Bridge, known: SourceKnowledge | None) -> set[str]:
+    """Returns the selected groups that an earlier look has copied, or has found hidden or deleted."""
+    names = {each.name for each in _last_losses(bridge, known) if each.cause is Cause.GROUPS_HIDDEN}
+    names.update(known.groups if known else ())
+    patterns = {each for each in bridge.groups if "*" in each}  # A node of 0.7.0 keeps hidden ones there.
+    return {name for name in names - patterns if name and bridge.takes_group(name)}
 
 
 def _last_ends(known: SourceKnowledge | None) -> dict[PartitionByName, int]:
@@ -240,7 +311,7 @@ def _last_ends(known: SourceKnowledge | None) -> dict[PartitionByName, int]:
 
 def _needs_full_answer(loss: Loss) -> bool:
     """Whether a look that got only the source's topics and end offsets would miss the entry."""
-    return loss.kind in ("group", "setting") or loss.cause is Cause.TOPICS_HIDDEN
+    return loss.kind in ("group", "schema", "setting") or loss.cause in _HIDDEN_TOPICS
 
 
 def _refused_group(name: str, problem: str) -> Loss:

@@ -102,17 +102,6 @@ def _list_setting_losses(
         yield Loss(Cause.TOPIC_SETTINGS_NOT_COPIED, name, abbreviate_list(left))
 
 
-def list_hidden_groups(bridge: Bridge, hidden: Collection[str]) -> Iterator[Loss]:
-    """Yields an entry for each group or pattern that the login may not see."""
-    for name in hidden:
-        if not bridge.groups:
-            yield Loss(Cause.NO_OFFSETS)
-        elif "*" in name and name in bridge.groups:
-            yield Loss(Cause.GROUP_PATTERNS_HIDDEN, name)
-        else:
-            yield Loss(Cause.GROUPS_HIDDEN, name)
-
-
 def list_group_losses(
     groups: SourceGroups, local: Mapping[str, LocalGroup], mirrors: Mapping[str, Mirror]
 ) -> Iterator[Loss]:
@@ -157,6 +146,26 @@ def _compare_offsets(
         yield Loss(Cause.GROUPS_PENDING, name)
     if ahead:
         yield Loss(Cause.GROUPS_AHEAD_HERE, name, abbreviate_list(ahead, 3))
+
+
+def list_deleted_groups(
+    groups: SourceGroups, local: Mapping[str, LocalGroup], followed: Collection[str]
+) -> Iterator[Loss]:
+    """Yields the groups in `local` whose copied offsets or progress the source has deleted or let expire.
+
+    The caller leaves out hidden groups. Only in the `followed` topics have the source's offsets been read.
+    """
+    for name, group in local.items():
+        theirs = groups.offsets.get(name, {})
+        stale = [
+            f"{topic}-{index} has {offset}"
+            for topic, index, offset, is_copy in group.offsets
+            if is_copy and topic in followed and (topic, index) not in theirs
+        ]
+        if stale:
+            yield Loss(Cause.GROUPS_DELETED, name, abbreviate_list(stale, 3))
+        elif group.has_copied_progress and name not in groups.listed:
+            yield Loss(Cause.GROUPS_DELETED, name, "a share group")
 
 
 def list_local_group_losses(local: Mapping[str, LocalGroup], at_source: Collection[str]) -> Iterator[Loss]:

@@ -45,8 +45,13 @@ class Cause(Enum):
     TOPICS_NOT_FOLLOWING = auto()
     TOPICS_ENDED = auto()
     TOPICS_HIDDEN = auto()
+    TOPIC_PATTERNS_HIDDEN = auto()
+    TOPICS_UNCHECKED = auto()
     TOPICS_NOT_COPIED = auto()
     MISSING_SCHEMAS = auto()
+    SCHEMAS_WITHDRAWN = auto()
+    REGISTRY_SETTINGS_NOT_COPIED = auto()
+    REGISTRY_UNCHECKED = auto()
     TOPIC_SETTINGS_PENDING = auto()
     TOPIC_SETTINGS_APPROXIMATED = auto()
     TOPIC_SETTINGS_NOT_COPIED = auto()
@@ -54,6 +59,8 @@ class Cause(Enum):
     # Consumer groups.
     GROUPS_HIDDEN = auto()
     GROUP_PATTERNS_HIDDEN = auto()
+    GROUPS_UNCHECKED = auto()
+    GROUPS_DELETED = auto()
     GROUPS_AHEAD_HERE = auto()
     GROUPS_TRIED_HERE = auto()
     GROUPS_WITHOUT_OFFSETS = auto()
@@ -231,16 +238,32 @@ _OF_TOPICS: Final = {
     Cause.TOPICS_NOT_FOLLOWING: "topics that do not follow the source",
     Cause.TOPICS_ENDED: "topics of the source whose mirror has ended (delete the mirror to copy them anew)",
     Cause.TOPICS_HIDDEN: "topics that the bridge's login may not see at the source",
+    Cause.TOPIC_PATTERNS_HIDDEN: (
+        "patterns that the bridge's login may not see in full, so that topics may stay behind unnamed"
+        " (widen its permissions, or narrow --topics)"
+    ),
+    Cause.TOPICS_UNCHECKED: "it is unknown whether the bridge's login sees all topics that these select",
     Cause.TOPICS_NOT_COPIED: f"{_LEFT_BEHIND}, topics",
 }
 
-_OF_SCHEMAS: Final = {Cause.MISSING_SCHEMAS: "schemas that are missing here"}
+_OF_SCHEMAS: Final = {
+    Cause.MISSING_SCHEMAS: "schemas that are missing here",
+    Cause.SCHEMAS_WITHDRAWN: (
+        "schemas that are live here, but that the source has deleted or does not offer (delete them here too)"
+    ),
+}
 
 _OF_SETTINGS: Final = {
     Cause.TOPIC_SETTINGS_PENDING: "settings of topics that are not copied yet",
     Cause.TOPIC_SETTINGS_APPROXIMATED: "settings of topics whose value is invalid here, and was replaced",
     Cause.TOPIC_SETTINGS_NOT_COPIED: (
         "settings of topics that no bridge copies (set those that you need with `rivven topic alter`)"
+    ),
+    Cause.REGISTRY_SETTINGS_NOT_COPIED: (
+        "settings of the source's schema registry that differ here, as no bridge copies them"
+    ),
+    Cause.REGISTRY_UNCHECKED: (
+        "the source does not tell its schema registry's deletions and settings, which may differ here"
     ),
     Cause.SETTINGS_REFUSED: ("settings of share groups that are refused here, so that this cluster's apply"),
     Cause.SETTINGS_UNCHANGED: ("share groups that keep their settings here, which differ from the source's"),
@@ -251,6 +274,11 @@ _OF_GROUPS: Final = {
     Cause.GROUP_PATTERNS_HIDDEN: (
         "patterns that the bridge's login may not see in full, so that groups may stay behind unnamed"
         " (widen its permissions, or narrow --groups)"
+    ),
+    Cause.GROUPS_UNCHECKED: "it is unknown whether the bridge's login sees all groups that these select",
+    Cause.GROUPS_DELETED: (
+        "groups that keep a copied position which the source no longer has, and skip the records before it"
+        " (to read those again, delete the group here)"
     ),
     Cause.GROUPS_AHEAD_HERE: (
         "groups that have committed here beyond their offsets at the source, and skip the records between"

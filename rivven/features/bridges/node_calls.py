@@ -29,7 +29,8 @@ from rivven.features.bridges.schema_samples import NodeSample, TopicSample, merg
 from rivven.groups.commands import CommitOffsets, DescribeGroup, MemberRefused, OffsetToCommit, ShareRequest
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.share.commands import CopyProgress
-from rivven.groups.share.partition_progress import ShareProgress
+from rivven.groups.share.group import ShareGroup
+from rivven.groups.share.partition_progress import ShareProgress, is_in_use
 from rivven.protocol.namespaces import Translation
 from rivven.types import PartitionById, PartitionByName
 
@@ -61,15 +62,21 @@ class SourceKnowledge(Struct, frozen=True):
     ends: list[tuple[str, int, int]]
     """The source's end offsets, as topic, partition and offset."""
     groups: list[str]
-    """The selected groups that had offsets to copy, or that the login could not see."""
+    """The selected groups that had offsets to copy, that the login could not see, or that were deleted."""
 
 
 class LocalGroup(Struct, frozen=True):
-    """What a consumer group has in this cluster."""
+    """What a group has in this cluster."""
 
     has_members: bool
     offsets: list[tuple[str, int, int, bool]]
     """In the bridge's mirrors: topic, partition, offset, and whether the bridge has copied that offset."""
+    has_copied_progress: bool = False
+    """Whether it is a share group with progress in the mirrors, although it has not read them here."""
+
+    @property
+    def has_copies(self) -> bool:
+        return self.has_copied_progress or any(is_copy for _, _, _, is_copy in self.offsets)
 
 
 class BridgeFindings(Struct):
@@ -108,7 +115,7 @@ class BridgeQuestion(Struct, frozen=True):
     local_groups: list[str] | None = None
     """Asks for the `LocalGroup` of each. An older node sends its `BridgeAnswer`, which counts as silence."""
     group_names: bool = False
-    """Asks for the selected groups that have offsets in the mirrors. An older node counts as silent too."""
+    """Asks for the selected groups with offsets or progress in the mirrors. An older node is silent too."""
 
 
 class BridgeAnswer(Struct, frozen=True):
@@ -161,7 +168,7 @@ class BridgeNodes:
         return reports, replace(findings, known=max(known, key=lambda each: each.at_ms, default=None))
 
     async def list_local_groups(self, bridge: Bridge) -> set[str]:
-        """Collects from all nodes the selected groups that have offsets in the bridge's mirrors."""
+        """Collects from all nodes the selected groups with offsets or progress in the bridge's mirrors."""
         nodes = {self._metadata.node_id, *self._metadata.image.nodes.alive}
         question = BridgeQuestion(bridge.name, group_names=True)
         answers = await asyncio.gather(*(self._ask_node(node, question, list[str]) for node in nodes))
@@ -289,17 +296,27 @@ class BridgeNodes:
         bridge, found = self._metadata.image.of(Bridges).bridge(name), []
         mirrors = {topic.name for topic in mirrored_topics(bridge, self._metadata.image).values()}
         has_tenants, translation = self._metadata.image.realms.last_number, Translation(bridge.prefix)
+        mirror_ids = self._mirror_ids(name)
         for machine in self._groups.deciding():
-            async for stored in iterate_with_pauses(list(machine.offsets), 256):
-                if self.is_in_namespace(bridge, stored) and not mirrors.isdisjoint(
-                    machine.offsets_of(stored)
-                ):
+            async for stored in iterate_with_pauses([*machine.offsets, *machine.share_groups], 256):
+                has_offsets = not mirrors.isdisjoint(machine.offsets_of(stored))
+                has_progress = self._has_copied_progress(machine.share_groups.get(stored), mirror_ids)
+                if (has_offsets or has_progress) and self.is_in_namespace(bridge, stored):
                     found.append(translation.local(stored) if has_tenants else stored)
         return list(filter(bridge.takes_group, found))
+
+    def _mirror_ids(self, name: str) -> frozenset[UUID]:
+        return frozenset(mirror.topic_id for mirror in self._metadata.image.of(Bridges).mirrors_of(name))
+
+    def _has_copied_progress(self, group: ShareGroup | None, mirrors: frozenset[UUID]) -> bool:
+        if group is None or not any(topic_id in mirrors for topic_id, _ in group.windows):
+            return False
+        return not is_in_use(group, mirrors, self._metadata.image.topics_by_id)
 
     async def _describe_local_groups(self, name: str, groups: list[str]) -> dict[str, LocalGroup]:
         bridge, found = self._metadata.image.of(Bridges).bridge(name), {}
         mirrors = {own.name: topic for topic, own in mirrored_topics(bridge, self._metadata.image).items()}
+        mirror_ids = self._mirror_ids(name)
         for group in groups:
             with suppress(RivvenError):  # This node does not coordinate the group, or is still loading it.
                 stored = self.stored_group(bridge, group)
@@ -311,7 +328,9 @@ class BridgeNodes:
                     if topic in mirrors
                     for index, each in partitions.items()
                 ]
-                found[group] = LocalGroup(bool(state and state.members), offsets)
+                shares = (shard.get(stored) for shard in self._groups.share_groups())
+                has_progress = any(self._has_copied_progress(each, mirror_ids) for each in shares)
+                found[group] = LocalGroup(bool(state and state.members), offsets, has_progress)
         return found
 
     def stored_group(self, bridge: Bridge, group: str) -> str:
@@ -323,7 +342,7 @@ class BridgeNodes:
 
     async def _store_progress(self, name: str, copied: CopiedProgress) -> str:
         bridges = self._metadata.image.of(Bridges)
-        mirrors = frozenset(mirror.topic_id for mirror in bridges.mirrors_of(name))
+        mirrors = self._mirror_ids(name)
         # After a promotion, late progress must not be stored for a topic that is now independent.
         due = {partition: progress for partition, progress in copied.partitions if partition[0] in mirrors}
         command = CopyProgress(

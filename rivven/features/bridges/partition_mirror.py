@@ -93,6 +93,10 @@ TRAILING_MS = 60_000
 RETRY_SECONDS, RETRY_SECONDS_MAX = 0.1, 5.0
 QUIET_FAILURES = 3
 """Consecutive failures before a partition reports a problem. A leader change causes fewer."""
+QUIET_REFUSALS = 9
+"""The same if the source withholds records, as it does after each new schema or data rule until the
+controller's next round has copied that. With the backoff, these take three rounds.
+"""
 CHECKPOINT_MS = 4_000
 """The minimum interval between checkpoints of a compacted partition. The usual interval is a tenth of
 delete.retention.ms.
@@ -178,6 +182,7 @@ class PartitionCopy:
         """How long the bridge was paused before the current fetch."""
         self.retry_at = 0.0
         self._failures, self._failure = 0, ""
+        self._quiet_failures = QUIET_FAILURES
         self._lock = asyncio.Lock()
         self._reached = -1, -1
         """The mirror's leader epoch and log end offset at which `compared`, `_last_epoch` and `_last_crc`
@@ -234,7 +239,7 @@ class PartitionCopy:
         """The temporary problem that blocks mirroring: a full disk, a quota or repeated failures; or ""."""
         if not self._context.replicas.directory.accepting:
             return "the disk here is full"
-        failure = self._failure if self._failures >= QUIET_FAILURES and not self.awaits_source else ""
+        failure = self._failure if self._failures >= self._quiet_failures and not self.awaits_source else ""
         return self._context.full(self.partition.topic_name) or failure
 
     @property
@@ -267,12 +272,13 @@ class PartitionCopy:
         self._interrupted = True
         self._keys = None
 
-    def record_failure(self, why: str) -> None:
+    def record_failure(self, why: str, *, withheld: bool = False) -> None:
         """Records a failed fetch from the source. The next fetch waits for a growing backoff, and first
         checks that the source's log still matches the mirror.
         """
         self.require_comparison()
         self._failures, self._failure = self._failures + 1, why
+        self._quiet_failures = QUIET_REFUSALS if withheld else QUIET_FAILURES
         pause = min(RETRY_SECONDS * 2 ** min(self._failures - 1, 16), RETRY_SECONDS_MAX)
         self.retry_at = self._context.clock.monotonic() + pause
 

@@ -22,7 +22,6 @@ from typing import Final, TypeVar
 
 from msgspec import MsgspecError, json
 
-from rivven.api.configs import BRIDGE_RESOURCE, ConfigResource
 from rivven.cluster.metadata.mirrors.bridges import Bridge
 from rivven.cluster.metadata.mirrors.inherited_rules import (
     CopiedSchemas,
@@ -56,7 +55,6 @@ from rivven.features.bridges.serving.schemas import (
 )
 from rivven.features.bridges.serving.topic_governance import TERMS_BYTES_MAX
 from rivven.features.bridges.source import SourceCluster
-from rivven.protocol.messages.configs import DescribeConfigsRequest
 from rivven.text import visible
 
 T = TypeVar("T")
@@ -191,20 +189,13 @@ class SchemaSync:
 
     async def _ask_source(self, source: SourceCluster, key: str, argument: str) -> str | None:
         """Returns the source's value of a config key, or None if it does not know the key."""
-        resource = DescribeConfigsRequest.DescribeConfigsResource(
-            resource_type=ConfigResource.TOPIC,
-            resource_name=BRIDGE_RESOURCE,
-            configuration_keys=[f"{key}={argument[:_TEXT_KEPT]}"],
-        )
-        results = (await source.send(DescribeConfigsRequest(resources=[resource]))).results
-        code = next((each.error_code for each in results if each.error_code), 0)
+        code, text = await source.read_bridge_key(f"{key}={argument[:_TEXT_KEPT]}")
         # Kafka always refuses the resource's name. From a source that has offered schemas, it is a failure.
         if code and self._metadata.image.of(Inheritances).schemas_of(self._bridge.bridge_id).stamp:
             raise SourceFailed(
                 "protocol", f"the source answers {error_name(code)} when asked for its schemas"
             )
-        pieces = [each.value or "" for result in results for each in result.configs if each.name == key]
-        return "".join(pieces) if pieces else None
+        return text
 
     async def _raise_counters(self, told: Mapping[str, int], samples: Mapping[str, TopicSample]) -> None:
         registry, highest = self._registry, dict(told)

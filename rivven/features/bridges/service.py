@@ -27,8 +27,8 @@ from rivven.errors import InvalidRequest, RivvenError
 from rivven.features.bridges.controller import BridgeParts
 from rivven.features.bridges.credentials import seal_properties
 from rivven.features.bridges.data_rule_check import Rules
+from rivven.features.bridges.hidden_names import find_hidden, list_unchecked, selection_of
 from rivven.features.bridges.loss_assessment import SourceState, SourceView
-from rivven.features.bridges.loss_rules import list_hidden_groups
 from rivven.features.bridges.losses import (
     UNCOPIED_TOPICS,
     Cause,
@@ -243,16 +243,17 @@ class BridgeService:
         )
         changed: Bridge = await self._metadata.submit(replace(change, validate_only=True))
         found: Collection[str] = ()
-        hidden: list[str] = []
         if properties is None:
-            with suppress(RivvenError):  # Patterns can change while the source is down.
-                async with _source_timeout(_QUERY_SECONDS, bridge.address):
-                    with closing(await self._parts.source_of(changed)) as source:
-                        survey = await Survey.fetch(
-                            source, changed, mirrored_topics(bridge, self._metadata.image)
-                        )
-                        found = survey.topics
-                        hidden = await _warn_of_hidden_groups(changed, survey)
+            deadline = self._parts.clock.monotonic() + _TRY_SECONDS
+            try:
+                with closing(await self._parts.source_of(changed)) as source:
+                    async with _source_timeout(_QUERY_SECONDS, bridge.address):
+                        mirrored = mirrored_topics(bridge, self._metadata.image)
+                        survey = await Survey.fetch(source, changed, mirrored)
+                    found = survey.topics
+                    hidden = await self._warn_of_hidden(changed, survey, deadline)
+            except RivvenError as error:  # Patterns can change while the source is down.
+                hidden = _warn_of_unchecked(changed, error)
         else:
             survey, hidden = await self._validate_source(changed, properties)
             found = survey.topics
@@ -363,14 +364,16 @@ class BridgeService:
     async def _validate_source(
         self, bridge: Bridge, properties: Mapping[str, str]
     ) -> tuple[Survey, list[str]]:
-        """Returns the source's topics, and warnings about the groups that the login may not see."""
+        """Returns the source's topics, and warnings about what the login may not see."""
         _check_size(properties)
         if bridge.key_id and not properties.get("security.protocol", "").upper().endswith("SSL"):
             raise InvalidRequest(
                 "a bridge with a key_id must be encrypted: set its security.protocol to SSL or SASL_SSL"
             )
-        async with _source_timeout(_TRY_SECONDS, bridge.address):
-            with closing(self._connect(properties)) as source:
+        deadline = self._parts.clock.monotonic() + _TRY_SECONDS
+        with ExitStack() as stack:
+            async with _source_timeout(_TRY_SECONDS, bridge.address):
+                source = stack.enter_context(closing(self._connect(properties)))
                 survey = await Survey.fetch(source, bridge)
                 # A cluster that was restored or cloned from this one has the same id.
                 if (
@@ -387,10 +390,21 @@ class BridgeService:
                         f"the login may not read these topics at the source: {abbreviate_list(denied)}"
                     )
                 await survey.read_settings()
-                hidden = await _warn_of_hidden_groups(bridge, survey)
+            hidden = await self._warn_of_hidden(bridge, survey, deadline)
         if problems := [f"{name}: {each.problem}" for name, each in survey.topics.items() if each.problem]:
             raise InvalidRequest(abbreviate_list(problems, 3))
         return survey, hidden
+
+    async def _warn_of_hidden(self, bridge: Bridge, survey: Survey, deadline: float) -> list[str]:
+        """Returns warnings on what the login may not see. A bridge works without the answer, so a source that
+        gives none before the deadline fails no request.
+        """
+        seconds = max(1, int(deadline - self._parts.clock.monotonic()))
+        try:
+            async with _source_timeout(seconds, bridge.address):
+                return summarize_losses(await find_hidden(bridge, survey, selection_of(bridge)))
+        except RivvenError as error:
+            return _warn_of_unchecked(bridge, error)
 
     async def status(self, bridge: Bridge, *, ask_source: bool = True) -> tuple[BridgeStatus, LossList]:
         """Returns a bridge's status, and what a fail-over now would lose.
@@ -428,7 +442,8 @@ class BridgeService:
             findings.waiting,
             rows,
             findings.topics | _problems_of(losses, UNCOPIED_TOPICS),
-            _problems_of(losses, (Cause.GROUPS_HIDDEN, Cause.GROUPS_AHEAD_HERE)) | findings.groups,
+            _problems_of(losses, (Cause.GROUPS_HIDDEN, Cause.GROUPS_AHEAD_HERE, Cause.GROUPS_DELETED))
+            | findings.groups,
             findings.copied_groups,
             summarize_losses(queues),
         )
@@ -450,12 +465,8 @@ def _problem_of(loss: Loss) -> str:
     return loss.detail if loss.cause is Cause.TOPICS_NOT_FOLLOWING else loss.reason
 
 
-async def _warn_of_hidden_groups(bridge: Bridge, survey: Survey) -> list[str]:
-    try:
-        hidden = await survey.hidden_groups(bridge.groups)
-    except RivvenError as error:  # A bridge can work without this answer.
-        return [f"the source does not tell whether the login sees all groups: {error.message}"]
-    return summarize_losses(list_hidden_groups(bridge, hidden))
+def _warn_of_unchecked(bridge: Bridge, error: RivvenError) -> list[str]:
+    return [*summarize_losses(list_unchecked(selection_of(bridge))), error.message]
 
 
 def _check_size(properties: Mapping[str, str]) -> None:

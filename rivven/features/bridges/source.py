@@ -7,6 +7,7 @@ import ssl
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any
 
+from rivven.api.configs import BRIDGE_RESOURCE, ConfigResource
 from rivven.clock import Clock
 from rivven.config.value_types import Address
 from rivven.core.time_slices import iterate_with_pauses
@@ -15,6 +16,7 @@ from rivven.features.bridges.connection import SourceConnection, SourceFailed, e
 from rivven.features.bridges.login import log_in
 from rivven.features.bridges.properties import SourceSettings, source_settings
 from rivven.protocol.messages import ListOffsetsRequest, MetadataRequest, MetadataResponse
+from rivven.protocol.messages.configs import DescribeConfigsRequest
 from rivven.protocol.messages.group_admin import ListGroupsRequest, ListGroupsResponse
 from rivven.protocol.messages.offsets import OffsetFetchRequest
 from rivven.protocol.schema import Request
@@ -131,6 +133,20 @@ class SourceCluster:
         for gone in self._idle.keys() - self.nodes.keys() - {None}:
             self._idle.pop(gone).close()
         return answer
+
+    async def read_bridge_key(self, asked: str, node: int | None = None) -> tuple[int, str | None]:
+        """Asks for one of the config keys that Rivven has for bridges, as `KEY` or `KEY=ARGUMENT`.
+
+        Returns the error code, and the value, which is None if the source does not know the key.
+        """
+        resource = DescribeConfigsRequest.DescribeConfigsResource(
+            resource_type=ConfigResource.TOPIC, resource_name=BRIDGE_RESOURCE, configuration_keys=[asked]
+        )
+        results = (await self.send(DescribeConfigsRequest(resources=[resource]), node)).results
+        key = asked.partition("=")[0]
+        pieces = [each.value or "" for result in results for each in result.configs if each.name == key]
+        code = next((each.error_code for each in results if each.error_code), 0)
+        return code, "".join(pieces) if pieces else None
 
     async def offsets(self, described: MetadataResponse, timestamp: int) -> dict[PartitionByName, int]:
         """Returns the topics' LATEST or EARLIEST offsets. A partition whose leader fails is left out."""

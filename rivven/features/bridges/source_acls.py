@@ -32,9 +32,7 @@ class SourceAccess(Struct):
     warnings: list[str] = []
 
 
-async def read_acls_and_quotas(source: SourceCluster) -> SourceAccess:
-    """Returns the source's ACLs and quotas. Raises RivvenError rather than silently omit a refused list."""
-    found = SourceAccess()
+async def describe_acls(source: SourceCluster) -> DescribeAclsResponse:
     every = DescribeAclsRequest(
         resource_type_filter=ResourceType.ANY,
         resource_name_filter=None,
@@ -44,7 +42,14 @@ async def read_acls_and_quotas(source: SourceCluster) -> SourceAccess:
         operation=Operation.ANY,
         permission_type=Permission.ANY,
     )
-    acls: DescribeAclsResponse = await source.send(every)
+    answer: DescribeAclsResponse = await source.send(every)
+    return answer
+
+
+async def read_acls_and_quotas(source: SourceCluster) -> SourceAccess:
+    """Returns the source's ACLs and quotas. Raises RivvenError rather than silently omit a refused list."""
+    found = SourceAccess()
+    acls = await describe_acls(source)
     if acls.error_code == ErrorCode.SECURITY_DISABLED:
         found.warnings.append("the source has no authorizer, so its clients need new ACLs or roles here")
     elif acls.error_code:

@@ -61,7 +61,7 @@ class Survey:
     def __init__(
         self, source: SourceCluster, bridge: Bridge, answer: MetadataResponse, mirrored: Collection[str]
     ):
-        self._source, self._bridge, self._answer = source, bridge, answer
+        self.source, self._bridge, self._answer = source, bridge, answer
         self.cluster_id = answer.cluster_id or ""
         self.ports = {(each.node_id, each.port) for each in answer.brokers}
         self.topics = {
@@ -104,7 +104,7 @@ class Survey:
                 )
                 for name in names[start : start + _TOPICS_AT_ONCE]
             ]
-            answer = await self._source.send(DescribeConfigsRequest(resources=resources))
+            answer = await self.source.send(DescribeConfigsRequest(resources=resources))
             results = {result.resource_name: result for result in answer.results}
             for name in names[start : start + _TOPICS_AT_ONCE]:
                 code = results[name].error_code if name in results else ErrorCode.UNKNOWN_SERVER_ERROR
@@ -118,7 +118,7 @@ class Survey:
 
     async def hidden_topics(self, names: Collection[str]) -> set[str]:
         """Returns those of `names` that the login may not see. The source may not even have them."""
-        answered = (await self._source.metadata(names)).topics if names else []
+        answered = (await self.source.metadata(names)).topics if names else []
         denied = {each.name for each in answered if each.error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED}
         return {name for name in names if name in denied}
 
@@ -128,7 +128,7 @@ class Survey:
         Any broker can tell, because it checks the permission before it looks for the group.
         """
         request = DescribeGroupsRequest(groups=sorted(names))
-        answered = (await self._source.send(request)).groups if names else []
+        answered = (await self.source.send(request)).groups if names else []
         denied = {e.group_id for e in answered if e.error_code == ErrorCode.GROUP_AUTHORIZATION_FAILED}
         return {name for name in names if name in denied}
 
@@ -141,7 +141,7 @@ class Survey:
         )
         return [
             each.name or ""
-            for each in ((await self._source.send(request)).topics if topics else ())
+            for each in ((await self.source.send(request)).topics if topics else ())
             if each.error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED
             or (
                 each.topic_authorized_operations >= 0
@@ -151,10 +151,10 @@ class Survey:
 
     async def end_offsets(self, names: Collection[str]) -> dict[PartitionByName, int]:
         """Returns the source's high watermarks. A partition whose leader does not answer is left out."""
-        return await self._source.offsets(self._metadata_for_topics(names), LATEST)
+        return await self.source.offsets(self._metadata_for_topics(names), LATEST)
 
     async def start_offsets(self, names: Collection[str]) -> dict[PartitionByName, int]:
-        return await self._source.offsets(self._metadata_for_topics(names), EARLIEST)
+        return await self.source.offsets(self._metadata_for_topics(names), EARLIEST)
 
     def partitions(self, names: Iterable[str]) -> list[PartitionByName]:
         known = (name for name in names if name in self.topics)
@@ -180,7 +180,7 @@ class Survey:
     async def _read_broker_group_offsets(
         self, node: int, topics: Collection[str], found: SourceGroups
     ) -> None:
-        for group in await self._source.list_broker_groups(node):
+        for group in await self.source.list_broker_groups(node):
             name = group.group_id
             found.listed.add(name)
             if group.protocol_type == "share":
@@ -189,7 +189,7 @@ class Survey:
                 found.left.add(name)
                 continue
             found.selected.add(name)
-            every, codes = await self._source.committed_offsets(node, name)
+            every, codes = await self.source.committed_offsets(node, name)
             code = next((code for topic, code in codes.items() if not topic or topic in topics), 0)
             if code == ErrorCode.GROUP_AUTHORIZATION_FAILED:
                 found.denied.add(name)

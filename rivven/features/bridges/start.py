@@ -69,7 +69,7 @@ class BridgesFeature:
 
         s = self._s
         share_groups = ServedShareGroups(s.groups, Relay(s.metadata.node_id, s.groups, s.replicas, None))
-        readers = BridgeReaders(s.metadata, s.handles, s.regions, s.trail, share_groups)
+        readers = BridgeReaders(s.metadata, s.handles, s.regions, s.trail, s.groups, share_groups)
         s.tasks.spawn(readers.audit_each_minute(), "audit of bridged reads")
         s.on_stop(Stage.WORK, readers.flush)
         return readers

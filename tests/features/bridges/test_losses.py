@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shlex
 
 import pytest
@@ -9,6 +10,8 @@ from confluent_kafka import OFFSET_STORED
 from confluent_kafka.admin import ConfigResource, ConfigSource
 
 from rivven.errors import ErrorCode
+from rivven.features.bridges.serving.hidden_names import HIDDEN_KEY
+from rivven.features.bridges.serving.schemas import SCHEMAS_KEY
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from tests.cli.in_process import Terminal
@@ -16,12 +19,22 @@ from tests.conformance.client import Client
 from tests.dev.runbook import blocks
 from tests.dev.transcript import assert_shown, parse_steps
 from tests.features.bridges.following import PAGE, fill, numbered, until_told
-from tests.features.bridges.sites import PATIENT, Site
-from tests.shipped.broker import ShippedBroker
+from tests.features.bridges.sites import PATIENT, Site, told_to_bridge
+from tests.shipped.broker import FOR_EARLIER_COMMITS, ShippedBroker
+from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.registry import RegistryHttp, record, user_with
+from tests.shipped.tenants import api_of, make_tenant
 
 pytestmark = pytest.mark.slow
 
 WEEK_MS = 7 * 86_400_000
+IN_PART = "may not see in full"
+UNKNOWN = "it is unknown whether"
+READS_ALL = {
+    "cluster": ["alter", "describe"],
+    "topic:*": ["consume", "describe_configs"],
+    "group:*": ["describe"],
+}
 
 
 @pytest.fixture(scope="module")
@@ -126,7 +139,7 @@ def test_hidden_topic_and_deleted_mirror_are_copied_again_and_never_count_as_lev
     codes = {each.name: each.error_code for each in answer.topics}
     assert codes == {"events": ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "unrelated": ErrorCode.NONE}
     status = target.status("events")
-    assert status["lag"] is None and named(status) == {("topic", "events")}
+    assert status["lag"] is None and named(status) == {("topic", "events"), ("topic", "events*")}
     rivven("bridge resume events")
     target.caught_up("events")
     assert target.read("events", 10) == numbered(0, 10)
@@ -135,7 +148,7 @@ def test_hidden_topic_and_deleted_mirror_are_copied_again_and_never_count_as_lev
     fill(source, "events", 10, 17)
     assert "events-0 (7 of 17 offsets)" in rivven("bridge promote events --force").err
     status = target.status("events")
-    assert status["lag"] is None and named(status) == {("records", "events-0")}
+    assert status["lag"] is None and named(status) == {("records", "events-0"), ("topic", "events*")}
     assert "events-0" in status["note"]
 
 
@@ -167,6 +180,10 @@ def test_without_the_source_the_list_has_what_was_last_known_also_after_a_restar
     assert "payments-0 has 4" in reason_of(dry_run, "tried") and "none here" in reason_of(dry_run, "deleted")
     assert ("group", "untouched") not in named(dry_run)
 
+    altered = Terminal(target.node)("bridge alter lost --topics payments,late*")
+    assert UNKNOWN in altered.err and "late*" in altered.err
+    assert UNKNOWN in reason_of(target.status("lost"), "late*")
+
     target.node.restart()
     with Client(target.served.connection()) as client:  # It waits until the group is loaded.
         assert client.committed("tried", "payments").committed_offset == 4
@@ -174,3 +191,192 @@ def test_without_the_source_the_list_has_what_was_last_known_also_after_a_restar
     assert named(promoted) >= lasting | {silent, ("records", "payments-0")}
     assert promoted["lag"] is None and target.status("lost")["losses"] == promoted["losses"]
     fill(target, "payments", 5, 6)
+
+
+def namespaces(source, target, tenant):
+    """A namespace at each site, so that a test has topics, groups and a registry to itself."""
+    return [Site(site.served, make_tenant(site.served, tenant).account()) for site in (source, target)]
+
+
+def test_pattern_beyond_the_consent_is_named_when_it_is_set_and_before_the_promotion(
+    source, target, tmp_path
+):
+    here, _ = namespaces(source, target, "shop")
+    rivven = Terminal(target.node)
+    for topic in ("sales", "wages-secret"):
+        here.create(topic)
+    login = login_file(here, "shop", ["sales*"])
+    create = f"bridge create shop --from {login} --into shop/prod --groups *"
+    assert "wages*" in rivven(f"{create} --topics sales*,wages* --dry-run").err
+    assert not rivven(f"{create} --topics sales*").err
+    assert not target.caught_up("shop")["losses"]
+
+    altered = rivven("bridge alter shop --topics sales*,wages*,fees").err
+    assert IN_PART in altered and "wages*" in altered and "fees" in altered and "sales" not in altered
+    rivven("bridge alter shop --topics sales*")
+    file = tmp_path / "bridges.yaml"
+    entries = [
+        {"name": "shop", "topics": ["sales*", "wages*"]},
+        {"name": "later", "topics": ["wages*"], "into": "later/prod", "source_file": login},
+    ]
+    realms = {"tenants": [{"name": "later"}], "namespaces": [{"name": "later/prod"}]}
+    file.write_text(json.dumps({**realms, "bridges": entries}))
+    applied = rivven(f"apply -f {file}")
+    assert "wages*" in applied.out.partition(IN_PART)[2]
+    assert IN_PART in applied.err.partition("the bridge later")[2]
+
+    # The console asks so.
+    target.until(lambda: named(api_of(target.node).get("/v1/bridges/shop?ask_source=false")))
+    for command in ("describe shop", "promote shop --dry-run", "promote shop"):
+        answer = rivven.json(f"bridge {command}")
+        assert named(answer) == {("topic", "wages*")} and IN_PART in reason_of(answer, "wages*")
+        assert "secret" not in json.dumps(answer)
+
+
+def deny_by_acls(broker, giver, _directory):
+    deny = f"acl create --principal User:{giver.user} --action * --deny --resource"
+    Terminal(broker)(f"{deny} topic:hr-secret")
+    Terminal(broker)(f"{deny} group:hr-secret --pattern prefixed")
+
+
+def write_forbids(directory, user, *resources):
+    policies = (
+        f'@id("no-{number}") forbid(principal == User::"{user}", action, resource == {resource});\n'
+        for number, resource in enumerate(resources)
+    )
+    (directory / "new").write_text("".join(policies))
+    (directory / "new").replace(directory / "hr.cedar")
+
+
+def deny_by_cedar(_broker, giver, directory):
+    write_forbids(directory, giver.user, 'Topic::"hr-secret"', 'ConsumerGroup::"hr-secret-readers"')
+
+
+@pytest.mark.parametrize("deny", [deny_by_acls, deny_by_cedar])
+def test_denial_inside_a_pattern_names_the_pattern_and_not_what_it_hides(target, tmp_path, deny):
+    (policies := tmp_path / "policies").mkdir()
+    write_forbids(policies, "admin", 'Topic::"unrelated"')
+    engines = {"authorizers": ["acl", "rbac", "cedar"], "cedar": {"policy_dir": str(policies)}}
+    extra = {"authorization": {**engines, "super_users": ["User:admin"]}}
+    with ShippedBroker(tmp_path / "source", extra=extra) as broker:
+        operator, giver, rivven = Site(broker), user_with(broker, READS_ALL), Terminal(target.node)
+        operator.create("hr-secret")
+        operator.commit("hr-secret-readers", "hr-secret", 0)
+        consent = Site(broker, giver).allow("hr", ["hr-*", "open*"], ["hr-*", "open*"])
+        login = consent.librdkafka_file(tmp_path / "hr.properties")
+        create = f"bridge create {deny.__name__} --from {login}"
+        selected = "--topics hr-*,open* --groups hr-*,open*"
+        assert not rivven(f"{create} {selected} --dry-run").err
+
+        deny(broker, giver, policies)
+        broker.until(lambda: "hr-*" in told_to_bridge(consent, HIDDEN_KEY))
+        assert json.loads(told_to_bridge(consent, HIDDEN_KEY)) == {"topics": ["hr-*"], "groups": ["hr-*"]}
+        # A narrower pattern gets the same answer whether it matches or not, so it cannot spell out a name.
+        hit, miss = (rivven(f"{create} --topics hr-{letter}* --dry-run").err for letter in "sx")
+        assert UNKNOWN in hit and hit.replace("hr-s*", "hr-x*") == miss
+
+        created = rivven(f"{create} {selected}").err
+        assert created.count(IN_PART) == 2 and "open" not in created
+        promoted = rivven.json(f"bridge promote {deny.__name__}")
+        assert named(promoted) == {("topic", "hr-*"), ("group", "hr-*")}
+        assert "secret" not in created + json.dumps(promoted)
+
+
+def test_tenant_is_not_told_of_names_that_others_have(source, target):
+    first, _ = namespaces(source, target, "first")
+    second = Site(source.served, make_tenant(source.served, "second").account())
+    second.create("theirs")
+    second.commit("their-readers", "theirs", 0)
+    for site in (first, source):
+        assert json.loads(told_to_bridge(site.allow("whole", ["*"]), HIDDEN_KEY)) == {
+            "topics": [],
+            "groups": [],
+        }
+
+
+def test_deleted_groups_withdrawn_schemas_and_registry_settings_are_listed_until_mended(source, target):
+    here, there = namespaces(source, target, "replay")
+    rivven = Terminal(target.node)
+    here.create("orders")
+    fill(here, "orders", 0, 10)
+    for group in ("indexer", "steady"):
+        here.commit(group, "orders", 10)
+    here.begin_share_group("workers", "orders")
+    optional = {"name": "b", "type": "long", "default": 0}
+    with (
+        RegistryHttp(source.served, here.account) as theirs,
+        RegistryHttp(target.served, there.account) as ours,
+    ):
+        for schema in (record("a"), record("a", optional)):
+            theirs.register("orders-value", schema)
+        theirs.register("shop.Gone", record("a", name="Gone"))
+        theirs.register("secret-value", record("a", name="Secret"))
+        target.bridge("replay", here, ["orders"], into="replay/prod")
+        target.until_status("replay", lambda status: status["copied_groups"] == 3 and not status["losses"])
+        there.commit("only-here", "orders", 5)
+
+        changes = [
+            ("DELETE", "/subjects/orders-value/versions/2"),
+            ("DELETE", "/subjects/shop.Gone"),
+            ("DELETE", "/subjects/shop.Gone?permanent=true"),
+            ("PUT", "/config/orders-value", {"compatibility": "FULL_TRANSITIVE"}),
+            ("PUT", "/config", {"compatibility": "NONE"}),
+        ]
+
+        def change(site, registry):
+            for method, url, *body in changes:
+                registry.request(method, url, json=next(iter(body), None)).raise_for_status()
+            site.admin_call("delete_consumer_groups", ["indexer", "workers"])
+
+        theirs.ask("PUT", "/config/secret-value", {"compatibility": "FULL"})
+        change(here, theirs)
+        dry_run = rivven.json("bridge promote replay --dry-run")
+        assert named(dry_run) == {
+            *(
+                ("group", "indexer"),
+                ("group", "workers"),
+                ("schema", "orders-value"),
+                ("schema", "shop.Gone"),
+            ),
+            *(("setting", "orders-value"), ("setting", "the registry")),
+        }
+        summary = " ".join(dry_run["loss_summary"])
+        assert all(each in summary for each in ("orders-0 has 10", "version 2", "FULL_TRANSITIVE", "=NONE"))
+        assert "secret" not in told_to_bridge(here.allow("again", ["orders"]), SCHEMAS_KEY)
+
+        change(there, ours)
+        assert rivven.json("bridge promote replay")["losses"] == []
+        assert ours.read("/subjects/orders-value/versions") == [1] and not there.committed("indexer")
+
+
+def test_new_schema_at_the_source_is_no_problem_of_the_bridge(source, target):
+    here, there = namespaces(source, target, "calm")
+    here.create("orders")
+    target.bridge("calm", here, ["orders"], into="calm/prod")
+    target.caught_up("calm")
+    with RegistryHttp(source.served, here.account) as registry:
+        # The second schema comes just after a round, so its record waits for a whole one.
+        for count, subject in enumerate(("shop.Paid", "orders-value"), 1):
+            registry.register(subject, record("a", name=f"Record{count}"))
+            fill(here, "orders", count - 1, count)
+            assert there.read("orders", count) == numbered(0, count)
+    assert "bridge calm:" not in target.node.logged()
+
+
+@pytest.mark.nightly
+def test_source_of_0_7_0_is_asked_about_patterns_and_what_it_cannot_tell_is_listed(target, tmp_path):
+    broker = ShippedBroker(tmp_path / "old", settings=FOR_EARLIER_COMMITS)
+    broker.program = program_of(RELEASED, tmp_path)
+    broker.init()
+    with broker, RegistryHttp(broker) as registry:
+        old, rivven = Site(broker), Terminal(target.node)
+        old.create("old")
+        registry.register("old-value", record("a"))
+        make_tenant(target.served, "old")
+        login = login_file(old, "old", ["old*"])
+        created = rivven(f"bridge create old --from {login} --topics old*,new* --groups * --into old/prod")
+        assert IN_PART in created.err and UNKNOWN in created.err
+        target.caught_up("old")
+        promoted = rivven.json("bridge promote old")
+    assert named(promoted) == {("topic", "old*"), ("topic", "new*"), ("group", "*"), ("setting", "")}
+    assert IN_PART in reason_of(promoted, "new*") and UNKNOWN in reason_of(promoted, "old*")

@@ -40,7 +40,7 @@ _RETIRED_BYTES = 128
 
 _IDS_PER_EVENT = 1_000
 
-_UNDER_ALL = ":.__GLOBAL:"
+GLOBAL_SCOPE = ":.__GLOBAL:"
 """Confluent's global context, whose settings apply when no other scope has any."""
 
 SchemaKey = tuple[str, int]
@@ -158,8 +158,8 @@ class SubjectIndex:
 
         Later ones override earlier ones.
         """
-        scopes = _UNDER_ALL, "", in_context(split_subject(scope)[0], ""), scope
-        return [self.own(each) for each in (scopes[:1] if scope == _UNDER_ALL else scopes)]
+        scopes = GLOBAL_SCOPE, "", in_context(split_subject(scope)[0], ""), scope
+        return [self.own(each) for each in (scopes[:1] if scope == GLOBAL_SCOPE else scopes)]
 
     def config(self, scope: str) -> dict[str, Any]:
         """Returns the effective config of a registry subject or context, including the settings that it

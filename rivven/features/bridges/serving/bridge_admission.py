@@ -23,6 +23,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.partition import Partition
 from rivven.errors import RivvenError, UnknownTopicOrPartition
+from rivven.features.bridges.serving.hidden_names import HIDDEN_KEY, tell_hidden_patterns
 from rivven.features.bridges.serving.schemas import SCHEMA_STAMP_LENGTH, SCHEMAS_KEY, ServedSchemas
 from rivven.features.bridges.serving.share_groups import SHARE_GROUPS_KEY, ServedShareGroups
 from rivven.features.bridges.serving.topic_governance import (
@@ -36,6 +37,7 @@ from rivven.features.bridges.serving.topic_governance import (
     topic_policy,
 )
 from rivven.features.data_rules.plan_builder import owning_namespace, topic_schema_registry
+from rivven.groups.service import GroupCoordinator
 from rivven.protocol.namespaces import strip_namespace_prefix
 from rivven.rights.data_residency import RegionGuard
 from rivven.types import ANONYMOUS
@@ -78,8 +80,10 @@ class BridgeReaders:
         handles: TopicHandles,
         guard: RegionGuard,
         trail: AuditTrail,
+        groups: GroupCoordinator,
         share_groups: ServedShareGroups,
     ) -> None:
+        self._groups = groups
         self._share_groups = share_groups
         self._schemas = ServedSchemas(metadata)
         self._metadata = metadata
@@ -160,6 +164,8 @@ class BridgeReaders:
         reader = self._admit(context)
         if topic is None and asked.startswith(SHARE_GROUPS_KEY):
             return _split_config_value(SHARE_GROUPS_KEY, await self._share_groups.answer(context, asked))
+        if topic is None and asked == HIDDEN_KEY:
+            return _split_config_value(HIDDEN_KEY, await tell_hidden_patterns(context, self._groups))
         if topic is None and asked.startswith(SCHEMAS_KEY):
             if context.terms_bytes >= TERMS_BYTES_MAX:
                 raise RivvenError("the response has no room for more schemas; ask again", ASK_AGAIN)

@@ -30,9 +30,10 @@ from msgspec import Struct, json
 from rivven.api.request_context import RequestContext
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.regions import region_violation
-from rivven.cluster.metadata.registry.index import SubjectIndex
+from rivven.cluster.metadata.registry.index import GLOBAL_SCOPE, SubjectIndex
 from rivven.cluster.metadata.registry.records import (
     StoredSchema,
+    SubjectSettings,
     SubjectVersion,
     split_subject,
     topic_of_subject,
@@ -84,6 +85,8 @@ class ListedSubject(Struct, frozen=True, omit_defaults=True):
     """The topic that it is named after, if any."""
     relatives: str = ""
     """A digest of the versions of the subjects that come with it for the sake of masks, if any do."""
+    deleted: tuple[int, ...] = ()
+    """The numbers of its soft-deleted versions."""
 
 
 class SchemaListing(Struct, frozen=True, omit_defaults=True):
@@ -95,6 +98,10 @@ class SchemaListing(Struct, frozen=True, omit_defaults=True):
     withheld: dict[str, int] = {}
     """By topic, or "" for none: how many subjects are kept back because the consent's user may not read them
     or their relatives.
+    """
+    settings: tuple[SubjectSettings, ...] | None = None
+    """Those of the registry, and of the contexts and subjects that the bridge may know. None if the source
+    tells neither these nor its deletions, as before 0.8.0.
     """
 
 
@@ -225,15 +232,15 @@ class _SubjectChooser:
 
     async def list_subjects(self, stamp: str) -> SchemaListing:
         registry = self._registry
-        if not registry.subjects:
-            return SchemaListing(stamp, dict(registry.last_ids))
+        if not (registry.subjects or registry.settings):
+            return SchemaListing(stamp, dict(registry.last_ids), settings=())
         masked, may_share = await self._survey_topics()
         listed, withheld = [], dict[str, int]()
         shown_contexts, hidden_contexts = {""}, set[str]()
         async for subject in iterate_with_pauses(sorted(registry.subjects), 16):
             readable = self._may_read(subject)
             (shown_contexts if readable else hidden_contexts).add(split_subject(subject)[0])
-            topic = owning_topic(subject, lambda name: self._stored(name) in self._image.topics)
+            topic = self._owning_topic(subject)
             if topic and not self._covers(self._stored(topic)):
                 continue
             family: list[str] | None = [subject]
@@ -247,7 +254,22 @@ class _SubjectChooser:
                 withheld[topic] = withheld.get(topic, 0) + 1
         hidden_contexts -= shown_contexts
         highest = {name: last for name, last in registry.last_ids.items() if name not in hidden_contexts}
-        return SchemaListing(stamp, highest, tuple(listed), withheld)
+        settings = [
+            each
+            async for _, each in iterate_with_pauses(sorted(registry.settings.items()), 16)
+            if self._shows_settings(each.scope, shown_contexts, may_share=may_share)
+        ]
+        return SchemaListing(stamp, highest, tuple(listed), withheld, tuple(settings))
+
+    def _shows_settings(self, scope: str, shown_contexts: set[str], *, may_share: bool) -> bool:
+        context, name = split_subject(scope)
+        if not name:
+            return scope == GLOBAL_SCOPE or context in shown_contexts
+        topic = self._owning_topic(scope)
+        return self._may_read(scope) and (self._covers(self._stored(topic)) if topic else may_share)
+
+    def _owning_topic(self, subject: str) -> str:
+        return owning_topic(subject, lambda name: self._stored(name) in self._image.topics)
 
     async def _survey_topics(self) -> tuple[bool, bool]:
         """Returns whether a topic of the consent has a mask on fields, and whether the target may have the
@@ -291,7 +313,8 @@ def _list_subject(registry: SubjectIndex, topic: str, family: list[str]) -> List
         for number, schema in schemas
     )
     digest = _digest_versions(registry, relatives)[:DIGEST_SHOWN] if relatives else ""
-    return ListedSubject(subject, versions, topic, digest)
+    deleted = tuple(each.version for each in registry.versions(subject) if each.deleted)
+    return ListedSubject(subject, versions, topic, digest, deleted)
 
 
 def _digest_versions(registry: SubjectIndex, subjects: Iterable[str]) -> str:

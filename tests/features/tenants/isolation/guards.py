@@ -125,6 +125,8 @@ NO_GUARDS = {
     "not names.owns(name)": "It tells a topic handle that it reads an import.",
     "if context.names.owns(stored):": "It tells a queue that an import is masked, as its fetch is anyway.",
     "if self._context.names.owns(stored):": "It picks the topics whose masks and regions withhold schemas.",
+    "names.owns(stored) and not (topic.internal": "It keeps imports out of what a bridge may miss.",
+    "if names.owns(each.group_id)": "Without it, translating another namespace's group fails the request.",
     "context.call.owns(group) and ": "It keeps tenants out of the gauge. The wall is asked about a reader.",
     "own = stored in topics and call.owns(stored)": "It spares an importer a false warning about its alias.",
 }
