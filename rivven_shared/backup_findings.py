@@ -26,8 +26,8 @@ BACKUP_NOT_CURRENT: Final = FindingCode(
     "BACKUP_NOT_CURRENT",
     Severity.WARNING,
     "backup",
-    "The bucket cannot be read, or the backup is not complete. Or it is older than twice its interval and"
-    f" {LATE_SECONDS} seconds.",
+    "The bucket or folder cannot be read, or the backup is not complete. Or it is older than twice its"
+    f" interval and {LATE_SECONDS} seconds.",
     "see `rivven remote status`",
 )
 BACKUP_OMITS_TOPICS: Final = FindingCode(
@@ -48,7 +48,7 @@ BACKUP_OFF: Final = FindingCode(
     "BACKUP_OFF",
     Severity.NOTE,
     "backup",
-    "The bucket serves only tiered storage. A backup that it still holds is not kept up to date.",
+    "The bucket or folder serves only tiered storage. A backup that it still holds is not kept up to date.",
     "set storage.remote.backup if you want one",
 )
 BACKUP_CURRENT: Final = FindingCode(
@@ -64,7 +64,6 @@ BACKUP_CODES: Final = (
     BACKUP_CURRENT,
 )
 
-_SUBJECT: Final = "in the bucket"
 _NAMED: Final = 5
 _HIDDEN: Final = "topics that you may not see"
 
@@ -77,7 +76,7 @@ def judge_backup(status: RemoteStatus, sees: Callable[[str], bool] = lambda _: T
     if status.get("rehearsal"):
         return  # The backup is production's, and not this node's.
     if not status["backup"]:
-        yield backup_is_off()
+        yield backup_is_off(status.get("backup_folder"))
         return
     yield backup_is_damaged(status, sees) if status.get("damaged_objects") else _undamaged_finding(status)
     if excluded := status.get("excluded_topics"):
@@ -95,28 +94,33 @@ def backup_is_damaged(status: RemoteStatus, sees: Callable[[str], bool]) -> Find
     owners = dict.fromkeys(owner_of(each["topic"], each["key"]) for each in status["damage"])
     count, named = status["damaged_objects"], first_few(list(owners), _NAMED)
     text = f"a restore would fail, because {count} of its objects are missing or altered: {named}"
-    return BACKUP_DAMAGED.finding(text, subject=_SUBJECT)
+    return BACKUP_DAMAGED.finding(text, subject=_subject(status.get("backup_folder")))
 
 
-def backup_is_off() -> Finding:
-    return BACKUP_OFF.finding("the backup is off", subject=_SUBJECT)
+def backup_is_off(folder: str | None) -> Finding:
+    return BACKUP_OFF.finding("the backup is off", subject=_subject(folder))
+
+
+def _subject(folder: str | None) -> str:
+    return "in the folder" if folder else "in the bucket"
 
 
 def _undamaged_finding(status: RemoteStatus) -> Finding:
+    subject = _subject(status.get("backup_folder"))
     age, interval = status.get("age_seconds"), status.get("interval_seconds")
     if problem := status.get("problem"):
         text = f"it cannot be read: {problem}"
-        return BACKUP_NOT_CURRENT.finding(text, subject=_SUBJECT, remedy="check storage.remote")
+        return BACKUP_NOT_CURRENT.finding(text, subject=subject, remedy="check storage.remote")
     if age is None:
-        return BACKUP_NOT_CURRENT.finding("it is not complete, or not checked yet", subject=_SUBJECT)
+        return BACKUP_NOT_CURRENT.finding("it is not complete, or not checked yet", subject=subject)
     if interval and age > 2 * interval + LATE_SECONDS:
-        return BACKUP_NOT_CURRENT.finding(f"{age:.0f} s old", subject=_SUBJECT)
+        return BACKUP_NOT_CURRENT.finding(f"{age:.0f} s old", subject=subject)
     if "checked_ms" not in status:
-        return BACKUP_UNCHECKED.finding("the node's version does not check it", subject=_SUBJECT)
+        return BACKUP_UNCHECKED.finding("the node's version does not check it", subject=subject)
     if nodes := status.get("nodes_without_check"):
         text = f"the version of {format_nodes(nodes)} does not check its partitions"
-        return BACKUP_UNCHECKED.finding(text, subject=_SUBJECT, nodes=nodes)
+        return BACKUP_UNCHECKED.finding(text, subject=subject, nodes=nodes)
     if not status["checked_ms"]:  # That follows each election, and each new topic.
         text = f"{age:.0f} s old, and some partitions are not checked yet"
-        return BACKUP_CURRENT.finding(text, subject=_SUBJECT)
-    return BACKUP_CURRENT.finding(f"{age:.0f} s old, and the last check found it whole", subject=_SUBJECT)
+        return BACKUP_CURRENT.finding(text, subject=subject)
+    return BACKUP_CURRENT.finding(f"{age:.0f} s old, and the last check found it whole", subject=subject)

@@ -45,13 +45,17 @@ def region_refusal(config: Config, image: MetadataImage) -> RegionRefusal | None
     if location.bucket is not None and (
         why := region_violation(location.bucket, config.region_settings.permitted, "this cluster")
     ):
-        return _build_refusal(config, "bucket", f"the bucket {why}")
+        return _build_refusal(config, "bucket", f"the {_kind(config)} {why}")
     return None
+
+
+def _kind(config: Config) -> str:
+    return "bucket" if config.storage.remote is None else config.storage.remote.kind
 
 
 def _build_refusal(config: Config, resource: str, reason: str) -> RegionRefusal:
     hint = "correct cluster.region; to change the cluster's region, name the old one in cluster.former_region"
     if resource == "bucket":
-        hint = "take a bucket in a permitted region, and name that in storage.remote.region"
+        hint = f"take a {_kind(config)} in a permitted region, and name that in storage.remote.region"
     code = ExitCode.CLUSTER if config.cluster else ExitCode.CONFIG
     return RegionRefusal(resource, StartFailed(reason, hint, code))

@@ -13,6 +13,8 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
+from rivven.remote.bucket import BucketError
+
 _log = logging.getLogger("rivven.remote")
 
 _DAMAGED_OBJECT_ADVICE: Final = (
@@ -30,12 +32,13 @@ REASONS: Final = {
     "folder_read_only": "Mount the folder's volume for writing; under systemd, name it in ReadWritePaths=",
     "folder_full": "Enlarge the folder's volume, or keep fewer records; local segments stay until then",
     "conditions_ignored": "Nothing is uploaded to a server that ignores If-Match or If-None-Match",
-    "conflict": "Another writer uses the prefix",
+    "conflict": "Another writer uses the prefix or folder",
     "diverged": "Nothing of the partition is uploaded or deleted; was its disk put back from an older copy?",
-    "foreign_prefix": "Give each cluster a prefix of its own",
+    "foreign_prefix": "Give each cluster a prefix or folder of its own",
     "superseded": (
-        "This is an old copy of a disk, or a clone: go back to the newer copy, restore from the bucket, or"
-        " take another prefix. To go on with this copy, stop the other for good and delete the object"
+        "This is an old copy of a disk, or a clone: go back to the newer copy, restore from the backup, or"
+        " take another prefix or folder. To go on with this copy, stop the other for good and delete the"
+        " object"
     ),
     "unknown_topic": "Its objects are kept; delete them by hand if nobody needs them",
     "backup_stalled": "The backup grows older until the key store and the metadata can be uploaded",
@@ -49,20 +52,26 @@ REASONS: Final = {
 }
 """Every label of `rivven_remote_faults`, with what it means for the operator."""
 
+_OF_A_FOLDER: Final = ("no_folder", "other_folder", "folder_denied", "folder_read_only", "folder_full")
+
 OF_THE_WHOLE_BUCKET: Final = (
     "unreachable",
     "denied",
     "no_bucket",
     "wrong_region",
-    "no_folder",
-    "other_folder",
-    "folder_denied",
-    "folder_read_only",
-    "folder_full",
+    *_OF_A_FOLDER,
 )
 """The faults that affect every request of the node. Each is logged as an error only for the first object or
 partition that it hits, and its end only for the last.
 """
+
+
+def remedy_for(error: Exception, otherwise: str) -> str:
+    """Returns a command's hint for an error: the advice for a backup folder's fault, or else `otherwise`."""
+    if isinstance(error, BucketError) and error.reason in _OF_A_FOLDER:
+        advice = REASONS[error.reason]
+        return advice[0].lower() + advice[1:]
+    return otherwise
 
 
 class BucketFaults:

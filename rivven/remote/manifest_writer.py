@@ -312,7 +312,7 @@ class HeadWriter(Archive):
             for key in [key for key in found & faults.open.keys() if faults.open[key][0] == Missing.reason]:
                 faults.clear(key)
             for key in self._choose_reported(sorted(listed - found)):
-                faults.report(key, Missing.reason, "the manifest lists it, and the bucket does not have it")
+                faults.report(key, Missing.reason, "the manifest lists it, and there is no such object")
             self._swept = listed <= found
         return listed, found
 

@@ -178,7 +178,7 @@ class RemoteLog(HeadWriter):
         with self.store.reporting_faults("", self.folder):
             if not self.fits():
                 raise LogDiverged(
-                    f"the local log does not continue the log in the bucket, which ends at offset {self.end}"
+                    f"the local log does not continue the uploaded log, which ends at offset {self.end}"
                 )
             self._check(self.head)
 

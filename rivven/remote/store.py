@@ -24,6 +24,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from enum import Enum, auto
 from functools import partial
+from pathlib import Path
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 import msgspec
@@ -123,10 +124,10 @@ async def read_owner(bucket: Bucket) -> tuple[OwnerMark | None, str | None]:
     except Missing:
         return None, None
     except (ValueError, RecursionError):
-        raise ForeignPrefix(f"the bucket's object {OWNER_KEY} is damaged: it names no cluster") from None
+        raise ForeignPrefix(f"the object {OWNER_KEY} is damaged: it names no cluster") from None
     if owner.version != VERSION:
         raise ForeignPrefix(
-            f"the bucket's object {OWNER_KEY} has format {owner.version}, but this version reads {VERSION}"
+            f"the object {OWNER_KEY} has format {owner.version}, but this version reads {VERSION}"
         )
     return owner, got.etag
 
@@ -156,6 +157,8 @@ class RemoteStore:
         self.changing = asyncio.Semaphore(CHANGES_MAX)
         self.uploading = asyncio.Semaphore(LARGE_UPLOADS_MAX)
         self.permitted = permitted
+        self.folder: Path | None = None
+        """The path, if the bucket is a backup folder. Messages then call it that."""
         self.read_only = False
         """Whether this node never writes to the bucket, so that nothing may wait for that."""
         self.fence: WriteFence | None = None
@@ -169,6 +172,15 @@ class RemoteStore:
         """By action, such as "listing": the monotonic time at which it last failed."""
 
     @property
+    def kind(self) -> str:
+        return "bucket" if self.folder is None else "folder"
+
+    @property
+    def place(self) -> str:
+        """What messages call the part of the bucket that this cluster uses."""
+        return "the bucket's prefix" if self.folder is None else "the folder"
+
+    @property
     def writable(self) -> bool:
         return self.owner is not None and self.permitted() and (self.fence is None or self.fence.admitted)
 
@@ -179,9 +191,16 @@ class RemoteStore:
     def check_writable(self) -> OwnerMark:
         if self.owner is None or not self.writable:
             raise NotWritable(
-                "this node may not write to the bucket now; `rivven remote status` shows the bucket's faults"
+                f"this node may not write to the {self.kind} now; `rivven remote status` shows its faults"
             )
         return self.owner
+
+    def check_probed(self) -> None:
+        if not self.permitted():
+            raise NotWritable(
+                f"the {self.kind} has not passed its probe of reads and writes yet;"
+                f" if this lasts, check storage.remote and the {self.kind}'s permissions"
+            )
 
     async def check_owner(self, cluster_id: str, generation: int) -> tuple[OwnerMark | None, str | None]:
         """Reads which cluster owns the bucket's prefix. Raises ForeignPrefix, and stops all writes, if it is
@@ -191,13 +210,9 @@ class RemoteStore:
             try:
                 found, etag = await read_owner(self.bucket)
                 if found is not None and found.cluster_id != cluster_id:
-                    raise ForeignPrefix(
-                        f"the bucket's prefix belongs to the cluster {found.cluster_id[:64]!r}"
-                    )
+                    raise ForeignPrefix(f"{self.place} belongs to the cluster {found.cluster_id[:64]!r}")
                 if found is not None and found.generation > generation:
-                    raise ForeignPrefix(
-                        "the bucket's prefix belongs to a cluster that was restored from this one"
-                    )
+                    raise ForeignPrefix(f"{self.place} belongs to a cluster that was restored from this one")
             except ForeignPrefix as error:
                 self.owner = None
                 raise ForeignPrefix(f"{error.message}, so nothing is written or deleted there") from None
@@ -211,11 +226,7 @@ class RemoteStore:
             if found == mine:
                 break
             # The prefix is unclaimed, or has an earlier generation of this cluster.
-            if not self.permitted():
-                raise NotWritable(
-                    "the bucket has not passed its probe of reads and writes yet;"
-                    " if this lasts, check storage.remote and the bucket's permissions"
-                )
+            self.check_probed()
             try:
                 await self._put_if(OWNER_KEY, msgspec.json.encode(mine), etag)
             except Conflict:

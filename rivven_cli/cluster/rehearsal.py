@@ -45,9 +45,10 @@ def show_rehearsal_status(found: RemoteStatus, time_text: Callable[[int | None],
     """Prints `rivven remote status` of a rehearsal, which has no backup of its own."""
     rehearsal = found["rehearsal"]
     assert rehearsal is not None
+    kind = "folder" if found.get("backup_folder") else "bucket"
     facts = {
         "cluster_id": found["cluster_id"],
-        "rehearsal": f"made at {time_text(rehearsal['made_ms'])}; it only reads the bucket",
+        "rehearsal": f"made at {time_text(rehearsal['made_ms'])}; it only reads the {kind}",
         "complete_until": time_text(rehearsal["complete_ms"]),
         "remote_bytes": found["remote_bytes"],
     }

@@ -55,7 +55,7 @@ def _needing_a_bucket() -> Iterator[None]:
     except ClientFailed as failure:
         if failure.code != FailureCode.NO_BUCKET:
             raise
-        hint = "name a bucket under storage.remote in the broker's configuration, and restart it"
+        hint = "name a bucket or folder under storage.remote in the broker's configuration, and restart it"
         raise CommandFailed(failure.reason, hint, Exit.NOT_FOUND) from None
 
 
@@ -70,7 +70,7 @@ def remote() -> None:
     "path",
     type=_FILE,
     metavar="FILE",
-    help="Query the bucket of this configuration file instead of a node.",
+    help="Query the bucket or folder of this configuration file instead of a node.",
 )
 @output_option
 @pass_session
@@ -93,13 +93,14 @@ def status(session: CliSession, path: Path | None, output: str) -> None:
         _show_status(found)
     else:
         show_one(output, found)
+    kind, place = ("folder", "folder") if found.get("backup_folder") else ("bucket", "prefix")
     if problem := found.get("problem"):
-        raise CommandFailed(f"the bucket cannot be read: {problem}", "check storage.remote", Exit.STORAGE)
+        raise CommandFailed(f"the {kind} cannot be read: {problem}", "check storage.remote", Exit.STORAGE)
     if count := found.get("damaged_objects"):
         warn(f"a restore would fail: {count} objects of the backup are missing or altered")
     _warn_of_excluded(found.get("excluded_topics"))
     if _has_fault(found, "foreign_prefix"):
-        warn("the prefix is another cluster's, and so is any backup that is shown here")
+        warn(f"the {place} is another cluster's, and so is any backup that is shown here")
     if _has_fault(found, "superseded"):
         warn("this is an old copy or a clone, and it uploads nothing; --config shows the newer copy's backup")
 
@@ -150,6 +151,8 @@ def _show_status(found: RemoteStatus) -> None:
         "checked": _describe_check(found),
         "keks": found["keks"],
     }
+    if found.get("backup_folder"):
+        facts["folder"] = found["backup_folder"]
     if found.get("saved_keks"):
         facts["saved_keks"] = found["saved_keks"]
     if found.get("backup_partitions") is not None:
@@ -224,7 +227,16 @@ def init_folder(folder: Path, path: Path | None, data_dir: Path | None, same_dis
     with start_failures():
         is_new = prepare_folder(folder, data_dir, encryption.key_directory_of(data_dir), same_disk=same_disk)
     message = f"{folder} is now a backup folder" if is_new else f"{folder} is a backup folder already"
-    report_done(output, message, {"folder": str(folder), "created": is_new})
+    owner = _owner_of(folder)
+    facts = {"folder": str(folder), "created": is_new, "owner": owner}
+    report_done(output, f"{message}, for a broker that runs as {owner}", facts)
+
+
+def _owner_of(folder: Path) -> str:
+    try:
+        return folder.owner()
+    except KeyError:  # The user has no name on this machine.
+        return str(folder.stat().st_uid)
 
 
 @remote.command("import-folder")
@@ -298,7 +310,7 @@ def _warn_of_defaults(changed: list[dict[str, Any]]) -> None:
 @click.option(
     "--rehearse",
     is_flag=True,
-    help="Make a copy that runs beside the cluster. It only reads the bucket, and starts no outgoing work.",
+    help="Make a copy that runs beside the cluster. It only reads the backup, and starts no outgoing work.",
 )
 @click.option(
     "--disk-copy",
@@ -319,7 +331,7 @@ def restore(
     dry_run: bool,
     output: str,
 ) -> None:
-    """Fill an empty data directory from the backup in the bucket, to recreate the cluster."""
+    """Fill an empty data directory from the backup in a bucket or folder, to recreate the cluster."""
     if rehearse and force:
         raise click.UsageError("--force cannot be used with --rehearse, which fences nothing.")
     if disk_copy:
@@ -347,13 +359,14 @@ def restore(
     if found["left_out"]:
         warn(f"left out: {', '.join(found['left_out'])}")
         warn(
-            "the old key stores stay in the bucket until you delete the folders of those topics; until then"
+            "the old key stores stay in the backup until you delete the folders of those topics; until then"
             " the old keyrings open the backup, and `keys rewrap` and `keys shred` may not finish"
         )
     if without and not rehearse:
+        place = "folder" if config.storage.remote and config.storage.remote.folder else "prefix"
         warn(
-            "if anybody may need a left-out topic, copy the whole prefix before this node's first start, and"
-            " keep the saved keyrings: afterwards only that copy can restore it"
+            f"if anybody may need a left-out topic, copy the whole {place} before this node's first start,"
+            " and keep the saved keyrings: afterwards only that copy can restore it"
         )
     if unknown := found["unknown"]:
         warn(f"{len(unknown)} objects or folders belong to no topic, such as {unknown[0]}; they are kept")

@@ -27,9 +27,12 @@ SAMPLE_PARTITIONS: Final = 32
 ANSWER_SECONDS: Final = 30.0
 
 _NOT_THE_WAY: Final = {"cache_bytes", "backup", "backup_interval", "timeout_secs"}
-_HINT: Final = (
-    "set storage.remote back; to move to another bucket, copy the prefix while all nodes are stopped"
-)
+_HINTS: Final = {
+    "bucket": "set storage.remote back; to move to another bucket, copy the prefix while all nodes are"
+    " stopped",
+    "folder": "set storage.remote back; to move, stop the broker, and copy the folder or run"
+    " `rivven remote import-folder`",
+}
 
 
 async def bucket_problems(
@@ -52,8 +55,8 @@ async def bucket_problems(
     else:
         require_free_memory(MEMORY_BYTES * s.machine_processes)  # A worker process calls the bucket.
         why = await _why_not_found(wanted, folders[:SAMPLE_PARTITIONS])
-    reason = f"after a restart the records that are only in the bucket would be out of reach: {why}"
-    return [RestartProblem(reason, _HINT)] if why else []
+    reason = f"after a restart the records that are only in the {running.kind} would be out of reach: {why}"
+    return [RestartProblem(reason, _HINTS[running.kind])] if why else []
 
 
 async def _why_not_found(settings: RemoteConfig, folders: list[str]) -> str:

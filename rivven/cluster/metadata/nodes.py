@@ -371,7 +371,8 @@ class Nodes:
         still be registered with the old file.
         """
         for other in self.by_id.values():
-            if other.software and other.beside is None and other.machine != node.machine:
+            is_member = other.member and other.software
+            if is_member and other.beside is None and other.machine != node.machine:
                 for each, beside in ((node, other), (other, node)):
                     if each.has_folder:
                         raise InvalidConfig(

@@ -38,14 +38,14 @@ STATEMENT = (
     " a person's records is the requester's statement."
 )
 
-_OF_THE_BUCKET = " Nor did the partitions' leaders find one in the bucket's current objects."
+_OF_THE_BUCKET = " Nor did the partitions' leaders find one in the current objects of the bucket or folder."
 
 LIMITS = (
     "records from searched_to on, and topics and partitions that are not listed",
     "the same records in other topics and clusters, such as mirrors, dead-letter topics and the outputs of"
     " transforms",
     "snapshots and copies of disks, and the freed blocks of a disk",
-    "earlier versions of objects that a bucket keeps, and copies of the bucket",
+    "earlier versions of objects that a bucket keeps, and copies of the bucket or folder",
     "what consumers had fetched, or producers kept",
     "memory that the operating system wrote to swap, to a hibernation image or to a core dump",
 )

@@ -474,7 +474,7 @@ class Eraser:
         replica = work.replica
         part = replica.partition.remote
         if part is None or part.log is None or not part.log.taken or not replica.partition.leads:
-            raise NotYet("the leader cannot write to the bucket yet")
+            raise NotYet("the leader cannot write to the bucket or folder yet")
         keys = {each.key for each in own}
         if work.objects is None or work.objects.remote is not part.log or not keys <= work.objects.orders:
             wait_ms = max(self._orders.orders[key].wait_ms for key in keys if key in self._orders.orders)

@@ -161,8 +161,8 @@ class Fence:
             raise
         except RivvenError as error:
             raise NotWritable(
-                "the bucket cannot be written, because its fence (the guard against a second writer) could"
-                f" not be recorded in the metadata: {error.message}"
+                f"the {self._store.kind} cannot be written, because its fence (the guard against a second"
+                f" writer) could not be recorded in the metadata: {error.message}"
             ) from None
         self._store.check_writable()
 
@@ -267,9 +267,7 @@ class Fence:
                     if newest.number >= goal:
                         break
         else:
-            raise NotWritable(
-                f"the object {FENCE_KEY} keeps changing in the bucket, so this node cannot update it"
-            )
+            raise NotWritable(f"the object {FENCE_KEY} keeps changing, so this node cannot update it")
         self._covered = changes
         self._allow_writes(began)
 
@@ -288,7 +286,7 @@ class Fence:
                 if etag == before:
                     raise self._refuse(
                         "this cluster's data is outdated or cloned:"
-                        " another copy of this cluster has used the bucket since"
+                        f" another copy of this cluster has used the {self._store.kind} since"
                     )
             self.superseded = False
             self._store.faults.clear(FENCE_KEY)
@@ -304,18 +302,18 @@ class Fence:
         try:
             mark = json.decode(got.data, type=FenceMark)
         except (ValueError, RecursionError):
-            raise self._refuse("the bucket's fence object is damaged") from None
+            raise self._refuse(f"the {store.kind}'s fence object is damaged") from None
         if mark.version != VERSION:
             raise self._refuse(
                 f"the fence object has format {mark.version}, but this version reads {VERSION}"
             )
         if (owner := store.owner) is None:
-            raise NotWritable("the bucket's prefix does not belong to this cluster")
+            raise NotWritable(f"{store.place} does not belong to this cluster")
         if (mark.cluster_id, mark.generation) == (owner.cluster_id, owner.generation):
             return mark, got.etag
         await store.check_owner(owner.cluster_id, owner.generation)
         if mark.cluster_id == owner.cluster_id and mark.generation > owner.generation:
-            raise self._refuse("a cluster that was restored from this one has used the bucket")
+            raise self._refuse(f"a cluster that was restored from this one has used the {store.kind}")
         return None, got.etag  # The mark is from before a restore, or from the prefix's former owner.
 
     def _refuse(self, why: str) -> NotWritable:
@@ -328,11 +326,7 @@ class Fence:
         return NotWritable(message)
 
     async def _write(self, mark: FenceMark, etag: str | None) -> None:
-        if not self._store.permitted():
-            raise NotWritable(
-                "the bucket has not passed its probe of reads and writes yet;"
-                " if this lasts, check storage.remote and the bucket's permissions"
-            )
+        self._store.check_probed()
         with self._store.reporting_faults("replacing the fence"):
             await self._store.pace.write([FENCE_KEY], partial(self._put, mark, etag))
 
@@ -344,9 +338,7 @@ class Fence:
             # A busy node can use up every write that the store allows, and its token may serve this one too.
             with suppress(Missing):
                 if (await bucket.get(FENCE_KEY, 0, OWNER_BYTES_MAX)).etag != etag:
-                    raise Conflict(
-                        f"the object {FENCE_KEY} has changed in the bucket since this node read it"
-                    ) from None
+                    raise Conflict(f"the object {FENCE_KEY} has changed since this node read it") from None
             raise
 
     async def _catch_up(self) -> None:

@@ -47,6 +47,8 @@ def start_remote(
     opened = open_bucket(s)
     store = RemoteStore(opened.bucket, opened.faults, s.clock, lambda: opened.probe.passed)
     opened.probe.check_owner = partial(_check_owner, s, store)
+    assert s.config.storage.remote is not None
+    store.folder = s.config.storage.remote.folder
     store.cache, store.pace = opened.cache, opened.probe.pace
     fence = Fence(store, s.metadata, _directory_id(s.config.data_dir))
     fence.start(s.tasks)
@@ -123,7 +125,7 @@ def _cluster_identity(s: Services) -> tuple[str, int]:
 async def _check_owner(s: Services, store: RemoteStore) -> None:
     await store.check_owner(*_cluster_identity(s))
     if store.superseded:
-        raise ForeignPrefix("another copy of this cluster uses the prefix in the bucket")
+        raise ForeignPrefix(f"another copy of this cluster uses {store.place}")
 
 
 def _directory_id(directory: Path) -> str:
@@ -147,7 +149,9 @@ async def _mark_backup_off(s: Services, store: RemoteStore) -> None:
         beat, _ = await object_format.read_label(store.bucket, key, object_format.WriterHeartbeat)
         store.check_writable()
         await store.put(key, [json.encode(replace(beat, turned_off=True))])
-        _log.warning("the backup is turned off, and what it has uploaded stays in the bucket and grows old")
+        _log.warning(
+            "the backup is turned off, and what it has uploaded stays in the %s and grows old", store.kind
+        )
 
 
 async def _keep_bucket_claimed(s: Services, opened: OpenedBucket, store: RemoteStore) -> None:

@@ -43,7 +43,8 @@ def prepare_folder(folder: Path, data_dir: Path, key_store: Path, *, same_disk: 
         raise StartFailed(f"the folder {folder}: {error.message}", hint, ExitCode.STORAGE) from None
     except OSError as error:
         reason = f"{folder} cannot be prepared: {error.strerror}"
-        raise StartFailed(reason, "mount its volume, and run this as root", ExitCode.STORAGE) from None
+        hint = "mount its volume for writing, and run this as root or as the directory's owner"
+        raise StartFailed(reason, hint, ExitCode.STORAGE) from None
     return is_new
 
 

@@ -1,4 +1,4 @@
-"""One contract for the fake and for boto3 with SeaweedFS, and what only the real one can get wrong."""
+"""One contract for the fake, the backup folder and boto3 with SeaweedFS, and what only S3 can get wrong."""
 
 from __future__ import annotations
 
@@ -20,6 +20,9 @@ from rivven.remote.faults import BucketFaults
 from rivven.remote.probe import BucketProbe
 from rivven.remote.s3 import S3Bucket
 from rivven.testing.bucket import FakeBucket
+from rivven.testing.files import CrashFiles
+from rivven.testing.folder import CrashFolderBucket, prepare_crash_folder
+from tests.unit.remote.folders import folder_bucket, prepared
 from tests.unit.waiting import until
 
 real = [pytest.mark.slow, pytest.mark.interop]
@@ -38,9 +41,30 @@ async def opened(seaweed):
         await bucket.close()
 
 
-@pytest.fixture(params=["fake", pytest.param("seaweed", marks=real)])
+@pytest.fixture
+async def folder(tmp_path):
+    async with folder_bucket(prepared(tmp_path / "volume")) as bucket:
+        yield lambda: bucket
+
+
+@pytest.fixture
+def simulated_folder():
+    files = CrashFiles()
+    files.now_ms = SystemClock().now_ms
+    prepare_crash_folder(files)
+    return lambda: CrashFolderBucket(files)
+
+
+@pytest.fixture(
+    params=[
+        "fake",
+        pytest.param("simulated_folder", marks=pytest.mark.medium),
+        pytest.param("folder", marks=pytest.mark.medium),
+        pytest.param("opened", marks=real, id="seaweed"),
+    ]
+)
 def new_bucket(request):
-    return FakeBucket if request.param == "fake" else request.getfixturevalue("opened")
+    return FakeBucket if request.param == "fake" else request.getfixturevalue(request.param)
 
 
 def probe_of(bucket):
@@ -87,9 +111,14 @@ async def test_fake_and_real_bucket_give_the_same_results_for_put_get_list_and_d
     assert [each[:2] for each in listed] == [("a/0/head", 5), ("a/1/piece", len(large) + 6)]
     assert abs(listed[0].modified_ms - SystemClock().now_ms()) < 3_600_000
     assert (await bucket.folders(""), await bucket.folders("a/")) == (["a"], ["0", "1"])
+    assert [each.key for each in await bucket.list("a")] == ["a/0/head", "a/1/piece", "ab"]
+    assert [each.key for each in await bucket.list("", shallow=True)] == ["ab"]
+    assert [each.key for each in await bucket.list("a/1/piece")] == ["a/1/piece"]
+    assert (await bucket.get("a/0/head", 0, 1)).etag == results[winner]
     assert await bucket.holds("a/") and not await bucket.holds("b/")
 
     monkeypatch.setattr(s3, "KEYS_IN_A_CALL", 2)
+    monkeypatch.setattr("rivven.remote.folder.bucket.KEYS_IN_A_CALL", 2)
     await bucket.delete([])
     await bucket.delete(["absent", "a/0/head", "a/1/piece"])
     probe, faults = probe_of(bucket)

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import os
 import stat
+import sys
 
 import pytest
 
 from rivven_cli.exits import Exit
 from tests.cli.in_process import run_command
+from tests.cluster.processes import PARTITIONS, Machine
 from tests.features.tiered_storage.backups import (
     FEW_PARTITIONS,
     ORDERS,
@@ -23,7 +25,8 @@ from tests.features.tiered_storage.backups import (
 )
 from tests.features.tiered_storage.tiered import consume, produce
 from tests.shipped.broker import ShippedBroker
-from tests.shipped.tenants import admin_of
+from tests.shipped.cluster import ShippedCluster
+from tests.shipped.tenants import admin_of, rivven_as
 
 pytestmark = pytest.mark.slow
 
@@ -90,3 +93,47 @@ def test_broker_goes_on_in_the_bucket_after_an_import(tmp_path, folder, seaweed)
         node.start()
         assert consume(node.connection(), "orders") == everything
         assert status(node)["generation"] == 2
+
+
+@pytest.mark.cluster
+@pytest.mark.skipif(sys.platform != "linux", reason="looks at processes in /proc")
+def test_processes_of_one_machine_share_a_folder(tmp_path, folder):
+    node = ShippedBroker(tmp_path / "node", settings=FEW_PARTITIONS, extra=into(folder))
+    machine = Machine(node)
+    with machine.with_count(2):
+        machine.create()
+        node.until(lambda: {row.leader for row in machine.rows()} == {1, 1001})
+        for index in range(PARTITIONS):
+            produce(node.connection(), "orders", ORDERS, index)
+        found = wait_for_backup(node)
+        assert {store["node"] for store in found["key_stores"]} == {1, 1001}
+        assert (found["faults"], found["backup_folder"]) == ([], str(folder))
+        assert rivven_as(node, None, "remote", "verify").returncode == 0
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize("with_folder", [1, 2])
+def test_second_machine_is_refused_at_its_join(tmp_path, folder, with_folder):
+    def storage(node_id):
+        return {"storage": {"remote": {"folder": str(folder)}}} if node_id == with_folder else {}
+
+    with ShippedCluster(tmp_path / "cluster", 1, extra=storage) as cluster:
+        second = cluster.add(2)
+        second.spawn()
+        assert second.wait(60) == Exit.CLUSTER
+        assert f"node {with_folder} has storage.remote.folder" in second.logged()
+        assert "use storage.remote.bucket" in second.logged()
+        cluster[1].restart()
+        assert cluster.create_topic(factor=1)
+
+
+def test_folder_lies_in_no_region_until_the_configuration_names_one(tmp_path, folder):
+    residency = {"region": "eu-central-1", "data_residency": {}}
+    node = ShippedBroker(tmp_path / "node", extra=into(folder) | {"cluster": residency})
+    node.make_first_credential()
+    node.spawn()
+    assert node.wait(60) == Exit.CONFIG
+    assert "the folder lies in no known region" in node.logged()
+    node.change(storage={"remote": {"folder": str(folder), "region": "eu-central-1"}})
+    with node:
+        assert status(node)["backup_folder"] == str(folder)

@@ -141,3 +141,35 @@ def test_invalid_bucket_settings_are_refused_without_quoting_a_secret(section, r
     with pytest.raises(ConfigError, match=reason) as failed:
         remote(**section)
     assert "hunter2" not in str(failed.value)
+
+
+def with_folder(section=None, **keys):
+    storage = {"remote": {"folder": "/mnt/backup"} | (section or {})}
+    return validate({"listeners": [LISTENER], "data_dir": "/srv/rivven/data", "storage": storage} | keys, "f")
+
+
+@pytest.mark.parametrize(
+    ("section", "reason"),
+    [
+        ({"bucket": "logs"}, "exactly one of bucket and folder"),
+        ({"folder": None}, "exactly one of bucket and folder"),
+        ({"folder": "backup"}, "absolute path"),
+        ({"folder": "/mnt/../srv/rivven/data"}, "absolute path"),
+        ({"prefix": "prod/"}, "prefix: the setting applies to a bucket"),
+        ({"endpoint_url": "https://s3.example.com"}, "endpoint_url: the setting applies to a bucket"),
+        ({"access_key_id": "env:A", "secret_access_key": "env:B"}, "access_key_id: the setting applies"),
+        ({"folder": "/srv/rivven/data/backup"}, "apart from data_dir"),
+        ({"folder": "/srv"}, "apart from data_dir"),
+        ({"folder": "/srv/rivven/data-keys/backup"}, "apart from the key store"),
+    ],
+)
+def test_invalid_folder_settings_are_refused(section, reason):
+    with pytest.raises(ConfigError, match=reason):
+        with_folder(section)
+
+
+def test_folder_is_refused_on_a_node_that_joins_another_machine():
+    listener = {"bind": "0.0.0.0:9393", "advertised": "one.example.com:9393"}
+    assert with_folder(cluster={"listener": listener, "join": ["one.example.com:9403"]}).storage.remote.folder
+    with pytest.raises(ConfigError, match=r"two\.example\.com:9393.*storage\.remote\.bucket"):
+        with_folder(cluster={"listener": listener, "join": ["one.example.com:9393", "two.example.com:9393"]})

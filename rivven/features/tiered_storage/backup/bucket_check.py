@@ -160,7 +160,7 @@ class BucketCheck:
         try:
             yield
         except Missing:
-            self.findings.append(ObjectFinding("missing", key, topic, "it is not in the bucket"))
+            self.findings.append(ObjectFinding("missing", key, topic, "there is no such object"))
         except Altered as error:
             self.findings.append(ObjectFinding("altered", key, topic, error.message))
         else:

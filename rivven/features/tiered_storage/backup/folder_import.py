@@ -37,7 +37,7 @@ from rivven.log.files import OsFiles
 from rivven.log.identity import IDENTITY_NAME, DirectoryLocked, lock_directory, read_identity
 from rivven.remote import probe
 from rivven.remote.bucket import Altered, Bucket, Denied, Missing, WrongRegion
-from rivven.remote.faults import BucketFaults
+from rivven.remote.faults import BucketFaults, remedy_for
 from rivven.remote.folder.errors import FolderFull
 from rivven.remote.opening import open_remote
 from rivven.remote.store import FENCE_KEY, OWNER_KEY, OwnerMark, read_owner
@@ -63,7 +63,7 @@ def import_folder(folder: Path, config: Config) -> Imported:
     try:
         return asyncio.run(_import(RemoteConfig(folder=folder.absolute()), remote, config.data_dir))
     except (RivvenError, OSError) as error:
-        hint = "mend that and run the command again"
+        hint = remedy_for(error, "mend that and run the command again")
         raise StartFailed(f"the folder was not imported: {error}", hint, ExitCode.STORAGE) from None
 
 

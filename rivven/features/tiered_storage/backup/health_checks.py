@@ -34,8 +34,9 @@ async def backup(context: CheckContext) -> AsyncIterator[Finding]:
     config = context.services.config
     if config.storage.remote is None or config.rehearsal:
         return
+    folder = str(config.storage.remote.folder or "")
     if not config.storage.remote.backup:
-        yield backup_is_off()
+        yield backup_is_off(folder)
         return
 
     def sees(topic: str) -> bool:
@@ -48,7 +49,8 @@ async def backup(context: CheckContext) -> AsyncIterator[Finding]:
             status = await recent.get(max_age_s)
     except TimeoutError:
         # A silent bucket is a warning, as is one that refuses. A failed check would be unhealthy.
-        status = {"backup": True, "problem": "the bucket does not answer in time"}
+        problem = f"the {config.storage.remote.kind} does not answer in time"
+        status = {"backup": True, "backup_folder": folder, "problem": problem}
     # Damage counts until a reading shows that it is mended. Otherwise a slow bucket would hide it for good.
     if status.get("problem") and recent.last_read.get("damaged_objects"):
         yield backup_is_damaged(cast("RemoteStatus", recent.last_read), sees)

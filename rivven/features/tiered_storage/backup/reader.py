@@ -151,7 +151,7 @@ class OpenedBackup:
         lacking = [(label.node, [kek for kek in label.keks if kek in self._refusals]) for label in labels]
         choices = [f"{', '.join(keks)} of node {node}" for node, keks in sorted(lacking) if keks]
         if not choices:
-            return "a key store that is not in the bucket"
+            return "a key store that is not in the backup"
         saved = {kek for label in labels for kek in label.saved_keks if kek in self._refusals}
         choices += [f"{kek} from before the last restore" for kek in sorted(saved)]
         reason = next(self._refusals[kek] for _, keks in lacking for kek in keks)

@@ -24,6 +24,7 @@ from rivven.cluster.metadata.regions import location_violation
 from rivven.cluster.tiering.remote_log_view import uploads_records
 from rivven.config.models import Config
 from rivven.config.processes import PROCESSES_NAME
+from rivven.config.storage import RemoteConfig
 from rivven.core.plugin_lookup import UnknownExtension
 from rivven.core.start_failures import ExitCode, StartFailed, failures_of
 from rivven.errors import RivvenError
@@ -39,7 +40,8 @@ from rivven.features.tiered_storage.backup.wrap_trial import try_wraps
 from rivven.features.tiered_storage.rehearsal.preparation import HeldWrites, check_rehearsal
 from rivven.keys.keyring_file import KEYRING_NAME
 from rivven.keys.loader import load_provider
-from rivven.remote.opening import OpenBucket, open_remote
+from rivven.remote.faults import remedy_for
+from rivven.remote.opening import open_remote
 from rivven.remote.store import OwnerMark, RemoteStore, read_owner
 from rivven_keys.keyring_file import keyring_at
 from rivven_keys.provider import BuiltInProvider, KeyProvider, KeyProviderError
@@ -62,19 +64,20 @@ class RestoreOptions(NamedTuple):
 def offline_status(config: Config) -> dict[str, Any]:
     """Reads the backup's status directly from the bucket, without a running node. Raises StartFailed."""
 
+    remote = _remote(config)
+
     async def status() -> dict[str, Any]:
-        bucket = _bucket(config)
+        bucket = open_remote(remote)
         try:
             return await read_backup_status(bucket, SystemClock().now_ms)
         finally:
             await bucket.close()
 
     try:
-        return asyncio.run(status())
+        return asyncio.run(status()) | {"backup_folder": str(remote.folder or "")}
     except RivvenError as error:
-        raise StartFailed(
-            f"the bucket cannot be read: {error}", "check storage.remote", ExitCode.STORAGE
-        ) from None
+        reason = f"the {remote.kind} cannot be read: {error}"
+        raise StartFailed(reason, remedy_for(error, "check storage.remote"), ExitCode.STORAGE) from None
 
 
 def restore(config: Config, options: RestoreOptions) -> dict[str, Any]:
@@ -96,32 +99,33 @@ def _as_start_failures(config: Config) -> Iterator[None]:
     except KeyProviderError as error:
         raise key_provider_failure(config.storage.encryption, error) from None
     except (RivvenError, OSError) as error:
-        hint = "mend that and run the command again"
+        hint = remedy_for(error, "mend that and run the command again")
         raise StartFailed(f"the cluster was not restored: {error}", hint, ExitCode.STORAGE) from None
 
 
-def _bucket(config: Config) -> OpenBucket:
+def _remote(config: Config) -> RemoteConfig:
     if config.storage.remote is None:
-        raise StartFailed("the configuration has no storage.remote", "name the bucket there", ExitCode.CONFIG)
-    return open_remote(config.storage.remote)
+        raise StartFailed(
+            "the configuration has no storage.remote", "name the bucket or folder there", ExitCode.CONFIG
+        )
+    return config.storage.remote
 
 
 async def _restore(config: Config, options: RestoreOptions) -> dict[str, Any]:
     async with AsyncExitStack() as stack:
-        opened = _bucket(config)
+        remote = _remote(config)
+        opened = open_remote(remote)
         stack.push_async_callback(opened.close)
         bucket = HeldWrites(opened) if check_rehearsal(config, options.rehearsed) else opened
         node_problems = _check_node(config, options)
         store = RemoteStore(bucket, Unreported(), SystemClock())
+        store.folder = remote.folder
         owner, etag = await read_owner(bucket)
         contents = await object_format.read_contents(bucket)
         for why in contents.altered.values():
             raise StartFailed(f"the backup is damaged: {why}", "put the object back", ExitCode.STORAGE)
         if (snapshot := contents.snapshot) is None:
-            hint = "check storage.remote.prefix; the old cluster needed storage.remote.backup"
-            raise StartFailed(
-                "there is no backup under this prefix: it has no metadata", hint, ExitCode.STORAGE
-            )
+            raise _no_backup(remote)
         require_own_cluster(config, snapshot.cluster_id, "the backup")
         await store.check_owner(snapshot.cluster_id, owner.generation if owner else 0)
         if not (options.force or config.rehearsal):
@@ -164,11 +168,18 @@ def _admitting_takeover(config: Config, restoration: Restoration) -> Iterator[No
     except StartFailed as failure:
         if config.rehearsal or not restoration.may_have_fenced:
             raise
+        place = "prefix" if _remote(config).folder is None else "folder"
         hint = (
-            "the restore has begun to take over the prefix, so the old cluster may be fenced from it:"
+            f"the restore has begun to take over the {place}, so the old cluster may be fenced from it:"
             " mend that and run the command again"
         )
         raise StartFailed(failure.reason, hint, failure.exit_code) from None
+
+
+def _no_backup(remote: RemoteConfig) -> StartFailed:
+    key, where = ("prefix", "under this prefix") if remote.folder is None else ("folder", "in this folder")
+    hint = f"check storage.remote.{key}; the old cluster needed storage.remote.backup"
+    return StartFailed(f"there is no backup {where}: it has no metadata", hint, ExitCode.STORAGE)
 
 
 async def _require_no_writers(store: RemoteStore, contents: object_format.Contents, generation: int) -> None:
@@ -176,13 +187,13 @@ async def _require_no_writers(store: RemoteStore, contents: object_format.Conten
         if beat.turned_off and beat.generation == generation:
             reason = (
                 f"node {beat.node} has run with storage.remote.backup off since {timestamp(beat.taken_ms)},"
-                " so the backup is no newer, and the prefix may still be written"
+                f" so the backup is no newer, and {store.place} may still be written"
             )
             raise StartFailed(
                 reason, "make sure that the old cluster is gone, and use --force", ExitCode.CLUSTER
             )
     if nodes := await writing_nodes(store.bucket, contents):
-        reason = f"the prefix is still being written, by node {', '.join(map(str, nodes))}"
+        reason = f"{store.place} is still being written, by node {', '.join(map(str, nodes))}"
         raise StartFailed(reason, "stop the old cluster; --force fences it instead", ExitCode.CLUSTER)
 
 

@@ -166,7 +166,7 @@ class Restoration:
         except Conflict:
             self.may_have_fenced = False
             raise Conflict(
-                "another restore has taken the bucket's prefix meanwhile; run only one restore at a time"
+                f"another restore has taken {self._store.place} meanwhile; run only one restore at a time"
             ) from None
         archives = (archive for found in self._archives.values() for archive in found)
         await run_concurrently(archives, lambda archive: archive.raise_generation(owner.generation))

@@ -71,6 +71,7 @@ class RemoteStatus(BaseModel):
     """The status of the backup in the bucket, and of remote storage on the answering node."""
 
     backup: bool = Field(description="Whether this node has storage.remote.backup.")
+    backup_folder: str = Field(default="", description="storage.remote.folder, or empty with a bucket.")
     problem: str = Field(default="", description="Why the bucket could not be read.")
     cluster_id: str | None = Field(default=None, description="The cluster that owns the prefix.")
     generation: int | None = Field(default=None, description="It rises with each restore.")

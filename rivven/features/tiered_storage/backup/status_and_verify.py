@@ -74,6 +74,7 @@ class RemoteInspection:
     async def status(self) -> dict[str, Any]:
         """Returns the status of remote storage. A bucket error is reported in `problem`, not raised."""
         found: dict[str, Any] = {"backup": self._secret is not None, "node": self._metadata.node_id}
+        found["backup_folder"] = str(self._store.folder or "")
         own = self._regular.result if self._regular else None
         try:
             found |= await read_backup_status(self._store.bucket, self._store.clock.now_ms, own)

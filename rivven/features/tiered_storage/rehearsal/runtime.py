@@ -59,6 +59,7 @@ class Rehearsal:
             self._name_of,
         )
         self.store = RemoteStore(bucket, _Faults(s.metrics.remote_faults, self._gone), s.clock, lambda: False)
+        self.store.folder = s.config.storage.remote.folder
         self.store.cache = ReadCache(s.tasks, s.config.storage.remote.cache_bytes)
         self.store.read_only = True
         use_folder = partial(register_folder, s.metadata)
@@ -102,6 +103,7 @@ class Rehearsal:
             "partitions": len(led),
             "remote_bytes": sum(each.remote.size_bytes for each in led),
             "waiting_bytes": 0,
+            "backup_folder": str(self.store.folder or ""),
             "faults": [{"subject": key, "reason": why, "message": text} for key, (why, text) in faults],
         }
 
