@@ -171,6 +171,7 @@ nav:
           - reference/bucket.md
           - reference/bucket-backup.md
           - reference/bucket-restore.md
+          - reference/backup-folder.md
           - reference/rehearsal.md
           - reference/restoring-files.md
           - reference/repair.md

@@ -1186,6 +1186,7 @@ class RemotePlace(TypedDict):
 
 class RemoteStatus(TypedDict):
     backup: bool
+    backup_folder: NotRequired[str]
     problem: NotRequired[str]
     cluster_id: NotRequired[str | None]
     generation: NotRequired[int | None]

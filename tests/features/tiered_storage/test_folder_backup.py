@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import os
 import stat
+import subprocess
 import sys
 
 import pytest
+import yaml
 
 from rivven_cli.exits import Exit
+from tests.architecture.source import ROOT
 from tests.cli.in_process import run_command
 from tests.cluster.processes import PARTITIONS, Machine
+from tests.dev.runbook import blocks
 from tests.features.tiered_storage.backups import (
     FEW_PARTITIONS,
     ORDERS,
@@ -38,7 +42,22 @@ def folder(tmp_path):
 
 
 def into(folder):
-    return backed_up({"folder": str(folder), "backup": True, "backup_interval": 1})
+    """The keys that the manual shows."""
+    *_, (_, text) = blocks(ROOT / "docs/operate/backup.md", "Back up to a folder")
+    keys = yaml.safe_load(text)
+    keys["storage"]["remote"] |= {"folder": str(folder), "backup_interval": 1}
+    return keys
+
+
+def test_neither_implementation_is_imported_before_it_is_opened_and_a_folder_needs_no_boto3():
+    def imported_with(*modules):
+        code = f"import sys, {', '.join(modules)}; print(*sys.modules)"
+        return set(subprocess.check_output([sys.executable, "-c", code], text=True).split())
+
+    users = ("rivven.features.tiered_storage.runtime", "rivven.features.tiered_storage.backup.restore")
+    assert not {"rivven.remote.folder", "rivven.remote.s3"} & imported_with(*users)
+    own = imported_with("rivven.remote.folder.bucket", "rivven.remote.folder.worker")
+    assert not {"rivven.remote.s3", "boto3", "botocore"} & own
 
 
 def test_lost_broker_is_restored_from_its_folder(tmp_path, folder):
