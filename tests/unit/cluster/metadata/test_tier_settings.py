@@ -101,17 +101,20 @@ def test_tiered_storage_needs_the_same_bucket_on_all_nodes(cluster):
 @pytest.mark.parametrize("other", ["", "logs/prod/", "/mnt/backup"])
 def test_backup_folder_and_a_second_machine_exclude_each_other(other):
     for first, second in (("/mnt/backup", other), (other, "/mnt/backup")):
-        cluster = Controller()
+        cluster = Controller(1)
         cluster.register(1, bucket=first)
+        cluster.enrol(2)
         with pytest.raises(InvalidConfig, match=r"storage\.remote\.folder.*use storage\.remote\.bucket"):
             cluster.register(2, bucket=second)
 
 
 def test_processes_share_a_backup_folder_and_their_machine_can_grow_with_a_bucket():
-    cluster = Controller()
+    cluster = Controller(1)
     cluster.register(1, bucket="/mnt/backup")
+    cluster.enrol(1001)
     cluster.register(1001, bucket="/mnt/backup", beside=1)
     cluster.register(1, bucket="logs/prod/")
     cluster.register(1001, bucket="logs/prod/", beside=1)
+    cluster.enrol(2)
     cluster.register(2, bucket="logs/prod/")
     assert sorted(cluster.image.nodes.alive) == [1, 2, 1001]
