@@ -52,7 +52,7 @@ EQUAL: Final = {
     "audit": "enabled format events allowed overflow retention.max_age_days",
     "audit.output": "type required topic",
     "storage": "encryption.enabled encryption.algorithm encryption.key_rotation_days",
-    "storage.remote": "bucket folder prefix backup backup_interval",
+    "storage.remote": "bucket prefix backup backup_interval",
     "limits": "max_batch_size max_key_size",
     "rate_limiting": "enabled per_client per_topic",
     "validation": "topic_name key headers",
@@ -96,7 +96,7 @@ OWN: Final = {
     " data_key_lifetime_secs hot_tail_bytes reencrypt_bytes_per_second file kms vault pkcs11 options"
     " key_names previous",
     "storage.remote": "region endpoint_url allow_http role_arn external_id access_key_id secret_access_key"
-    " ca_path timeout_secs cache_bytes",
+    " ca_path timeout_secs cache_bytes folder",
     "limits": "max_connections max_connections_per_ip connection_timeout_secs handshake_timeout_secs"
     " idle_timeout_secs rate_limit_per_ip request_memory_bytes response_memory_bytes cache_memory_bytes"
     " requests_in_flight_per_connection",

@@ -25,6 +25,7 @@ CONNECTING = {
     "rivven.identity.oidc.oidc_fetch": "kept: it only reads, and logins need it",
     "rivven.ldap": "kept: it only reads, and logins need it",
     "rivven.peers.outgoing_connections": "taken out of the configuration",
+    "rivven.remote.folder.worker": "Work.BUCKET_WRITES",
     "rivven.remote.s3_worker": "Work.BUCKET_WRITES",
     "rivven.server.listener": "it only listens",
     "rivven.telemetry.client_metrics_export": "taken out of the configuration",
@@ -65,7 +66,7 @@ KEPT = {
     "storage.encryption": "data_key_lifetime_secs data_keys_max hot_tail_bytes key_names key_source kms"
     " options pkcs11 provider_timeout_secs reencrypt_bytes_per_second vault",
     "storage.remote": "access_key_id allow_http ca_path cache_bytes endpoint_url external_id region role_arn"
-    " secret_access_key timeout_secs",
+    " folder secret_access_key timeout_secs",
 }
 """Those that name only capacities, and things that a rehearsal reads."""
 

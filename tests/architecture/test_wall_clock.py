@@ -20,6 +20,7 @@ READ_THE_MACHINE = {
     "run without a broker, and delete nothing by age": """
         app.cluster_setup app.container app.dev_cluster app.metadata app.offline.password_reset
         app.processes.supervisor
+        features.tiered_storage.backup.folder_import
         features.tiered_storage.backup.restore features.tiered_storage.backup.restored_directory
         features.tiered_storage.rehearsal.disk_copy features.tiered_storage.rehearsal.preparation
         testing.*""",
@@ -27,10 +28,12 @@ READ_THE_MACHINE = {
     "judges the end of an account, which is a date in the directory": "ldap.provider",
     "date a figure": "http.metrics_exposition telemetry.loop_stalls",
     "use only the monotonic clock": """
-        api.advertised_topology features.registry.record_codec identity.providers.provider_account""",
+        api.advertised_topology features.registry.record_codec identity.providers.provider_account
+        remote.folder.worker""",
     "notices that a file has changed": "core.watched_files",
     "keep or judge a segment's time, which `set_segment_mtime` has taken from the broker's clock": """
         log.compaction.swap log.truncated_data log.files log.retention log.wal_replay""",
+    "pass a file's time on as its object's": "remote.folder.files remote.folder.objects",
     "judge the bucket server's times against `expiry_ms`": "remote.probe remote.remote_log",
 }
 """By reason: the modules that read a time on which no majority has agreed."""

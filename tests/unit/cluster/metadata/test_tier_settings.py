@@ -110,11 +110,12 @@ def test_backup_folder_and_a_second_machine_exclude_each_other(other):
 
 def test_processes_share_a_backup_folder_and_their_machine_can_grow_with_a_bucket():
     cluster = Controller(1)
-    cluster.register(1, bucket="/mnt/backup")
-    cluster.enrol(1001)
+    cluster.register(1, levels=LEVELS, bucket="/mnt/backup")
+    cluster.do(UpgradeCluster())
+    cluster.enrol(1001, levels=LEVELS)
     cluster.register(1001, bucket="/mnt/backup", beside=1)
     cluster.register(1, bucket="logs/prod/")
     cluster.register(1001, bucket="logs/prod/", beside=1)
-    cluster.enrol(2)
+    cluster.enrol(2, levels=LEVELS)
     cluster.register(2, bucket="logs/prod/")
     assert sorted(cluster.image.nodes.alive) == [1, 2, 1001]
