@@ -23,6 +23,7 @@ from confluent_kafka.schema_registry import (
 from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerializer
 from confluent_kafka.serialization import MessageField, SerializationContext
 
+from rivven.features.bridges.losses import Cause, Loss
 from rivven_client.failures import ClientFailed
 from tests.cli.in_process import Terminal
 from tests.features.bridges.sites import PATIENT, SECONDS, Site
@@ -250,14 +251,19 @@ class BridgeHistory(Scenario):
             losses = self.target.status(BRIDGE)["losses"]
             self._promote()
         else:
-            losses = self.target.until_status(BRIDGE, lambda status: not status["losses"])["losses"]
-            assert self._call("promote_bridge")["losses"] == []
+            losses = self.target.until_status(BRIDGE, lambda status: not self._avoidable(status))["losses"]
+            assert self._avoidable(self._call("promote_bridge")) == []
         self.note("\n      ".join(["the status named:", *(str(each) for each in losses)]))
         self._register_at_target()  # It must not get the id of a copied record.
 
         named = {(each["kind"], each["name"]) for each in losses}
         unnamed = [lack.what for lack in self._compare_sides() if not lack.entries & named]
         assert not unnamed, f"the status did not name: {unnamed}"
+
+    def _avoidable(self, answer):
+        """The losses, except that nobody can compare the registry beside Apache Kafka with this one."""
+        unavoidable = "" if self.source.has_registry else Loss(Cause.REGISTRY_UNCHECKED).reason
+        return [each for each in answer["losses"] if each["reason"] != unavoidable]
 
     def _import_schemas(self):
         """As the guide for moving from Kafka says. After a mishap, the ids may be taken."""
