@@ -38,7 +38,7 @@ SECTIONS = {
     },
     "Setup": {
         "setup": LazyCommand(
-            "rivven_cli.setup.commands", "setup", "Write the files of a new production node or cluster."
+            "rivven_cli.setup.commands", "setup", "Set up, grow, renew and restore production nodes."
         ),
         "profile": LazyCommand(
             "rivven_cli.commands.profile", "profile", "Store addresses and credentials as profiles."

@@ -184,9 +184,7 @@ def check_secret(
             "make a new one with `rivven cluster prepare-secret`",
             Exit.REFUSED,
         )
-    found = _wait_for_secret_check(
-        session, {"uses": uses} | ({"accepts": accepts} if accepts else {}), within
-    )
+    found = wait_for_secret_check(session, {"uses": uses} | ({"accepts": accepts} if accepts else {}), within)
     nodes = found["nodes"]
     if output != "table":
         show_one(output, found)
@@ -204,7 +202,7 @@ def check_secret(
         raise CommandFailed(f"the secrets of nodes {failed} are not proven", hint, Exit.CLUSTER)
 
 
-def _wait_for_secret_check(session: CliSession, query: dict[str, str], within: float) -> SecretVerdicts:
+def wait_for_secret_check(session: CliSession, query: dict[str, str], within: float) -> SecretVerdicts:
     """Returns the first answer that is a proof, or the last one. Raises ClientFailed and CommandFailed."""
     deadline = time.monotonic() + within
     while True:

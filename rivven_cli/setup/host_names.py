@@ -1,4 +1,4 @@
-"""Looks up the hosts' names, so that a mistyped one is noticed before its node is installed."""
+"""Reads the hosts' names, and looks them up, so that a mistyped one is noticed in time."""
 
 from __future__ import annotations
 
@@ -8,7 +8,43 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 
+import click
+from cryptography import x509
+
+from rivven.tls import pki
+
 LOOKUP_TIMEOUT_S = 2.0
+
+
+def parse_hosts(texts: Sequence[str]) -> tuple[str, ...]:
+    """Returns the hosts as certificates spell them. Raises UsageError."""
+    from rivven.config.cluster import JOIN_ADDRESSES_MAX
+
+    if len(texts) > JOIN_ADDRESSES_MAX:
+        raise click.UsageError(f"A cluster has at most {JOIN_ADDRESSES_MAX} nodes.")
+    hosts = tuple(map(_parse_host, texts))
+    for host in hosts:
+        if hosts.count(host) > 1:
+            raise click.UsageError(f"{host} is given twice; each node needs a host of its own.")
+    return hosts
+
+
+def _parse_host(text: str) -> str:
+    refusal = click.UsageError(f"{text!r} is not one host's name or IP address; give it without a port.")
+    try:
+        name = pki.alternative_name(text)
+    except pki.PkiError:
+        raise refusal from None
+    host = str(name.value)
+    if not isinstance(name, x509.DNSName | x509.IPAddress) or "*" in host or "%" in host:
+        raise refusal
+    if host in ("0.0.0.0", "::"):  # noqa: S104 - they are refused
+        raise refusal
+    if isinstance(name, x509.DNSName) and host.rstrip(".").rpartition(".")[2].isdigit():
+        raise click.UsageError(
+            f"{text!r} is not an IP address, and a host name's last label cannot be a number."
+        )
+    return host
 
 
 def find_unresolved(hosts: Sequence[str]) -> list[str]:

@@ -1,13 +1,16 @@
 #!/bin/sh
-# Installs this folder as the service `rivven`, and starts it. It replaces no file. Run it as root on the node's host:
+# Installs this folder as the service `rivven`, or applies its change to that service. Run it as root on the node's host:
 #
-#     sh install.sh [PATH]     PATH is the installed command, /opt/rivven/bin/rivven by default.
+#     sh install.sh [PATH]     PATH is the installed command: by default the service's, or /opt/rivven/bin/rivven.
 set -eu
 umask 077
 
-rivven=${1:-/opt/rivven/bin/rivven}
+# `rivven setup` writes here what the folder is: a plain new node, one with a job, a restore, or a change.
+kind=plain
 folder=$(cd -- "$(dirname -- "$0")" && pwd)
 unit=/etc/systemd/system/rivven.service
+rivven=${1:-$(sed -n 's/^ExecStart=\([^ ]*\) server.*/\1/p' "$unit" 2>/dev/null || true)}
+rivven=${rivven:-/opt/rivven/bin/rivven}
 cd /
 
 fail() {
@@ -30,7 +33,14 @@ case $rivven in
         fail "$rivven is not an absolute path of letters, digits and . _ -" "install the package in /opt/rivven" ;;
 esac
 [ -x "$rivven" ] || fail "$rivven was not found" "install the package there, or run: sh $0 PATH_OF_THE_COMMAND"
-if [ -f "$unit" ] && diff -r "$folder/etc" /etc/rivven >/dev/null 2>&1; then
+"$rivven" setup --help | grep -q -e --apply ||
+    fail "$rivven is older than this folder, so nothing was changed" "upgrade the package on this host first"
+
+if [ "$kind" != plain ] && [ -f "$unit" ] && [ -f /etc/rivven/rivven.yaml ]; then
+    exec "$rivven" setup --apply "$folder"
+fi
+[ "$kind" != change ] || fail "this folder changes an installed node, and this host has none" "copy it to its own host"
+if [ -f "$unit" ] && diff -r -x cluster-id "$folder/etc" /etc/rivven >/dev/null 2>&1; then
     fail "/etc/rivven already exists with this folder's files, so nothing was changed" "run: systemctl start rivven"
 fi
 for path in /etc/rivven "$unit"; do
@@ -56,10 +66,15 @@ trap 'exit 1' HUP INT TERM
 cp -R "$folder/etc/." /etc/rivven
 chown -R rivven:rivven /etc/rivven
 chmod 755 /etc/rivven
-as_service "$rivven" config check /etc/rivven/rivven.yaml >/dev/null ||
+# Before its restore, a node rightly fails the checks of its data.
+[ "$kind" = restore ] || as_service "$rivven" config check /etc/rivven/rivven.yaml >/dev/null ||
     fail "the check as the user rivven failed, so the service was not installed" "fix the error above, and run this again"
 sed "s,/opt/rivven/bin/rivven,$rivven," "$folder/rivven.service" >"$unit"
 chmod 644 "$unit"
+if [ "$kind" != plain ]; then
+    trap - EXIT
+    exec "$rivven" setup --apply "$folder"
+fi
 systemctl --quiet enable rivven
 trap - EXIT
 

@@ -1,6 +1,7 @@
-"""Writes the folder of one node, apart from its certificate.
+"""The files of a node, and those of the first day apart from the certificate.
 
     node-N/install.sh       copies the rest into place on the node's host, and starts the service
+    node-N/job.json         what the node must do besides: see `job`
     node-N/rivven.service
     node-N/etc/             becomes /etc/rivven: rivven.yaml, users.yaml, tls/, and a cluster's secret-a
 
@@ -12,14 +13,16 @@ from __future__ import annotations
 import json
 import re
 import textwrap
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from rivven_cli.commands.config import SAMPLE_FILE, UNIT_FILE, read_bundled_file
+from rivven_cli.commands.config import SAMPLE_FILE, read_bundled_file
+from rivven_cli.data_directory import UNIT_CONFIG
 
 if TYPE_CHECKING:
     from rivven.identity.first_admin import FirstAdmin
+    from rivven_cli.setup.job import Job
 
 ADMIN = "admin"
 """The administrator's name, which the sample makes a super user."""
@@ -28,13 +31,24 @@ CLIENT_PORT, ADMIN_PORT, CLUSTER_PORT = 9093, 9094, 9393
 """The ports of the sample."""
 
 INSTALL_SCRIPT = "install.sh"
-CONFIG_FILE, CERTIFICATE_FILE, KEY_FILE = "etc/rivven.yaml", "etc/tls/server.crt", "etc/tls/server.key"
+
+ETC, KEYRING = UNIT_CONFIG.parent, Path("/var/lib/rivven-keys/keyring")
+CONFIG_NAME, CERTIFICATE_NAME, KEY_NAME = UNIT_CONFIG.name, "tls/server.crt", "tls/server.key"
+CLUSTER_ID_NAME, PROGRESS_NAME = "cluster-id", ".setup-progress"
+SECRET_NAMES = ("secret-a", "secret-b")
+"""The files in `ETC` that hold the cluster's secret in turn. A rotation needs both."""
 
 _SAMPLE_HOST = "broker.example.com"
 
 _HEADER = """\
 # Node {node} on {host}, written by `rivven setup`. A change to this file needs a restart.
 # `rivven config check FILE` checks it, and `rivven config defaults` prints every key with its meaning.
+"""
+
+_NODE = """\
+  id: {node}
+  # The broker records its cluster here. While this file exists, empty disks never found a new cluster.
+  cluster_id_file: {record}
 """
 
 _USERS = """\
@@ -68,26 +82,37 @@ def format_address(host: str, port: int) -> str:
     return str(Address(host, port))
 
 
-def write_node_files(
-    folder: Path, node: int, hosts: Sequence[str], admin: FirstAdmin, cluster_secret: str | None
-) -> None:
-    """Writes the files of the node with the id `node`, which runs on `hosts[node - 1]`. Raises OSError."""
-    from rivven.core.private_files import write_private
+def first_files(node: int, hosts: Sequence[str], admin: FirstAdmin, secret: str | None) -> dict[str, bytes]:
+    """Returns the files in /etc/rivven of the node with the id `node`, which runs on `hosts[node - 1]`."""
     from rivven.protocol.scram import format_verifier
 
     hashes = _yaml_list([format_verifier(verifier) for verifier in admin.verifiers], indent=6)
     files = {
-        INSTALL_SCRIPT: Path(__file__).with_name(INSTALL_SCRIPT).read_text(encoding="utf-8"),
-        "rivven.service": read_bundled_file(UNIT_FILE),
-        CONFIG_FILE: render_config(node, hosts),
-        "etc/users.yaml": _USERS.format(name=admin.name, hashes=hashes),
+        CONFIG_NAME: render_config(node, hosts),
+        "users.yaml": _USERS.format(name=admin.name, hashes=hashes),
     }
-    if cluster_secret is not None:
-        files["etc/secret-a"] = f"{cluster_secret}\n"
-    for directory in (folder, folder / "etc", folder / "etc/tls"):
-        directory.mkdir(mode=0o700)
-    for name, text in files.items():
-        write_private(folder / name, text.encode())
+    if secret is not None:
+        files[SECRET_NAMES[0]] = f"{secret}\n"
+    return {name: text.encode() for name, text in files.items()}
+
+
+def install_script(job: Job | None) -> bytes:
+    """The script is told what its folder is, because a copy over an earlier folder keeps that one's files."""
+    script = Path(__file__).with_name(INSTALL_SCRIPT).read_text(encoding="utf-8")
+    if job is not None:
+        kind = "change" if not job.is_new else "job" if job.keyrings is None else "restore"
+        script = _replace_once(script, "\nkind=plain\n", f"\nkind={kind}\n")
+    return script.encode()
+
+
+def write_files(folder: Path, files: Mapping[str, bytes]) -> None:
+    """Creates a folder that only its owner can read. Raises OSError."""
+    from rivven.core.private_files import write_private
+
+    for name, content in files.items():
+        for directory in reversed(Path(name).parents):
+            (folder / directory).mkdir(mode=0o700, exist_ok=True)
+        write_private(folder / name, content)
 
 
 def render_config(node: int, hosts: Sequence[str]) -> str:
@@ -96,7 +121,7 @@ def render_config(node: int, hosts: Sequence[str]) -> str:
     _, _, text = read_bundled_file(SAMPLE_FILE).partition(
         "\n\n"
     )  # The sample's header is about `server init`.
-    text = _replace_once(text, "  id: 1\n", f"  id: {node}\n")
+    text = _replace_once(text, "  id: 1\n", _NODE.format(node=node, record=ETC / CLUSTER_ID_NAME))
     text = _replace_once(text, f"{_SAMPLE_HOST}:{CLIENT_PORT}", json.dumps(format_address(host, CLIENT_PORT)))
     text = _replace_once(text, "  # console: true\n", "  console: true\n")
     for section in ("auth", "storage"):

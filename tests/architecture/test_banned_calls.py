@@ -167,6 +167,8 @@ RULES = (
             "rivven_client.taskiq.pool": "starts none: it watches the processes of Taskiq's pool",
             "rivven_client.taskiq.worker": "runs the tasks of Taskiq's broken pool, each in its own process",
             "rivven_cli.cluster.processes": "starts the nodes of a development cluster",
+            "rivven_cli.setup.service": "runs systemctl, and commands as the service's user",
+            "rivven_cli.setup.source": "reads a node's files through ssh",
         },
     ),
     Rule(

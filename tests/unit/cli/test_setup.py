@@ -146,7 +146,7 @@ def test_failure_to_store_the_profile_removes_the_folder_and_the_password(monkey
 
     profiles_path(os.environ).parent.mkdir(parents=True)
     assert "missing/out" in refusal("setup a.example.org --out missing/out", Exit.FAILED)
-    monkeypatch.setattr("rivven_cli.setup.commands.store_profile", fail)
+    monkeypatch.setattr("rivven_cli.setup.first_day.store_profile", fail)
     assert "No space" in refusal("setup a.example.org", Exit.CONFIG)
 
 

@@ -1,0 +1,82 @@
+"""The systemd service on this machine, as `install.sh` has installed it."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import re
+import subprocess
+from pathlib import Path
+
+from rivven.core.private_files import write_for_service
+from rivven_cli.data_directory import UNIT_DATA
+from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.setup.node_files import ETC
+
+_USER = "rivven"
+
+_DROP_IN = """\
+# Written by `rivven setup`. With the dash, the service also starts while the folder is missing.
+[Unit]
+After=remote-fs.target
+
+[Service]
+ReadWritePaths=-{folder}
+"""
+
+
+class Service:
+    """Its paths and its programs. The methods raise CommandFailed and OSError."""
+
+    etc = ETC
+    data_dir = UNIT_DATA
+    unit = Path("/etc/systemd/system/rivven.service")
+
+    def state(self) -> str:
+        """Returns systemd's word, such as active, inactive or failed."""
+        return self._run(["systemctl", "is-active", "rivven"], capture=True).stdout.strip()
+
+    def control(self, *words: str) -> None:
+        """Runs `systemctl` on the service."""
+        command = ["systemctl", *words] if words == ("daemon-reload",) else ["systemctl", *words, "rivven"]
+        if self._run(command).returncode:
+            raise CommandFailed(
+                f"`{' '.join(command)}` failed", "see `journalctl -u rivven`, and run this again"
+            )
+
+    def rivven(self, *words: str | Path, as_root: bool = False, capture: bool = False) -> str:
+        """Runs the service's own `rivven`, without our variables. Returns its output if that is captured."""
+        started = re.search(r"^ExecStart=(\S+) server\b", self.unit.read_text(), re.MULTILINE)
+        if started is None:
+            raise CommandFailed(f"{self.unit} does not run `rivven server`", "", Exit.CONFIG)
+        command = [started[1], *map(str, words)]
+        if not as_root:
+            command = ["setpriv", "--reuid", _USER, "--regid", _USER, "--init-groups", *command]
+        done = self._run(command, capture=capture, env={"PATH": os.environ.get("PATH", os.defpath)})
+        if done.returncode:
+            hint = "fix the error above, and run install.sh again"
+            raise CommandFailed(f"`rivven {words[0]} {words[1]}` failed", hint, done.returncode)
+        return done.stdout if capture else ""
+
+    def hand_over(self, directory: Path) -> None:
+        """Gives a directory that we have just made, and the files in it, to the service's user."""
+        user = pwd.getpwnam(_USER)
+        for path in (*directory.iterdir(), directory):
+            os.chown(path, user.pw_uid, user.pw_gid, follow_symlinks=False)
+
+    def allow_writes_to(self, folder: Path | None) -> None:
+        """Lets the service write to this backup folder from its next start, and to no earlier one."""
+        drop_in = self.unit.with_name(f"{self.unit.name}.d") / "backup-folder.conf"
+        if folder is None:
+            drop_in.unlink(missing_ok=True)
+        else:
+            drop_in.parent.mkdir(exist_ok=True)
+            drop_in.parent.chmod(0o755)
+            write_for_service(drop_in, _DROP_IN.format(folder=folder).encode(), public=True)
+        self.control("daemon-reload")
+
+    def _run(
+        self, command: list[str], *, capture: bool = False, env: dict[str, str] | None = None
+    ) -> subprocess.CompletedProcess[str]:
+        output = subprocess.PIPE if capture else None
+        return subprocess.run(command, stdout=output, env=env, text=True, check=False)  # noqa: S603

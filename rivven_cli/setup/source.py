@@ -1,0 +1,105 @@
+"""Reads a node's /etc/rivven into memory: from a directory, or from `USER@HOST` through `ssh`."""
+
+from __future__ import annotations
+
+import io
+import posixpath
+import re
+import subprocess
+import tarfile
+from pathlib import Path
+
+from rivven.config.load import parse_yaml, validate
+from rivven.config.secrets import SecretReference
+from rivven_cli.data_directory import translating_config_errors
+from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.setup.node_files import CONFIG_NAME, ETC
+from rivven_shared.secret_text import secret_in
+
+_LOGIN = re.compile(r"(\w[\w.-]*)@[\w.:-]+")
+
+
+class Source:
+    """The files of another node, by their paths in /etc/rivven. Raises CommandFailed and OSError."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.files = _read_files(name)
+        where = f"{name}: {CONFIG_NAME}"
+        with translating_config_errors():
+            self.values = parse_yaml(self.files[CONFIG_NAME], where)
+            self.config = validate(self.values, where)
+
+    @property
+    def host(self) -> str:
+        return self.config.listeners[0].advertised_address.host
+
+    def content_of(self, path: Path | None) -> bytes | None:
+        """Returns the file that the node has at this absolute path, if it is among the source's."""
+        name = None if path is None else name_in_etc(path)
+        return None if name is None else self.files.get(name)
+
+    def cluster_secrets(self) -> list[str]:
+        """Returns the secret in use, and during a rotation the accepted one."""
+        assert self.config.cluster is not None
+        references = (self.config.cluster.secret, self.config.cluster.accepted_secret)
+        return [self._reveal(reference) for reference in references if reference is not None]
+
+    def _reveal(self, reference: SecretReference) -> str:
+        content = self.content_of(reference.path)
+        if content is None:
+            hint = f"keep the cluster's secret in a file in {ETC}"
+            raise CommandFailed(f"{self.name} lacks the cluster secret {reference}", hint, Exit.CONFIG)
+        return secret_in(content.decode(errors="replace"), reference.path)
+
+
+def name_in_etc(path: Path) -> str | None:
+    """Returns a path relative to /etc/rivven, or None if it is elsewhere."""
+    path = Path(posixpath.normpath(path))
+    return str(path.relative_to(ETC)) if path.is_relative_to(ETC) else None
+
+
+def _read_files(name: str) -> dict[str, bytes]:
+    directory = Path(name)
+    if directory.is_dir():
+        has_config = CONFIG_NAME in (each.name for each in directory.iterdir())
+        files = _read_directory(directory) if has_config else {}
+    elif login := _LOGIN.fullmatch(name):
+        files = _read_by_ssh(name, is_root=login[1] == "root")
+    else:
+        raise CommandFailed(f"{name} is neither a directory nor USER@HOST", "check --from", Exit.USAGE)
+    if CONFIG_NAME not in files:
+        raise CommandFailed(f"{name} has no {CONFIG_NAME}", f"name a node's {ETC}, or a copy", Exit.CONFIG)
+    return files
+
+
+def _read_directory(directory: Path, prefix: str = "") -> dict[str, bytes]:
+    files = {}
+    for path in sorted(directory.iterdir()):
+        if path.is_dir():
+            files |= _read_directory(path, f"{prefix}{path.name}/")
+        elif path.is_file():
+            files[prefix + path.name] = path.read_bytes()
+    return files
+
+
+def _read_by_ssh(login: str, *, is_root: bool) -> dict[str, bytes]:
+    command = f"{'' if is_root else 'sudo '}tar -chf - -C {ETC} ."
+    hint = "it needs root, or sudo without a password; or copy that directory here, and name it with --from"
+    try:
+        words = ["ssh", login, command]
+        done = subprocess.run(words, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, check=True)  # noqa: S603
+        with tarfile.open(fileobj=io.BytesIO(done.stdout), mode="r:") as archive:
+            return _read_archive(archive)
+    except (OSError, subprocess.CalledProcessError, tarfile.TarError) as error:
+        why = f"ssh ended with {error.returncode}" if hasattr(error, "returncode") else str(error)
+        raise CommandFailed(f"{ETC} of {login} cannot be read: {why}", hint, Exit.UNREACHABLE) from None
+
+
+def _read_archive(archive: tarfile.TarFile) -> dict[str, bytes]:
+    files = {}
+    for entry in archive:
+        name = name_in_etc(ETC / entry.name)  # A name must not lead out of the folder that we write.
+        if name is not None and (entry.isfile() or entry.islnk()) and (file := archive.extractfile(entry)):
+            files[name] = file.read()
+    return files
