@@ -218,7 +218,8 @@ def models_in(annotation, many=False):
 
 
 NO_CERTIFICATE = re.compile(
-    r"(key_path|token_path|jwt_path|schema_path|log_path|_dir|_directory|crl_expired|remote\.folder|cluster_id_file"
+    r"(key_path|token_path|jwt_path|schema_path|log_path|_dir|_directory|crl_expired"
+    r"|remote\.folder|cluster_id_file"
     r"|users_file|denied_file|issuers_file|(rbac|acl)\.file|output\[]\.path|file\.path|pkcs11\.module)$"
 )
 """Files that hold no certificate. The authorities that `issuers_file` names have a test of their own."""
