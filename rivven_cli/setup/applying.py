@@ -84,7 +84,7 @@ def apply_folder(folder: Path, service: Service) -> str:
         else:
             result = _put_in_force(change, service, restarts=owes_restart)
         for path in change.obsolete:
-            path.unlink()
+            path.unlink(missing_ok=True)
         _write_progress(service.etc, Progress(job.written_ns))
         return result
 
@@ -156,7 +156,7 @@ def _cluster_of(config: Config, data_dir: Path) -> str | None:
 @contextmanager
 def _staged(content: bytes, change: Change, service: Service) -> Iterator[Path]:
     """Yields a configuration that equals the new one, but names temporary copies of the new files."""
-    with tempfile.TemporaryDirectory(prefix="rivven-setup-") as name:
+    with tempfile.TemporaryDirectory(prefix="rivven-setup-", dir=service.scratch) as name:
         directory = Path(name)
         copies = {}
         for path, file_content in change.files.items():
@@ -227,7 +227,7 @@ def _write_files(files: dict[Path, bytes], service: Service) -> None:
 
 def _restore(keyrings: list[bytes], service: Service) -> None:
     """Runs as root, because a folder may still belong to the user id that the lost machine had."""
-    with tempfile.TemporaryDirectory(prefix="rivven-setup-") as directory:
+    with tempfile.TemporaryDirectory(prefix="rivven-setup-", dir=service.scratch) as directory:
         words: list[str | Path] = ["--config", service.etc / CONFIG_NAME, "--data-dir", service.data_dir]
         for number, content in enumerate(keyrings, start=1):
             write_private(Path(directory, f"keyring-{number}"), content)

@@ -7,7 +7,6 @@ from any point. Nothing is written here. Every refusal is a CommandFailed.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -125,8 +124,8 @@ def _plan_pair(change: Change, job: Job, pair: Pair, config: Config) -> None:
     if tls is None:
         raise CommandFailed("this node has no server.tls", "renew with `rivven tls renew`", Exit.REFUSED)
     new = x509.load_pem_x509_certificate(pair.certificate.encode())
-    with suppress(_Unreadable):
-        _compare_certificates(job, pair, _present_certificate(tls.cert_path), new)
+    if (old := _present_certificate(tls.cert_path)) is not None:
+        _compare_certificates(job, pair, old, new)
     for key in further_certificates(config):
         warn(f"{key} is not renewed: use `rivven tls renew`")
     key_pem = pair.key.encode()
@@ -141,15 +140,12 @@ def _plan_pair(change: Change, job: Job, pair: Pair, config: Config) -> None:
         change.files |= {tls.key_path: key_pem, tls.cert_path: pair.certificate.encode()}
 
 
-class _Unreadable(Exception):
-    """The node's certificate is lost or damaged, which a renewal mends."""
-
-
-def _present_certificate(path: Path) -> x509.Certificate:
+def _present_certificate(path: Path) -> x509.Certificate | None:
+    """Returns None for one that is lost or damaged, which a renewal mends."""
     try:
         return read_certificate(path)
     except CommandFailed:
-        raise _Unreadable from None
+        return None
 
 
 def _compare_certificates(job: Job, pair: Pair, old: x509.Certificate, new: x509.Certificate) -> None:

@@ -16,7 +16,12 @@ from rivven.peers.secret import Secret, new_secret
 from rivven_cli.data_directory import translating_config_errors
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import warn
-from rivven_cli.setup.backup_target import backup_files, backup_settings, refuse_folder_for_several
+from rivven_cli.setup.backup_target import (
+    backup_files,
+    backup_settings,
+    is_same_place,
+    refuse_folder_for_several,
+)
 from rivven_cli.setup.certificates import Issuer, covers_host
 from rivven_cli.setup.deployment import Deployment, Member
 from rivven_cli.setup.inheritance import NewNode, bind_for, describe_omissions, inherit_files
@@ -150,10 +155,7 @@ def _cluster_secrets(deployment: Deployment, source: Source, earlier: Sequence[J
     if deployment.status["clustered"]:
         if _ids_of(secrets, source) not in [node["secret_ids"] for node in deployment.status["nodes"]]:
             raise _foreign_source(source, "no running node has its cluster secret")
-    elif source.config.cluster is not None:
-        if not _is_first_node(deployment, source):
-            raise _foreign_source(source, "it is a cluster's, and the profile's node runs alone")
-    elif not _is_first_node(deployment, source):
+    elif not _is_first_node(deployment, source):  # After an interruption, it may have its section cluster.
         raise _foreign_source(source, f"it is node {source.config.node.id} on {source.host}")
     return secrets
 
@@ -178,7 +180,19 @@ def _foreign_source(source: Source, why: str) -> CommandFailed:
 def _check_backup(source: Source, backup: Backup | None, machines: int) -> None:
     refuse_folder_for_several(backup, machines)
     remote = source.config.storage.remote
-    if remote is not None and remote.folder is not None and (backup is None or backup.bucket is None):
+    if remote is None:
+        return
+    if (
+        remote.bucket is not None
+        and backup is not None
+        and backup.is_on
+        and not is_same_place(backup, remote)
+    ):
+        hint = "leave out --backup, because new nodes inherit the bucket"
+        raise CommandFailed(
+            f"the cluster uses {remote.location}, which cannot be changed", hint, Exit.REFUSED
+        )
+    if remote.folder is not None and (backup is None or backup.bucket is None):
         reason = f"the node backs up to the folder {remote.folder}, which serves only one machine"
         raise CommandFailed(
             reason, "add --backup s3://BUCKET/PREFIX, which takes over its content", Exit.REFUSED

@@ -31,6 +31,8 @@ class Service:
     etc = ETC
     data_dir = UNIT_DATA
     unit = Path("/etc/systemd/system/rivven.service")
+    scratch = Path("/run")
+    """Where temporary copies of secrets go. It is in memory, and unlike root's TMPDIR open to the service."""
 
     def state(self) -> str:
         """Returns systemd's word, such as active, inactive or failed."""
@@ -45,14 +47,17 @@ class Service:
             )
 
     def rivven(self, *words: str | Path, as_root: bool = False, capture: bool = False) -> str:
-        """Runs the service's own `rivven`, without our variables. Returns its output if that is captured."""
+        """Runs the service's own `rivven`. Returns its output if that is captured."""
         started = re.search(r"^ExecStart=(\S+) server\b", self.unit.read_text(), re.MULTILINE)
         if started is None:
             raise CommandFailed(f"{self.unit} does not run `rivven server`", "", Exit.CONFIG)
         command = [started[1], *map(str, words)]
+        # A restore may need variables for its keys or its bucket, but ours must not override the file.
+        env = {name: value for name, value in os.environ.items() if not name.startswith("RIVVEN_")}
         if not as_root:
+            env = {"PATH": os.environ.get("PATH", os.defpath)}
             command = ["setpriv", "--reuid", _USER, "--regid", _USER, "--init-groups", *command]
-        done = self._run(command, capture=capture, env={"PATH": os.environ.get("PATH", os.defpath)})
+        done = self._run(command, capture=capture, env=env)
         if done.returncode:
             hint = "fix the error above, and run install.sh again"
             raise CommandFailed(f"`rivven {words[0]} {words[1]}` failed", hint, done.returncode)

@@ -41,7 +41,7 @@ class Node(Service):
 
     def __init__(self, root, *, clustered):
         self.root, self.etc, self.data_dir = root, root / "etc", root / "rivven/data"
-        self.unit = root / "rivven.service"
+        self.unit, self.scratch = root / "rivven.service", root
         self.id, self.host = (2, "broker-2.example.com") if clustered else (1, "broker.example.com")
         self.loaded, self.verbs = None, []
         run_command(["setup", self.host, "--out", str(root / "out")])

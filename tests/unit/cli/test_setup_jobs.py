@@ -209,6 +209,8 @@ def test_jobs_refuse_another_ca_an_outdated_source_and_a_foreign_folder():
     Path("rivven-setup/node-4").mkdir()
     refusal(f"{ADD} --pki moved", Exit.EXISTS)
     assert "bucket" in refusal("setup --backup /mnt/backup")
+    edit("\nstorage:\n", "\nstorage:\n  remote: {bucket: logs}\n")
+    assert "s3://logs/" in refusal(f"{ADD} --pki moved --backup s3://other")
     Path("saved/secret-a").write_text(rivven("cluster secret").out)
     assert "outdated" in refusal(f"{ADD} --pki moved")
 
