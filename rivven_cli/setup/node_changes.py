@@ -196,7 +196,7 @@ def _files_with(secret_ids: Sequence[str], etc: Path, named: Sequence[Path]) -> 
 
 def _secret_id_in(path: Path) -> str | None:
     try:
-        return Secret(SecretReference(f"file:{path}").reveal()).id
+        return Secret(path.read_text(encoding="utf-8-sig")).id
     except ValueError:
         return None
 
