@@ -24,6 +24,7 @@ from rivven.core.tasks import Tasks
 from rivven.peers.calls import Answerer, PeerCaller
 from rivven.peers.certificates import node_key
 from rivven.peers.credentials import LiveCredentials, PeerCredentials
+from rivven.peers.foreign_callers import ForeignCallers
 from rivven.peers.framed_socket import (
     FRAME_BYTES_MAX,
     GREET_FRAME_BYTES_MAX,
@@ -66,6 +67,7 @@ class PeerNetwork:
         self._logins: dict[PeerCaller | Answerer, PeerLogin] = {}
         self._logging_in: dict[Wire, PeerCredentials] = {}
         self._refusing: dict[int, str] = {}
+        self.foreign_callers = ForeignCallers(clock)
 
     def bind(self) -> None:
         """Bind the cluster listener's port. Raises StartFailed."""
@@ -217,6 +219,8 @@ class PeerNetwork:
             connection.logged_in(greeting=login.greeting)
         except Unreachable as error:
             self._refusals.incoming(wire.host, login.peer, error.message)
+            if login.peer is not None:
+                self.foreign_callers.note(login.peer, self._roster.cluster_id)
         except OSError:
             pass  # Health checks connect and leave, and so do nodes that have given up waiting.
         finally:

@@ -5,10 +5,12 @@ import shutil
 import pytest
 
 from rivven.core.start_failures import ExitCode
-from tests.cluster.joining import refusal
+from tests.cluster.joining import refusal, secret_file
 from tests.cluster.served import write
+from tests.health.stage import findings_of
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import RIVVEN, execute
+from tests.shipped.earlier import RELEASED, program_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(240)]
 
@@ -90,3 +92,30 @@ def test_empty_node_does_not_enter_another_cluster(tmp_path):
         assert record_of(cluster[2]).read_text().strip() == cluster[1].ready["cluster_id"]
     finally:
         cluster.__exit__(None)
+
+
+def test_released_callers_make_a_second_cluster_unhealthy_but_only_with_its_secret(tmp_path):
+    cluster = ShippedCluster(tmp_path / "cluster", 3)
+    for key in (2, 3):
+        cluster[key].program = program_of(RELEASED, tmp_path)
+    with cluster:
+        first = cluster[1]
+
+        def is_called():
+            return any(each.code == "CALLED_BY_OTHER_CLUSTER" for each in findings_of(first))
+
+        lose_disk(first)
+        first.init()
+        cluster.patch(1, "from rivven.peers import foreign_callers\nforeign_callers.REMEMBERED_SECONDS = 5\n")
+        cluster.change(1, secret=secret_file(tmp_path / "other-secret"))
+        before = len(first.logged())
+        first.start()
+        cluster.until(lambda: "the cluster listener refused" in first.logged()[before:])
+        assert not is_called()
+
+        cluster.change(1, secret=f"file:{cluster.secret_path}")
+        first.restart()
+        cluster.until(is_called)
+        for key in (2, 3):
+            cluster[key].kill()
+        cluster.until(lambda: not is_called())
