@@ -10,7 +10,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 
 from rivven.audit.events import FAILURE, LIFECYCLE, AuditEvent
 from rivven.audit.trail import AuditTrail
@@ -19,7 +20,7 @@ from rivven.config.listeners import ListenerConfig
 from rivven.config.models import Config
 from rivven.config.tls import TlsConfig
 from rivven.core.credential_expiries import ExpiryList
-from rivven.core.start_failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartCheck, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.core.watched_files import WatchedFiles
 from rivven.telemetry import Metrics
@@ -97,6 +98,24 @@ class TlsMaterial:
         """The chains that are presented to clients, by the configuration keys of their pairs."""
         end = ".cert_path"
         return {key.removesuffix(end): chain for key, chain in self.chains().items() if key.endswith(end)}
+
+    def name_checks(self, config: Config) -> Iterator[StartCheck]:
+        """Yields checks that a start with `config` would not give up a working certificate for one that a
+        reload has refused for its names. A name that `config` no longer advertises may go. They block.
+        """
+        hosts = {listener.advertised_address.host for listener in config.listeners}
+        for where, wanted in sections_in_use(config).items():
+            section = self._sections.get(where)
+            if section is not None and section.settings == wanted.settings:
+                yield partial(self._require_hosts, section, hosts)
+
+    def _require_hosts(self, section: TlsSection, hosts: set[str]) -> None:
+        if problems := section.lost_hosts_problems(hosts, self._clock.now_ms()):
+            raise StartFailed(
+                f"{'; '.join(problems)}; a start would serve it, and clients would refuse it",
+                "install this node's own certificate, or correct listeners[].advertised",
+                ExitCode.CONFIG,
+            )
 
     def follow(self, tasks: Tasks) -> None:
         """Watch the files of all loaded sections, and the ends of their revocation lists."""

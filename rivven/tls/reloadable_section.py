@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import logging
 import ssl
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, TypeVar
 
@@ -167,6 +167,11 @@ class TlsSection:
             self._bundle_material(reading.files, context, trust, lists), tuple(reading.changed), problems
         )
 
+    def lost_hosts_problems(self, hosts: Collection[str], now_ms: int) -> list[str]:
+        """Rereads the files, and names each new certificate that lacks one of `hosts` which the old has."""
+        kept = [host for host in self._kept_hosts if host in hosts]
+        return _SectionReading(self.settings, self.where, kept, self.in_force.files, now_ms).lost_hosts
+
     def take(self, reload: Reload) -> None:
         """Start using the TLS files that were read anew."""
         self._in_force = reload.now
@@ -259,6 +264,8 @@ class _SectionReading:
     ) -> None:
         self.changed: list[str] = []
         self.problems: list[str] = []
+        self.lost_hosts: list[str] = []
+        """Those of `problems` in which a certificate has lost an advertised host."""
         self._settings = settings
         self._where = where
         self._before = before
@@ -318,9 +325,11 @@ class _SectionReading:
             pair = read_pair(settings, key)
             if pair != old:
                 check_pair(pair)
-                problem = chain_problem(pair.chain, self._now_ms) or self._lost_hosts_problem(old, pair)
-                if problem is not None:
-                    raise TlsConfigError(f"{key}.cert_path: {settings.cert_path}: {problem}")
+                file = f"{key}.cert_path: {settings.cert_path}"
+                if lost := self._lost_hosts_problem(old, pair):
+                    self.lost_hosts.append(f"{file}: {lost}")
+                if problem := chain_problem(pair.chain, self._now_ms) or lost:
+                    raise TlsConfigError(f"{file}: {problem}")
             return pair
 
         return self._read_or_keep_previous(f"{key}.cert_path", old, read)

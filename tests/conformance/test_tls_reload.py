@@ -22,6 +22,7 @@ from tests.shipped.authority import Authority, Issued
 from tests.shipped.broker import START_SECONDS_MAX, ShippedBroker
 from tests.shipped.client_certificates import ClientFiles
 from tests.shipped.connection import Connection
+from tests.shipped.restarts import reasons
 from tests.shipped.trail import wait_for
 
 pytestmark = pytest.mark.medium
@@ -235,6 +236,23 @@ def test_certificate_without_the_advertised_name_is_refused_and_clients_still_co
     world.wait_shown(working)
     world.wait_shown(world.show(world.root.issue()))
     world.broker.until(lambda: world.broker.metric(refused) == 0)
+
+
+@pytest.mark.slow
+def test_restart_check_objects_while_a_start_would_serve_the_refused_certificate(world: World) -> None:
+    def verdict() -> tuple[str, str]:
+        api = admin_api(world).as_user(world.broker.admin)
+        [node] = api.get("/v1/cluster/restart-check?check=fresh&wait_secs=20").json["nodes"]
+        return node["verdict"], reasons(node)
+
+    world.wait_shown(world.show(world.root.issue()))
+    world.show(world.root.issue(dns=["other.test"], addresses=[]))
+    try:
+        world.broker.until(lambda: verdict()[0] == "would_fail")
+        assert "the new certificate is not for" in verdict()[1]
+    finally:
+        world.wait_shown(world.show(world.root.issue()))
+    world.broker.until(lambda: verdict()[0] == "would_start")
 
 
 def test_certificate_expiry_metric_follows_the_certificate_in_use(world: World) -> None:

@@ -5,8 +5,9 @@ on a thread where none can start. The others compare the configuration with what
 data directory and metadata. They cannot open the data directory, which is locked, so they call the checks
 that its opening makes.
 
-Where this differs from a start, it is stricter: a start that would succeed without this broker's data fails
-here. docs/reference/restart-check.md lists what only a start finds.
+Where this differs from a start, it is stricter: a start that would succeed without this broker's data, or
+with a certificate that has lost its name, fails here. docs/reference/restart-check.md lists what only a start
+finds.
 """
 
 from __future__ import annotations
@@ -83,10 +84,10 @@ class NextStart:
         return failures
 
     async def live_failures(self, machine: Config, own: Config) -> list[StartFailed]:
-        """Compares the configuration with the ports, the data directory and the metadata. This is cheap."""
+        """Compares the configuration with the ports, certificates, data and metadata. This is cheap."""
         s = self._s
         held = [*s.machine_binds, *self._bound()]
-        blocking = list(data_directory_checks(s, own))
+        blocking = [*data_directory_checks(s, own), *s.tls.name_checks(own)]
         if s.position == 0 and s.config_source is not None:
             blocking.append(partial(require_free_addresses, machine, held))
         failures = await asyncio.to_thread(failures_of, blocking)
