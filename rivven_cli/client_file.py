@@ -16,6 +16,7 @@ from typing import Any, TypeVar
 
 import click
 
+from rivven_cli.current_addresses import with_current_servers
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import warn
 from rivven_cli.session import CliSession
@@ -54,7 +55,7 @@ class ClientFile:
         self.path = path
         self._session = session
         self._client = client
-        self._operator = session.connection.profile
+        self._operator = with_current_servers(session.connection.profile, session.timeout_s / 3)
         self._settings = _connection_settings(self._operator, client)
         self._reserved: dict[Path, int] = {}
         """The open descriptors of the files that are created, and are not yet complete."""

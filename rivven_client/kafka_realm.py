@@ -72,7 +72,7 @@ def _read_realm(connection: Connection) -> str | None:
 
 def connect(profile: Profile, timeout_s: float) -> Connection:
     """Returns a connection for a side question. Raises ClientFailed at once if no broker listens."""
-    if not any(map(_is_listening, parse_addresses(profile.servers))):  # librdkafka would try for seconds.
+    if not any(map(is_listening, parse_addresses(profile.servers))):  # librdkafka would try for seconds.
         raise ClientFailed(f"cannot connect to {profile.servers}", FailureKind.UNREACHABLE)
     return Connection(profile, timeout_s)
 
@@ -88,7 +88,7 @@ def parse_addresses(servers: str) -> list[tuple[str, int]]:
         raise ClientFailed(f"{servers} is not HOST:PORT", FailureKind.SETTINGS) from None
 
 
-def _is_listening(address: tuple[str, int]) -> bool:
+def is_listening(address: tuple[str, int]) -> bool:
     try:
         socket.create_connection(address, CONNECT_SECONDS).close()
     except (OSError, UnicodeError):

@@ -68,6 +68,20 @@ def store_profile(path: Path, name: str, settings: Mapping[str, str], *, default
     _replace(path, _verify_edit(path, changed, content), _mode(path))
 
 
+def change_settings(path: Path, name: str, changes: Mapping[str, str]) -> None:
+    """Give settings of a stored profile other values, and keep its comments. Raises ProfileError."""
+    text = _text(path)
+    content = parse_profiles(path, text)
+    content["profiles"][name].update(changes)
+    profiles = _entry(_parse_yaml_nodes(text), "profiles")
+    # Edit from the end, so that earlier positions stay valid.
+    for key, value in reversed(_mapping_entries(_entry(profiles, name))):
+        if key.value in changes:
+            new = _yaml_scalar(changes[key.value])
+            text = text[: value.start_mark.index] + new + text[value.end_mark.index :]
+    _replace(path, _verify_edit(path, text, content), _mode(path))
+
+
 def choose_default(path: Path, name: str) -> None:
     """Make a profile the default one. Raises ProfileError."""
     text = _text(path)
@@ -202,6 +216,11 @@ def _parse_yaml_nodes(text: str) -> Any:
 def _mapping_entries(node: Any) -> list[Any]:
     """Returns the key and value nodes of a YAML mapping node, or `[]` for any other node."""
     return list(node.value) if getattr(node, "id", "") == "mapping" else []
+
+
+def _entry(node: Any, name: str) -> Any:
+    """Returns the value node of a YAML mapping's key, or None."""
+    return next((value for key, value in _mapping_entries(node) if key.value == name), None)
 
 
 def _last_leaf(node: Any) -> Any:

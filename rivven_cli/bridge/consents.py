@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from rivven_cli.client_directory import CLIENT_FILE, check_directory, write_directory
+from rivven_cli.current_addresses import with_current_addresses
 from rivven_cli.output import (
     confirm,
     dry_run_option,
@@ -111,7 +112,8 @@ def allow(
     row = {**_row(made), "kafka_user": user}
     show_one(output, {key: row[key] for key in shown} if output == "table" else {**made, "kafka_user": user})
     if directory is not None:
-        write_directory(directory, session.connection.profile, user, made["kafka_password"])
+        operator = with_current_addresses(session.connection.profile, session.timeout_s / 3)
+        write_directory(directory, operator, user, made["kafka_password"])
     elif output == "table":
         click.echo("Log in by SCRAM with the Kafka user and password, or by PLAIN with the token.", err=True)
 

@@ -11,6 +11,7 @@ from pathlib import Path
 import click
 
 from rivven_cli.client_directory import write_directory
+from rivven_cli.current_addresses import with_current_addresses
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import output_option, report_done, warn
 from rivven_cli.passwords import generated_password
@@ -70,8 +71,9 @@ def demo(session: CliSession, force: bool, output: str) -> None:
             raise CommandFailed(reason, "add --force to let the demo take over these names", Exit.EXISTS)
         logins = _create_readers(admin, existing) | _create_tenants(admin, existing)
         files = {name: directory / f"{name}.properties" for name in logins}
+        current = with_current_addresses(operator, session.timeout_s / 3)
         for name, login in logins.items():
-            write_directory(directory, operator, *login, replacing=files[name].name)
+            write_directory(directory, current, *login, replacing=files[name].name)
         _fill_root(admin, existing)
         _allow_erasure(admin, existing)
     for name in TENANTS:

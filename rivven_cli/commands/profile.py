@@ -1,4 +1,4 @@
-"""`rivven profile`: create, use, list, delete - addresses and logins under names, in profiles.yaml."""
+"""`rivven profile`: keeps addresses and logins under names, in profiles.yaml."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from pathlib import Path
 
 import click
 
+from rivven_cli.current_addresses import current_admin_url, current_servers
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.name_value_pairs import parse_name_values
 from rivven_cli.output import (
@@ -129,25 +130,67 @@ def create(
             settings[setting] = reference
     store_profile(path, name, settings, default=use)
     if "admin.url" not in settings and "" not in (admin_url, session.admin_url):
-        settings |= _discover_admin_url(path, name, session.timeout_s)
+        settings |= _discover_addresses(path, name, session.timeout_s)
         store_profile(path, name, settings)
     facts = {"profile": name, "default": use, "file": str(path), "settings": settings}
     report_done(output, f"profile {name} stored; check it with: rivven --profile {name} doctor", facts)
 
 
-def _discover_admin_url(path: Path, name: str, timeout_s: float) -> dict[str, str]:
-    """Discovers `admin.url` for a stored profile. A failure only warns, because the broker may be down."""
+def _discover_addresses(path: Path, name: str, timeout_s: float) -> dict[str, str]:
+    """Discovers further nodes and `admin.url` for a stored profile. A failure only warns, because the broker
+    may be down.
+    """
     from rivven_client.admin.discovery import find_admin_url
     from rivven_client.failures import ClientFailed
     from rivven_client.profile import ProfileError, read_profile
 
+    found = {}
     try:
         stored = read_profile(path, name, os.environ)
         assert stored is not None
-        return {"admin.url": find_admin_url(stored, timeout_s)}
+        found["bootstrap.servers"] = current_servers(stored, timeout_s, keeps_silent=True)
+        found["admin.url"] = find_admin_url(stored, timeout_s)
     except (ClientFailed, ProfileError) as why:
         warn(f"the Admin API was not found ({why}); to name it, repeat this with --replace --admin-url URL")
-        return {}
+    return found
+
+
+@profile.command("refresh")
+@click.argument("name", shell_complete=profiles)
+@dry_run_option
+@output_option
+@pass_session
+def refresh(session: CliSession, name: str, dry_run: bool, output: str) -> None:
+    """Bring a profile's addresses up to date, after nodes were added, replaced or removed.
+
+    It adds running nodes until three are named, and drops the addresses that no longer answer. If none
+    answers, name a running node with --bootstrap-server.
+    """
+    from rivven_client.failures import ClientFailed
+    from rivven_client.profile import read_profile
+    from rivven_client.stored_profiles import change_settings
+
+    path = _require_profile_file(name)
+    stored = read_profile(path, name, os.environ)
+    assert stored is not None
+    asked = stored.with_servers(session.servers) if session.servers else stored
+    before = {"bootstrap.servers": stored.servers, "admin.url": stored.admin_url}
+    now = before | {"bootstrap.servers": current_servers(asked, session.timeout_s)}
+    if stored.admin_url:
+        try:
+            now["admin.url"] = session.admin_url or current_admin_url(asked, session.timeout_s)
+        except ClientFailed as why:
+            warn(f"warning: admin.url stays as it is, because the Admin API was not found: {why}")
+    changes = {setting: value for setting, value in now.items() if value != before[setting]}
+    facts = {"profile": name, "changed": changes}
+    described = " and ".join(f"{setting} to {value}" for setting, value in changes.items())
+    if not changes:
+        report_done(output, f"profile {name} is unchanged", facts)
+    elif dry_run:
+        report_dry_run(output, f"set {described}", facts)
+    else:
+        change_settings(path, name, changes)
+        report_done(output, f"profile {name}: set {described}", facts)
 
 
 @profile.command("use")

@@ -69,6 +69,13 @@ LEADERS_MISSING: Final = FindingCode(
     "The client's metadata has partitions without a leader.",
     "start their brokers",
 )
+PROFILE_OUTDATED: Final = FindingCode(
+    "PROFILE_OUTDATED",
+    Severity.NOTE,
+    "profile",
+    "The profile or client file names only one node of several, or an address that no running node has.",
+    "run `rivven profile refresh NAME`, or list several nodes in the file's bootstrap.servers",
+)
 ADVERTISED_UNUSABLE: Final = FindingCode(
     "ADVERTISED_UNUSABLE",
     Severity.ERROR,

@@ -25,6 +25,7 @@ from rivven_cli.doctor.codes import (
 from rivven_cli.doctor.health import health_findings
 from rivven_cli.doctor.network import ServerAddress, check_server, parse_servers, speaks_tls
 from rivven_cli.doctor.other_cluster import other_cluster_findings, refused_login_findings
+from rivven_cli.doctor.profile_addresses import outdated_profile_findings
 from rivven_cli.doctor.report import CheckReport
 from rivven_cli.error_hints import login_hint
 from rivven_cli.exits import from_client_failure
@@ -77,9 +78,14 @@ def doctor(session: CliSession, topic: str | None, output: str) -> int:
     settings = {name: value for name, value in profile.settings.items() if name not in ids}
     connection.profile = replace(profile, settings=settings)
     report = CheckReport(output)
-    if not _check_bootstrap_servers(connection, report):
+    reached = _check_bootstrap_servers(connection, report)
+    if not reached:
         return report.end()
-    is_usable = _check_cluster(connection, report)
+    advertised = _check_cluster(connection, report)
+    is_usable = bool(advertised)
+    if is_usable and not session.servers:
+        for finding in outdated_profile_findings(profile, advertised, reached):
+            report.add(finding)
     if is_usable:
         _check_test_record(session, topic, report)
     if is_usable and ids:
@@ -94,20 +100,24 @@ def doctor(session: CliSession, topic: str | None, output: str) -> int:
     return report.end()
 
 
-def _check_bootstrap_servers(connection: Connection, report: CheckReport) -> bool:
-    """Checks the profile's bootstrap servers, and returns whether at least one can be reached."""
-    usable = False
+def _check_bootstrap_servers(connection: Connection, report: CheckReport) -> list[ServerAddress]:
+    """Checks the profile's bootstrap servers, and returns those that can be reached."""
+    reached = []
     for server in parse_servers(connection.profile.servers):
         found = [
             report.add(finding)
             for finding in check_server(server, connection.profile.settings, connection.timeout_s)
         ]
-        usable = usable or not found[-1].exit_code
-    return usable
+        if not found[-1].exit_code:
+            reached.append(server)
+    return reached
 
 
-def _check_cluster(connection: Connection, report: CheckReport) -> bool:
-    """Log in, ask for the metadata, and look whether the brokers it names can be reached from here."""
+def _check_cluster(connection: Connection, report: CheckReport) -> list[ServerAddress]:
+    """Log in, ask for the metadata, and look whether the brokers it names can be reached from here.
+
+    Returns their addresses, or none if a step has failed.
+    """
     settings = connection.profile.settings
     mechanism = settings.get("sasl.mechanism", settings.get("sasl.mechanisms"))
     who = settings.get("sasl.username", mechanism) if mechanism else None
@@ -123,7 +133,7 @@ def _check_cluster(connection: Connection, report: CheckReport) -> bool:
                 _login_failure_finding(connection, failure, login)
             ]:
                 report.add(finding)
-        return False
+        return []
     if who:
         report.add(passed("login", f"{who} with {mechanism}", "accepted"))
     brokers = {key: ServerAddress(each.host or "", each.port or 0) for key, each in metadata.brokers.items()}
@@ -142,11 +152,11 @@ def _check_cluster(connection: Connection, report: CheckReport) -> bool:
             ADVERTISED_UNUSABLE.finding(each.problem, subject=each.address, remedy=SHARED_ADDRESS_CURE)
         )
     if not all(usable) or shared:
-        return False
+        return []
     foreign = list(other_cluster_findings(connection, metadata.cluster_id, sorted(brokers.values())))
     for finding in foreign:
         report.add(finding)
-    return not foreign
+    return [] if foreign else list(brokers.values())
 
 
 def _check_advertised_address(connection: Connection, server: ServerAddress, report: CheckReport) -> bool:

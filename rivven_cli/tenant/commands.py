@@ -17,6 +17,7 @@ from rivven_cli.commands.namespace import (
     quota_option,
     remove_quota_option,
 )
+from rivven_cli.current_addresses import with_current_addresses
 from rivven_cli.effects import warn_of_effects
 from rivven_cli.exits import CommandFailed, Exit, timeout_hint
 from rivven_cli.output import (
@@ -490,5 +491,6 @@ def _set_administrators(
     )
     if directory is not None:
         assert user is not None  # It was checked above that there is an administrator.
-        write_directory(directory, session.connection.profile, user, answer["password"] or body["password"])
+        operator = with_current_addresses(session.connection.profile, session.timeout_s / 3)
+        write_directory(directory, operator, user, answer["password"] or body["password"])
     return answer

@@ -41,7 +41,7 @@ ONLY_READ = {
 ONLY_LOCAL_FILES = {
     "": "completion server setup version",
     "server": "health init reload reset-password",
-    "profile": "create delete list use",
+    "profile": "create delete list refresh use",
     "config": "check defaults describe sample unit",
     "log": "dump repair verify",
     "remote": "import-folder init-folder",
