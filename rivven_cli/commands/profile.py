@@ -176,9 +176,11 @@ def refresh(session: CliSession, name: str, dry_run: bool, output: str) -> None:
     asked = stored.with_servers(session.servers) if session.servers else stored
     before = {"bootstrap.servers": stored.servers, "admin.url": stored.admin_url}
     now = before | {"bootstrap.servers": current_servers(asked, session.timeout_s)}
-    if stored.admin_url:
+    if session.admin_url:
+        now["admin.url"] = session.admin_url
+    elif stored.admin_url:
         try:
-            now["admin.url"] = session.admin_url or current_admin_url(asked, session.timeout_s)
+            now["admin.url"] = current_admin_url(asked, session.timeout_s)
         except ClientFailed as why:
             warn(f"warning: admin.url stays as it is, because the Admin API was not found: {why}")
     changes = {setting: value for setting, value in now.items() if value != before[setting]}

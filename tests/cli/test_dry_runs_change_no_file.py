@@ -128,6 +128,7 @@ CASES = {
     "group reset-offsets": "g --topic plain --to-earliest",
     "schema delete": "s",
     "profile delete": "p",
+    "profile refresh": "p --admin-url https://localhost:1",
     "apply": "-f apply.yaml --name set",
     "cluster alter": "--set log.retention.ms=5",
     "cluster rotate-shared": "",

@@ -303,6 +303,7 @@ def test_every_command_in_the_command_reference_has_a_test_case() -> None:
     run |= {"auth try-login"}  # tests/interop/test_ldap.py types it.
     run |= {"auth clear-refusals"}  # tests/interop/test_ldap_lockouts.py types it.
     run |= {"cluster trust-clock"}  # tests/cluster/test_clocks.py types it.
+    run |= {"profile refresh"}  # tests/cluster/test_current_addresses.py types it.
     run |= {"cluster alter"}  # test_topic_effects.py types it.
     run |= {"cluster check-restart"}  # tests/conformance/test_restart_check.py types it.
     run |= {"cluster rotate-shared"}  # tests/cluster/test_secret_runbooks.py types it.

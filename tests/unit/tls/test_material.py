@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from rivven.core.start_failures import ExitCode, StartFailed
+from rivven.config.models import Config
+from rivven.core.start_failures import ExitCode, StartFailed, failures_of
 from rivven.core.tasks import Tasks
 from rivven.core.watched_files import INTERVAL_S
 from rivven.tls import material as tls_material
@@ -210,3 +211,14 @@ async def test_not_yet_valid_certificate_is_loaded_once_it_becomes_valid(world: 
     assert world.metric("rivven_tls_refused") == {("server.tls",): 0, ("listeners.mtls.tls",): 0}
     assert world.metric("rivven_tls_reloads_total")[("server.tls", "failure")] == 1, "told once"
     assert world.told == ["listeners.mtls.tls.crl_path changed"]
+
+
+async def test_restart_may_lose_only_a_name_that_is_no_longer_advertised(world: World) -> None:
+    world.section("one")
+    world.write(world.root.issue(dns=["other.test"], addresses=[]))
+    [failure] = failures_of(world.tls.name_checks(world.config))
+    assert "not for 127.0.0.1" in failure.reason
+    renamed = world.settings()
+    for port, listener in enumerate(renamed["listeners"], 1):
+        listener["advertised"] = f"other.test:{port}"
+    assert failures_of(world.tls.name_checks(Config.model_validate(renamed))) == []
