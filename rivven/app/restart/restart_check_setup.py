@@ -192,7 +192,9 @@ def _truncate_text(text: str) -> str:
 def _config_file_signatures(config: Config) -> dict[Path, Signature | None]:
     """Returns the state of the files that the configuration names, and of those that they name. Blocks."""
     written = {config.data_dir, config.audit.file_path(config.data_dir)}
-    paths = {*_referenced_paths(config), *watched_paths()} - written
+    # Its volume may hang, and a thread that waits there would keep the broker from exiting.
+    backup_folder = config.storage.remote and config.storage.remote.folder
+    paths = {*_referenced_paths(config), *watched_paths()} - written - {backup_folder}
     return {path: signature_of(path) for path in paths if not os.path.isdir(path)}
 
 
