@@ -112,9 +112,10 @@ def _undamaged_finding(status: RemoteStatus) -> Finding:
         text = f"it cannot be read: {problem}"
         return BACKUP_NOT_CURRENT.finding(text, subject=subject, remedy="check storage.remote")
     if age is None:
-        return BACKUP_NOT_CURRENT.finding("it is not complete, or not checked yet", subject=subject)
+        text = f"it is not complete, or not checked yet{_open_faults(status)}"
+        return BACKUP_NOT_CURRENT.finding(text, subject=subject)
     if interval and age > 2 * interval + LATE_SECONDS:
-        return BACKUP_NOT_CURRENT.finding(f"{age:.0f} s old", subject=subject)
+        return BACKUP_NOT_CURRENT.finding(f"{age:.0f} s old{_open_faults(status)}", subject=subject)
     if "checked_ms" not in status:
         return BACKUP_UNCHECKED.finding("the node's version does not check it", subject=subject)
     if nodes := status.get("nodes_without_check"):
@@ -124,3 +125,9 @@ def _undamaged_finding(status: RemoteStatus) -> Finding:
         text = f"{age:.0f} s old, and some partitions are not checked yet"
         return BACKUP_CURRENT.finding(text, subject=subject)
     return BACKUP_CURRENT.finding(f"{age:.0f} s old, and the last check found it whole", subject=subject)
+
+
+def _open_faults(status: RemoteStatus) -> str:
+    """Names the likely causes, such as a full folder. The faults' messages may name topics, and stay out."""
+    reasons = sorted({each["reason"] for each in status.get("faults", ())})
+    return f"; open faults: {', '.join(reasons)}" if reasons else ""
