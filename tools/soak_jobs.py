@@ -134,6 +134,7 @@ SERIES = [
     ),
     ("generated/test_keys.py", "keys app rivven_keys/", 1, 40),
     ("generated/backup/test_backup.py", "features/tiered_storage remote keys groups transactions", 1, 60),
+    ("generated/backup/test_folder.py", "features/tiered_storage remote", 1, 60),
     ("generated/endings/test_endings.py", "rivven_client/ rivven_cli/consume/ groups server", 1, 40),
     ("client/test_model.py", "rivven_client/ client/", 4, 100),
     ("fuzz/test_fuzz_admin_api.py", "http app/routes", 1, 15),

@@ -1,7 +1,9 @@
 """A bucket of moto, as its owner sees it."""
 
 import json
+from contextlib import contextmanager
 
+from tests.features.tiered_storage.rehearsals import ReadOnlyProxy
 from tests.shipped.kms import ACCESS_KEY, REGION
 
 READING, WRITING = ["s3:GetObject"], ["s3:PutObject"]
@@ -26,6 +28,13 @@ class Bucket:
             (directory / name).write_text(text)
             section[name] = f"file:{directory / name}"
         return section
+
+    @contextmanager
+    def only_read(self):
+        """Gives the endpoint for a rehearsal, which must send no write there."""
+        with ReadOnlyProxy(self.url) as proxy:
+            yield proxy.url
+        assert proxy.refused == []
 
     def deny(self, actions, folder):
         resource = f"arn:aws:s3:::{self._name}/{_PREFIX}{folder}*"
