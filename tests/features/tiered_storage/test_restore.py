@@ -112,6 +112,8 @@ def test_single_node_is_restored_from_the_bucket_and_invalid_restores_are_refuse
         before = wait_for_backup(node)["keks"]
         api_of(node).post(path("keys", "shred"), {"topic": "secrets"})
         keks = status(node)["keks"]
+        # The uploads let go of the shredded topic's partition only in their next round.
+        node.until(lambda: (found := status(node))["backup_partitions"] == found["partitions"])
         counted = status(node)
         assert counted["backup_partitions"] == counted["partitions"] > 0, "one node leads them all"
         shown = rivven_as(node, None, "remote", "status").stdout
