@@ -158,7 +158,7 @@ def _staged(content: bytes, change: Change, service: Service) -> Iterator[Path]:
     """Yields a configuration that equals the new one, but names temporary copies of the new files."""
     with tempfile.TemporaryDirectory(prefix="rivven-setup-", dir=service.scratch) as name:
         directory = Path(name)
-        copies = {}
+        copies: dict[str, str] = {}
         for path, file_content in change.files.items():
             copy = directory / f"{len(copies)}-{path.name}"
             write_private(copy, file_content)

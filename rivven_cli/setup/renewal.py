@@ -67,7 +67,7 @@ def served_certificate(address: Address, ca: Path) -> x509.Certificate | None:
     """Returns None, with a warning, unless the node serves a certificate of this CA for its name."""
     try:
         context = client_context(ca)
-        context.verify_flags |= _NO_CHECK_TIME  # type: ignore[assignment]
+        context.verify_flags |= _NO_CHECK_TIME
         with (
             socket.create_connection(address, CONNECT_SECONDS) as plain,
             context.wrap_socket(plain, server_hostname=address.host) as secured,

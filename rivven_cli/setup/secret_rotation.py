@@ -99,7 +99,7 @@ def find_step(running: Secrets) -> tuple[int, list[str]]:
 
 
 def _follows(new: str, old: str) -> bool:
-    return (int(new[:_MARK_DIGITS], 16) - int(old[:_MARK_DIGITS], 16)) % 16**_MARK_DIGITS == 1
+    return (int(new[:_MARK_DIGITS], 16) - int(old[:_MARK_DIGITS], 16)) % (1 << 4 * _MARK_DIGITS) == 1
 
 
 def draw_successor(old_id: str) -> str:

@@ -74,7 +74,7 @@ def _read_files(name: str) -> dict[str, bytes]:
 
 
 def _read_directory(directory: Path, prefix: str = "") -> dict[str, bytes]:
-    files = {}
+    files: dict[str, bytes] = {}
     for path in sorted(directory.iterdir()):
         if path.is_dir():
             files |= _read_directory(path, f"{prefix}{path.name}/")

@@ -73,6 +73,7 @@ def _edit_text(text: str, path: list[str], value: Any) -> str:
         if isinstance(node, yaml.SequenceNode):
             node = node.value[int(name)]
             continue
+        assert isinstance(node, yaml.MappingNode)
         position = next((index for index, (key, _) in enumerate(node.value) if key.value == name), None)
         below = path[depth + 1 :]
         if position is None:
@@ -110,8 +111,9 @@ def _replace(text: str, mapping: yaml.MappingNode, key: yaml.Node, old: yaml.Nod
     if is_inline or not isinstance(value, dict | list):
         return _splice(text, after_key, end, f": {json.dumps(value)}")
     lines = list(_block_lines(value, key.start_mark.column + _INDENT))
-    text = _insert_lines(text, _line_end(text, end), lines)
-    return _splice(text, after_key, end, ":")
+    emptied = _splice(text, after_key, end, ":")
+    end += len(emptied) - len(text)
+    return _insert_lines(emptied, _line_end(emptied, end), lines)
 
 
 def _remove(text: str, mapping: yaml.MappingNode, position: int) -> str:

@@ -54,9 +54,6 @@ MAY_IMPORT_THE_BROKER = {
     "rules/commands.py",
     "schema/commands.py",
     "schema/records.py",
-    "setup/certificates.py",
-    "setup/commands.py",
-    "setup/node_files.py",
     "tls/authority.py",
     "tls/commands.py",
     "tls/files.py",
@@ -125,6 +122,8 @@ def test_cli_imports_the_broker_lazily_and_only_in_permitted_modules() -> None:
         name = path.relative_to(ROOT / "rivven_cli").as_posix()
         if name.startswith("applying/"):  # The whole package is imported late, as checked below.
             continue
+        if name.startswith("setup/") and name != "setup/commands.py":  # So are these.
+            continue
         if "rivven_cli." + name.removesuffix(".py").replace("/", ".") in IMPORTED_LATE:
             assert "click" not in dict(imports(path)), name
             continue
@@ -136,5 +135,6 @@ def test_cli_imports_the_broker_lazily_and_only_in_permitted_modules() -> None:
                 may_be_early = module in VOCABULARY or (name, module) == ("entry.py", "rivven")
                 assert not top or may_be_early, f"{name}: {module} is imported before it is needed"
             heavy = module.split(".")[0] in HEAVY or module in IMPORTED_LATE or ".applying" in module
+            heavy = heavy or module.startswith("rivven_cli.setup.")
             assert not (top and heavy), f"{name}: {module}"
     assert seen == MAY_IMPORT_THE_BROKER

@@ -216,6 +216,18 @@ def test_jobs_refuse_another_ca_an_outdated_source_and_a_foreign_folder():
 
 
 @pytest.mark.usefixtures("three")
+def test_own_certificate_of_a_new_node_must_be_trusted_by_the_profile():
+    rivven("tls init-ca --cn Other --dir other")
+    own = "--certificate {0}/d.example.com.crt --key {0}/d.example.com.key --ca {0}/ca.crt"
+    for folder in ("other", "rivven-setup/pki"):
+        rivven(f"tls issue --cn d.example.com --dir {folder}")
+    assert "first add the new CA" in refusal(f"{ADD} {own.format('other')}", Exit.CONFIG)
+    rivven(f"{ADD} {own.format('rivven-setup/pki')}")
+    key = Path("rivven-setup/node-4/etc/tls/server.key").read_text()
+    assert key == Path("rivven-setup/pki/d.example.com.key").read_text()
+
+
+@pytest.mark.usefixtures("three")
 def test_profile_that_leads_to_a_proxy_keeps_its_addresses():
     profiles = profiles_path(os.environ)
     profiles.write_text(profiles.read_text().replace("broker-", "proxy-"))
@@ -233,9 +245,14 @@ def test_single_node_is_restored_without_profile_or_ca_and_grows_only_into_a_buc
     assert "--backup s3://" in refusal(ADD)
     refusal("setup --restore --from saved", Exit.USAGE)
     shutil.rmtree("config")
+    Path("rivven-setup/pki").rename("moved")
     shutil.rmtree("rivven-setup")
     rivven(restore)
-    assert job_of(1).keyrings == [b"saved"]
+    assert (job_of(1).keyrings, job_of(1).pair) == ([b"saved"], None)
+    Path("saved/tls/server.key").unlink()
+    assert "--pki" in refusal(restore, Exit.CONFIG)
+    rivven(f"{restore} --pki moved")
+    assert job_of(1).pair is not None
 
 
 def test_first_day_writes_the_backup_and_says_what_to_keep():
