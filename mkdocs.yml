@@ -73,6 +73,7 @@ nav:
       - use/python-frameworks.md
   - Operate:
       - operate/operations.md
+      - operate/lifecycle.md
       - operate/upgrade.md
       - operate/upgrade-older.md
       - operate/cluster.md

@@ -61,7 +61,7 @@ def _of_single_node(status: ClusterInfo) -> Iterator[Finding]:
     if status.get("rehearsal"):
         yield REHEARSAL.finding("this node is a rehearsal of a restore, and not the cluster")
     else:
-        remedy = "to grow it, add the section cluster to its configuration"
+        remedy = "to grow it: rivven setup --add, or add the section cluster to its configuration"
         yield racks.TOO_FEW_MACHINES.finding("this is a single node", remedy=remedy)
 
 

@@ -118,7 +118,7 @@ class Site:
             assert self.processes[node].wait(60) == 0
         if line.startswith("systemctl"):
             return "" if "stop" in line else self._start(SERVE, node, code)
-        if line in (SERVE, JOIN):
+        if line == SERVE or line.startswith("rivven cluster join"):
             return self._start(line, node, code)
         if not line.startswith("rivven"):
             return machine.types(self.adapted(line, node), code=code)

@@ -144,6 +144,14 @@ def test_runbook_grows_a_single_node_into_a_replicated_cluster(site):
     site.lose(1)
     site.check_records()
 
+    assert "cluster-id" in site.types(SERVE, code=5)
+    until(lambda: site.web(2).get("/v1/cluster").json["nodes"][0]["state"] == "down")
+    [for_node_2] = section("A lost disk")
+    site.types(
+        for_node_2.replace("replace 2", "replace 1").replace("broker-1", "broker-2").replace("on 2", "on 1")
+    )
+    site.check_records()
+
 
 @pytest.mark.nightly
 def test_runbooks_restart_and_upgrade_all_nodes_without_loss(site):

@@ -24,7 +24,8 @@ def values(unit, key):
 
 def allowed_calls(unit):
     """The first line is a list of what is allowed. Later lines add to it, or take from it after a `~`."""
-    listing = subprocess.check_output(["systemd-analyze", "syscall-filter", "--no-pager"], text=True)
+    command = ["systemd-analyze", "syscall-filter", "--no-pager"]
+    listing = subprocess.check_output(command, stderr=subprocess.DEVNULL, text=True)
     groups = {
         name: re.findall(r"^ +([@\w-]+)$", body, re.MULTILINE)
         for name, body in re.findall(r"^(@\S+)\n((?: .*\n)+)", listing, re.MULTILINE)

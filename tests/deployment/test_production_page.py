@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shlex
 import sys
 
 import pytest
@@ -16,12 +15,9 @@ from tests.dev.transcript import parse_steps
 
 PAGE = ROOT / "docs/start/production.md"
 ONE_NODE, THREE_NODES = "Set up one node", "Set up three nodes"
-APPLICATION, CHECK, CONSOLE, BACKUP = (
-    "Connect an application",
-    "Check the deployment",
-    "Open the console",
-    "Back up",
-)
+APPLICATION, CHECK, CONSOLE = "Connect an application", "Check the deployment", "Open the console"
+BACKUP = ("Back up", "Keep these elsewhere", "Rehearse a restore")
+"""test_lifecycle_page.py types these."""
 
 SIGN_IN = """
 import base64, pathlib, ssl, sys, urllib.request
@@ -52,8 +48,6 @@ def follow(directory, *transcripts):
     """Installs the package, and runs the blocks in one shell."""
     with Sandbox(directory) as sandbox:
         sandbox.run(SERVER, install_lines())
-        for host in (SERVER, HOSTS[2]):
-            sandbox.run(host, "mkdir /mnt/data-backup /mnt/key-backup /mnt/keyring-backup")
         sandbox.types(SERVER, *transcripts)
 
 
@@ -76,7 +70,7 @@ def test_one_node_takes_six_commands_and_three_nodes_twelve():
 
 
 def test_every_code_block_of_the_production_page_is_run_by_a_test():
-    headings = ("Install", ONE_NODE, THREE_NODES, APPLICATION, CHECK, CONSOLE, BACKUP)
+    headings = ("Install", ONE_NODE, THREE_NODES, APPLICATION, CHECK, CONSOLE, *BACKUP)
     fences = re.findall(r"^```\w+$", PAGE.read_text(), re.MULTILINE)
     assert len(fences) == sum(len(blocks(PAGE, heading)) for heading in headings)
     assert fences.count("```console") == len(fences) - 1
@@ -84,17 +78,19 @@ def test_every_code_block_of_the_production_page_is_run_by_a_test():
 
 @pytest.mark.slow
 @needs_root
-def test_production_page_sets_up_one_node_whose_backup_restores(tmp_path):
+def test_production_page_sets_up_one_node_whose_copied_disks_restore(tmp_path):
     required("kcat")
     installs_once = "$ sh rivven-setup/node-1/install.sh  # exits with 1\n... already exists...\n...\n"
+    [(_, copy)] = blocks(ROOT / "docs/operate/backup.md", "Back up an encrypted broker")
     [(_, restore)] = blocks(ROOT / "docs/operate/backup.md", "Restore an encrypted broker")
     follow(
         tmp_path,
         *map(section, (ONE_NODE, APPLICATION, CHECK, CONSOLE)),
         signs_in_to_console("broker.example.com:9094"),
-        section(BACKUP),
         installs_once,
-        "$ systemctl stop rivven && rm -r /etc/rivven /var/lib/rivven/data /var/lib/rivven-keys\n",
+        "$ systemctl stop rivven && mkdir /mnt/data-backup /mnt/key-backup /mnt/keyring-backup\n",
+        f"$ sh -e <<'END'\n{copy}END\n",
+        "$ rm -r /etc/rivven /var/lib/rivven/data /var/lib/rivven-keys\n",
         restore,
         "$ systemctl start rivven\n",
         READ_BACK,
@@ -110,7 +106,6 @@ def test_production_page_sets_up_three_nodes_that_tolerate_a_failure(tmp_path):
     required("kcat")
     doctor_of_one_node, *other_checks = [text for _, text in blocks(PAGE, CHECK)]
     [doctor] = parse_steps(doctor_of_one_node)
-    backup = shlex.quote(" && ".join(step.command for step in parse_steps(section(BACKUP))))
     # On a slow machine, `cluster status` first says what it waits for, and any node may be the controller.
     set_up = section(THREE_NODES).replace("cluster_id:", "...\ncluster_id:")
     follow(
@@ -121,7 +116,7 @@ def test_production_page_sets_up_three_nodes_that_tolerate_a_failure(tmp_path):
         *other_checks,
         section(CONSOLE),
         signs_in_to_console("broker-2.example.com:9094"),
-        f"$ ssh root@broker-3.example.com {backup}\n",
+        "$ ssh root@broker-3.example.com systemctl restart rivven\n",
         "$ rivven cluster status --wait\n",
         "$ ssh root@broker-1.example.com systemctl stop rivven\n",
         READ_BACK,

@@ -64,7 +64,6 @@ def encrypted_backups():
     runbook = scripts(RUNBOOKS, "Runbook: restore a backup")
     return {
         "guide": scripts(GUIDE, "Back up an encrypted broker"),
-        "production": scripts(ROOT / "docs/start/production.md", "Back up"),
         "runbook": runbook[:2],
     }
 
@@ -76,7 +75,7 @@ def encrypted_restores():
 
 @pytest.mark.medium
 @pytest.mark.parametrize("restored_by", ["guide", "runbook"])
-@pytest.mark.parametrize("second", ["guide", "production", "runbook"])
+@pytest.mark.parametrize("second", ["guide", "runbook"])
 def test_every_encrypted_recipe_replaces_the_last_backup_only_with_a_whole_one(tmp_path, second, restored_by):
     for place in ("data-backup", "key-backup", "keyring-backup"):
         (tmp_path / "mnt" / place).mkdir(parents=True)
