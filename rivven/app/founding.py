@@ -97,7 +97,7 @@ def record_cluster(config: Config, cluster_id: str) -> None:
         require_own_cluster(config, cluster_id, f"the data directory {config.data_dir}")
         return
     try:
-        write_for_service(path, f"{cluster_id}\n".encode(), public=True)
+        write_for_service(path, f"{cluster_id}\n".encode())
     except OSError as error:
         raise _unwritable_failure(path, why_failed(error)) from None
 
