@@ -299,6 +299,7 @@ def test_every_command_in_the_command_reference_has_a_test_case() -> None:
     runbooks = "".join(re.findall(r"```sh\n(.*?)```", guides, re.DOTALL))
     run |= set(re.findall(r"rivven (cluster [\w-]+)", runbooks))  # tests/cluster types those.
     run |= {"cluster restore", "remote status", "remote verify"}  # tests/features/tiered_storage types those.
+    run |= {"remote init-folder", "remote import-folder"}  # test_folder_commands.py there types those.
     run |= {"query", "group alter", "group redrive"}  # test_query.py and test_group_commands.py type those.
     run |= {"auth try-login"}  # tests/interop/test_ldap.py types it.
     run |= {"auth clear-refusals"}  # tests/interop/test_ldap_lockouts.py types it.
