@@ -86,6 +86,7 @@ TAKES_NOTHING_AWAY = {
     " verify-certificate",
     "erase": "certificate export-public-key",
     "audit": "download save export report search tail",
+    "remote": "init-folder import-folder",  # An import deletes only what its own unfinished run has left.
 }
 
 FILES = {

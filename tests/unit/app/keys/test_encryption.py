@@ -303,6 +303,9 @@ class Flaky:
     def name(self) -> str:
         return self._inner.name
 
+    def use_for(self, node_id: int | None, *, runs_alone: bool) -> None:
+        pass  # No key of these tests has {node} in its name.
+
     def unwrap(self, wrapped: WrappedKey, context: Mapping[str, str]) -> bytes:
         if self.failures:
             raise self.failures.pop(0)
