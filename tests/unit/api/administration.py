@@ -67,7 +67,7 @@ class CountingPartition:
         self.log = CountingLog(config)
         self.high_watermark = 0
         self.leader_epoch = self.epoch_start = 0
-        self.row = None
+        self.row = self.remote = None
         self.online = True
 
     async def delete_records(self, offset: int) -> int:

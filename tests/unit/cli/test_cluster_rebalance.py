@@ -67,10 +67,12 @@ def test_offline_node_blocks_only_its_own_moves_in_a_cluster_rebalance(trouble, 
 
 @pytest.mark.parametrize(("down", "code"), [([], Exit.OK), ([2], Exit.REFUSED)])
 def test_cluster_rebalance_exit_code_tells_whether_moves_remain(monkeypatch, down, code):
-    monkeypatch.setattr(cluster_rebalance, "_plan", lambda _session: {"items": PLAN})
+    monkeypatch.setattr(cluster_rebalance, "_plan", lambda _session, _min_replicas: {"items": PLAN})
     answers = Answers(down=down)
     session = SimpleNamespace(admin=answers, admin_with_timeout=lambda _seconds: answers)
-    assert unwrap(cluster_rebalance.rebalance.callback)(session, 1, None, None, True, False, "json") == code
+    assert (
+        unwrap(cluster_rebalance.rebalance.callback)(session, 1, 1, None, None, True, False, "json") == code
+    )
 
 
 def test_cluster_rebalance_skips_an_outdated_move(capsys):
@@ -80,9 +82,9 @@ def test_cluster_rebalance_skips_an_outdated_move(capsys):
 
 
 def rebalanced(monkeypatch, answers, plan, dry_run=False):
-    monkeypatch.setattr(cluster_rebalance, "_plan", lambda _session: {"items": plan})
+    monkeypatch.setattr(cluster_rebalance, "_plan", lambda _session, _min_replicas: {"items": plan})
     session = SimpleNamespace(admin=answers, admin_with_timeout=lambda _seconds: answers)
-    return unwrap(cluster_rebalance.rebalance.callback)(session, 8, None, None, True, dry_run, "table")
+    return unwrap(cluster_rebalance.rebalance.callback)(session, 1, 8, None, None, True, dry_run, "table")
 
 
 class Earlier(Answers):
