@@ -42,9 +42,8 @@ def write_directory(
     With `replacing`, the login goes to the file of that name, and existing files are overwritten.
     """
     settings = {name: operator.settings[name] for name in _SHARED if name in operator.settings}
-    encrypted = operator.settings.get("security.protocol", "").lower().endswith("ssl")
     settings |= {
-        "security.protocol": "SASL_SSL" if encrypted else "SASL_PLAINTEXT",
+        "security.protocol": "SASL_SSL" if operator.uses_tls else "SASL_PLAINTEXT",
         "sasl.mechanism": "SCRAM-SHA-256",
         "sasl.username": user,
         "sasl.password": password,

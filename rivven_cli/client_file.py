@@ -183,7 +183,7 @@ def _uses_sasl(profile: Profile) -> bool:
 def _connection_settings(operator: Profile, client: str) -> dict[str, str]:
     """Returns the brokers and the trust of the operator's profile, and none of its credentials."""
     own = operator.settings
-    if not own.get("security.protocol", "").upper().endswith("SSL"):
+    if not operator.uses_tls:
         return {"bootstrap.servers": operator.servers, "security.protocol": "SASL_PLAINTEXT"}
     settings = {"bootstrap.servers": operator.servers, "security.protocol": "SASL_SSL"}
     location = own.get("ssl.ca.location", "probe")  # With `probe`, librdkafka looks for the system's CAs.

@@ -3,11 +3,14 @@
 The nodes' addresses are those that the user's own listener advertises to the user's own login. A client goes
 on to them after its first request, so they fit behind a proxy too, and carry a tenant's host names.
 An address that no node advertises may be a load balancer or a node that is gone. It stays if it answers.
+
+Without TLS, anybody on the way can forge the advertised addresses. `find_admin_url` then sends the password
+only to the first address's host, so that address always stays, and no advertised one moves up to its place.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from urllib.parse import urlsplit
@@ -32,7 +35,14 @@ def current_servers(profile: Profile, timeout_s: float, *, keeps_silent: bool = 
 
     with closing(connect(profile, timeout_s)) as connection:
         advertised = [address for _, address in cluster_info(connection).nodes]
-    return _updated(profile.servers, advertised, _server_endpoint, keeps_silent=keeps_silent)
+    own = _split(profile.servers)
+    if keeps_silent:
+        pinned = own
+    elif profile.uses_tls:
+        pinned = []
+    else:
+        pinned = own[:1]
+    return _updated(profile.servers, advertised, _server_endpoint, pinned)
 
 
 def current_admin_url(profile: Profile, timeout_s: float) -> str:
@@ -61,15 +71,17 @@ def with_current_addresses(profile: Profile, timeout_s: float) -> Profile:
 
 
 def _updated(
-    own: str, announced: Sequence[str], endpoint_of: Callable[[str], Endpoint], *, keeps_silent: bool = False
+    own: str, announced: Sequence[str], endpoint_of: Callable[[str], Endpoint], pinned: Collection[str] = ()
 ) -> str:
+    """Returns the list `own` with some `announced` addresses. The `pinned` ones stay even if silent."""
     from rivven_client.kafka_realm import is_listening
 
-    nodes = {endpoint_of(address): address for address in announced}
-    listed = own.replace(",", " ").split()
+    # A forged name with a line break would add settings to a client file.
+    nodes = {endpoint_of(address): address for address in announced if _split(address) == [address]}
+    listed = _split(own)
 
     def stays(address: str) -> bool:
-        return keeps_silent or endpoint_of(address) in nodes or is_listening(endpoint_of(address))
+        return address in pinned or endpoint_of(address) in nodes or is_listening(endpoint_of(address))
 
     kept = list(filter(stays, listed))
     named = [endpoint for endpoint in map(endpoint_of, kept) if endpoint in nodes]
@@ -83,6 +95,10 @@ def _updated(
         named.append(best)
         kept.append(nodes[best])
     return own if kept == listed else ",".join(kept)
+
+
+def _split(addresses: str) -> list[str]:
+    return addresses.replace(",", " ").split()
 
 
 def _server_endpoint(address: str) -> Endpoint:

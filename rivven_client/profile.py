@@ -124,6 +124,11 @@ class Profile:
         return next(filter(None, map(self.settings.get, _MECHANISMS)), "")
 
     @property
+    def uses_tls(self) -> bool:
+        """Whether the connections to the brokers are encrypted."""
+        return self.settings.get("security.protocol", "").upper().endswith("SSL")
+
+    @property
     def login_token(self) -> str:
         """The text of the API token that is the Kafka login, by PLAIN or by SCRAM; "" for other logins."""
         user, password = self.settings.get("sasl.username", ""), self.settings.get("sasl.password", "")

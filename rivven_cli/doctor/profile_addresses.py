@@ -26,10 +26,13 @@ def outdated_profile_findings(
         text = f"it names only one of {len(advertised)} nodes, so no client starts while that one is down"
     else:
         return
-    if _is_stored(profile):
-        remedy = f"run `rivven profile refresh {shlex.quote(profile.name)}`"
-    else:
+    refresh = f"rivven profile refresh {shlex.quote(profile.name)}"
+    if not _is_stored(profile):
         remedy = f"set it to {','.join(map(str, sorted(advertised)[:NODES_NAMED]))}"
+    elif str(own[0]) in gone and not profile.uses_tls:  # A plain refresh keeps that address.
+        remedy = f"run `{refresh} --bootstrap-server HOST:PORT` with a running node's address"
+    else:
+        remedy = f"run `{refresh}`"
     if gone:
         remedy = f"unless that node is only down, {remedy}"
     yield PROFILE_OUTDATED.finding(text, subject="bootstrap.servers", remedy=remedy)

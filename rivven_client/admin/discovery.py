@@ -31,7 +31,7 @@ def find_admin_url(profile: Profile, timeout_s: float) -> str:
     if not found:
         reason = f"the broker does not announce the address of its Admin API; {NEEDS_ADMIN_SECTION}"
         raise ClientFailed(reason, FailureKind.NOT_FOUND)
-    if not profile.settings.get("security.protocol", "").upper().endswith("SSL"):
+    if not profile.uses_tls:
         # Anybody on the way could have forged the answer, so the password goes only to a host that was typed.
         found = _url_with_host(found.split(",")[0], servers[0][0])
     rest.whoami(AdminApi(replace(profile, admin_url=found), timeout_s))

@@ -10,6 +10,7 @@ from confluent_kafka import Producer
 from rivven_cli.exits import Exit
 from rivven_client.profile import read_pairs
 from tests.cli.in_process import Terminal, run_command
+from tests.shipped.broker import ShippedBroker
 from tests.shipped.ports import free_port
 from tests.shipped.relay import Relay
 from tests.shipped.tenants import make_tenant
@@ -111,3 +112,21 @@ def test_refresh_keeps_a_load_balancer_and_takes_a_typed_node_if_nothing_answers
     run_command(["profile", "refresh", "far"], Exit.UNREACHABLE)
     servers = rivven(f"profile refresh far --bootstrap-server {own}")["changed"]["bootstrap.servers"]
     assert ports(servers) == client_ports(cluster)
+
+
+def test_without_tls_no_advertised_address_takes_the_place_of_the_typed_one(tmp_path):
+    """The first address names the host to which a command sends the password for the Admin API."""
+    with ShippedBroker(tmp_path / "node", protocols=("sasl_ssl", "sasl_plaintext")) as node:
+        connection = node.connection("sasl_plaintext")
+        login, advertised = connection.librdkafka_file(Path("login")), connection.bootstrap
+        both = f"localhost:{free_port()},{advertised}"  # As `create` has stored it, while the first answered.
+        rivven(f"profile create open --from {login} --bootstrap-server {both} --admin-url= --use")
+
+        assert not rivven("profile refresh open")["changed"]
+        rivven(f"user create shop --generate --client-file shop --admin-url {node.admin_url()}")
+        assert read_pairs(Path("shop"))["bootstrap.servers"] == both
+
+        [note] = outdated(rivven("doctor", Exit.UNREACHABLE))
+        assert "refresh open --bootstrap-server" in note["cure"]
+        changed = rivven(f"profile refresh open --bootstrap-server {advertised}")["changed"]
+        assert changed == {"bootstrap.servers": advertised}
