@@ -14,6 +14,8 @@ def second_cluster(stage):
         first, admin, cluster_id = cluster[1], cluster[1].admin, cluster[1].ready["cluster_id"]
         first.kill()
         shutil.rmtree(first.data)
+        record = stage.directory / "cluster-id"  # The whole machine is new, so there is none yet.
+        first.change(node={"cluster_id_file": str(record)})
         first.init()
         first.start()
         [finding] = stage.see(first)
@@ -23,6 +25,8 @@ def second_cluster(stage):
 
         first.kill()
         first.data.rename(stage.directory / "second-cluster")
+        assert "node.cluster_id_file" in finding.remedy
+        record.unlink()
         first.admin = admin
         cluster.change(1, join=[cluster.sections[key]["listener"]["bind"] for key in (2, 3)])
         cluster.until(lambda: 1 not in {each.node_id for each in cluster.metadata(2).brokers})
