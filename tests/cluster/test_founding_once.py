@@ -11,6 +11,7 @@ from tests.health.stage import findings_of
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import RIVVEN, execute
 from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.restarts import command
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(240)]
 
@@ -119,3 +120,27 @@ def test_released_callers_make_a_second_cluster_unhealthy_but_only_with_its_secr
         for key in (2, 3):
             cluster[key].kill()
         cluster.until(lambda: not is_called())
+
+
+def test_recovered_node_keeps_its_cluster_and_an_emptied_one_joins_it_again(tmp_path):
+    with recording_cluster(tmp_path, 3) as cluster:
+        cluster_id, survivor = cluster[1].ready["cluster_id"], cluster[2]
+        topic = cluster.create_topic()
+        write(cluster, topic, b"kept")
+        for key in (1, 3):
+            lose_disk(cluster[key])
+        survivor.kill()
+
+        def recover(node):
+            return execute([RIVVEN, "cluster", "recover", "--config", node.config_path, "--yes"])
+
+        assert recover(cluster[1]).returncode == ExitCode.DATA_DIRECTORY
+        assert not cluster[1].data.exists()
+        recovered = recover(survivor)
+        assert recovered.returncode == 0, recovered.stderr
+        cluster.start(2)
+        command(survivor, "cluster replace 1 --yes")
+        cluster.start(1)
+        assert cluster[1].ready["cluster_id"] == survivor.ready["cluster_id"] == cluster_id
+        with cluster.client(cluster.leader(topic)) as client:
+            assert client.values(topic) == [b"kept"]

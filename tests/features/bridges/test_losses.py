@@ -21,6 +21,7 @@ from tests.dev.transcript import assert_shown, parse_steps
 from tests.features.bridges.following import PAGE, fill, numbered, until_told
 from tests.features.bridges.sites import PATIENT, Site, told_to_bridge
 from tests.shipped.broker import FOR_EARLIER_COMMITS, ShippedBroker
+from tests.shipped.cluster import ShippedCluster
 from tests.shipped.earlier import RELEASED, program_of
 from tests.shipped.registry import RegistryHttp, record, user_with
 from tests.shipped.tenants import api_of, make_tenant
@@ -280,6 +281,28 @@ def test_denial_inside_a_pattern_names_the_pattern_and_not_what_it_hides(target,
         promoted = rivven.json(f"bridge promote {deny.__name__}")
         assert named(promoted) == {("topic", "hr-*"), ("group", "hr-*")}
         assert "secret" not in created + json.dumps(promoted)
+
+
+@pytest.mark.cluster
+@pytest.mark.timeout(240)
+def test_every_node_of_the_source_is_asked_for_the_groups_that_it_hides(target, tmp_path):
+    # These names have their coordinators on all three nodes.
+    patterns = [f"team{number}-*" for number in range(9)]
+    with ShippedCluster(tmp_path / "source") as cluster:
+        operator, giver = Site(cluster), user_with(cluster[1], READS_ALL)
+        operator.create("shared")
+        for pattern in patterns:
+            group = pattern.replace("*", "secret")
+            operator.commit(group, "shared", 0)
+            Terminal(cluster[1])(
+                f"acl create --principal User:{giver.user} --action * --deny --resource group:{group}"
+            )
+        consent = Site(cluster, giver).allow("teams", ["shared"], [*patterns, "open*"])
+        login = consent.librdkafka_file(tmp_path / "teams.properties")
+        rivven = Terminal(target.node)
+        rivven(f"bridge create teams --from {login} --topics shared --groups {','.join(patterns)},open*")
+        until_named(target, "teams", {("group", pattern) for pattern in patterns})
+        assert named(rivven.json("bridge promote teams")) == {("group", pattern) for pattern in patterns}
 
 
 def test_tenant_is_not_told_of_names_that_others_have(source, target):
