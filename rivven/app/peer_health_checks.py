@@ -19,7 +19,7 @@ CALLED_BY_OTHER_CLUSTER: Final = FindingCode(
     "Nodes that have this cluster's secret, but belong to another cluster, call a node. Usually that node has"
     " lost its disk and founded a second cluster. The finding ends 30 seconds after the last call.",
     "if the called node belongs to the callers' cluster: stop it, move its data directory and key store away,"
-    " delete the file of its node.cluster_id_file, if any, name the callers in its cluster.join, run"
+    " and delete the file of its node.cluster_id_file, if any. Then name the callers in its cluster.join, run"
     " `rivven cluster replace NODE` at one of them, and start it."
     " Otherwise stop the callers, or remove that address from their cluster and their cluster.join",
     exit_code=ExitCode.CLUSTER,
