@@ -15,7 +15,7 @@ from rivven_cli.cluster.status import fetch_status
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.session import CliSession
 from rivven_client.profile import profiles_path
-from rivven_client.stored_profiles import store_profile, stored_profiles
+from rivven_client.stored_profiles import change_settings, stored_profiles
 
 if TYPE_CHECKING:
     from rivven_shared.admin_answers import ClusterInfo, NodeInfo
@@ -115,14 +115,14 @@ class Deployment:
     def update_profile(self, members: Sequence[Member]) -> None:
         """Makes the profile name these nodes. A setting that names no node leads to a proxy, and stays."""
         [stored] = [each.settings for each in stored_profiles(self._profiles) if each.name == self.name]
-        settings, everybody = dict(stored), [*self.members, *members]
+        everybody, settings = [*self.members, *members], {}
         if {each.host for each in self.servers} & {each.host for each in everybody}:
             settings[_SERVERS] = ",".join(str(each.client) for each in members)
         urls = {url.strip().removesuffix("/") for url in self.session.profile.admin_url.split(",")}
         if urls & {each.admin_url for each in everybody}:
             settings[_ADMIN_URL] = ",".join(each.admin_url for each in members)
-        if settings != stored:
-            store_profile(self._profiles, self.name, settings)
+        if changes := {key: value for key, value in settings.items() if stored.get(key) != value}:
+            change_settings(self._profiles, self.name, changes)
 
     def command(self, words: str) -> str:
         return f"rivven --profile {self.name} {words}"
