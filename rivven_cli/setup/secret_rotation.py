@@ -11,30 +11,26 @@ rows, those that lag get that step's folders again. So any two nodes can always 
 
 The members do not say which of two secrets is the newer. So a new secret is drawn until its id begins with
 the number after that of the old one. A rotation that was begun by hand lacks this mark, and is refused.
+
+The end of a rotation looks like the time before one. It is the end while a folder of step 3 is left.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from datetime import UTC, datetime
 from pathlib import Path
 
-from rivven.core.private_files import write_private
 from rivven.peers.secret import Secret, new_secret
 from rivven_cli.cluster.secrets import wait_for_secret_check
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.setup.deployment import Deployment
 from rivven_cli.setup.job import Job, RotationStep
 from rivven_cli.setup.job_folders import INSTALL_LINE, Folder, Outcome, earlier_jobs
-from rivven_shared.gitignore import make_ignored_directory
 
 PROOF_SECONDS = 30.0
 
 _MARK_DIGITS = 3
 """A mark takes 4,096 draws on average, and 12 of the secret's 256 bits."""
-
-_LAST_STEP_FILE = "unproven-rotation"
-"""Says that the last step was written, because its end looks like the time before a rotation."""
 
 _STEPS = ("accept the new secret", "use the new secret", "drop the former secret")
 
@@ -48,19 +44,17 @@ def rotate_secret(deployment: Deployment, out: Path) -> Outcome:
         raise CommandFailed("a single node has no cluster secret to rotate", "", Exit.REFUSED)
     running = _running_secrets(deployment)
     states = {tuple(ids) for ids in running.values()}
+    earlier = [job.rotation for job in earlier_jobs(out, deployment.cluster_id) if job.rotation]
     if len(states) == 1:
-        _prove(deployment, states.copy().pop())
-    if all(len(ids) == 1 for ids in states) and (end := _describe_end(deployment, out, states)):
-        return Outcome([], end)
+        [ids] = states
+        _prove(deployment, ids)
+        if len(ids) == 1 and any(step.after == list(ids) for step in earlier):
+            return Outcome([], _describe_end(ids[0], out))
     number, after = find_step(running)
     secret = None
     if number == 1:
-        secret = _pending_secret(deployment, out, after[0]) or draw_successor(after[0])
+        secret = _pending_secret(earlier, after[0]) or draw_successor(after[0])
         after = [after[0], Secret(secret).id]
-    elif number == len(_STEPS):
-        make_ignored_directory(out)
-        note = f"{deployment.cluster_id} {after[0]} {datetime.now(UTC):%Y-%m-%d}\n"
-        write_private(out / _LAST_STEP_FILE, note.encode())
     folders = []
     for member in deployment.members:
         if (before := list(running[member.id])) != after:
@@ -68,11 +62,13 @@ def rotate_secret(deployment: Deployment, out: Path) -> Outcome:
             folders.append(
                 Folder(member.id, Job(member.host, member.id, deployment.cluster_id, rotation=step))
             )
-    purpose = "to prove the end" if number == len(_STEPS) else "for the next step"
+    then = "Then run this command again, for the next step."
+    if number == len(_STEPS):
+        then = f"That ends the rotation. Then delete the folders {out / 'node-N'}."
     lines = [
         f"This is step {number} of {len(_STEPS)}: the nodes {_STEPS[number - 1]}.",
         f"Next, {INSTALL_LINE}",
-        f"Then run this command again, {purpose}.",
+        then,
     ]
     return Outcome(folders, lines)
 
@@ -108,9 +104,8 @@ def draw_successor(old_id: str) -> str:
     return secret
 
 
-def _pending_secret(deployment: Deployment, out: Path, old_id: str) -> str | None:
+def _pending_secret(steps: Sequence[RotationStep], old_id: str) -> str | None:
     """The new secret of an earlier run. Without its folders another one is drawn, since no node uses it."""
-    steps = [job.rotation for job in earlier_jobs(out, deployment.cluster_id) if job.rotation]
     return next((step.new_secret for step in steps if step.new_secret and step.after[0] == old_id), None)
 
 
@@ -137,14 +132,8 @@ def _not_proven(reasons: str) -> CommandFailed:
     return CommandFailed(f"the secrets of some members are not proven: {reasons}", hint, Exit.CLUSTER)
 
 
-def _describe_end(deployment: Deployment, out: Path, states: set[tuple[str, ...]]) -> list[str] | None:
-    """Reports the end of a rotation once, so that the next run begins another."""
-    note = out / _LAST_STEP_FILE
-    words = note.read_text(errors="replace").split() if note.exists() else []
-    if len(words) != 3 or words[0] != deployment.cluster_id or states != {(words[1],)}:
-        return None
-    note.unlink()
+def _describe_end(secret_id: str, out: Path) -> list[str]:
     return [
-        f"The rotation of {words[2]} is complete: all members use {words[1]}, and accept no other secret.",
-        "No new rotation has begun. To begin one, run this command again.",
+        f"The rotation is complete: all members use {secret_id}, and accept no other secret.",
+        f"No new rotation has begun. This command begins one once you have deleted {out / 'node-N'}.",
     ]

@@ -78,11 +78,11 @@ class Application:
         self.sandbox.run(DESK, f"kill {self.pid}; while [ -e /proc/{self.pid} ]; do sleep 0.05; done")
 
 
-def do_job(sandbox, job):
+def do_job(sandbox, job, then=""):
     [(_, install_node)] = blocks(PAGE, "Install a folder")
     typed = re.sub(r"(--backup 's3:[^']+)", rf"\1&endpoint={S3_ENDPOINT}", section(PAGE, job))
     definition = f"$ . /dev/stdin <<'END'\n{install_node}END\n"
-    return sandbox.types(DESK, definition, typed, "$ rm -r rivven-setup/node-*\n")
+    return sandbox.types(DESK, definition, typed + then, "$ rm -r rivven-setup/node-*\n")
 
 
 def ask(sandbox, command):
@@ -173,8 +173,7 @@ def secrets_in_use(sandbox):
 
 def rotate_secret(sandbox):
     [old] = secrets_in_use(sandbox)
-    do_job(sandbox, ROTATE)
-    assert "is complete" in sandbox.run(DESK, "rivven setup --rotate-secret")
+    do_job(sandbox, ROTATE, then="$ rivven setup --rotate-secret\nThe rotation is complete: ...\n...\n")
     [new] = secrets_in_use(sandbox)
     assert new != old
     for name, secret in (("old", old), ("new", new)):
