@@ -198,6 +198,11 @@ def _prepare_backup(job: Job, change: Change, staged: Path, service: Service) ->
         if owner and owner != job.cluster_id:
             reason = f"s3://{backup.bucket}/{backup.prefix} has the backup of another cluster, {owner}"
             raise CommandFailed(reason, "name an empty prefix with --backup", Exit.REFUSED)
+        if not owner and change.changes_endpoint:
+            reason = (
+                f"{backup.endpoint} lacks this cluster's objects, which may be the only copy of old records"
+            )
+            raise CommandFailed(reason, "leave out the endpoint, or copy the prefix there", Exit.REFUSED)
 
 
 def _import_folder(folder: Path, staged: Path, service: Service) -> None:

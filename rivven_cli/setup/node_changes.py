@@ -46,6 +46,8 @@ class Change:
     obsolete: list[Path] = field(default_factory=list)
     needs_restart: bool = False
     folder_to_import: Path | None = None
+    changes_endpoint: bool = False
+    """Another endpoint may be a new name of the same server, or another server."""
 
 
 def plan_change(job: Job, config: Config, etc: Path) -> Change:
@@ -80,6 +82,8 @@ def _plan_backup(change: Change, backup: Backup, config: Config, etc: Path, *, i
                 Exit.REFUSED,
             )
         change.folder_to_import = remote.folder
+    elif remote is not None and not is_new:
+        change.changes_endpoint = backup.endpoint not in (None, remote.endpoint_url)
     change.settings |= backup_settings(backup, remote, etc)
     change.files |= {etc / name: content for name, content in backup_files(backup).items()}
 

@@ -252,7 +252,9 @@ def _new_folder(
     pair = options.issuer.issue(options.position(node.host), node.host, _shared_names(source))
     files[CERTIFICATE_NAME], files[KEY_NAME] = pair.certificate.encode(), pair.key.encode()
     files[CLUSTER_ID_NAME] = f"{deployment.cluster_id}\n".encode()
-    job = Job(node.host, node.id, deployment.cluster_id, is_new=True, membership=membership)
+    job = Job(
+        node.host, node.id, deployment.cluster_id, is_new=True, membership=membership, backup=options.backup
+    )
     return Folder(node.id, job, files)
 
 
