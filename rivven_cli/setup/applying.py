@@ -38,7 +38,7 @@ from rivven_cli.data_directory import translating_config_errors
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.setup.job import Job, read_job
 from rivven_cli.setup.node_changes import WRITE_ANEW, Change, plan_change
-from rivven_cli.setup.node_files import CONFIG_NAME, PROGRESS_NAME
+from rivven_cli.setup.node_files import CONFIG_NAME, PROGRESS_NAME, USERS_NAME
 from rivven_cli.setup.service import Service
 from rivven_cli.setup.yaml_edit import edit_yaml
 
@@ -60,6 +60,8 @@ def apply_folder(folder: Path, service: Service) -> str:
         _refuse_other_node(job, config, service)
         if job.is_new and has_data:
             return _start_existing_node(job, config, progress, service)
+        if job.is_of_first_day and job.written_ns != progress.written_ns:
+            _refuse_other_setup(folder, service.etc)
         if job.written_ns < progress.written_ns:
             hint = f"{WRITE_ANEW}. If a clock was wrong, delete {service.etc / PROGRESS_NAME}"
             raise CommandFailed("the folder is outdated: a later one has been installed", hint, Exit.REFUSED)
@@ -140,6 +142,13 @@ def _refuse_other_node(job: Job, config: Config, service: Service) -> None:
     if job.cluster_id is not None and own is None and not job.is_new:
         hint = "mount its volume; if the data is lost, use `rivven setup --replace` or --restore"
         raise CommandFailed(f"{service.data_dir} holds no data", hint, Exit.DATA_DIRECTORY)
+
+
+def _refuse_other_setup(folder: Path, etc: Path) -> None:
+    """There is no cluster's id to compare yet, but each setup has its own password for the administrator."""
+    if _differs(etc / USERS_NAME, (folder / "etc" / USERS_NAME).read_bytes()):
+        hint = "to discard that node, see 'Start again' in docs/reference/setup.md"
+        raise CommandFailed(f"{etc} is from another setup, so nothing was changed", hint, Exit.EXISTS)
 
 
 def _cluster_of(config: Config, data_dir: Path) -> str | None:

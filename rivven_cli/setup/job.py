@@ -84,6 +84,10 @@ class Job(Part, frozen=True):
     """Asks for a restore, with these saved keyrings."""
     format: Literal[1] = 1
 
+    @property
+    def is_of_first_day(self) -> bool:
+        return self.is_new and self.membership is None and self.keyrings is None
+
 
 def encode_job(job: Job) -> bytes:
     return msgspec.json.format(msgspec.json.encode(job)) + b"\n"

@@ -34,7 +34,7 @@ INSTALL_SCRIPT = "install.sh"
 
 ETC, KEYRING = UNIT_CONFIG.parent, Path("/var/lib/rivven-keys/keyring")
 CONFIG_NAME, CERTIFICATE_NAME, KEY_NAME = UNIT_CONFIG.name, "tls/server.crt", "tls/server.key"
-CLUSTER_ID_NAME, PROGRESS_NAME = "cluster-id", ".setup-progress"
+CLUSTER_ID_NAME, PROGRESS_NAME, USERS_NAME = "cluster-id", ".setup-progress", "users.yaml"
 SECRET_NAMES = ("secret-a", "secret-b")
 """The files in `ETC` that hold the cluster's secret in turn. A rotation needs both."""
 
@@ -89,7 +89,7 @@ def first_files(node: int, hosts: Sequence[str], admin: FirstAdmin, secret: str 
     hashes = _yaml_list([format_verifier(verifier) for verifier in admin.verifiers], indent=6)
     files = {
         CONFIG_NAME: render_config(node, hosts),
-        "users.yaml": _USERS.format(name=admin.name, hashes=hashes),
+        USERS_NAME: _USERS.format(name=admin.name, hashes=hashes),
     }
     if secret is not None:
         files[SECRET_NAMES[0]] = f"{secret}\n"
