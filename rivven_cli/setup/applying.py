@@ -14,6 +14,11 @@ Why an interruption is safe
 Every step can be repeated, and the plan is made anew from the files. Only an owed restart cannot be seen in
 them, so it is recorded before they change. A key and its certificate are two writes: a running broker keeps
 its former pair until they match.
+
+Why root is safe
+----------------
+The service's user owns /etc/rivven, and so chooses the paths and plug-ins that the configuration names.
+So files are written with that owner's rights, and commands that load the configuration run as that user.
 """
 
 from __future__ import annotations
@@ -22,7 +27,7 @@ import fcntl
 import json
 import os
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -34,6 +39,7 @@ from rivven.config.load import parse_yaml, validate
 from rivven.config.models import Config
 from rivven.core.private_files import write_for_service, write_private
 from rivven.log.identity import DirectoryRefused
+from rivven.remote.folder.objects import MARKER
 from rivven_cli.data_directory import translating_config_errors
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.setup.job import Job, read_job
@@ -69,18 +75,20 @@ def apply_folder(folder: Path, service: Service) -> str:
         change = plan_change(job, config, service.etc)
         new_content = edit_yaml(content, change.settings)
         new_config = _load(new_content, service)
+        files = {**change.files, service.etc / CONFIG_NAME: new_content}
+        files = {path: each for path, each in files.items() if _differs(path, each)}
+        _require_writable(files, service)
         with _staged(new_content, change, service) as staged:
             _check_result(job, staged, service)
             _prepare_backup(job, change, staged, service)
 
-        differs = new_content != content or any(_differs(*file) for file in change.files.items())
-        owes_restart = progress.owes_restart or (change.needs_restart and differs)
+        owes_restart = progress.owes_restart or (change.needs_restart and bool(files))
         _write_progress(service.etc, Progress(job.written_ns, owes_restart))
-        _write_files({**change.files, service.etc / CONFIG_NAME: new_content}, service)
+        _write_files(files, service)
+        if job.is_new or (job.backup is not None and job.backup.is_on):
+            service.allow_writes_to(_backup_folder(new_config))
         if job.keyrings is not None:
-            _restore(job.keyrings, service)
-        if job.is_new or job.backup is not None:
-            _open_backup_folder(job, new_config, service)
+            _restore(job.keyrings, _backup_folder(new_config), service)
         if job.is_new:
             result = _start_new_node(new_config, service, restarts=owes_restart)
         else:
@@ -227,33 +235,46 @@ def _differs(path: Path, content: bytes) -> bool:
     return not path.exists() or path.read_bytes() != content
 
 
+def _require_writable(paths: Iterable[Path], service: Service) -> None:
+    for path in paths:
+        folder = next(each for each in path.resolve().parents if each.exists())
+        with service.as_owner_of_etc():
+            is_writable = os.access(folder, os.W_OK | os.X_OK, effective_ids=True)
+        if not is_writable:
+            reason = f"{path} is not replaced, because the owner of {service.etc} cannot write to {folder}"
+            raise CommandFailed(
+                reason, f"keep the file in a folder of that user in {service.etc}", Exit.REFUSED
+            )
+
+
 def _write_files(files: dict[Path, bytes], service: Service) -> None:
-    for path, content in files.items():
-        if not path.parent.exists():
-            path.parent.mkdir(0o700)
-        if path.parent.parent == service.etc and not any(path.parent.iterdir()):
-            service.hand_over(path.parent)
-        if _differs(path, content):
+    with service.as_owner_of_etc():
+        for path, content in files.items():
+            if not path.parent.exists():
+                path.parent.mkdir(0o700)
+            if path.parent.parent == service.etc and not any(path.parent.iterdir()):
+                service.hand_over(path.parent)
             # Others may read a certificate, or the configuration, only if they could before.
             is_public = path.exists() and path.stat().st_mode & 0o004 and b"PRIVATE KEY" not in content
             write_for_service(path, content, public=bool(is_public))
 
 
-def _restore(keyrings: list[bytes], service: Service) -> None:
-    """Runs as root, because a folder may still belong to the user id that the lost machine had."""
+def _backup_folder(config: Config) -> Path | None:
+    return None if config.storage.remote is None else config.storage.remote.folder
+
+
+def _restore(keyrings: list[bytes], folder: Path | None, service: Service) -> None:
+    """It runs as the service's user, so an interruption leaves no file that the service cannot open."""
+    if folder is not None and (folder / MARKER).exists():
+        # Its files may still belong to the user id that the lost machine had.
+        service.rivven("remote", "init-folder", folder, as_root=True, capture=True)
     with tempfile.TemporaryDirectory(prefix="rivven-setup-", dir=service.scratch) as directory:
         words: list[str | Path] = ["--config", service.etc / CONFIG_NAME, "--data-dir", service.data_dir]
         for number, content in enumerate(keyrings, start=1):
             write_private(Path(directory, f"keyring-{number}"), content)
             words += ["--keyring", Path(directory, f"keyring-{number}")]
-        service.rivven("cluster", "restore", *words, as_root=True)
-
-
-def _open_backup_folder(job: Job, config: Config, service: Service) -> None:
-    folder = None if config.storage.remote is None else config.storage.remote.folder
-    if folder is not None and job.keyrings is not None:  # This gives its files to the service's user.
-        service.rivven("remote", "init-folder", folder, as_root=True, capture=True)
-    service.allow_writes_to(folder)
+        service.hand_over(Path(directory))
+        service.rivven("cluster", "restore", *words, with_variables=True)  # For its keys or its bucket.
 
 
 def _start_existing_node(job: Job, config: Config, progress: Progress, service: Service) -> str:
@@ -261,7 +282,7 @@ def _start_existing_node(job: Job, config: Config, progress: Progress, service: 
     if progress.written_ns != job.written_ns:
         hint = "the folder is for empty disks; if this data is to be given up, move it and the key store away"
         raise CommandFailed(f"{service.data_dir} holds data, so nothing was changed", hint, Exit.REFUSED)
-    _open_backup_folder(job, config, service)
+    service.allow_writes_to(_backup_folder(config))
     result = _start_new_node(config, service, restarts=False)
     _write_progress(service.etc, Progress(job.written_ns))
     return result

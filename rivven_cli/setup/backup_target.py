@@ -43,9 +43,13 @@ def parse_backup(target: str, credentials: Path | None, *, same_disk: bool) -> B
     return structs.replace(backup, credentials=_read_credentials(credentials))
 
 
+def is_plain_path(path: Path) -> bool:
+    return bool(re.fullmatch(r"(/[A-Za-z0-9._-]+)+", str(path))) and ".." not in path.parts
+
+
 def _parse_folder(target: str) -> str:
     folder = Path(target)
-    if not re.fullmatch(r"(/[A-Za-z0-9._-]+)+", str(folder)) or ".." in folder.parts:
+    if not is_plain_path(folder):
         raise click.UsageError(f"--backup: {target!r} is not a plain path of letters, digits and . _ -")
     if any(map(folder.is_relative_to, _HIDDEN_FROM_SERVICE)):
         raise click.UsageError(f"--backup: the unit hides {folder} from the service; use a path in /mnt.")

@@ -32,6 +32,9 @@ CLIENT_PORT, ADMIN_PORT, CLUSTER_PORT = 9093, 9094, 9393
 
 INSTALL_SCRIPT = "install.sh"
 
+USER = "rivven"
+"""The service's user."""
+
 ETC, KEYRING = UNIT_CONFIG.parent, Path("/var/lib/rivven-keys/keyring")
 CONFIG_NAME, CERTIFICATE_NAME, KEY_NAME = UNIT_CONFIG.name, "tls/server.crt", "tls/server.key"
 CLUSTER_ID_NAME, PROGRESS_NAME, USERS_NAME = "cluster-id", ".setup-progress", "users.yaml"

@@ -40,7 +40,9 @@ def restore_node(
         files |= backup_files(backup)
     files[CONFIG_NAME] = edit_yaml(files[CONFIG_NAME], settings)
     pair = None
-    if (old := _certificate_of(source)) is None or _has_expired(old) or issuer.has_own:
+    if (tls := config.server.tls) is not None and name_in_etc(tls.cert_path) is None and not issuer.has_own:
+        warn(f"warning: {tls.cert_path} is not in {ETC}: provide it and its key before install.sh")
+    elif (old := _certificate_of(source)) is None or _has_expired(old) or issuer.has_own:
         pair = issuer.issue(0, source.host) if old is None else issuer.renew(0, source.host, old)
     job = Job(
         source.host,
@@ -54,6 +56,8 @@ def restore_node(
     for line in describe_outside_files(source):
         warn(f"warning: {line}")
     lines = [f"Next, with the backup in place, {INSTALL_LINE}"]
+    if keyrings:
+        lines.append("The folder holds the keyring, so delete it afterwards, here and on the node.")
     if deployment.has_profile:
         lines.append(f"Then: {deployment.command('doctor')}")
     else:

@@ -6,14 +6,15 @@ import os
 import pwd
 import re
 import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from rivven.core.private_files import write_for_service
 from rivven_cli.data_directory import UNIT_DATA
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.setup.node_files import ETC
-
-_USER = "rivven"
+from rivven_cli.setup.backup_target import is_plain_path
+from rivven_cli.setup.node_files import ETC, USER
 
 _DROP_IN = """\
 # Written by `rivven setup`. With the dash, the service also starts while the folder is missing.
@@ -46,26 +47,46 @@ class Service:
                 f"`{' '.join(command)}` failed", "see `journalctl -u rivven`, and run this again"
             )
 
-    def rivven(self, *words: str | Path, as_root: bool = False, capture: bool = False) -> str:
+    def rivven(
+        self, *words: str | Path, as_root: bool = False, capture: bool = False, with_variables: bool = False
+    ) -> str:
         """Runs the service's own `rivven`. Returns its output if that is captured."""
         started = re.search(r"^ExecStart=(\S+) server\b", self.unit.read_text(), re.MULTILINE)
         if started is None:
             raise CommandFailed(f"{self.unit} does not run `rivven server`", "", Exit.CONFIG)
         command = [started[1], *map(str, words)]
-        # A restore may need variables for its keys or its bucket, but ours must not override the file.
-        env = {name: value for name, value in os.environ.items() if not name.startswith("RIVVEN_")}
+        env = {"PATH": os.environ.get("PATH", os.defpath)}
+        if with_variables:  # Ours must not override the file, and root's home is closed to the service.
+            env = {name: value for name, value in os.environ.items() if not name.startswith("RIVVEN_")}
+            env["HOME"] = pwd.getpwnam(USER).pw_dir
         if not as_root:
-            env = {"PATH": os.environ.get("PATH", os.defpath)}
-            command = ["setpriv", "--reuid", _USER, "--regid", _USER, "--init-groups", *command]
+            command = ["setpriv", "--reuid", USER, "--regid", USER, "--init-groups", *command]
         done = self._run(command, capture=capture, env=env)
         if done.returncode:
             hint = "fix the error above, and run install.sh again"
             raise CommandFailed(f"`rivven {words[0]} {words[1]}` failed", hint, done.returncode)
         return done.stdout if capture else ""
 
+    @contextmanager
+    def as_owner_of_etc(self) -> Iterator[None]:
+        """Gives up root's rights meanwhile, because whoever owns the configuration chooses its paths."""
+        owner, group, groups = self.etc.stat(), os.getegid(), os.getgroups()
+        if owner.st_uid == os.geteuid():
+            yield
+            return
+        try:
+            os.setgroups([])
+            os.setegid(owner.st_gid)
+            os.seteuid(owner.st_uid)
+            yield
+        finally:
+            os.seteuid(0)
+            os.setegid(group)
+            os.setgroups(groups)
+
     def hand_over(self, directory: Path) -> None:
         """Gives a directory that we have just made, and the files in it, to the service's user."""
-        user = pwd.getpwnam(_USER)
+        user = pwd.getpwnam(USER)
         for path in (*directory.iterdir(), directory):
             os.chown(path, user.pw_uid, user.pw_gid, follow_symlinks=False)
 
@@ -74,6 +95,9 @@ class Service:
         drop_in = self.unit.with_name(f"{self.unit.name}.d") / "backup-folder.conf"
         if folder is None:
             drop_in.unlink(missing_ok=True)
+        elif not is_plain_path(folder):  # systemd would read a blank, a % or a new line in it.
+            reason = f"the backup's folder {str(folder)!r} is not a plain path of letters, digits and . _ -"
+            raise CommandFailed(reason, "mount it at another path, and name that with --backup", Exit.CONFIG)
         else:
             drop_in.parent.mkdir(exist_ok=True)
             drop_in.parent.chmod(0o755)

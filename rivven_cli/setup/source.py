@@ -13,7 +13,7 @@ from rivven.config.load import parse_yaml, validate
 from rivven.config.secrets import SecretReference
 from rivven_cli.data_directory import translating_config_errors
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.setup.node_files import CONFIG_NAME, ETC
+from rivven_cli.setup.node_files import CONFIG_NAME, ETC, USER
 from rivven_shared.secret_text import secret_in
 
 _LOGIN = re.compile(r"(\w[\w.-]*)@[\w.:-]+")
@@ -84,7 +84,9 @@ def _read_directory(directory: Path, prefix: str = "") -> dict[str, bytes]:
 
 
 def _read_by_ssh(login: str, *, is_root: bool) -> dict[str, bytes]:
-    command = f"{'' if is_root else 'sudo '}tar -chf - -C {ETC} ."
+    # The service's user can put links there, so root must not follow them.
+    as_service = f"setpriv --reuid {USER} --regid {USER} --init-groups"
+    command = f"{'' if is_root else 'sudo '}{as_service} tar --ignore-failed-read -chf - -C {ETC} ."
     hint = "it needs root, or sudo without a password; or copy that directory here, and name it with --from"
     try:
         words = ["ssh", login, command]

@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+from rivven.app.storage import METADATA_JOURNAL
 from tests.architecture.source import ROOT
 from tests.deployment.root_sandbox import DESK, HOSTS, SERVER, Sandbox, install_lines, needs_root
 
@@ -27,6 +28,14 @@ request = pki.CertificateRequest(pki.subject_name("broker"), names, "server", li
 issued = datetime.datetime.now(datetime.UTC) - lifetime + datetime.timedelta(seconds=15)
 pathlib.Path("server.crt").write_bytes(pki.certificate_pem(pki.issue(request, key, authority, issued)))
 pathlib.Path("server.key").write_bytes(pki.key_pem(key))
+"""
+
+# The connection drops once the restore has begun to fill the data directory.
+HANG_UP_IN_THE_RESTORE = f"""
+setsid sh node-1/install.sh >/dev/null 2>&1 &
+timeout 120 sh -c 'until [ -e /var/lib/rivven/data/{METADATA_JOURNAL} ]; do :; done'
+kill -HUP -$! || true
+wait
 """
 
 
@@ -85,7 +94,20 @@ def test_node_whose_disks_are_lost_is_restored_with_its_own_files(sandbox):
     sandbox.run(SERVER, "systemctl stop rivven\nrm -r /var/lib/rivven/data/* /var/lib/rivven-keys/*")
     restore = f"rivven setup --restore --from root@{SERVER} --keyring"
     assert "cluster restore` failed" in refused(sandbox, f"{restore} empty && {install(1, SERVER)}")
-    sandbox.run(DESK, f"{restore} keyring\n{install(1, SERVER)}\n{install(1, SERVER)}")
+    sandbox.run(DESK, f"{restore} keyring\nscp -r rivven-setup/node-1 root@{SERVER}:")
+    sandbox.run(SERVER, HANG_UP_IN_THE_RESTORE)
+    assert sandbox.run(SERVER, "find /var/lib/rivven /var/lib/rivven-keys ! -user rivven") == ""
+    sandbox.run(DESK, f"{install(1, SERVER)}\n{install(1, SERVER)}")
+
+
+def test_root_touches_no_file_for_the_service_that_the_service_could_not(sandbox):
+    """The service's user can edit /etc/rivven, and so chooses the paths that a job meets."""
+    sandbox.run(SERVER, "echo private > /srv/of-root\nln -s /srv/of-root /etc/rivven/link")
+    sandbox.run(DESK, f"rivven setup --restore --from root@{SERVER} --backup /mnt/b --keyring /etc/hosts")
+    sandbox.run(DESK, "test -e rivven-setup/node-1/etc/users.yaml\ntest ! -e rivven-setup/node-1/etc/link")
+    sandbox.run(SERVER, "sed -i s,/etc/rivven/tls/server.key,/srv/of-root, /etc/rivven/rivven.yaml")
+    assert "/srv/of-root" in refused(sandbox, f"rivven setup --renew && {install(1, SERVER)}")
+    assert sandbox.run(SERVER, "cat /srv/of-root") == "private\n"
 
 
 @pytest.mark.cluster
@@ -111,6 +133,7 @@ def test_node_with_lost_disks_is_replaced_in_the_middle_of_a_rotation(sandbox):
     sandbox.run(DESK, f"rivven setup --replace 1 --from root@{SECOND}\nrivven cluster replace 1 --yes")
     sandbox.run(DESK, f"{install(1, SERVER)}\n{wait}")
     assert "step 2" in rotate(*nodes)
-    assert "step 3" in rotate(*nodes)
+    assert "step 3" in rotate(1, 2)
+    sandbox.run(DESK, install(3, THIRD))
     assert "is complete" in rotate()
     sandbox.run(DESK, f"{grow}\n{wait}")

@@ -264,3 +264,40 @@ def test_renewed_key_gets_the_passphrase_of_the_node(single):
     single.apply(single.renewal())
     assert "ENCRYPTED" in (single.etc / "tls/server.key").read_text()
     run_command(["config", "check", str(single.file)])
+
+
+def test_first_day_folder_refuses_the_files_of_another_setup(single):
+    """The node would otherwise start with a CA and a password that no profile has."""
+    shutil.rmtree(single.data_dir)
+    single.data_dir.mkdir(0o700)
+    run_command(["setup", single.host, "--out", str(single.root / "again"), "--name", "again"])
+    folder = single.root / "again/node-1"
+    job = structs.replace(backup(single), cluster_id=None, is_new=True)
+    (folder / "job.json").write_bytes(encode_job(job))
+    with pytest.raises(CommandFailed, match="another setup"):
+        apply_folder(folder, single)
+    shutil.copy(folder / "etc/users.yaml", single.etc)
+    assert "running" in apply_folder(folder, single)
+
+
+def test_bucket_at_another_endpoint_must_have_this_cluster(single, monkeypatch):
+    single.edit(
+        "\nstorage:\n", "\nstorage:\n  remote: {bucket: logs, endpoint_url: 'https://a.example.com'}\n"
+    )
+    status = {"cluster_id": None}
+    monkeypatch.setattr(single, "rivven", lambda *_, **__: json.dumps(status))
+    job = single.job(backup=Backup(bucket="logs", endpoint="https://b.example.com"))
+    assert "only copy" in single.refusal(job)
+    status["cluster_id"] = CLUSTER
+    single.apply(job)
+    assert single.config.storage.remote.endpoint_url == "https://b.example.com"
+
+
+def test_folder_in_the_configuration_adds_no_line_to_the_unit(single, monkeypatch):
+    single.edit("\nstorage:\n", '\nstorage:\n  remote: {folder: "/mnt/a\\nUser=root", backup: true}\n')
+    monkeypatch.setattr(single, "rivven", lambda *_, **__: "")
+    single.apply(single.job(backup=Backup()))
+    shutil.rmtree(single.data_dir)
+    with pytest.raises(CommandFailed, match="plain path"):
+        single.apply(single.job(is_new=True, keyrings=[]))
+    assert not (single.root / "rivven.service.d").exists()

@@ -228,6 +228,44 @@ def test_own_certificate_of_a_new_node_must_be_trusted_by_the_profile():
 
 
 @pytest.mark.usefixtures("three")
+def test_profile_keeps_its_comments():
+    profiles = profiles_path(os.environ)
+    profiles.write_text(profiles.read_text().replace("username: admin", "username: admin  # Ask Kim."))
+    rivven(ADD)
+    assert servers()[-1] == "d.example.com" and "# Ask Kim." in profiles.read_text()
+
+
+@pytest.mark.usefixtures("three")
+def test_corrected_backup_reaches_a_new_node_that_has_the_earlier_files():
+    rivven(f"{ADD} --backup s3://corrected")
+    assert job_of(4).backup.bucket == "corrected"
+
+
+@pytest.mark.usefixtures("three")
+def test_finished_rotation_stays_finished_until_its_folders_are_deleted(monkeypatch):
+    ids = [B, A]
+
+    def check(*_):
+        return {"proven": True, "nodes": [{"id": node, "secret_ids": ids} for node in (1, 2, 3)]}
+
+    monkeypatch.setattr("rivven_cli.setup.secret_rotation.wait_for_secret_check", check)
+    assert "step 3" in rivven("setup --rotate-secret").out
+    ids.remove(A)
+    for _ in range(2):
+        assert "is complete" in rivven("setup --rotate-secret").out
+    for folder in Path("rivven-setup").glob("node-*"):
+        shutil.rmtree(folder)
+    assert "step 1" in rivven("setup --rotate-secret").out
+
+
+@pytest.mark.usefixtures("single")
+def test_restore_leaves_a_certificate_elsewhere_to_the_operator():
+    edit("/etc/rivven/tls/", "/etc/ssl/")
+    warnings = rivven("setup --restore --from saved --keyring saved/users.yaml --backup /mnt/backup").err
+    assert job_of(1).pair is None and "/etc/ssl/server.crt" in warnings
+
+
+@pytest.mark.usefixtures("three")
 def test_profile_that_leads_to_a_proxy_keeps_its_addresses():
     profiles = profiles_path(os.environ)
     profiles.write_text(profiles.read_text().replace("broker-", "proxy-"))
