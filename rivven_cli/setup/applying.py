@@ -205,8 +205,7 @@ def _prepare_backup(job: Job, change: Change, staged: Path, service: Service) ->
     if backup is None or job.keyrings is not None:
         return
     if backup.folder is not None:
-        same_disk = ["--same-disk"] if backup.same_disk else []
-        service.rivven("remote", "init-folder", backup.folder, *same_disk, as_root=True, capture=True)
+        _mark_folder(backup.folder, service, same_disk=backup.same_disk)
     elif change.folder_to_import is not None:
         _import_folder(change.folder_to_import, staged, service)
     elif backup.bucket is not None:
@@ -220,6 +219,15 @@ def _prepare_backup(job: Job, change: Change, staged: Path, service: Service) ->
                 f"{backup.endpoint} lacks this cluster's objects, which may be the only copy of old records"
             )
             raise CommandFailed(reason, "leave out the endpoint, or copy the prefix there", Exit.REFUSED)
+
+
+def _mark_folder(folder: str, service: Service, *, same_disk: bool) -> None:
+    options = ["--same-disk"] if same_disk else []
+    try:
+        service.rivven("remote", "init-folder", folder, *options, as_root=True, capture=True)
+    except CommandFailed as failure:
+        hint = f"{failure.hint}. Another path, or --same-disk, goes to `rivven setup`"
+        raise CommandFailed(failure.reason, hint, failure.code) from None
 
 
 def _import_folder(folder: Path, staged: Path, service: Service) -> None:

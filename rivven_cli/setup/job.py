@@ -85,6 +85,14 @@ class Job(Part, frozen=True):
     format: Literal[1] = 1
 
     @property
+    def purpose(self) -> str:
+        """Names the job for the operator."""
+        if self.is_new:
+            return f"{'a new node' if self.keyrings is None else 'a restore'} on {self.host}"
+        parts = {"--add": self.membership, "--renew": self.pair, "--rotate-secret": self.rotation}
+        return next((flag for flag, part in parts.items() if part is not None), "--backup")
+
+    @property
     def is_of_first_day(self) -> bool:
         return self.is_new and self.membership is None and self.keyrings is None
 

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from rivven_cli.commands.config import UNIT_FILE, read_bundled_file
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import report_done
+from rivven_cli.output import report_done, warn
 from rivven_cli.setup.job import JOB_FILE, Job, encode_job, read_job
 from rivven_cli.setup.node_files import INSTALL_SCRIPT, install_script, write_files
 from rivven_shared.file_owners import why_failed
@@ -59,12 +59,22 @@ def write_folders(out: Path, folders: Sequence[Folder]) -> None:
         with tempfile.TemporaryDirectory(prefix=".draft-", dir=out) as hidden:
             for folder, target in zip(folders, targets, strict=True):
                 write_files(Path(hidden, target.name), files_of(folder))
-            for target in targets:
+            for folder, target in zip(folders, targets, strict=True):
                 if os.path.lexists(target):
+                    _warn_of_other_job(target, folder.job)
                     target.rename(Path(hidden, f"former-{target.name}"))
                 Path(hidden, target.name).rename(target)
     except OSError as error:
         raise CommandFailed(f"{out} cannot be written: {why_failed(error)}") from None
+
+
+def _warn_of_other_job(target: Path, job: Job | None) -> None:
+    with suppress(CommandFailed, FileNotFoundError):
+        former = read_job(target).purpose
+        if job is not None and former != job.purpose:
+            warn(
+                f"warning: {target} was for {former}. If that is still to be installed, write it again later."
+            )
 
 
 def files_of(folder: Folder) -> dict[str, bytes]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -203,13 +204,11 @@ def _choose_ids(hosts: Sequence[str], deployment: Deployment, earlier: Sequence[
     """A host keeps the id of its earlier folder, which may be installed already."""
     taken = {node["id"] for node in deployment.status["nodes"]}
     pending = {job.host: job.node_id for job in earlier if job.node_id and job.node_id not in taken}
-    last = max(*(member.id for member in deployment.members), *(pending.get(host, 0) for host in hosts))
-    ids = {}
-    for host in hosts:
-        if host not in pending:
-            last += 1
-        ids[host] = pending.get(host, last)
-    return ids
+    kept = {host: pending[host] for host in hosts if host in pending}
+    # The lowest ids, so that a corrected host's folder replaces that of the mistyped one.
+    first = max(member.id for member in deployment.members) + 1
+    free = (each for each in itertools.count(first) if each not in kept.values())
+    return {host: kept.get(host) or next(free) for host in hosts}
 
 
 def _new_member(deployment: Deployment, source: Source, node_id: int, host: str) -> Member:

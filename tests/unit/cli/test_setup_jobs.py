@@ -228,6 +228,15 @@ def test_own_certificate_of_a_new_node_must_be_trusted_by_the_profile():
 
 
 @pytest.mark.usefixtures("three")
+def test_corrected_host_replaces_the_mistyped_folder_with_a_warning():
+    line = "setup --add {} e.example.com --from saved"
+    rivven(line.format("typo.example.com"))
+    assert "was for a new node on typo.example.com" in rivven(line.format("d.example.com")).err
+    assert [job_of(node).host for node in (4, 5)] == ["d.example.com", "e.example.com"]
+    assert "was for" not in rivven(line.format("d.example.com")).err
+
+
+@pytest.mark.usefixtures("three")
 def test_profile_keeps_its_comments():
     profiles = profiles_path(os.environ)
     profiles.write_text(profiles.read_text().replace("username: admin", "username: admin  # Ask Kim."))
