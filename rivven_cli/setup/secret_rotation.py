@@ -18,6 +18,7 @@ The end of a rotation looks like the time before one. It is the end while a fold
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime
 from pathlib import Path
 
 from rivven.peers.secret import Secret, new_secret
@@ -44,12 +45,13 @@ def rotate_secret(deployment: Deployment, out: Path) -> Outcome:
         raise CommandFailed("a single node has no cluster secret to rotate", "", Exit.REFUSED)
     running = _running_secrets(deployment)
     states = {tuple(ids) for ids in running.values()}
-    earlier = [job.rotation for job in earlier_jobs(out, deployment.cluster_id) if job.rotation]
+    earlier = earlier_jobs(out, deployment.cluster_id)
     if len(states) == 1:
         [ids] = states
         _prove(deployment, ids)
-        if len(ids) == 1 and any(step.after == list(ids) for step in earlier):
-            return Outcome([], _describe_end(ids[0], out))
+        for job in earlier:
+            if len(ids) == 1 and job.rotation is not None and job.rotation.after == list(ids):
+                return Outcome([], _describe_end(job, ids[0], out))
     number, after = find_step(running)
     secret = None
     if number == 1:
@@ -104,8 +106,9 @@ def draw_successor(old_id: str) -> str:
     return secret
 
 
-def _pending_secret(steps: Sequence[RotationStep], old_id: str) -> str | None:
+def _pending_secret(earlier: Sequence[Job], old_id: str) -> str | None:
     """The new secret of an earlier run. Without its folders another one is drawn, since no node uses it."""
+    steps = [job.rotation for job in earlier if job.rotation]
     return next((step.new_secret for step in steps if step.new_secret and step.after[0] == old_id), None)
 
 
@@ -132,8 +135,10 @@ def _not_proven(reasons: str) -> CommandFailed:
     return CommandFailed(f"the secrets of some members are not proven: {reasons}", hint, Exit.CLUSTER)
 
 
-def _describe_end(secret_id: str, out: Path) -> list[str]:
+def _describe_end(last_step: Job, secret_id: str, out: Path) -> list[str]:
+    """The folder may be a year old, so this must not read as a new rotation."""
+    day = f"{datetime.fromtimestamp(last_step.written_ns / 1e9, UTC):%Y-%m-%d}"
     return [
-        f"The rotation is complete: all members use {secret_id}, and accept no other secret.",
-        f"No new rotation has begun. This command begins one once you have deleted {out / 'node-N'}.",
+        f"No new rotation has begun. To begin one, delete the folders {out / 'node-N'}, and run this again.",
+        f"The rotation of {day} is complete: all members use {secret_id}, and accept no other secret.",
     ]
