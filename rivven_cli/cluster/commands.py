@@ -260,7 +260,8 @@ def replace(session: CliSession, node: int, force: bool, yes: bool, dry_run: boo
             f"Give up the disk of node {node}{', with all records that only it has' if force else ''}?", yes
         )
         rest.replace_node(session.admin, node, body={"force": force})
-    message = f"node {node} {_is_or_are(dry_run)} replaced; it can then be started with `rivven cluster join`"
+    ways = "the folder of `rivven setup --replace`, or `rivven cluster join`"
+    message = f"node {node} {_is_or_are(dry_run)} replaced; it can then be started with {ways}"
     report_done(
         output, message, {"node": node, "replaced": not dry_run} | ({"warnings": unsaved} if unsaved else {})
     )

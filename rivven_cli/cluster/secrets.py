@@ -308,6 +308,6 @@ def advice_for_removal(session: CliSession) -> list[str]:
         ids = {each for node in fetch_status(session)["nodes"] for each in node["secret_ids"] or ()}
     return [
         "A removed node's disk still has the cluster's secret and the shared ones. If others may get at it:",
-        "  1. rotate the cluster's secret, beginning with `rivven cluster prepare-secret`",
+        "  1. rotate the cluster's secret: `rivven setup --rotate-secret`, or by hand with `prepare-secret`",
         f"  2. rivven cluster rotate-shared --leaked {ids.pop() if len(ids) == 1 else 'OLD-SECRET-FILE'}",
     ]

@@ -24,7 +24,7 @@ TOO_FEW_MACHINES: Final = FindingCode(
     Severity.NOTE,
     "cluster",
     "There are fewer than three machines, or only two racks, so the loss of one can stop the cluster.",
-    "add nodes with: rivven cluster join",
+    "add nodes with `rivven setup --add` or `rivven cluster join`",
 )
 
 CODES: Final = (RACK_CRITICAL, TOO_FEW_MACHINES)

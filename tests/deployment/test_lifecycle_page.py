@@ -173,7 +173,7 @@ def secrets_in_use(sandbox):
 
 def rotate_secret(sandbox):
     [old] = secrets_in_use(sandbox)
-    do_job(sandbox, ROTATE, then="$ rivven setup --rotate-secret\n...\nThe rotation of ... is complete: ...\n")
+    do_job(sandbox, ROTATE, then="$ rivven setup --rotate-secret\n...\n... is complete: ...\n")
     [new] = secrets_in_use(sandbox)
     assert new != old
     for name, secret in (("old", old), ("new", new)):
