@@ -31,6 +31,7 @@ def restore_node(
     """`backup` says where the backup is now, if not where the saved files say. Raises CommandFailed."""
     config = source.config
     _check_restorable(source, keyrings, backup)
+    _refuse_grown_node(deployment, source)
     recorded = source.content_of(config.node.cluster_id_file)
     files = {name: content for name, content in source.files.items() if name != PROGRESS_NAME}
     record = config.node.cluster_id_file or ETC / CLUSTER_ID_NAME
@@ -79,6 +80,15 @@ def _check_restorable(source: Source, keyrings: Sequence[Path], backup: Backup |
     if config.storage.encryption.key_source == "file" and not keyrings:
         hint = f"give the saved copy of {KEYRING} with --keyring"
         raise CommandFailed("nothing opens the backup without the node's keyring", hint, Exit.USAGE)
+
+
+def _refuse_grown_node(deployment: Deployment, source: Source) -> None:
+    """A copy from before the growth names the old folder, which would become a second cluster with its id."""
+    hosts = {each.host for each in deployment.servers} if deployment.has_profile else set()
+    if source.host in hosts and len(hosts) > 1:
+        reason = f"{source.name} is of a single node, but the profile {deployment.name} names several"
+        hint = "use --replace for a cluster's node; if the node never grew, give an unused --name"
+        raise CommandFailed(reason, hint, Exit.REFUSED)
 
 
 def _certificate_of(source: Source) -> x509.Certificate | None:

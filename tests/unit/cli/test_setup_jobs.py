@@ -268,6 +268,13 @@ def test_finished_rotation_stays_finished_until_its_folders_are_deleted(monkeypa
 
 
 @pytest.mark.usefixtures("single")
+def test_restore_refuses_a_copy_from_before_the_growth():
+    edit("\nstorage:\n", "\nstorage:\n  remote: {folder: /mnt/backup, backup: true}\n")
+    rivven(f"{ADD} --backup s3://logs")
+    assert "--replace" in refusal("setup --restore --from saved --keyring saved/users.yaml")
+
+
+@pytest.mark.usefixtures("single")
 def test_restore_leaves_a_certificate_elsewhere_to_the_operator():
     edit("/etc/rivven/tls/", "/etc/ssl/")
     warnings = rivven("setup --restore --from saved --keyring saved/users.yaml --backup /mnt/backup").err
