@@ -38,14 +38,16 @@ STATEMENT = (
     " a person's records is the requester's statement."
 )
 
-_OF_THE_BUCKET = " Nor did the partitions' leaders find one in the current objects of the bucket or folder."
+# A certificate is signed anew for each request. So other words, here or in the limits, would change those
+# that were issued before an upgrade. "The bucket" stands for a backup folder too.
+_OF_THE_BUCKET = " Nor did the partitions' leaders find one in the bucket's current objects."
 
 LIMITS = (
     "records from searched_to on, and topics and partitions that are not listed",
     "the same records in other topics and clusters, such as mirrors, dead-letter topics and the outputs of"
     " transforms",
     "snapshots and copies of disks, and the freed blocks of a disk",
-    "earlier versions of objects that a bucket keeps, and copies of the bucket or folder",
+    "earlier versions of objects that a bucket keeps, and copies of the bucket",
     "what consumers had fetched, or producers kept",
     "memory that the operating system wrote to swap, to a hibernation image or to a core dump",
 )

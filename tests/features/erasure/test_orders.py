@@ -157,6 +157,8 @@ def test_erasure_certificate_verifies_offline_and_survives_a_restart(tmp_path):
     assert (fields["nodes"], fields["bucket"], fields["digest"]) == ([1], "none", order["digest"])
     for named in ("mirrors", "transforms", "snapshots", "earlier versions of objects"):
         assert named in " ".join(fields["does_not_cover"])
+    as_released = "earlier versions of objects that a bucket keeps, and copies of the bucket"
+    assert as_released in fields["does_not_cover"]
     with pytest.raises(CertificateRefused, match="was changed"):
         verify(json.dumps(json.loads(content) | {"records": 2}).encode(), pem, RECORDS_FORMAT)
     with pytest.raises(CertificateRefused, match="rivven erase verify"):
