@@ -10,7 +10,9 @@ from __future__ import annotations
 
 import asyncio
 import os
+import stat
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from rivven.app.storage import RESTORING_NAME
@@ -78,6 +80,7 @@ def check_rehearsal(config: Config, production: Config | None) -> bool:
     if production is not None:
         assert config.rehearsal
         _check_place(config.data_dir, production)
+        _check_owners(config.data_dir, production)
     elif config.rehearsal:
         raise StartFailed(
             f"{config.data_dir} holds a rehearsal, which cannot become the cluster",
@@ -106,6 +109,23 @@ def _check_place(data_dir: Path, production: Config) -> None:
             "name a directory elsewhere with --data-dir",
             ExitCode.DATA_DIRECTORY,
         )
+
+
+def _check_owners(data_dir: Path, production: Config) -> None:
+    """Raises StartFailed for a directory that a stranger has made in a place such as /var/tmp. What root
+    writes goes to the directory's owner, who would thus get production's records and the keys to them.
+    """
+    trusted = {0, os.geteuid()}
+    with suppress(OSError):  # A spare machine has no such directory.
+        trusted.add(production.data_dir.stat().st_uid)
+    for folder in filter(os.path.lexists, (data_dir, key_store_of(data_dir))):
+        owner = folder.lstat().st_uid
+        if owner not in trusted and folder.parent.stat().st_mode & stat.S_IWOTH:
+            raise StartFailed(
+                f"{folder} belongs to another user (uid {owner}), in a directory where anybody may write",
+                "name a new directory with --data-dir, or run the command as that user",
+                ExitCode.DATA_DIRECTORY,
+            )
 
 
 def _is_another_nodes(folder: Path) -> bool:
