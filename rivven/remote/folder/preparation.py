@@ -1,23 +1,30 @@
 """Makes a directory a backup folder, for `rivven remote init-folder`. The broker never does.
 
 The marker is written last, so an interrupted preparation leaves no backup folder, and can be repeated.
+
+Root gives the folder to the service's user, so that user must not be able to lead it to another directory.
+Root therefore follows only its own links, and then works on the one directory that it has opened.
 """
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.remote.folder.errors import NoFolder
-from rivven.remote.folder.files import FolderFiles, open_folder
+from rivven.remote.folder.files import FolderFiles, OsFolderFiles, open_folder
 from rivven.remote.folder.objects import LOST_AND_FOUND, MARKER, WORK, marker_content, read_marker
 
 ROOT = Path("/")
 _OF_FILE_SYSTEMS = {LOST_AND_FOUND, ".snapshot", ".snapshots", ".zfs"}
+_LINKS_MAX = 40
+_PASSING = getattr(os, "O_PATH", os.O_RDONLY) | os.O_DIRECTORY | os.O_NOFOLLOW
+"""Opens a directory on the way to the folder. With O_PATH that needs no right to read it."""
 
 
 def prepare_folder(folder: Path, data_dir: Path, key_store: Path, *, same_disk: bool) -> bool:
@@ -26,16 +33,18 @@ def prepare_folder(folder: Path, data_dir: Path, key_store: Path, *, same_disk: 
     """
     try:
         _check_apart(folder, (data_dir, key_store))
-        is_new = not os.path.lexists(folder / MARKER)
+        real = _follow_links(folder.absolute())
+        is_new = not os.path.lexists(real / MARKER)
         if is_new:
             _check_empty(folder)
             if not same_disk:
                 _check_disk(folder, data_dir)
-            _create(folder)
-        with open_folder(str(folder)) as files:
+            _create(real)
+        with _open_without_links(real) as top:
+            files = OsFolderFiles(top)
             if not is_new:
                 read_marker(files)
-            _make_private(folder, data_dir)
+            _make_private(folder, top, data_dir)
             if is_new:
                 write_marker(files, os.urandom(16).hex())
     except NoFolder as error:
@@ -62,6 +71,35 @@ def write_marker(files: FolderFiles, folder_id: str) -> None:
     with files.locked(f"{WORK}/lock", wait=True):
         files.rename(f"{WORK}/marker", MARKER)
         files.sync_directory("")
+
+
+def _follow_links(path: Path, links_left: int = _LINKS_MAX) -> Path:
+    """Returns the real path. Raises StartFailed if root meets another user's link, and OSError."""
+    real = Path(path.anchor)
+    for name in path.parts[1:]:
+        real = real.parent if name == ".." else real / name
+        if not real.is_symlink():
+            continue
+        if os.geteuid() == 0 and real.lstat().st_uid != 0:
+            reason = f"{real} is another user's link, which root does not follow"
+            raise StartFailed(reason, "name the directory itself, or make the link as root", ExitCode.STORAGE)
+        if not links_left:
+            raise OSError(errno.ELOOP, os.strerror(errno.ELOOP))
+        real = _follow_links(real.parent / real.readlink(), links_left - 1)
+    return real
+
+
+@contextmanager
+def _open_without_links(real: Path) -> Iterator[int]:
+    """Opens a directory by its real path, and fails if a link has been put into that path meanwhile."""
+    with ExitStack() as stack:
+        opened = None
+        for name in real.parts:
+            opened = os.open(name, _PASSING, dir_fd=opened)
+            stack.callback(os.close, opened)
+        top = os.open(".", os.O_RDONLY, dir_fd=opened)
+        stack.callback(os.close, top)
+        yield top
 
 
 def _check_apart(folder: Path, others: Sequence[Path]) -> None:
@@ -106,17 +144,17 @@ def _create(folder: Path) -> None:
             above.sync_directory("")
 
 
-def _make_private(folder: Path, data_dir: Path) -> None:
+def _make_private(folder: Path, top: int, data_dir: Path) -> None:
     """Closes the folder to others. Root also gives it to the service's user, who owns the data directory."""
     service = _nearest(data_dir)
     if os.geteuid() == 0 and service.st_uid != 0:
-        for _, directories, names, directory in os.fwalk(os.path.realpath(folder)):
+        for _, directories, names, directory in os.fwalk(dir_fd=top):
             directories[:] = set(directories) - _OF_FILE_SYSTEMS
             for name in (".", *names):
                 _give(name, directory, service)
-    if folder.stat().st_mode & 0o077:
-        folder.chmod(0o700)
-    if folder.stat().st_mode & 0o077:
+    if os.fstat(top).st_mode & 0o077:
+        os.fchmod(top, 0o700)
+    if os.fstat(top).st_mode & 0o077:
         hint = "mount its volume so that only the service's user has access, as with dir_mode=0700"
         raise StartFailed(f"{folder} stays open to other users", hint, ExitCode.STORAGE)
 
